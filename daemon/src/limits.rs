@@ -157,6 +157,10 @@ pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(300);
 /// they get.
 pub const PRODUCE_TIMEOUT_STEP: Duration = Duration::from_secs(1);
 
+/// Partitions of an answer to Produce whose memory serves the next request, about 1 KiB. That of a
+/// larger one is freed.
+pub const PRODUCE_ANSWER_KEPT_PARTITIONS: usize = 8;
+
 /// The most by which a fetch without news is answered later than the client asked, so that one
 /// wake-up answers many.
 pub const FETCH_WAIT_STEP_MAX: Duration = Duration::from_millis(32);

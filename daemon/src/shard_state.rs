@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use crate::config::HostPort;
 use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
 use crate::group_service::GroupService;
-use crate::handlers::{ProduceDeadlines, ReadAhead, RemoteWaits};
+use crate::handlers::{PendingProduces, ReadAhead, RemoteWaits};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
 use crate::mirror_service::MirrorService;
@@ -51,7 +51,7 @@ pub(crate) struct ShardState {
     fetch_sessions: RefCell<FetchSessions>,
     read_ahead: Rc<ReadAhead>,
     remote_waits: RemoteWaits,
-    produce_deadlines: Rc<ProduceDeadlines>,
+    pending_produces: Rc<PendingProduces>,
     room_orders: RoomOrders,
     engine: OnceCell<LogEngine>,
     controller: OnceCell<Rc<Controller>>,
@@ -117,7 +117,7 @@ impl ShardState {
             fetch_sessions: RefCell::new(FetchSessions::new(sessions)),
             read_ahead: ReadAhead::new(&shard.budgets().responses),
             remote_waits: RemoteWaits::default(),
-            produce_deadlines: Rc::default(),
+            pending_produces: Rc::default(),
             room_orders: RoomOrders::default(),
             engine: OnceCell::new(),
             controller: OnceCell::new(),
@@ -523,8 +523,8 @@ impl ShardState {
     }
 
     /// The Produce requests of this shard's connections that wait.
-    pub(crate) fn produce_deadlines(&self) -> &Rc<ProduceDeadlines> {
-        &self.produce_deadlines
+    pub(crate) fn pending_produces(&self) -> &Rc<PendingProduces> {
+        &self.pending_produces
     }
 
     /// The fetch sessions of this shard's connections.

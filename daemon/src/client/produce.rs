@@ -292,11 +292,12 @@ impl Producer {
             acks: self.options.acks,
             timeout_ms: i32::try_from(self.options.timeout.min(REQUEST_TIMEOUT).as_millis())
                 .unwrap_or(i32::MAX),
-            topic_data: vec![TopicProduceData {
+            topic_data: [TopicProduceData {
                 name: self.topic.name.as_str().into(),
                 partition_data: batches.iter().map(data).collect(),
                 ..TopicProduceData::default()
-            }],
+            }]
+            .into(),
             ..ProduceRequest::default()
         }
     }

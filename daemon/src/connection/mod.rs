@@ -28,7 +28,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use kafka_lite::api::ApiKey;
-use kafka_lite::primitive::EncodedFrame;
+use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory};
 use tracing::debug;
 
 use crate::limits::REQUESTS_IN_FLIGHT_MAX;
@@ -51,6 +51,7 @@ pub struct Connection {
     peer: SocketAddr,
     descriptor: Cell<Option<RawFd>>,
     answers: RefCell<AnswerQueue>,
+    frame_memory: RefCell<FrameMemory>,
     /// The writer waits here for answers and for the end.
     answer_ready: Notify,
     /// The reader waits here for room in the queue of answers.
@@ -102,6 +103,7 @@ impl Connection {
             peer,
             descriptor: Cell::new(Some(descriptor)),
             answers: RefCell::default(),
+            frame_memory: RefCell::default(),
             answer_ready: Notify::default(),
             room: Notify::default(),
             end: Notify::default(),
@@ -168,6 +170,11 @@ impl Connection {
     /// When the last byte arrived or left.
     pub fn last_active(&self) -> Instant {
         self.last_active.get()
+    }
+
+    /// An empty frame for an answer.
+    pub(crate) fn encoder(&self) -> Encoder {
+        self.frame_memory.borrow_mut().encoder()
     }
 
     /// Gives the answer of one request; `None` writes nothing. Ignored when the connection is

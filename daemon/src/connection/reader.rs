@@ -193,6 +193,10 @@ impl<'a> Reader<'a> {
     /// Reads at least one byte into the read buffer, which has room for `needed_bytes` in all.
     async fn read_more(&mut self, needed_bytes: usize) -> Result<(), End> {
         let mut buffer = std::mem::take(&mut self.buffer);
+        if buffer.is_empty() {
+            // From its start again if no request holds it: at its end a frame takes two reads.
+            let _is_free = buffer.try_reclaim(self.wanted_bytes);
+        }
         if buffer.is_empty() && buffer.capacity() > self.wanted_bytes {
             buffer = BytesMut::new();
         }

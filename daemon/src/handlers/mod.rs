@@ -64,7 +64,6 @@ mod list_partition_reassignments;
 mod metadata;
 mod offset_for_leader_epoch;
 mod produce;
-mod produce_deadlines;
 mod sasl;
 #[cfg(test)]
 mod test_catalog;
@@ -84,7 +83,7 @@ use crate::shard::Shard;
 use crate::shard::memory_budget::Reservation;
 
 pub(crate) use fetch::{ReadAhead, RemoteWaits};
-pub use produce_deadlines::{ProduceDeadlines, expire_produces};
+pub(crate) use produce::{PendingProduces, expire_produces};
 
 /// One request as the connection read it.
 #[derive(Clone, Debug)]
@@ -231,7 +230,8 @@ impl Reply {
     /// Answers with a message of the request's API and version.
     pub fn send<'a, M: ResponseMessage<'a>>(self, response: &M) {
         debug_assert_eq!(M::API.key, self.key, "the answer is of the request's API");
-        match api::encode_response(self.correlation_id, self.version, response) {
+        let encoder = self.connection.encoder();
+        match api::encode_response_into(encoder, self.correlation_id, self.version, response) {
             Ok(frame) => self.send_frame(frame),
             Err(reason) => {
                 error!(api = self.key.name(), version = self.version, %reason, "an answer has no form");

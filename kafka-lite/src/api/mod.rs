@@ -135,7 +135,19 @@ pub fn encode_response<'a, M: ResponseMessage<'a>>(
     version: i16,
     response: &M,
 ) -> Result<EncodedFrame, EncodeError> {
-    let mut encoder = Encoder::new();
+    encode_response_into(Encoder::new(), correlation_id, version, response)
+}
+
+/// As [`encode_response`], into an empty frame of the caller.
+///
+/// # Errors
+/// As there.
+pub fn encode_response_into<'a, M: ResponseMessage<'a>>(
+    mut encoder: Encoder,
+    correlation_id: i32,
+    version: i16,
+    response: &M,
+) -> Result<EncodedFrame, EncodeError> {
     crate::header::encode_response_header(&mut encoder, M::API, version, correlation_id);
     encode_body(encoder, version, response)
 }

@@ -10,7 +10,7 @@
 
 use super::table::{api, structs};
 use crate::error_code::ErrorCode;
-use crate::primitive::{Text, Uuid};
+use crate::primitive::{ShortArray, Text, Uuid};
 
 api! {
     Produce, accepted 3..=13, advertised from 0, flexible from 9,
@@ -26,7 +26,7 @@ structs! {
         acks: i16, 3..;
         /// Milliseconds that the broker may take.
         timeout_ms: i32, 3..;
-        topic_data: Vec<TopicProduceData<'a>>, 3..;
+        topic_data: ShortArray<TopicProduceData<'a>>, 3..;
     }
 
     /// Batches for one topic.
@@ -34,7 +34,7 @@ structs! {
         name: Text<'a>, 3..=12;
         /// All zero is none.
         topic_id: Uuid, 13..;
-        partition_data: Vec<PartitionProduceData<'a>>, 3..;
+        partition_data: ShortArray<PartitionProduceData<'a>>, 3..;
     }
 
     /// Batches for one partition.

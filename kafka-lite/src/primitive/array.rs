@@ -3,20 +3,42 @@
 //! Invariants        1. nothing is allocated before the count was compared with the remaining
 //!                   bytes (by the least size of an element) and with the heap limit.
 
+use smallvec::SmallVec;
+
 use super::decoder::{LengthForm, as_i64};
 use super::{Decoder, Encoder, Wire};
 use crate::error::{DecodeError, EncodeError};
 
+/// An array that mostly has one element, and takes no heap then.
+pub type ShortArray<T> = SmallVec<[T; 1]>;
+
+/// Reads the count of an array of `T` and charges its heap; `None` is null.
+fn checked_count<'a, T: Wire<'a>>(decoder: &mut Decoder<'a>) -> Result<Option<usize>, DecodeError> {
+    let Some(count) = decoder.length(LengthForm::Long)? else {
+        return Ok(None);
+    };
+    let element_bytes_min = T::bytes_min(decoder.version(), decoder.is_flexible()).max(1);
+    if count.saturating_mul(element_bytes_min) > decoder.rest().len() {
+        return Err(decoder.error("a count that fits the remaining bytes", as_i64(count)));
+    }
+    decoder.charge(count, size_of::<T>())?;
+    Ok(Some(count))
+}
+
+fn not_null<T>(value: Option<T>, decoder: &Decoder<'_>) -> Result<T, DecodeError> {
+    value.ok_or_else(|| decoder.error("an array that is not null", -1))
+}
+
+fn encode_all<'a, T: Wire<'a>>(elements: &[T], encoder: &mut Encoder) -> Result<(), EncodeError> {
+    encoder.put_length(Some(elements.len()), LengthForm::Long)?;
+    elements.iter().try_for_each(|one| one.encode(encoder))
+}
+
 impl<'a, T: Wire<'a>> Wire<'a> for Option<Vec<T>> {
     fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
-        let Some(count) = decoder.length(LengthForm::Long)? else {
+        let Some(count) = checked_count::<T>(decoder)? else {
             return Ok(None);
         };
-        let element_bytes_min = T::bytes_min(decoder.version(), decoder.is_flexible()).max(1);
-        if count.saturating_mul(element_bytes_min) > decoder.rest().len() {
-            return Err(decoder.error("a count that fits the remaining bytes", as_i64(count)));
-        }
-        decoder.charge(count, size_of::<T>())?;
         let mut elements = Vec::with_capacity(count);
         for _ in 0..count {
             elements.push(T::decode(decoder)?);
@@ -38,17 +60,34 @@ impl<'a, T: Wire<'a>> Wire<'a> for Option<Vec<T>> {
 
 impl<'a, T: Wire<'a>> Wire<'a> for Vec<T> {
     fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
-        let elements = Option::<Self>::decode(decoder)?;
-        elements.ok_or_else(|| decoder.error("an array that is not null", -1))
+        not_null(Option::<Self>::decode(decoder)?, decoder)
     }
 
     fn encode(&self, encoder: &mut Encoder) -> Result<(), EncodeError> {
-        encoder.put_length(Some(self.len()), LengthForm::Long)?;
-        self.iter().try_for_each(|element| element.encode(encoder))
+        encode_all(self, encoder)
     }
 
     fn bytes_min(version: i16, flexible: bool) -> usize {
         Option::<Self>::bytes_min(version, flexible)
+    }
+}
+
+impl<'a, T: Wire<'a>> Wire<'a> for ShortArray<T> {
+    fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
+        let count = not_null(checked_count::<T>(decoder)?, decoder)?;
+        let mut elements = Self::with_capacity(count);
+        for _ in 0..count {
+            elements.push(T::decode(decoder)?);
+        }
+        Ok(elements)
+    }
+
+    fn encode(&self, encoder: &mut Encoder) -> Result<(), EncodeError> {
+        encode_all(self, encoder)
+    }
+
+    fn bytes_min(version: i16, flexible: bool) -> usize {
+        Vec::<T>::bytes_min(version, flexible)
     }
 }
 

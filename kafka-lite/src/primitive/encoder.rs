@@ -5,6 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::ShortArray;
 use super::decoder::LengthForm;
 use crate::error::EncodeError;
 use crate::limits::SPLICE_BYTES_MIN;
@@ -45,7 +46,7 @@ struct Splice {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EncodedFrame {
     /// The pieces in order, none of them empty; the first starts with the length prefix.
-    pub pieces: Vec<Bytes>,
+    pub pieces: ShortArray<Bytes>,
 }
 
 impl EncodedFrame {
@@ -62,11 +63,29 @@ impl EncodedFrame {
     }
 }
 
+/// The memory of the last small frame: the next one takes it if that frame is gone by then. A frame
+/// that outgrows it moves away, so that no more than a few hundred bytes are kept.
+#[derive(Debug, Default)]
+pub struct FrameMemory(BytesMut);
+
+impl FrameMemory {
+    /// An empty frame in this memory, or in new one while it is in use.
+    pub fn encoder(&mut self) -> Encoder {
+        if !self.0.try_reclaim(CAPACITY_BYTES) {
+            self.0 = BytesMut::with_capacity(CAPACITY_BYTES);
+        }
+        Encoder::with_buffer(self.0.split_off(0))
+    }
+}
+
 impl Encoder {
     /// Creates an empty frame. Header fields come before [`Encoder::set_version`].
     #[must_use]
     pub fn new() -> Self {
-        let mut small = BytesMut::with_capacity(CAPACITY_BYTES);
+        Self::with_buffer(BytesMut::with_capacity(CAPACITY_BYTES))
+    }
+
+    fn with_buffer(mut small: BytesMut) -> Self {
         small.extend_from_slice(&[0; 4]);
         Self {
             small,
@@ -148,7 +167,7 @@ impl Encoder {
         if let Some(prefix) = self.small.first_chunk_mut::<4>() {
             *prefix = total.to_be_bytes();
         }
-        let mut pieces = Vec::with_capacity(2 * self.splices.len() + 1);
+        let mut pieces = ShortArray::with_capacity(2 * self.splices.len() + 1);
         let mut done = 0;
         for Splice { position, bytes } in self.splices {
             if position > done {
@@ -219,7 +238,26 @@ impl Encoder {
 mod tests {
     use bytes::Bytes;
 
-    use super::Encoder;
+    use super::{CAPACITY_BYTES, Encoder, FrameMemory};
+
+    #[test]
+    fn memory_of_a_frame_serves_the_next_only_when_it_is_free_and_small() {
+        let mut memory = FrameMemory::default();
+        let mut frame = |content: &[u8]| {
+            let mut encoder = memory.encoder();
+            encoder.put_slice(content);
+            encoder.finish().unwrap()
+        };
+        let (first, second) = (frame(b"a"), frame(b"b"));
+        assert_eq!(first.to_vec(), b"\0\0\0\x01a");
+        let address = second.pieces[0].as_ptr();
+        drop(second);
+        // Had it gone back to the allocator, this would take it.
+        let _other = Vec::<u8>::with_capacity(CAPACITY_BYTES);
+        assert_eq!(frame(b"c").pieces[0].as_ptr(), address);
+        drop(frame(&[7; 10_000]));
+        assert!(!memory.0.try_reclaim(CAPACITY_BYTES + 1));
+    }
 
     #[test]
     fn large_pieces_are_kept_by_reference_and_small_ones_are_copied() {

@@ -23,9 +23,10 @@ pub(crate) mod sample;
 #[cfg(test)]
 pub(crate) use encoder::LengthPlace;
 
+pub use array::ShortArray;
 pub use bytes::RecordData;
 pub use decoder::Decoder;
-pub use encoder::{EncodedFrame, Encoder};
+pub use encoder::{EncodedFrame, Encoder, FrameMemory};
 pub use string::Text;
 pub use uuid::Uuid;
 

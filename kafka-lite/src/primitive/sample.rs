@@ -122,6 +122,12 @@ impl<T: Sample> Sample for Vec<T> {
     }
 }
 
+impl<T: Sample> Sample for super::ShortArray<T> {
+    fn sample(generator: &mut Generator) -> Self {
+        Vec::sample(generator).into()
+    }
+}
+
 impl<T: Sample> Sample for Option<T> {
     fn sample(generator: &mut Generator) -> Self {
         (generator.below(4) != 0).then(|| T::sample(generator))

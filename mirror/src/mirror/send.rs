@@ -144,7 +144,7 @@ impl Mirror {
                 .or_insert_with(|| TopicProduceData {
                     name: load.topic.as_str().into(),
                     topic_id: load.topic_id,
-                    partition_data: Vec::new(),
+                    ..TopicProduceData::default()
                 });
             topic.partition_data.push(PartitionProduceData {
                 index: load.partition,
@@ -173,6 +173,7 @@ impl Mirror {
         self.settle_usage(now);
         self.turns = self.turns.wrapping_add(1);
         self.last_sent = loads.first().map(|load| load.key);
+        drop(request);
         for load in loads {
             if let Some(lane) = self.lanes.get_mut(&load.key) {
                 lane.handle_sent(load.place);

@@ -5,7 +5,7 @@
 //!                   2. the last block is rewritten with the same bytes in front, never with fewer.
 //! Source            design §4; prototype: copy into aligned staging with the tail block kept.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::iter;
 use std::ops::Range;
 
@@ -28,22 +28,18 @@ impl<D: Disk> Segment<D> {
         start: u32,
         pieces: &[Bytes],
     ) -> Result<(), DiskError> {
-        let kept = self.tail_block(start).await?;
+        let mut kept = self.tail_block(start).await?;
         let position = u64::from(start) - kept.len() as u64;
         let slices = || iter::once(kept.as_slice()).chain(pieces.iter().map(AsRef::as_ref));
         let total_bytes = slices().map(<[u8]>::len).sum();
         let (part_bytes, at_once) = self.part_shape();
         let failure = RefCell::new(None);
-        let tail = Cell::new(Vec::new());
         let starts = iter::successors(Some(0), |from| Some(from + part_bytes));
         let parts = starts.take_while(|from| *from < total_bytes).map(|from| {
-            let (failure, tail) = (&failure, &tail);
+            let failure = &failure;
             async move {
                 let (mut buffer, permit) = self.store.staging().take(self.store.disk()).await;
                 fill(&mut buffer, slices(), from..from + part_bytes);
-                if from + buffer.len() == total_bytes {
-                    tail.set(partial_block(&buffer).to_vec());
-                }
                 buffer.pad_to(BLOCK_BYTES);
                 let position = position + from as u64;
                 let (result, buffer) = self.store.disk().write(file, position, buffer).await;
@@ -53,11 +49,19 @@ impl<D: Disk> Segment<D> {
                 }
             }
         });
-        run_all(parts, at_once).await;
+        if at_once == 1 || total_bytes <= part_bytes {
+            // One after the other needs no heap.
+            for part in parts {
+                part.await;
+            }
+        } else {
+            run_all(parts, at_once).await;
+        }
         if let Some(error) = failure.take() {
             return Err(error);
         }
-        self.state.borrow_mut().tail = Some(tail.take());
+        advance_tail(&mut kept, pieces);
+        self.state.borrow_mut().tail = Some(kept);
         Ok(())
     }
 
@@ -117,30 +121,63 @@ fn fill<'a>(
     slices: impl Iterator<Item = &'a [u8]>,
     range: Range<usize>,
 ) {
-    let mut skipped_bytes = range.start;
-    let mut missing_bytes = range.len();
-    for slice in slices {
-        let (skipped, rest) = slice.split_at(skipped_bytes.min(slice.len()));
-        skipped_bytes -= skipped.len();
-        let (now, _later) = rest.split_at(rest.len().min(missing_bytes));
-        buffer.extend_from_slice(now);
-        missing_bytes -= now.len();
-        if missing_bytes == 0 {
-            return;
-        }
+    for slice in within(slices, range) {
+        buffer.extend_from_slice(slice);
     }
 }
 
-/// What is behind the last whole block.
-fn partial_block(buffer: &AlignedBuffer) -> &[u8] {
-    let bytes = buffer.as_slice();
-    let whole_bytes = bytes.len() & !(BLOCK_BYTES - 1);
-    bytes.get(whole_bytes..).unwrap_or_default()
+/// What the slices, one after the other, hold in the range.
+fn within<'a>(
+    slices: impl Iterator<Item = &'a [u8]>,
+    range: Range<usize>,
+) -> impl Iterator<Item = &'a [u8]> {
+    let (mut skipped_bytes, mut missing_bytes) = (range.start, range.len());
+    slices.map(move |slice| {
+        let (skipped, rest) = slice.split_at(skipped_bytes.min(slice.len()));
+        skipped_bytes -= skipped.len();
+        let (now, _later) = rest.split_at(rest.len().min(missing_bytes));
+        missing_bytes -= now.len();
+        now
+    })
+}
+
+/// Makes `tail`, what is behind the last whole block of a file, that of the file with the pieces.
+fn advance_tail(tail: &mut Vec<u8>, pieces: &[Bytes]) {
+    let added_bytes: usize = pieces.iter().map(Bytes::len).sum();
+    let tail_bytes = (tail.len() + added_bytes) & (BLOCK_BYTES - 1);
+    if tail.len() + added_bytes >= BLOCK_BYTES {
+        tail.clear();
+    }
+    tail.reserve_exact(tail_bytes - tail.len());
+    let range = added_bytes.saturating_sub(tail_bytes)..added_bytes;
+    for slice in within(pieces.iter().map(AsRef::as_ref), range) {
+        tail.extend_from_slice(slice);
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{AlignedBuffer, fill};
+    use super::{AlignedBuffer, BLOCK_BYTES, Bytes, advance_tail, fill};
+
+    #[test]
+    fn the_tail_is_what_the_file_has_behind_its_last_whole_block() {
+        let (mut file, mut tail) = (Vec::new(), Vec::new());
+        let mut content = (0..251_u8).cycle();
+        for lengths in [
+            [16, 100],
+            [0, 7],
+            [3970, 3],
+            [9000, 5],
+            [16, 4080],
+            [1, 3300],
+        ] {
+            let pieces: [Bytes; 2] = lengths.map(|length| content.by_ref().take(length).collect());
+            file.extend(pieces.concat());
+            advance_tail(&mut tail, &pieces);
+            assert_eq!(tail, file[file.len() & !(BLOCK_BYTES - 1)..], "{lengths:?}");
+            assert!(tail.capacity() <= BLOCK_BYTES);
+        }
+    }
 
     #[test]
     fn a_part_ends_where_the_next_one_begins() {

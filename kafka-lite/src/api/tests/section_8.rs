@@ -343,11 +343,11 @@ fn produced_records_are_a_part_of_the_frame() {
         records: Some(&[5; 300]),
     };
     let topic = TopicProduceData {
-        partition_data: vec![partition],
+        partition_data: [partition].into(),
         ..TopicProduceData::default()
     };
     let request = ProduceRequest {
-        topic_data: vec![topic],
+        topic_data: [topic].into(),
         ..ProduceRequest::default()
     };
     let frame = Bytes::from(encode_request(1, None, 9, &request).unwrap().to_vec());

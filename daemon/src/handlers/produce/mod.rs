@@ -1,27 +1,29 @@
 //! Produce: batches go to their partitions in order, the answer waits for what `acks` asks.
 //!
-//! What it is        the fan-out to partitions and shards, and the collection of their outcomes.
+//! What it is        the fan-out to partitions and shards.
 //! Invariants        1. all appends of a request are queued before [`handle`] returns, so that a
 //!                   connection's requests reach a partition in their order. 2. one message per
 //!                   other shard. 3. the answer leaves when every partition has told its outcome,
 //!                   or the time that the client gives is over.
 //! Source            Kafka 4.x Produce 3–13; acks=0 has no answer, its faults close the connection.
+//! Reading order     [`handle`], [`outcomes`], [`pending`].
 
-use std::cell::{Cell, RefCell};
+mod outcomes;
+mod pending;
+
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::api::decode_body;
-use kafka_lite::api::produce::{
-    BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
-    ProduceResponse, TopicProduceResponse,
-};
+use kafka_lite::api::produce::ProduceRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use storage::disk::Clock;
 
-use super::produce_deadlines::{self, Expire};
+use self::outcomes::Outcomes;
+pub(crate) use self::pending::{PendingProduces, expire_produces};
 use super::{Reply, RequestContext};
 use crate::controller;
 use crate::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult, Author};
@@ -42,31 +44,19 @@ struct RemoteAppend {
     batch: Bytes,
 }
 
-/// The answer of one request, filled as the outcomes come.
-struct Outcomes {
-    response: RefCell<ProduceResponse<'static>>,
-    /// Places in the request at which its topics begin, without the first.
-    topic_places: Vec<usize>,
-    remaining: Cell<usize>,
-    reply: RefCell<Option<Reply>>,
-    wants_answer: bool,
-}
-
 /// Takes a Produce request.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     let body: ProduceRequest<'_> = match decode_body(request.version, request.body()) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
-    let outcomes = Outcomes::new(&body, reply);
+    let deadline = pending::deadline(shard.clock().now(), body.timeout_ms);
+    let outcomes = shard.state().pending_produces().add(deadline);
+    outcomes.begin(&body, reply);
     let now_ms = shard.wall_clock_ms();
     let remote = append_all(shard, request, &body, now_ms, &outcomes);
     for (owner, appends) in remote {
         send_to(shard, owner, appends, (request.version, now_ms), &outcomes);
-    }
-    if !outcomes.is_answered() {
-        let deadline = produce_deadlines::deadline(shard.clock().now(), body.timeout_ms);
-        shard.state().produce_deadlines().add(deadline, &outcomes);
     }
     // The guard of the count: without it the last local append could answer too early.
     outcomes.count_down();
@@ -206,130 +196,6 @@ fn send_to(
             outcomes.handle_append(place, result);
         }
     }));
-}
-
-impl Outcomes {
-    fn new(body: &ProduceRequest<'_>, reply: Reply) -> Rc<Self> {
-        let (mut topic_places, mut count) = (Vec::new(), 0);
-        for (number, topic) in body.topic_data.iter().enumerate() {
-            if number > 0 {
-                topic_places.push(count);
-            }
-            count += topic.partition_data.len();
-        }
-        let responses = body.topic_data.iter().map(|topic| TopicProduceResponse {
-            name: topic.name.clone().into_owned().into(),
-            topic_id: topic.topic_id,
-            partition_responses: topic.partition_data.iter().map(untold).collect(),
-        });
-        Rc::new(Self {
-            response: RefCell::new(ProduceResponse {
-                responses: responses.collect(),
-                ..ProduceResponse::default()
-            }),
-            topic_places,
-            remaining: Cell::new(count + 1),
-            reply: RefCell::new(Some(reply)),
-            wants_answer: body.acks != 0,
-        })
-    }
-
-    /// The part of the answer that belongs to the batch at `place` of the request.
-    fn partition_at<'a>(
-        &self,
-        response: &'a mut ProduceResponse<'static>,
-        place: usize,
-    ) -> Option<&'a mut PartitionProduceResponse<'static>> {
-        let topic = self.topic_places.partition_point(|first| *first <= place);
-        let first_places = self.topic_places.get(..topic)?;
-        let first = first_places.last().copied().unwrap_or(0);
-        let topic = response.responses.get_mut(topic)?;
-        topic.partition_responses.get_mut(place - first)
-    }
-
-    fn count_down(&self) {
-        let remaining = self.remaining.get() - 1;
-        self.remaining.set(remaining);
-        if remaining == 0 {
-            self.answer();
-        }
-    }
-
-    /// Whether only the guard of the count is left.
-    fn is_answered(&self) -> bool {
-        self.remaining.get() <= 1
-    }
-
-    fn answer(&self) {
-        let Some(reply) = self.reply.borrow_mut().take() else {
-            return;
-        };
-        let response = self.response.take();
-        if self.wants_answer {
-            return reply.send(&response);
-        }
-        let topics = response.responses.iter();
-        let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
-        // What is still on its way to a slow disk was not refused.
-        let is_refused = |partition: &PartitionProduceResponse<'_>| {
-            !matches!(
-                partition.error_code,
-                ErrorCode::None | ErrorCode::RequestTimedOut
-            )
-        };
-        if partitions.any(is_refused) {
-            return reply.close("a batch without acknowledgement was refused");
-        }
-        reply.send_nothing();
-    }
-}
-
-impl Expire for Outcomes {
-    /// Partitions without an outcome say since the beginning that the time is over.
-    fn expire(&self) {
-        self.answer();
-    }
-}
-
-impl AppendObserver for Outcomes {
-    fn handle_append(&self, place: usize, result: AppendResult) {
-        let mut response = self.response.borrow_mut();
-        if let Some(partition) = self.partition_at(&mut response, place) {
-            tell(partition, result);
-        }
-        drop(response);
-        self.count_down();
-    }
-}
-
-/// What is answered for a partition whose outcome does not come in time.
-fn untold(partition: &PartitionProduceData<'_>) -> PartitionProduceResponse<'static> {
-    PartitionProduceResponse {
-        index: partition.index,
-        error_code: ErrorCode::RequestTimedOut,
-        base_offset: -1,
-        ..PartitionProduceResponse::default()
-    }
-}
-
-fn tell(partition: &mut PartitionProduceResponse<'static>, result: AppendResult) {
-    match result {
-        Ok(appended) => {
-            partition.error_code = ErrorCode::None;
-            partition.base_offset = appended.base_offset;
-            partition.log_append_time_ms = appended.log_append_time_ms;
-            partition.log_start_offset = Some(appended.log_start_offset);
-        }
-        Err(fault) => {
-            let record_error = |(batch_index, message)| BatchIndexAndErrorMessage {
-                batch_index,
-                batch_index_error_message: Some(String::into(message)),
-            };
-            partition.error_code = fault.error;
-            partition.record_errors = fault.record_errors.into_iter().map(record_error).collect();
-            partition.error_message = fault.message.map(String::into);
-        }
-    }
 }
 
 /// Outcomes by place in the request.
