@@ -90,6 +90,15 @@ const _: () = assert!(FETCH_SESSIONS_MAX <= FETCH_SESSION_PARTITIONS_MAX);
 /// Bytes of one config value; longer ones are refused with INVALID_CONFIG.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 4_096;
 
+/// Bytes that the configs of all topics may have together, for each partition that the cluster may
+/// have: five ordinary configs. At the bound, a new topic with configs and an alteration that makes
+/// them larger are refused with POLICY_VIOLATION.
+pub const CONFIG_BYTES_PER_PARTITION: usize = 512;
+
+/// Bytes counted for a config besides its name and value. The first node of a topic's map is not
+/// counted: the number of partitions bounds those.
+pub const CONFIG_OVERHEAD_BYTES: usize = 64;
+
 /// Bytes that a batch of the broker's own may always have, as in Kafka's metadata log; a larger one
 /// is refused unless `max.message.bytes` allows it. A small `message.max.bytes` does not count.
 pub const INTERNAL_BATCH_BYTES_MAX: u32 = 8 << 20;

@@ -178,7 +178,7 @@ fn plan(
     let layers = catalog
         .view()
         .layers(context.node_id, &context.static_configs);
-    let planner = Planner::new(catalog, layers);
+    let mut planner = Planner::new(catalog, layers).with_partitions_max(context.partitions_max);
     let (mut seen, mut repeated) = (BTreeSet::new(), BTreeSet::new());
     let key = |resource: &Wanted| (resource.resource_type, resource.resource_name.clone());
     for resource in wanted {
@@ -191,7 +191,7 @@ fn plan(
         if repeated.contains(&key(resource)) {
             return Some(refusal("Each resource must appear at most once."));
         }
-        match plan_one(&planner, resource, others) {
+        match plan_one(&mut planner, resource, others) {
             Ok(command) => {
                 commands.push(command);
                 None
@@ -204,7 +204,7 @@ fn plan(
 }
 
 fn plan_one(
-    planner: &Planner<'_>,
+    planner: &mut Planner<'_>,
     resource: &Wanted,
     others: Others,
 ) -> Result<Command, CatalogFault> {

@@ -7,6 +7,7 @@
 //!                   2. every topic has a partition and every partition a replica.
 //!                   3. the load per shard is the number of replicas that live there.
 //!                   4. producer ids are never handed out twice.
+//!                   5. the bytes of configs are those of all topics; only plans are bounded.
 //! Source            design §5 "Controller".
 
 use std::collections::BTreeMap;
@@ -115,6 +116,8 @@ pub struct Catalog {
     collisions: BTreeMap<String, Arc<str>>,
     /// Replicas per place.
     load: BTreeMap<Replica, u64>,
+    /// Of all topics, by [`config_bytes`].
+    config_bytes: usize,
 }
 
 impl Default for Catalog {
@@ -136,11 +139,13 @@ impl Catalog {
             current: Arc::new(snapshot),
             collisions: BTreeMap::new(),
             load: BTreeMap::new(),
+            config_bytes: 0,
         };
         let topics: Vec<Arc<Topic>> = catalog.current.topics().cloned().collect();
         for topic in topics {
             catalog.note_name(&topic.name);
             catalog.note_load(&topic.partitions, 1);
+            catalog.config_bytes += config_bytes(&topic.configs);
         }
         catalog
     }
@@ -193,6 +198,10 @@ impl Catalog {
         &self.load
     }
 
+    pub(super) fn config_bytes(&self) -> usize {
+        self.config_bytes
+    }
+
     /// Returns the topic whose name collides with this one.
     pub(super) fn collision(&self, name: &str) -> Option<&Arc<str>> {
         self.collisions.get(&collision_key(name)?)
@@ -227,6 +236,8 @@ impl Catalog {
         assert_eq!(keyed, self.collisions.len(), "invariant 1");
         assert_eq!(load, self.load, "invariant 3");
         assert_eq!(partitions_count, view.partitions_count, "invariant 2");
+        let bytes = view.topics().map(|topic| config_bytes(&topic.configs));
+        assert_eq!(bytes.sum::<usize>(), self.config_bytes, "invariant 5");
     }
 
     fn register_node(&mut self, node: &NodeRegistration) -> Applied {
@@ -257,6 +268,7 @@ impl Catalog {
             partitions_made_at: self.current.version,
         });
         self.note_name(&topic.name);
+        self.config_bytes += config_bytes(configs);
         self.note_load(partitions, 1);
         let change = self.change();
         change.partitions_count += partitions.len();
@@ -274,6 +286,7 @@ impl Catalog {
         change.names.remove(topic.name.as_bytes());
         change.partitions_count -= topic.partitions.len();
         self.note_load(&topic.partitions, -1);
+        self.config_bytes -= config_bytes(&topic.configs);
         if let Some(key) = collision_key(&topic.name) {
             self.collisions.remove(&key);
         }
@@ -317,7 +330,10 @@ impl Catalog {
     ) -> Result<Applied, CatalogFault> {
         let topic = self.existing(topic_id)?;
         let edit = |topic: &mut Topic| apply_edits(Arc::make_mut(&mut topic.configs), edits);
-        Ok(Applied::TopicConfigsAltered(self.replace(&topic, edit)))
+        let altered = self.replace(&topic, edit);
+        self.config_bytes -= config_bytes(&topic.configs);
+        self.config_bytes += config_bytes(&altered.configs);
+        Ok(Applied::TopicConfigsAltered(altered))
     }
 
     fn alter_broker_configs(&mut self, node_id: Option<i32>, edits: &[ConfigEdit]) -> Applied {
@@ -387,6 +403,14 @@ impl Catalog {
             }
         }
     }
+}
+
+/// Bytes that are counted for the configs of one topic.
+pub(super) fn config_bytes(configs: &ConfigMap) -> usize {
+    configs
+        .iter()
+        .map(|(name, value)| limits::CONFIG_OVERHEAD_BYTES + name.len() + value.len())
+        .sum()
 }
 
 /// Checks what a command from the log must have (invariant 2).

@@ -8,20 +8,22 @@ use std::sync::Arc;
 use super::Planner;
 use crate::catalog::command::Command;
 use crate::catalog::snapshot::Topic;
-use crate::catalog::state::CatalogFault;
+use crate::catalog::state::{CatalogFault, config_bytes};
 use crate::error_code::ErrorCode;
+use crate::limits;
 use crate::topic_config::{
-    ConfigChange, ConfigEdit, alter_broker_configs, alter_topic_configs, replace_broker_configs,
-    replace_topic_configs,
+    ConfigChange, ConfigEdit, ConfigMap, alter_broker_configs, alter_topic_configs, apply_edits,
+    replace_broker_configs, replace_topic_configs,
 };
 
 impl Planner<'_> {
     /// Plans an IncrementalAlterConfigs of a topic.
     ///
     /// # Errors
-    /// UNKNOWN_TOPIC_OR_PARTITION, INVALID_CONFIG, INVALID_REQUEST.
+    /// UNKNOWN_TOPIC_OR_PARTITION, INVALID_CONFIG, INVALID_REQUEST; POLICY_VIOLATION when the
+    /// configs of all topics would grow beyond their memory.
     pub fn alter_topic_configs(
-        &self,
+        &mut self,
         name: &str,
         changes: &[ConfigChange<'_>],
     ) -> Result<Command, CatalogFault> {
@@ -30,7 +32,7 @@ impl Planner<'_> {
             .topic(name)
             .ok_or_else(CatalogFault::unknown_topic)?;
         let edits = alter_topic_configs(&topic.configs, changes, &self.layers)?;
-        config_command(topic, edits)
+        self.planned_edits(topic, edits)
     }
 
     /// Plans an AlterConfigs of a topic: what is not named goes back to its default.
@@ -38,7 +40,7 @@ impl Planner<'_> {
     /// # Errors
     /// As [`Planner::alter_topic_configs`].
     pub fn replace_topic_configs(
-        &self,
+        &mut self,
         name: &str,
         configs: &[(&str, Option<&str>)],
     ) -> Result<Command, CatalogFault> {
@@ -47,7 +49,7 @@ impl Planner<'_> {
             .topic(name)
             .ok_or_else(CatalogFault::unknown_topic)?;
         let edits = replace_topic_configs(&topic.configs, configs, &self.layers)?;
-        config_command(topic, edits)
+        self.planned_edits(topic, edits)
     }
 
     /// Plans an IncrementalAlterConfigs of one broker, or with `None` of all.
@@ -78,6 +80,39 @@ impl Planner<'_> {
         let current = self.view().broker_configs(node_id);
         let edits = replace_broker_configs(current, configs, &self.layers)?;
         Ok(Command::AlterBrokerConfigs { node_id, edits })
+    }
+
+    /// Notes planned edits and makes their command. What they free is room for later requests.
+    fn planned_edits(
+        &mut self,
+        topic: &Arc<Topic>,
+        edits: Vec<ConfigEdit>,
+    ) -> Result<Command, CatalogFault> {
+        let growth_bytes = self.check_config_room(&topic.configs, &edits)?;
+        let command = config_command(topic, edits)?;
+        self.planned_config_bytes += growth_bytes;
+        Ok(command)
+    }
+
+    /// Returns the bytes that edits add, if they fit. Those that add none fit whatever is held.
+    pub(super) fn check_config_room(
+        &self,
+        current: &ConfigMap,
+        edits: &[ConfigEdit],
+    ) -> Result<usize, CatalogFault> {
+        let mut edited = current.clone();
+        apply_edits(&mut edited, edits);
+        let growth_bytes = config_bytes(&edited).saturating_sub(config_bytes(current));
+        let present_bytes = self.catalog.config_bytes() + self.planned_config_bytes;
+        let bytes_max = self.partitions_max * limits::CONFIG_BYTES_PER_PARTITION;
+        if growth_bytes == 0 || present_bytes + growth_bytes <= bytes_max {
+            return Ok(growth_bytes);
+        }
+        let message = format!(
+            "The configs of all topics may take {bytes_max} bytes of the broker's memory; they \
+             take {present_bytes}, and {growth_bytes} more were asked for."
+        );
+        Err(CatalogFault::new(ErrorCode::PolicyViolation, message))
     }
 
     fn check_node(&self, node_id: Option<i32>) -> Result<(), CatalogFault> {

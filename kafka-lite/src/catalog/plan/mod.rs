@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{Command, PartitionAssignment, Replica, TopicId};
 use super::snapshot::{CatalogSnapshot, Topic};
-use super::state::{Catalog, CatalogFault};
+use super::state::{Catalog, CatalogFault, config_bytes};
 use super::topic_name::{
     METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC,
     check_topic_name, collision_key, is_internal,
@@ -61,6 +61,7 @@ pub struct Planner<'a> {
     planned_names: BTreeSet<String>,
     planned_keys: BTreeMap<String, String>,
     planned_partitions: usize,
+    planned_config_bytes: usize,
     partitions_max: usize,
 }
 
@@ -75,11 +76,13 @@ impl<'a> Planner<'a> {
             planned_names: BTreeSet::new(),
             planned_keys: BTreeMap::new(),
             planned_partitions: 0,
+            planned_config_bytes: 0,
             partitions_max: limits::PARTITIONS_MAX,
         }
     }
 
-    /// Lowers the number of partitions that all topics may have, to what the memory allows.
+    /// Lowers the number of partitions that all topics may have, to what the memory allows, and
+    /// with it the bytes of their configs ([`limits::CONFIG_BYTES_PER_PARTITION`]).
     #[must_use]
     pub fn with_partitions_max(mut self, partitions_max: usize) -> Self {
         self.partitions_max = partitions_max.min(limits::PARTITIONS_MAX);
@@ -124,6 +127,7 @@ impl<'a> Planner<'a> {
             return Err(CatalogFault::new(ErrorCode::InvalidTopicException, message));
         }
         let edits = replace_topic_configs(&ConfigMap::new(), topic.configs, &self.layers)?;
+        self.check_config_room(&ConfigMap::new(), &edits)?;
         let partitions = if topic.assignments.is_empty() {
             self.choose_partitions(topic)?
         } else {
@@ -440,6 +444,7 @@ impl<'a> Planner<'a> {
         self.planned_partitions += partitions.len();
         let mut configs = ConfigMap::new();
         apply_edits(&mut configs, edits);
+        self.planned_config_bytes += config_bytes(&configs);
         Command::CreateTopic {
             name: name.to_owned(),
             topic_id,

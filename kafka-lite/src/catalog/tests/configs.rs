@@ -92,3 +92,60 @@ fn configs_of_topics_and_brokers_change_with_a_version() {
         assert_eq!(code(absent), ErrorCode::UnknownTopicOrPartition);
     });
 }
+
+fn bounded(catalog: &Catalog, partitions_max: usize) -> Planner<'_> {
+    let layers = catalog.view().layers(1, const { &ConfigMap::new() });
+    Planner::new(catalog, layers).with_partitions_max(partitions_max)
+}
+
+#[test]
+fn configs_of_all_topics_are_bounded_together_and_may_always_shrink() {
+    let long = "0".repeat(4_000);
+    let configs = &[("retention.ms", Some(&*long))];
+    let large = |name| NewTopic {
+        configs,
+        ..new_topic(name)
+    };
+    let mut catalog = catalog(1);
+    let mut planner = bounded(&catalog, 10);
+    planner.create_topic(&large("a"), id(1)).unwrap();
+    let fault = planner.create_topic(&large("b"), id(2)).unwrap_err();
+    assert!(fault.message.contains("may take 5120 bytes"), "{fault}");
+
+    create(&mut catalog, &new_topic("a"), 1);
+    create(&mut catalog, &new_topic("b"), 2);
+    let mut planner = bounded(&catalog, 10);
+    let grown = planner.replace_topic_configs("a", configs).unwrap();
+    let refused = planner.replace_topic_configs("b", configs);
+    assert_eq!(code(refused), ErrorCode::PolicyViolation);
+    catalog.apply(&grown);
+
+    // Above the bound, as after a start with less memory.
+    create(&mut catalog, &large("c"), 3);
+    let mut planner = bounded(&catalog, 10);
+    planner.create_topic(&large("d"), id(4)).unwrap_err();
+    planner.create_topic(&new_topic("d"), id(4)).unwrap();
+    let shrunk = planner.replace_topic_configs("a", &[("retention.ms", Some("1"))]);
+    let deleted = planner.delete_topic("c");
+    catalog.apply(&shrunk.unwrap());
+    catalog.apply(&deleted.unwrap());
+    catalog.check_invariants();
+    let fitting = bounded(&catalog, 10).create_topic(&large("d"), id(4));
+    assert_eq!(code(fitting), ErrorCode::None);
+}
+
+#[test]
+fn every_topic_has_room_for_five_ordinary_configs() {
+    let configs = &[
+        ("cleanup.policy", Some("compact,delete")),
+        ("max.message.bytes", Some("2000000")),
+        ("message.timestamp.type", Some("LogAppendTime")),
+        ("retention.bytes", Some("1073741824")),
+        ("retention.ms", Some("604800000")),
+    ];
+    let topic = NewTopic {
+        configs,
+        ..new_topic("t")
+    };
+    bounded(&catalog(1), 1).create_topic(&topic, id(1)).unwrap();
+}

@@ -59,7 +59,7 @@ fn the_offsets_topic_is_the_brokers() {
             code(planner.delete_topic(OFFSETS_TOPIC)),
             ErrorCode::InvalidTopicException
         );
-        let set = |name, value| {
+        let mut set = |name, value| {
             let operation = ConfigOperation::Set;
             let change = ConfigChange {
                 name,
