@@ -165,6 +165,10 @@ pub const PRODUCE_ANSWER_KEPT_PARTITIONS: usize = 8;
 /// wake-up answers many.
 pub const FETCH_WAIT_STEP_MAX: Duration = Duration::from_millis(32);
 
+/// Least time between two lines of a shard that say that groups have no room: consumers commit
+/// every few seconds.
+pub const GROUP_FULL_TOLD_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Pause before groups are read again that could not be read for a shortage that passes.
 pub const GROUP_LOAD_PAUSE: Duration = Duration::from_secs(1);
 
