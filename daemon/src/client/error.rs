@@ -6,6 +6,7 @@
 use std::io;
 
 use kafka_lite::api::ApiKey;
+use kafka_lite::catalog::is_internal;
 use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::error_code::ErrorCode;
 use thiserror::Error;
@@ -138,6 +139,13 @@ pub fn check(
     Err(ClientError::refused(subject(), code, message))
 }
 
+/// Words for a refused write to a topic of the broker itself: its code is that of a bad name.
+#[must_use]
+pub fn internal_topic_words(topic: &str, code: ErrorCode) -> Option<&'static str> {
+    (code == ErrorCode::InvalidTopicException && is_internal(topic))
+        .then_some("the topic is internal: only the broker writes to it and trims it")
+}
+
 /// Whether the code says that someone else leads or coordinates by now, or nobody yet.
 #[must_use]
 pub fn is_stale_metadata(code: ErrorCode) -> bool {
@@ -195,7 +203,7 @@ fn meaning(code: ErrorCode) -> &'static str {
 }
 
 /// Codes that users meet; others stand for themselves.
-const MEANINGS: [(ErrorCode, &str); 32] = [
+const MEANINGS: [(ErrorCode, &str); 34] = [
     (
         ErrorCode::OffsetOutOfRange,
         "the offset is not in the range that the broker keeps",
@@ -284,6 +292,15 @@ const MEANINGS: [(ErrorCode, &str); 32] = [
         ErrorCode::UnsupportedCompressionType,
         "the codec is not supported",
     ),
+    (
+        ErrorCode::InvalidCommitOffsetSize,
+        "the broker's memory for groups is used up (delete unused groups or raise its --memory), \
+         or the commit is too large; see its log",
+    ),
+    (
+        ErrorCode::GroupMaxSizeReached,
+        "the broker's memory for groups is used up, or the group is full; see its log",
+    ),
     (ErrorCode::NonEmptyGroup, "the group has members"),
     (ErrorCode::GroupIdNotFound, "there is no such group"),
     (
@@ -307,7 +324,15 @@ const MEANINGS: [(ErrorCode, &str); 32] = [
 
 #[cfg(test)]
 mod tests {
-    use super::{ClientError, ErrorCode};
+    use super::{ClientError, ErrorCode, internal_topic_words, meaning};
+
+    #[test]
+    fn codes_whose_names_mislead_are_explained() {
+        assert!(meaning(ErrorCode::InvalidCommitOffsetSize).contains("memory for groups"));
+        let words = |topic| internal_topic_words(topic, ErrorCode::InvalidTopicException);
+        assert!(words("__consumer_offsets").is_some());
+        assert_eq!(words("a b"), None);
+    }
 
     #[test]
     fn a_refusal_names_subject_code_and_message_in_one_line() {

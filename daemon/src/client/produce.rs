@@ -21,7 +21,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Compression, RecordHeader};
 
 use super::cluster::{Cluster, RESOURCE_TOPIC, Topic};
-use super::error::{ClientError, check};
+use super::error::{ClientError, check, internal_topic_words};
 use super::limits::{
     BATCH_BYTES_MAX, RECORD_OVERHEAD_BYTES_MAX, REQUEST_TIMEOUT, ROUND_BYTES_MAX, ROUND_RECORDS_MAX,
 };
@@ -230,8 +230,9 @@ impl Producer {
         for (leader, batches) in self.by_leader(batches, stored)? {
             let request = self.request(&batches);
             let node = cluster.node(leader)?;
+            let explain = |error| with_size(error, &batches);
             if self.options.acks == 0 {
-                node.tell(PRODUCE_VERSION, &request)?;
+                node.tell(PRODUCE_VERSION, &request).map_err(explain)?;
                 stored.extend(
                     batches
                         .iter()
@@ -239,7 +240,8 @@ impl Producer {
                 );
                 continue;
             }
-            let answer = node.call_up_to(PRODUCE_VERSION, self.options.timeout, &request)?;
+            let answer = node.call_up_to(PRODUCE_VERSION, self.options.timeout, &request);
+            let answer = answer.map_err(explain)?;
             let response: ProduceResponse<'_> = answer.read()?;
             let partitions = response.responses.iter();
             let mut failure = None;
@@ -306,6 +308,7 @@ impl Producer {
         let words = result.record_errors.first();
         let words = words.and_then(|error| error.batch_index_error_message.as_deref());
         let words = result.error_message.as_deref().or(words);
+        let words = words.or(internal_topic_words(&self.topic.name, result.error_code));
         check(result.error_code, words, || self.name_of(result.index))?;
         Ok((Some(result.base_offset), result.log_append_time_ms))
     }
@@ -313,4 +316,19 @@ impl Producer {
     fn name_of(&self, partition: i32) -> String {
         TopicPartition::new(&self.topic.name, partition).to_string()
     }
+}
+
+/// A broker closes the connection at a request above its limit and cannot say why. That is a likely
+/// reason where more was sent than one ordinary batch.
+fn with_size(mut error: ClientError, batches: &[(i32, &[u8])]) -> ClientError {
+    let bytes: usize = batches.iter().map(|(_, batch)| batch.len()).sum();
+    if let ClientError::Lost { reason, .. } = &mut error
+        && bytes > BATCH_BYTES_MAX
+    {
+        *reason = format!(
+            "{reason}; the request had {bytes} bytes of records, which may be more than \
+             socket.request.max.bytes of the broker"
+        );
+    }
+    error
 }

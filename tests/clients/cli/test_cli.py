@@ -160,6 +160,7 @@ def test_alter_changes_settings_and_partitions(sluice, table, topic):
     fewer = sluice("topic", "alter", name, "--partitions", 1, code=1)
     assert f"topic {name}: INVALID_PARTITIONS: " in fewer.stderr
     sluice("topic", "alter", name, code=2)
+    assert "no setting nope" in sluice("topic", "alter", name, "-d", "nope", code=1).stderr
 
 
 def test_trim_by_offset_by_time_and_to_the_end(sluice, table, topic, records):
@@ -667,3 +668,8 @@ def test_a_terminal_shows_how_far_long_work_is_where_its_output_goes_elsewhere(
         process.wait()
         os.close(near)
     assert (b"2 records, 9 B, " in shown) != bool(silence), shown
+
+
+def test_a_record_that_is_too_large_names_the_limit(sluice, topic):
+    refused = sluice("produce", topic(), text="x" * 10_000_000, code=1).stderr
+    assert "socket.request.max.bytes" in refused or "MESSAGE_TOO_LARGE" in refused

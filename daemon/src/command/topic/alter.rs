@@ -4,6 +4,9 @@ use clap::Args;
 use kafka_lite::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
 };
+use kafka_lite::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+};
 use kafka_lite::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
@@ -70,12 +73,42 @@ impl AlterArguments {
             .for_each(&self.names, columns, "altered", |cluster, name| {
                 cluster.at_controller(|controller| {
                     if has_configs {
+                        self.check_deleted(controller, name)?;
                         self.alter_configs(controller, name)?;
                     }
                     self.partitions
                         .map_or(Ok(()), |count| create_partitions(controller, name, count))
                 })
             })
+    }
+
+    /// Brokers delete a setting that does not exist without a word, which hides a typing error.
+    fn check_deleted(&self, controller: &mut Connection, name: &str) -> Result<(), ClientError> {
+        if self.delete.is_empty() {
+            return Ok(());
+        }
+        let request = DescribeConfigsRequest {
+            resources: vec![DescribeConfigsResource {
+                resource_type: RESOURCE_TOPIC,
+                resource_name: name.into(),
+                configuration_keys: None,
+            }],
+            ..DescribeConfigsRequest::default()
+        };
+        let answer = controller.call(&request)?;
+        let response: DescribeConfigsResponse<'_> = answer.read()?;
+        let result = response.results.first();
+        let result = result.ok_or_else(|| missing_topic(name))?;
+        check(result.error_code, result.error_message.as_deref(), || {
+            format!("topic {name}")
+        })?;
+        let is_known = |key: &str| result.configs.iter().any(|config| &*config.name == key);
+        let unknown = self.delete.iter().find(|key| !is_known(key));
+        unknown.map_or(Ok(()), |key| {
+            Err(ClientError::Other(format!(
+                "topic {name}: there is no setting {key}; `sluice topic describe` lists them"
+            )))
+        })
     }
 
     fn alter_configs(&self, controller: &mut Connection, name: &str) -> Result<(), ClientError> {

@@ -8,7 +8,7 @@ use kafka_lite::api::delete_records::{
 };
 use serde_json::json;
 
-use crate::client::error::check;
+use crate::client::error::{check, internal_topic_words};
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::offsets::{TopicPartition, Wanted, by_leader, list_same};
 use crate::client::{ClientError, Cluster};
@@ -114,7 +114,8 @@ fn trim(cluster: &mut Cluster, one: &TopicPartition, offset: i64) -> Result<i64,
         let answer = cluster.node(leader)?.call(&request)?;
         let response: DeleteRecordsResponse<'_> = answer.read()?;
         for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            check(result.error_code, None, || {
+            let words = internal_topic_words(&one.topic, result.error_code);
+            check(result.error_code, words, || {
                 format!("{one}, offset {offset}")
             })?;
             start = result.low_watermark;
