@@ -102,6 +102,8 @@ fn requests_of_every_key_and_version_survive_the_oracle() {
     every_version(|key, version, seed| {
         let request = Request::sample(key, &mut Generator::new(seed, version));
         let frame = request.encode(7, Some("oracle"), version).unwrap().to_vec();
+        // Once more, behind the frame: it is compared with a request that borrows from that.
+        let request = Request::sample(key, &mut Generator::new(seed, version));
         let (header, body) = RequestHeader::decode(&frame[4..]).unwrap();
         assert_eq!(header.support(), Support::Supported(key));
         let header_version = key.table().request_header_version(version);
