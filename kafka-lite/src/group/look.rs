@@ -221,6 +221,13 @@ impl Coordinator {
         let fits = |filter: &[String], word: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(word))
         };
+        // A filter may be long: it is read once for each state, not for each group.
+        let is_type_wanted = fits(types, CLASSIC_GROUP_TYPE);
+        let mut wanted_states = BTreeMap::new();
+        let mut is_wanted = |state: GroupState| {
+            let known = wanted_states.entry(state.to_string());
+            *known.or_insert_with_key(|word| fits(states, word))
+        };
         let error = self
             .is_loading()
             .then_some(GroupError::CoordinatorLoadInProgress);
@@ -228,8 +235,7 @@ impl Coordinator {
             .groups
             .values()
             .filter(|group| self.check_partition(&group.id).is_ok())
-            .filter(|group| fits(states, &group.state.to_string()))
-            .filter(|_| fits(types, CLASSIC_GROUP_TYPE))
+            .filter(|group| is_type_wanted && is_wanted(group.state))
             .map(|group| ListedGroup {
                 group_id: group.id.to_string(),
                 protocol_type: group.protocol_type.clone().unwrap_or_default(),
