@@ -131,6 +131,11 @@ const _: () = assert!(STOP_DRAIN_TIMEOUT.as_secs() < STOP_TIMEOUT.as_secs());
 const _: () = assert!(READ_BUFFER_IDLE_BYTES <= READ_BUFFER_BYTES);
 const _: () = assert!(ANSWER_LOOKS_MAX_CROWDED < ANSWER_LOOKS_MAX);
 
+/// Elements that all arrays of one request may have, for each partition that the node has room for:
+/// every topic with its partition, or with seven configs. An element of a few bytes takes up to 450
+/// until it is answered. Beyond it: the connection is closed, and the log says so.
+pub const REQUEST_ELEMENTS_PER_PARTITION: u64 = 8;
+
 /// Answers without records up to this size, in bytes, are built without asking for memory: a
 /// connection has two of them at most, and nobody's metadata shall wait for clients that do not
 /// read.

@@ -20,6 +20,9 @@ pub struct DecodeError {
 }
 
 impl DecodeError {
+    /// What is expected of a message that may be well formed, but is beyond the decoder's limits.
+    pub const FEWER_ELEMENTS: &'static str = "no more elements than there is memory for";
+
     /// Creates an error without a field; callers add the path with [`DecodeError::within`].
     #[must_use]
     pub const fn new(expected: &'static str, got: i64, position: usize) -> Self {

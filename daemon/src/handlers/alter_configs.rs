@@ -9,7 +9,6 @@ use std::rc::Rc;
 use kafka_lite::api::alter_configs::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
-use kafka_lite::api::decode_body;
 use kafka_lite::api::incremental_alter_configs::{
     self, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
@@ -50,7 +49,7 @@ enum Others {
 
 /// Answers AlterConfigs.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: AlterConfigsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: AlterConfigsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -89,11 +88,10 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 
 /// Answers IncrementalAlterConfigs.
 pub(super) fn handle_incremental(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: IncrementalAlterConfigsRequest<'_> =
-        match decode_body(request.version, request.body()) {
-            Ok(body) => body,
-            Err(error) => return reply.close_undecodable(&error),
-        };
+    let body: IncrementalAlterConfigsRequest<'_> = match request.decode(shard) {
+        Ok(body) => body,
+        Err(error) => return reply.close_undecodable(&error),
+    };
     let wanted = body.resources.iter().map(|resource| Wanted {
         resource_type: resource.resource_type,
         resource_name: resource.resource_name.clone().into_owned(),

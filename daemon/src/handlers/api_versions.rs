@@ -8,14 +8,13 @@ use kafka_lite::api::api_versions::{
     ApiVersionsRequest, ApiVersionsResponse, advertised, check_client_software,
     encode_unsupported_version,
 };
-use kafka_lite::api::decode_body;
 use kafka_lite::error_code::ErrorCode;
 
 use super::{Reply, RequestContext};
 use crate::shard::Shard;
 
 /// Answers what the broker speaks.
-pub(super) fn handle(_shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
+pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     if !request.key.table().is_accepted(request.version) {
         match encode_unsupported_version(request.correlation_id) {
             Ok(frame) => reply.send_frame(frame),
@@ -23,7 +22,7 @@ pub(super) fn handle(_shard: &Rc<Shard>, request: &RequestContext, reply: Reply)
         }
         return;
     }
-    let body: ApiVersionsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: ApiVersionsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -7,14 +7,14 @@
 use kafka_lite::api::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
-use kafka_lite::api::decode_body;
 use kafka_lite::error_code::ErrorCode;
 
 use super::{Reply, RequestContext};
+use crate::shard::Shard;
 
 /// Answers ConsumerGroupHeartbeat.
-pub(super) fn handle(request: &RequestContext, reply: Reply) {
-    match decode_body::<ConsumerGroupHeartbeatRequest<'_>>(request.version, request.body()) {
+pub(super) fn handle(shard: &Shard, request: &RequestContext, reply: Reply) {
+    match request.decode::<ConsumerGroupHeartbeatRequest<'_>>(shard) {
         Ok(_) => reply.send(&ConsumerGroupHeartbeatResponse {
             error_code: ErrorCode::UnsupportedVersion,
             error_message: Some("This broker has classic groups only.".into()),

@@ -9,7 +9,6 @@ use kafka_lite::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 };
-use kafka_lite::api::decode_body;
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewPartitions, Planner};
 use kafka_lite::error_code::ErrorCode;
 
@@ -28,7 +27,7 @@ struct Wanted {
 
 /// Answers CreatePartitions.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: CreatePartitionsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: CreatePartitionsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -8,9 +8,7 @@ use std::rc::Rc;
 
 use kafka_lite::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
-    CreateTopicsResponse,
 };
-use kafka_lite::api::decode_body;
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewTopic, Planner, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
@@ -46,7 +44,7 @@ type Outcome = Result<Created, CatalogFault>;
 
 /// Answers CreateTopics.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: CreateTopicsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: CreateTopicsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -70,7 +68,8 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
                 .map_or(Err((ErrorCode::InvalidRequest, None)), told),
             Err(code) => Err((*code, None)),
         };
-        let topics = each_name_once(&names).map(|(place, name)| match outcome(place) {
+        let names: Vec<_> = each_name_once(&names).collect();
+        let topics = names.into_iter().map(|(place, name)| match outcome(place) {
             Ok(created) => success(name, created, &layers),
             Err((error_code, message)) => CreatableTopicResult {
                 // Null would say that the client may not see them.
@@ -81,10 +80,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
                 ..CreatableTopicResult::default()
             },
         });
-        reply.send(&CreateTopicsResponse {
-            topics: topics.collect(),
-            ..CreateTopicsResponse::default()
-        });
+        reply.send_results(topics);
     }));
 }
 

@@ -5,7 +5,6 @@
 
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult,
@@ -24,7 +23,7 @@ const HIGH_WATERMARK: i64 = -1;
 
 /// Answers DeleteRecords.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DeleteRecordsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: DeleteRecordsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::delete_topics::{
     DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse,
 };
@@ -35,7 +34,7 @@ struct Deleted {
 
 /// Answers DeleteTopics.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DeleteTopicsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: DeleteTopicsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -5,7 +5,6 @@
 
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
@@ -21,7 +20,7 @@ const CONTROLLERS: i8 = 2;
 
 /// Answers DescribeCluster.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DescribeClusterRequest = match decode_body(request.version, request.body()) {
+    let body: DescribeClusterRequest = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

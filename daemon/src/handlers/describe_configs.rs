@@ -5,10 +5,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
-    DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
+    DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
@@ -29,7 +28,9 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 }
 
 async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
-    let body: DescribeConfigsRequest<'_> = match decode_body(request.version, request.body()) {
+    // What waits for its turn holds nothing but its frame.
+    reply.turn().await;
+    let body: DescribeConfigsRequest<'_> = match request.decode(&shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -64,11 +65,7 @@ async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
                 .collect(),
         }
     });
-    let results = results.collect();
-    reply.send(&DescribeConfigsResponse {
-        results,
-        ..DescribeConfigsResponse::default()
-    });
+    reply.send_results(results);
 }
 
 /// The resources, and whether each repeats an earlier one. That one is answered with all configs

@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
@@ -25,7 +24,7 @@ type Size = (Arc<str>, i32, u64);
 
 /// Answers DescribeLogDirs.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DescribeLogDirsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: DescribeLogDirsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState,
     TopicResponse,
@@ -15,16 +14,18 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerDescription;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
+use super::measured::{self, Built};
 use super::{Reply, RequestContext};
 use crate::partition::Partition;
 use crate::shard::Shard;
 
 /// Answers DescribeProducers.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DescribeProducersRequest<'_> = match decode_body(request.version, request.body()) {
-        Ok(body) => body,
-        Err(error) => return reply.close_undecodable(&error),
-    };
+    measured::answer(shard, request, reply, build);
+}
+
+async fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
+    let body: DescribeProducersRequest<'_> = request.decode(shard)?;
     let now_ms = shard.wall_clock_ms();
     // A partition that is asked for twice is answered once; a topic that only repeats is not.
     let mut seen = BTreeSet::new();
@@ -41,20 +42,15 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         is_new.then(|| (topic.name.clone().into_owned(), questions))
     });
     let questions: ByTopic<_> = topics.collect();
-    let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
-        // One finished answer of a connection is enough in memory.
-        reply.turn().await;
-        let found = ask_partitions(&shard, None, questions, look).await;
-        let topics = found.into_iter().map(|(name, partitions)| TopicResponse {
-            name: name.into(),
-            partitions: partitions.into_iter().map(response).collect(),
-        });
-        reply.send(&DescribeProducersResponse {
-            topics: topics.collect(),
-            ..DescribeProducersResponse::default()
-        });
-    }));
+    let found = ask_partitions(shard, None, questions, look).await;
+    let topics = found.into_iter().map(|(name, partitions)| TopicResponse {
+        name: name.into(),
+        partitions: partitions.into_iter().map(response).collect(),
+    });
+    Ok(request.encode(&DescribeProducersResponse {
+        topics: topics.collect(),
+        ..DescribeProducersResponse::default()
+    }))
 }
 
 async fn look(

@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
     DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -42,11 +41,10 @@ struct Page {
 
 /// Answers DescribeTopicPartitions.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DescribeTopicPartitionsRequest<'_> =
-        match decode_body(request.version, request.body()) {
-            Ok(body) => body,
-            Err(error) => return reply.close_undecodable(&error),
-        };
+    let body: DescribeTopicPartitionsRequest<'_> = match request.decode(shard) {
+        Ok(body) => body,
+        Err(error) => return reply.close_undecodable(&error),
+    };
     let cursor = body.cursor.as_ref();
     let first = cursor.map_or(Ok(0), |cursor| usize::try_from(cursor.partition_index));
     let Ok(first) = first else {

@@ -6,13 +6,13 @@
 
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
 
+use super::measured::{self, Built};
 use super::{Reply, RequestContext};
 use crate::shard::Shard;
 
@@ -21,15 +21,18 @@ const ELECTION_TYPES: [i8; 2] = [0, 1];
 
 /// Answers ElectLeaders.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: ElectLeadersRequest<'_> = match decode_body(request.version, request.body()) {
-        Ok(body) => body,
-        Err(error) => return reply.close_undecodable(&error),
-    };
+    measured::answer(shard, request, reply, async |shard, request| {
+        build(shard, request)
+    });
+}
+
+fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
+    let body: ElectLeadersRequest<'_> = request.decode(shard)?;
     if !ELECTION_TYPES.contains(&body.election_type) {
-        return reply.send(&ElectLeadersResponse {
+        return Ok(request.encode(&ElectLeadersResponse {
             error_code: ErrorCode::InvalidRequest,
             ..ElectLeadersResponse::default()
-        });
+        }));
     }
     let catalog = shard.catalog();
     let topics = body
@@ -44,12 +47,13 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
                 .map(|index| outcome(&catalog, &topic.topic, *index))
                 .collect(),
         });
-    reply.send(&ElectLeadersResponse {
+    Ok(request.encode(&ElectLeadersResponse {
         replica_election_results: topics.collect(),
         ..ElectLeadersResponse::default()
-    });
+    }))
 }
 
+/// The message does not name the topic: a long name would stand once for each partition.
 fn outcome(catalog: &CatalogSnapshot, topic: &str, index: i32) -> PartitionResult<'static> {
     let exists = catalog
         .topic(topic)
@@ -57,13 +61,10 @@ fn outcome(catalog: &CatalogSnapshot, topic: &str, index: i32) -> PartitionResul
     let (error_code, message) = if exists {
         (
             ErrorCode::ElectionNotNeeded,
-            format!("{topic}-{index} is led by its preferred replica."),
+            "It is led by its preferred replica.",
         )
     } else {
-        (
-            ErrorCode::UnknownTopicOrPartition,
-            format!("No such partition as {topic}-{index}"),
-        )
+        (ErrorCode::UnknownTopicOrPartition, "No such partition.")
     };
     PartitionResult {
         partition_id: index,

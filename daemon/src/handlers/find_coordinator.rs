@@ -7,14 +7,13 @@
 
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use kafka_lite::error_code::ErrorCode;
 
 use super::cluster_view::{Broker, this_broker};
-use super::{Reply, RequestContext};
+use super::{Reply, RequestContext, measured};
 use crate::controller;
 use crate::limits::COORDINATOR_TIMEOUT;
 use crate::shard::Shard;
@@ -28,28 +27,35 @@ type Fault = (ErrorCode, &'static str);
 
 /// Answers FindCoordinator.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: FindCoordinatorRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: FindCoordinatorRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
-    let version = request.version;
-    let keys: Vec<String> = body
-        .coordinator_keys
-        .iter()
-        .map(|key| key.clone().into_owned())
-        .collect();
-    let own = this_broker(shard);
     if let Some(fault) = key_type_fault(body.key_type) {
-        return reply.send(&response(version, &keys, &own, Some(fault)));
+        return answer(shard, request, reply, Some(fault));
     }
     // The topic of the groups is made for the first one that asks.
     let exists = controller::ensure_offsets_topic(shard);
     let made = monoio::time::timeout(COORDINATOR_TIMEOUT, exists);
+    let (shard, request) = (Rc::clone(shard), request.clone());
     drop(monoio::spawn(async move {
         let made = made.await.unwrap_or(Err(ErrorCode::RequestTimedOut));
         let fault = made.err().map(not_available);
-        reply.send(&response(version, &keys, &own, fault));
+        answer(&shard, &request, reply, fault);
     }));
+}
+
+fn answer(shard: &Rc<Shard>, request: &RequestContext, reply: Reply, fault: Option<Fault>) {
+    measured::answer(shard, request, reply, async move |shard, request| {
+        let body: FindCoordinatorRequest<'_> = request.decode(shard)?;
+        let keys: Vec<String> = body
+            .coordinator_keys
+            .iter()
+            .map(|key| key.clone().into_owned())
+            .collect();
+        let own = this_broker(shard);
+        Ok(request.encode(&response(request.version, &keys, &own, fault)))
+    });
 }
 
 /// What cannot be served at all.

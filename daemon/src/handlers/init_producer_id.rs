@@ -7,7 +7,6 @@
 
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_lite::error_code::ErrorCode;
 
@@ -17,7 +16,7 @@ use crate::shard::Shard;
 
 /// Answers InitProducerId.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: InitProducerIdRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: InitProducerIdRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

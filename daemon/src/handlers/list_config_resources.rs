@@ -5,7 +5,6 @@
 
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
@@ -18,7 +17,7 @@ use crate::shard::Shard;
 
 /// Answers ListConfigResources.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: ListConfigResourcesRequest = match decode_body(request.version, request.body()) {
+    let body: ListConfigResourcesRequest = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

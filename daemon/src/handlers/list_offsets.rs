@@ -11,7 +11,6 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse,
@@ -54,7 +53,7 @@ struct Found {
 
 /// Answers ListOffsets.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: ListOffsetsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: ListOffsetsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

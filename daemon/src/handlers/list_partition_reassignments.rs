@@ -3,16 +3,16 @@
 //! Source            Kafka 4.3 `ReplicationControlManager.listPartitionReassignments`: only what
 //!                   moves is answered, also where partitions are asked for by name.
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
 use super::{Reply, RequestContext};
+use crate::shard::Shard;
 
 /// Answers ListPartitionReassignments.
-pub(super) fn handle(request: &RequestContext, reply: Reply) {
-    match decode_body::<ListPartitionReassignmentsRequest<'_>>(request.version, request.body()) {
+pub(super) fn handle(shard: &Shard, request: &RequestContext, reply: Reply) {
+    match request.decode::<ListPartitionReassignmentsRequest<'_>>(shard) {
         Ok(_) => reply.send(&ListPartitionReassignmentsResponse::default()),
         Err(error) => reply.close_undecodable(&error),
     }

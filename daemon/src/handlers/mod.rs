@@ -27,7 +27,7 @@
 //!                      it here and `call` the other shard.
 //!
 //! What a handler has at hand
-//! * [`RequestContext::body`] for `kafka_lite::api::decode_body`, and [`RequestContext::bytes_of`],
+//! * [`RequestContext::decode`], which bounds the elements, and [`RequestContext::bytes_of`],
 //!   which turns a sub-slice of the decoded message (record data) into `Bytes` without a copy.
 //! * [`RequestContext::connection`]: who asks, and whether the connection is still open, for long
 //!   polls ([`crate::connection::Connection::closed`]).
@@ -35,6 +35,7 @@
 //! * memory: the frame is reserved already (until the answer is written). A handler that builds a
 //!   large answer reserves from `shard.budgets().responses` first, and has it held until the answer
 //!   is written ([`Reply::hold`]); for what holds no records `cluster_view::make_room` does both.
+//!   An answer whose size is not known before it is built goes through `measured`.
 
 mod acls;
 mod alter_configs;
@@ -61,6 +62,7 @@ mod init_producer_id;
 mod list_config_resources;
 mod list_offsets;
 mod list_partition_reassignments;
+mod measured;
 mod metadata;
 mod offset_for_leader_epoch;
 mod produce;
@@ -73,10 +75,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::api::{self, ApiKey, ResponseMessage};
-use kafka_lite::error::DecodeError;
+use kafka_lite::api::{self, ApiKey, ListedResult, RequestMessage, ResponseMessage};
+use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::primitive::EncodedFrame;
-use tracing::{debug, error};
+use tracing::{debug, error, warn};
 
 use crate::connection::Connection;
 use crate::shard::Shard;
@@ -84,6 +86,9 @@ use crate::shard::memory_budget::Reservation;
 
 pub(crate) use fetch::{ReadAhead, RemoteWaits};
 pub(crate) use produce::{PendingProduces, expire_produces};
+
+/// An answer as a frame, or why it has no form.
+type Encoded = Result<EncodedFrame, EncodeError>;
 
 /// One request as the connection read it.
 #[derive(Clone, Debug)]
@@ -151,16 +156,16 @@ pub fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply)
         ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(shard, request, reply),
         ApiKey::DeleteRecords => delete_records::handle(shard, request, reply),
         ApiKey::ListPartitionReassignments => {
-            list_partition_reassignments::handle(request, reply);
+            list_partition_reassignments::handle(shard, request, reply);
         }
-        ApiKey::SaslHandshake => sasl::handshake(request, reply),
-        ApiKey::SaslAuthenticate => sasl::authenticate(request, reply),
-        ApiKey::DescribeAcls => acls::describe(request, reply),
-        ApiKey::CreateAcls => acls::create(request, reply),
-        ApiKey::DeleteAcls => acls::delete(request, reply),
-        ApiKey::ConsumerGroupHeartbeat => consumer_group_heartbeat::handle(request, reply),
-        ApiKey::ListTransactions => transactions::list(request, reply),
-        ApiKey::DescribeTransactions => transactions::describe(request, reply),
+        ApiKey::SaslHandshake => sasl::handshake(shard, request, reply),
+        ApiKey::SaslAuthenticate => sasl::authenticate(shard, request, reply),
+        ApiKey::DescribeAcls => acls::describe(shard, request, reply),
+        ApiKey::CreateAcls => acls::create(shard, request, reply),
+        ApiKey::DeleteAcls => acls::delete(shard, request, reply),
+        ApiKey::ConsumerGroupHeartbeat => consumer_group_heartbeat::handle(shard, request, reply),
+        ApiKey::ListTransactions => transactions::list(shard, request, reply),
+        ApiKey::DescribeTransactions => transactions::describe(shard, request, reply),
     }
 }
 
@@ -187,7 +192,35 @@ impl RequestContext {
         }
     }
 
-    /// The body, for `kafka_lite::api::decode_body`.
+    /// The message. Handlers take memory for each of its elements, many times what the element has
+    /// on the wire, so that the size of the frame is no bound.
+    ///
+    /// # Errors
+    /// If it is not well formed, or has more elements than the node has memory for.
+    pub fn decode<'a, M: RequestMessage<'a>>(&'a self, shard: &Shard) -> Result<M, DecodeError> {
+        let elements_max = shard
+            .budgets()
+            .plan
+            .request_elements_max(shard.shard_count());
+        api::decode_body_within(self.version, self.body(), elements_max).inspect_err(|error| {
+            if error.expected == DecodeError::FEWER_ELEMENTS && shard.may_tell_unsupported_request()
+            {
+                warn!(
+                    peer = %self.connection.peer(), api = self.key.name(), elements_max, %error,
+                    "a request lists more than there is memory for: its connection is closed"
+                );
+            }
+        })
+    }
+
+    /// The frame of an answer to this request.
+    fn encode<'a, M: ResponseMessage<'a>>(&self, response: &M) -> Encoded {
+        debug_assert_eq!(M::API.key, self.key, "the answer is of the request's API");
+        let encoder = self.connection.encoder();
+        api::encode_response_into(encoder, self.correlation_id, self.version, response)
+    }
+
+    /// The bytes behind the header.
     pub fn body(&self) -> &[u8] {
         self.frame.get(self.body_start..).unwrap_or_default()
     }
@@ -231,7 +264,19 @@ impl Reply {
     pub fn send<'a, M: ResponseMessage<'a>>(self, response: &M) {
         debug_assert_eq!(M::API.key, self.key, "the answer is of the request's API");
         let encoder = self.connection.encoder();
-        match api::encode_response_into(encoder, self.correlation_id, self.version, response) {
+        let frame = api::encode_response_into(encoder, self.correlation_id, self.version, response);
+        self.send_encoded(frame);
+    }
+
+    /// Answers with results of which one at a time is built.
+    fn send_results<'a, R: ListedResult<'a>>(self, results: impl ExactSizeIterator<Item = R>) {
+        debug_assert_eq!(R::API.key, self.key, "the answer is of the request's API");
+        let frame = api::encode_results(self.correlation_id, self.version, results);
+        self.send_encoded(frame);
+    }
+
+    fn send_encoded(self, frame: Encoded) {
+        match frame {
             Ok(frame) => self.send_frame(frame),
             Err(reason) => {
                 error!(api = self.key.name(), version = self.version, %reason, "an answer has no form");

@@ -4,7 +4,6 @@
 
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
@@ -28,7 +27,7 @@ type End = Option<(i32, i64)>;
 
 /// Answers OffsetForLeaderEpoch.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: OffsetForLeaderEpochRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: OffsetForLeaderEpochRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -6,17 +6,17 @@
 //! Source            Kafka 4.3 `KafkaApis.handleSaslHandshakeRequest` and
 //!                   `handleSaslAuthenticateRequest`.
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use kafka_lite::error_code::ErrorCode;
 use tracing::debug;
 
 use super::{Reply, RequestContext};
+use crate::shard::Shard;
 
 /// Answers SaslHandshake.
-pub(super) fn handshake(request: &RequestContext, reply: Reply) {
-    let body: SaslHandshakeRequest<'_> = match decode_body(request.version, request.body()) {
+pub(super) fn handshake(shard: &Shard, request: &RequestContext, reply: Reply) {
+    let body: SaslHandshakeRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -32,9 +32,8 @@ pub(super) fn handshake(request: &RequestContext, reply: Reply) {
 }
 
 /// Answers SaslAuthenticate.
-pub(super) fn authenticate(request: &RequestContext, reply: Reply) {
-    if let Err(error) = decode_body::<SaslAuthenticateRequest<'_>>(request.version, request.body())
-    {
+pub(super) fn authenticate(shard: &Shard, request: &RequestContext, reply: Reply) {
+    if let Err(error) = request.decode::<SaslAuthenticateRequest<'_>>(shard) {
         return reply.close_undecodable(&error);
     }
     reply.send(&SaslAuthenticateResponse {

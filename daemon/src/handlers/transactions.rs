@@ -4,14 +4,17 @@
 //! Source            Kafka 4.3 `TransactionCoordinator.handleListTransactions` and
 //!                   `handleDescribeTransactions`.
 
-use kafka_lite::api::decode_body;
+use std::rc::Rc;
+
 use kafka_lite::api::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TransactionState,
 };
 use kafka_lite::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 use kafka_lite::error_code::ErrorCode;
 
+use super::measured::{self, Built};
 use super::{Reply, RequestContext};
+use crate::shard::Shard;
 
 /// The states that a transaction of Kafka can have.
 const STATES: [&str; 8] = [
@@ -26,8 +29,8 @@ const STATES: [&str; 8] = [
 ];
 
 /// Answers ListTransactions.
-pub(super) fn list(request: &RequestContext, reply: Reply) {
-    let body: ListTransactionsRequest<'_> = match decode_body(request.version, request.body()) {
+pub(super) fn list(shard: &Shard, request: &RequestContext, reply: Reply) {
+    let body: ListTransactionsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -46,11 +49,14 @@ fn listed<'a>(body: &ListTransactionsRequest<'a>) -> ListTransactionsResponse<'a
 }
 
 /// Answers DescribeTransactions.
-pub(super) fn describe(request: &RequestContext, reply: Reply) {
-    let body: DescribeTransactionsRequest<'_> = match decode_body(request.version, request.body()) {
-        Ok(body) => body,
-        Err(error) => return reply.close_undecodable(&error),
-    };
+pub(super) fn describe(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
+    measured::answer(shard, request, reply, async |shard, request| {
+        build_descriptions(shard, request)
+    });
+}
+
+fn build_descriptions(shard: &Rc<Shard>, request: &RequestContext) -> Built {
+    let body: DescribeTransactionsRequest<'_> = request.decode(shard)?;
     let states = body
         .transactional_ids
         .into_iter()
@@ -59,10 +65,10 @@ pub(super) fn describe(request: &RequestContext, reply: Reply) {
             transactional_id,
             ..TransactionState::default()
         });
-    reply.send(&DescribeTransactionsResponse {
+    Ok(request.encode(&DescribeTransactionsResponse {
         transaction_states: states.collect(),
         ..DescribeTransactionsResponse::default()
-    });
+    }))
 }
 
 #[cfg(test)]

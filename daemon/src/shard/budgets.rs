@@ -13,6 +13,7 @@ use std::rc::Rc;
 use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 
 use super::memory_budget::MemoryBudget;
+use crate::limits::REQUEST_ELEMENTS_PER_PARTITION;
 use crate::metrics::{Collector, Family, Kind};
 
 /// Bytes for the process itself: code 6 MiB, control thread, logs, allocator waste.
@@ -189,6 +190,12 @@ impl ShardPlan {
         self.partitions_bytes.div_euclid(PARTITION_BYTES)
     }
 
+    /// Elements that all arrays of one request may have together, on a node of `shards` shards.
+    pub fn request_elements_max(&self, shards: u16) -> usize {
+        let elements = self.partitions_max() * u64::from(shards) * REQUEST_ELEMENTS_PER_PARTITION;
+        usize::try_from(elements).unwrap_or(usize::MAX)
+    }
+
     /// Partitions of all fetch sessions that fit their budget: [`FETCH_SESSION_PARTITION_BYTES`]
     /// each.
     pub fn fetch_session_partitions_max(&self) -> usize {
@@ -260,6 +267,8 @@ pub struct ShardBudgets {
     /// What answers without records may take beyond that: a client that does not read what it
     /// fetched must not keep metadata from the others.
     pub small_responses: Rc<MemoryBudget>,
+    /// Answers, not bytes, that are built before their size is known. Used up: the next waits.
+    pub answers_in_building: Rc<MemoryBudget>,
     /// Batches that wait for room in their partition, perhaps longer than the client waits for its
     /// answer. Used up: further ones are refused.
     pub waiting_appends: Rc<MemoryBudget>,
@@ -280,6 +289,7 @@ impl ShardBudgets {
             small_requests: MemoryBudget::new("small_requests", small_bytes),
             responses: MemoryBudget::new("responses", plan.responses_bytes - small_answers_bytes),
             small_responses: MemoryBudget::new("small_responses", small_answers_bytes),
+            answers_in_building: MemoryBudget::new("answers_in_building", 1),
             waiting_appends: MemoryBudget::new("waiting_appends", plan.waiting_appends_bytes),
             mirror_reads: MemoryBudget::new(
                 "mirror_reads",

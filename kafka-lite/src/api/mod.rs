@@ -10,6 +10,7 @@
 //! Source            Apache Kafka 4.1 message schemas; the ranges are those of Kafka 4.x, less
 //!                   what is not implemented. KAFKA-18659: Produce is advertised from 0.
 
+mod result_list;
 pub(crate) mod table;
 
 #[cfg(test)]
@@ -18,6 +19,8 @@ mod tests;
 use crate::error::{DecodeError, EncodeError};
 use crate::header::RequestHeader;
 use crate::primitive::{Decoder, EncodedFrame, Encoder, Wire};
+
+pub use result_list::{ListedResult, encode_results};
 
 /// Version of a message that has no flexible version.
 const NEVER_FLEXIBLE: i16 = i16::MAX;
@@ -90,6 +93,18 @@ pub trait ResponseMessage<'a>: Message<'a> {}
 /// If the version is not accepted, the body is not well formed, or bytes are left over behind a
 /// response.
 pub fn decode_body<'a, M: Message<'a>>(version: i16, body: &'a [u8]) -> Result<M, DecodeError> {
+    decode_body_within(version, body, usize::MAX)
+}
+
+/// As [`decode_body`], for a message of at most `elements_max` elements over all its arrays.
+///
+/// # Errors
+/// As there, and [`DecodeError::FEWER_ELEMENTS`].
+pub fn decode_body_within<'a, M: Message<'a>>(
+    version: i16,
+    body: &'a [u8],
+    elements_max: usize,
+) -> Result<M, DecodeError> {
     if !M::API.is_accepted(version) {
         return Err(DecodeError::new(
             "a supported version",
@@ -97,7 +112,8 @@ pub fn decode_body<'a, M: Message<'a>>(version: i16, body: &'a [u8]) -> Result<M
             0,
         ));
     }
-    let mut decoder = Decoder::new(body, version, M::API.is_flexible(version));
+    let mut decoder =
+        Decoder::new(body, version, M::API.is_flexible(version)).with_elements_max(elements_max);
     let message = M::decode(&mut decoder)?;
     if !M::IS_REQUEST {
         decoder.finish()?;

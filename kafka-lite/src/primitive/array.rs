@@ -1,13 +1,21 @@
 //! Arrays: a count and that many elements.
 //!
 //! Invariants        1. nothing is allocated before the count was compared with the remaining
-//!                   bytes (by the least size of an element) and with the heap limit.
+//!                   bytes (by the least size of an element) and with the decoder's limits.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::decoder::{LengthForm, as_i64};
 use super::{Decoder, Encoder, Wire};
 use crate::error::{DecodeError, EncodeError};
+use crate::frame::LENGTH_PREFIX_BYTES;
+use crate::limits::SPLICE_BYTES_MIN;
+
+/// Bytes at the start of an element in which it differs from its like: a topic's name and id.
+const ELEMENT_HEAD_BYTES: usize = 272;
 
 /// An array that mostly has one element, and takes no heap then.
 pub type ShortArray<T> = SmallVec<[T; 1]>;
@@ -32,6 +40,36 @@ fn not_null<T>(value: Option<T>, decoder: &Decoder<'_>) -> Result<T, DecodeError
 fn encode_all<'a, T: Wire<'a>>(elements: &[T], encoder: &mut Encoder) -> Result<(), EncodeError> {
     encoder.put_length(Some(elements.len()), LengthForm::Long)?;
     elements.iter().try_for_each(|one| one.encode(encoder))
+}
+
+impl Encoder {
+    /// Appends an array of which one element at a time is in memory. Long elements that are equal
+    /// behind their heads, as the configs of most topics are, share those bytes.
+    pub(crate) fn put_each<'a, T: Wire<'a>>(
+        &mut self,
+        elements: impl ExactSizeIterator<Item = T>,
+    ) -> Result<(), EncodeError> {
+        self.put_length(Some(elements.len()), LengthForm::Long)?;
+        let mut tails: BTreeSet<Bytes> = BTreeSet::new();
+        for element in elements {
+            let mut alone = Self::new();
+            alone.set_version(self.version(), self.is_flexible());
+            element.encode(&mut alone)?;
+            let frame = alone.finish()?.to_vec();
+            let bytes = frame.get(LENGTH_PREFIX_BYTES..).unwrap_or_default();
+            if bytes.len() < ELEMENT_HEAD_BYTES + SPLICE_BYTES_MIN {
+                self.put_slice(bytes);
+                continue;
+            }
+            let (head, tail) = bytes.split_at(ELEMENT_HEAD_BYTES);
+            let known = tails.get(tail).cloned();
+            let tail = known.unwrap_or_else(|| Bytes::copy_from_slice(tail));
+            self.put_slice(head);
+            self.put_bytes(&tail);
+            tails.insert(tail);
+        }
+        Ok(())
+    }
 }
 
 impl<'a, T: Wire<'a>> Wire<'a> for Option<Vec<T>> {
@@ -104,6 +142,16 @@ mod tests {
             let decoded = Vec::<i32>::decode(&mut Decoder::new(&bytes, 0, false));
             assert!(decoded.is_err(), "{count}");
         }
+    }
+
+    #[test]
+    fn elements_count_over_all_arrays() {
+        let decode = |elements_max| {
+            let decoder = Decoder::new(&[3, 2, 7, 3, 8, 9], 0, true);
+            Vec::<Vec<i8>>::decode(&mut decoder.with_elements_max(elements_max))
+        };
+        assert_eq!(decode(5), Ok(vec![vec![7], vec![8, 9]]));
+        assert!(decode(4).is_err());
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub struct Decoder<'a> {
     version: i16,
     flexible: bool,
     heap_bytes_left: usize,
+    elements_left: usize,
 }
 
 /// The two sizes of a length before flexible versions.
@@ -33,6 +34,7 @@ impl<'a> Decoder<'a> {
             version,
             flexible,
             heap_bytes_left,
+            elements_left: usize::MAX,
         }
     }
 
@@ -40,6 +42,13 @@ impl<'a> Decoder<'a> {
     #[must_use]
     pub const fn with_heap_bytes_max(mut self, heap_bytes_max: usize) -> Self {
         self.heap_bytes_left = heap_bytes_max;
+        self
+    }
+
+    /// Sets how many elements the message may have, over all arrays.
+    #[must_use]
+    pub const fn with_elements_max(mut self, elements_max: usize) -> Self {
+        self.elements_left = elements_max;
         self
     }
 
@@ -99,13 +108,14 @@ impl<'a> Decoder<'a> {
             .map_err(|_| self.error("a length of at least -1", i64::from(length)))
     }
 
-    /// Charges the heap limit for `count` elements, each `element_bytes` in memory.
+    /// Charges the limits for `count` elements, each `element_bytes` in memory.
     pub(super) fn charge(&mut self, count: usize, element_bytes: usize) -> Result<(), DecodeError> {
         let cost = count.saturating_mul(element_bytes);
-        let Some(left) = self.heap_bytes_left.checked_sub(cost) else {
-            return Err(self.error("a message that fits the heap limit", as_i64(cost)));
-        };
-        self.heap_bytes_left = left;
+        if count > self.elements_left || cost > self.heap_bytes_left {
+            return Err(self.error(DecodeError::FEWER_ELEMENTS, as_i64(count)));
+        }
+        self.elements_left -= count;
+        self.heap_bytes_left -= cost;
         Ok(())
     }
 

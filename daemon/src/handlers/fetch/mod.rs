@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::fetch::FetchRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_session::{
@@ -58,7 +57,7 @@ struct Fetch {
 
 /// Takes a Fetch request.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: FetchRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: FetchRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
@@ -16,6 +15,7 @@ use kafka_lite::group::{
 };
 
 use super::{Reply, RequestContext, code_of, gather, owner_of};
+use crate::handlers::measured::{self, Built};
 use crate::shard::{Shard, ShardId};
 
 /// All operations on a group: read, delete, describe, describe and alter its configs (bits of
@@ -26,10 +26,11 @@ type Described = (String, Result<GroupDescription, GroupError>);
 
 /// Answers DescribeGroups.
 pub(crate) fn describe_groups(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DescribeGroupsRequest<'_> = match decode_body(request.version, request.body()) {
-        Ok(body) => body,
-        Err(error) => return reply.close_undecodable(&error),
-    };
+    measured::answer(shard, request, reply, build_descriptions);
+}
+
+async fn build_descriptions(shard: &Rc<Shard>, request: &RequestContext) -> Built {
+    let body: DescribeGroupsRequest<'_> = request.decode(shard)?;
     // A group that is asked for twice is answered once.
     let mut seen = BTreeSet::new();
     let names: Vec<String> = body
@@ -41,30 +42,25 @@ pub(crate) fn describe_groups(shard: &Rc<Shard>, request: &RequestContext, reply
         .collect();
     let operations = body.include_authorized_operations;
     let version = request.version;
-    let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
-        // One finished answer of a connection is enough in memory.
-        reply.turn().await;
-        let mut by_owner: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
-        for name in &names {
-            if let Ok(owner) = owner_of(&shard, name) {
-                by_owner.entry(owner).or_default().push(name.clone());
-            }
+    let mut by_owner: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
+    for name in &names {
+        if let Ok(owner) = owner_of(shard, name) {
+            by_owner.entry(owner).or_default().push(name.clone());
         }
-        let found = gather(&shard, by_owner, describe_all).await;
-        let found: BTreeMap<String, _> = found.into_iter().flatten().collect();
-        let groups = names.iter().map(|name| {
-            let mut group = described(name, found.get(name), version);
-            if operations {
-                group.authorized_operations = GROUP_OPERATIONS;
-            }
-            group
-        });
-        reply.send(&DescribeGroupsResponse {
-            groups: groups.collect(),
-            ..DescribeGroupsResponse::default()
-        });
-    }));
+    }
+    let found = gather(shard, by_owner, describe_all).await;
+    let found: BTreeMap<String, _> = found.into_iter().flatten().collect();
+    let groups = names.iter().map(|name| {
+        let mut group = described(name, found.get(name), version);
+        if operations {
+            group.authorized_operations = GROUP_OPERATIONS;
+        }
+        group
+    });
+    Ok(request.encode(&DescribeGroupsResponse {
+        groups: groups.collect(),
+        ..DescribeGroupsResponse::default()
+    }))
 }
 
 fn describe_all(coordinator: &Coordinator, names: Vec<String>) -> Vec<Described> {
@@ -125,10 +121,11 @@ type Filters = (Vec<String>, Vec<String>);
 
 /// Answers ListGroups with the groups of all shards.
 pub(crate) fn list_groups(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: ListGroupsRequest<'_> = match decode_body(request.version, request.body()) {
-        Ok(body) => body,
-        Err(error) => return reply.close_undecodable(&error),
-    };
+    measured::answer(shard, request, reply, build_list);
+}
+
+async fn build_list(shard: &Rc<Shard>, request: &RequestContext) -> Built {
+    let body: ListGroupsRequest<'_> = request.decode(shard)?;
     let states: Vec<String> = body
         .states_filter
         .iter()
@@ -139,21 +136,17 @@ pub(crate) fn list_groups(shard: &Rc<Shard>, request: &RequestContext, reply: Re
         .iter()
         .map(|one| one.as_ref().into())
         .collect();
-    let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
-        reply.turn().await;
-        let everywhere: BTreeMap<ShardId, Filters> = (0..shard.shard_count())
-            .map(|id| (id, (states.clone(), types.clone())))
-            .collect();
-        let found = gather(&shard, everywhere, list_all).await;
-        let error = found.iter().find_map(|(error, _)| *error);
-        let groups = found.iter().flat_map(|(_, groups)| groups).map(listed);
-        reply.send(&ListGroupsResponse {
-            error_code: code_of(error),
-            groups: groups.collect(),
-            ..ListGroupsResponse::default()
-        });
-    }));
+    let everywhere: BTreeMap<ShardId, Filters> = (0..shard.shard_count())
+        .map(|id| (id, (states.clone(), types.clone())))
+        .collect();
+    let found = gather(shard, everywhere, list_all).await;
+    let error = found.iter().find_map(|(error, _)| *error);
+    let groups = found.iter().flat_map(|(_, groups)| groups).map(listed);
+    Ok(request.encode(&ListGroupsResponse {
+        error_code: code_of(error),
+        groups: groups.collect(),
+        ..ListGroupsResponse::default()
+    }))
 }
 
 fn list_all(

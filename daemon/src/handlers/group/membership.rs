@@ -5,7 +5,6 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::api::decode_body;
 use kafka_lite::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use kafka_lite::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use kafka_lite::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
@@ -27,7 +26,7 @@ fn owned_option(text: Option<&Text<'_>>) -> Option<String> {
 
 /// Answers JoinGroup when the group is complete.
 pub(crate) fn join_group(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: JoinGroupRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: JoinGroupRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -104,7 +103,7 @@ fn answer_join(
 
 /// Answers SyncGroup when the leader's assignment is stored.
 pub(crate) fn sync_group(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: SyncGroupRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: SyncGroupRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -155,7 +154,7 @@ pub(crate) fn sync_group(shard: &Rc<Shard>, request: &RequestContext, reply: Rep
 
 /// Answers Heartbeat.
 pub(crate) fn heartbeat(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: HeartbeatRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: HeartbeatRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -192,7 +191,7 @@ pub(crate) fn heartbeat(shard: &Rc<Shard>, request: &RequestContext, reply: Repl
 
 /// Answers LeaveGroup; up to version 2 it names one member, from 3 on many.
 pub(crate) fn leave_group(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: LeaveGroupRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: LeaveGroupRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

@@ -4,8 +4,8 @@
 //! What it is        conversion between messages and the coordinator's requests, and the way there.
 //! What it is not    a rule of groups.
 //! Invariants        1. the call to the group's shard leaves before the handler returns, so
-//!                   requests of one connection reach the coordinator in their order. OffsetFetch
-//!                   alone leaves later, when the earlier ones are answered.
+//!                   requests of one connection reach the coordinator in their order. What only
+//!                   looks leaves later, when the earlier ones are answered.
 
 mod look;
 mod membership;

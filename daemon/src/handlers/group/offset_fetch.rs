@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
@@ -18,6 +17,8 @@ use kafka_lite::group::{CommittedOffset, Coordinator, GroupError};
 use kafka_lite::primitive::Uuid;
 
 use super::{Reply, RequestContext, gather, owner_of};
+use crate::handlers::Encoded;
+use crate::handlers::measured::{self, Built};
 use crate::shard::{Shard, ShardId};
 
 /// What one group is asked for; `None` is everything.
@@ -48,40 +49,36 @@ type Found = (usize, Result<Offsets, GroupError>);
 /// Answers OffsetFetch when the earlier requests of its connection are answered: it must see the
 /// commit that was sent before it.
 pub(crate) fn offset_fetch(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: OffsetFetchRequest<'_> = match decode_body(request.version, request.body()) {
-        Ok(body) => body,
-        Err(error) => return reply.close_undecodable(&error),
-    };
+    measured::answer(shard, request, reply, build);
+}
+
+async fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
+    let body: OffsetFetchRequest<'_> = request.decode(shard)?;
     let version = request.version;
     let (wanted, unknown) = wanted(shard, version, &body);
-    let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
-        reply.turn().await;
-        let mut results: Vec<Result<Offsets, GroupError>> = wanted
-            .iter()
-            .map(|_| Err(GroupError::NotCoordinator))
-            .collect();
-        let mut by_owner: BTreeMap<ShardId, Vec<Wanted>> = BTreeMap::new();
-        for one in &wanted {
-            if let Ok(owner) = owner_of(&shard, &one.group_id) {
-                by_owner.entry(owner).or_default().push(one.clone());
-            }
+    let mut results: Vec<Result<Offsets, GroupError>> = wanted
+        .iter()
+        .map(|_| Err(GroupError::NotCoordinator))
+        .collect();
+    let mut by_owner: BTreeMap<ShardId, Vec<Wanted>> = BTreeMap::new();
+    for one in &wanted {
+        if let Ok(owner) = owner_of(shard, &one.group_id) {
+            by_owner.entry(owner).or_default().push(one.clone());
         }
-        for (place, result) in gather(&shard, by_owner, fetch_all)
-            .await
-            .into_iter()
-            .flatten()
-        {
-            if let Some(slot) = results.get_mut(place) {
-                *slot = result;
-            }
+    }
+    for (place, result) in gather(shard, by_owner, fetch_all)
+        .await
+        .into_iter()
+        .flatten()
+    {
+        if let Some(slot) = results.get_mut(place) {
+            *slot = result;
         }
-        if version >= 8 {
-            answer_many(&shard, version, reply, &wanted, &results, unknown);
-        } else {
-            answer_one(version, reply, &wanted, &results);
-        }
-    }));
+    }
+    Ok(match version {
+        8.. => answer_many(shard, request, &wanted, &results, unknown),
+        _ => answer_one(request, &wanted, &results),
+    })
 }
 
 /// Topics that ids in the request do not name, by place of the group.
@@ -169,11 +166,11 @@ fn fetch_all(coordinator: &Coordinator, wanted: Vec<Wanted>) -> Vec<Found> {
 }
 
 fn answer_one(
-    version: i16,
-    reply: Reply,
+    request: &RequestContext,
     wanted: &[Wanted],
     results: &[Result<Offsets, GroupError>],
-) {
+) -> Encoded {
+    let version = request.version;
     let (topics, error_code) = match results.first() {
         Some(Ok(offsets)) => (offsets.clone(), ErrorCode::None),
         Some(Err(error)) if version == 1 => (refused_offsets(wanted, *error), error.error_code()),
@@ -186,11 +183,11 @@ fn answer_one(
             name: name.as_str().into(),
             partitions: partitions.iter().map(one_partition).collect(),
         });
-    reply.send(&OffsetFetchResponse {
+    request.encode(&OffsetFetchResponse {
         topics: topics.collect(),
         error_code,
         ..OffsetFetchResponse::default()
-    });
+    })
 }
 
 /// Every partition that the first group was asked for, with the error of the group.
@@ -218,12 +215,12 @@ fn one_partition((index, offset): &Offset) -> OffsetFetchResponsePartition<'_> {
 
 fn answer_many(
     shard: &Rc<Shard>,
-    version: i16,
-    reply: Reply,
+    request: &RequestContext,
     wanted: &[Wanted],
     results: &[Result<Offsets, GroupError>],
     mut unknown: UnknownIds,
-) {
+) -> Encoded {
+    let version = request.version;
     let catalog = shard.catalog();
     let id_of = |name: &str| {
         catalog
@@ -253,10 +250,10 @@ fn answer_many(
                 .map_or(ErrorCode::None, |e| e.error_code()),
         }
     });
-    reply.send(&OffsetFetchResponse {
+    request.encode(&OffsetFetchResponse {
         groups: groups.collect(),
         ..OffsetFetchResponse::default()
-    });
+    })
 }
 
 fn many_partition((index, offset): &Offset) -> OffsetFetchResponsePartitions<'_> {

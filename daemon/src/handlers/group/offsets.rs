@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use kafka_lite::api::decode_body;
 use kafka_lite::api::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
@@ -34,7 +33,7 @@ struct CommitAnswer {
 
 /// Answers OffsetCommit when the offsets are on stable storage.
 pub(crate) fn offset_commit(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: OffsetCommitRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: OffsetCommitRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -156,7 +155,7 @@ fn answer_commit(
 
 /// Answers OffsetDelete.
 pub(crate) fn offset_delete(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: OffsetDeleteRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: OffsetDeleteRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
@@ -241,7 +240,7 @@ fn codes_by_partition(
 
 /// Answers DeleteGroups, one result per group in the order of the request.
 pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DeleteGroupsRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: DeleteGroupsRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };

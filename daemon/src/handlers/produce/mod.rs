@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::api::decode_body;
 use kafka_lite::api::produce::ProduceRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
@@ -46,7 +45,7 @@ struct RemoteAppend {
 
 /// Takes a Produce request.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: ProduceRequest<'_> = match decode_body(request.version, request.body()) {
+    let body: ProduceRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
