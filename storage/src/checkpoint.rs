@@ -163,6 +163,24 @@ impl Checkpoint {
     }
 }
 
+/// Header and value in a buffer of just their size: ten thousand logs take megabytes.
+fn framed(magic: [u8; 8], value: &impl Serialize) -> postcard::Result<AlignedBuffer> {
+    let counter = postcard::ser_flavors::Size::default();
+    let body_bytes = postcard::serialize_with_flavor(value, counter)?;
+    let mut buffer = AlignedBuffer::with_capacity(HEADER_BYTES + body_bytes);
+    buffer.set_len(HEADER_BYTES + body_bytes);
+    let (header, body) = buffer.as_mut_slice().split_at_mut(HEADER_BYTES);
+    let crc = crc32c::crc32c(postcard::to_slice(value, body)?);
+    let fields: [&[u8]; 4] = [
+        &magic,
+        &1_u32.to_le_bytes(),
+        &crc.to_le_bytes(),
+        &(body_bytes as u64).to_le_bytes(),
+    ];
+    header.copy_from_slice(&fields.concat());
+    Ok(buffer)
+}
+
 /// Replaces a small file: header, then `value` in postcard; durable when it returns. Returns its
 /// bytes.
 pub(crate) async fn write_framed<D: Disk>(
@@ -172,7 +190,7 @@ pub(crate) async fn write_framed<D: Disk>(
     value: &impl Serialize,
 ) -> Result<u64, DiskError> {
     let temporary = format!("{path}.tmp");
-    let body = postcard::to_allocvec(value).map_err(|error| DiskError::Io {
+    let buffer = framed(magic, value).map_err(|error| DiskError::Io {
         operation: "encode",
         path: path.to_owned(),
         reason: error.to_string(),
@@ -187,12 +205,6 @@ pub(crate) async fn write_framed<D: Disk>(
         durable: false,
         direct: false,
     };
-    let mut buffer = AlignedBuffer::with_capacity(HEADER_BYTES + body.len());
-    buffer.extend_from_slice(&magic);
-    buffer.extend_from_slice(&1_u32.to_le_bytes());
-    buffer.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
-    buffer.extend_from_slice(&(body.len() as u64).to_le_bytes());
-    buffer.extend_from_slice(&body);
     let bytes = buffer.len() as u64;
     let file = disk.open(&temporary, mode).await?;
     disk.write(&file, 0, buffer).await.0?;

@@ -90,6 +90,14 @@ pub const UNFLUSHED_TIME_MAX: Duration = Duration::from_secs(1);
 /// small batches, small enough that a block pinned by one batch costs little.
 pub const APPEND_BLOCK_BYTES: usize = 64 * 1024;
 
+/// Bytes that a batch counts at least in the budget of append buffers. Its place in the queue takes
+/// 88 and up to twice that: batches of 70 bytes would hold three times the budget.
+pub const BUFFERED_BATCH_BYTES_MIN: usize = 256;
+
+/// Bytes of a log's append buffer that lie in shared blocks; the rest has blocks of its own. That
+/// much of each full buffer, a thirty-second, may stay in memory until the quiet logs are written.
+pub const SHARED_BLOCKS_BYTES_PER_LOG: usize = 8 * 1024;
+
 /// Pieces shorter than this are copied out of the append buffer on a read, so that a slow reader
 /// does not pin a whole block.
 pub const READ_COPY_BYTES: usize = 4 * 1024;

@@ -73,6 +73,8 @@ impl SideTable {
                 .is_none_or(|last| last.index < entry.index && last.offset <= entry.offset),
             "side entries rise"
         );
+        // They are rare, and there are many logs.
+        self.entries.reserve_exact(1);
         self.entries.push(entry);
     }
 

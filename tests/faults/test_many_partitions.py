@@ -19,6 +19,8 @@ from wire import Wire, batch  # noqa: E402
 TOPICS = 100
 PARTITIONS = 100
 MEMORY_BYTES = 130_000_000
+# The budget of MQTT, which has no client here.
+RESERVED_FOR_OTHERS_BYTES = 17_000_000
 FLAGS = ("--memory", "130M", "--shards", "1")
 
 
@@ -110,3 +112,26 @@ def test_ten_thousand_partitions_stay_inside_the_memory_limit(start_broker, endi
     # Each of the 10,000 segments has reserved room on the disk.
     broker.kill()
     shutil.rmtree(broker.data)
+
+
+def test_tiny_batches_for_all_of_ten_thousand_topics_stay_inside_the_limit(start_broker):
+    """More than the disk takes: append buffers are full, and every partition waits for room."""
+    broker = start_broker(flags=FLAGS)
+    admin = AdminClient({"bootstrap.servers": broker.bootstrap})
+    for name in names():
+        topics = [NewTopic(f"{name}-{number}", 1, 1) for number in range(PARTITIONS)]
+        for future in admin.create_topics(topics, request_timeout=30).values():
+            future.result()
+    with Wire(broker.bootstrap, seconds=240) as wire:
+        for producer_id in range(30):
+            partitions = [{"index": 0, "records": batch(b"x", producer=(producer_id, 0, 0))}]
+            topics = [{"name": f"{name}-{number}", "partition_data": partitions}
+                      for name in names() for number in range(PARTITIONS)]
+            answer = wire.ask("Produce", 8, transactional_id=None, acks=-1, timeout_ms=240_000,
+                              topic_data=topics)
+            assert {one.partition_responses[0].error_code for one in answer.responses} == {0}
+    peak_bytes = high_water_bytes(broker)
+    broker.kill()
+    shutil.rmtree(broker.data)
+    print(f"high-water mark: {peak_bytes} bytes")
+    assert peak_bytes <= MEMORY_BYTES - RESERVED_FOR_OTHERS_BYTES

@@ -110,7 +110,8 @@ impl Partition {
             own_offset,
             config: RefCell::new(parts.config),
             decompress_limits: parts.decompress_limits,
-            commit_waiters: RefCell::default(),
+            // Not the four of a first push: most partitions never have more than one.
+            commit_waiters: RefCell::new(VecDeque::with_capacity(1)),
             readers: RefCell::default(),
             queue: RefCell::default(),
             is_draining: Cell::new(false),

@@ -37,7 +37,12 @@ impl Partition {
             let fault = AppendFault::disk_full();
             return append.observer.handle_append(append.place, Err(fault));
         }
-        self.queue.borrow_mut().push_back(WaitingAppend {
+        let mut queue = self.queue.borrow_mut();
+        if queue.is_empty() {
+            // Ten thousand partitions may wait with one batch each.
+            queue.reserve_exact(1);
+        }
+        queue.push_back(WaitingAppend {
             append,
             _memory: memory,
         });
@@ -65,6 +70,7 @@ impl Partition {
                 self.append_now(waiting.append);
             }
         }
+        self.queue.borrow_mut().shrink_to_fit();
         self.is_draining.set(false);
     }
 

@@ -27,6 +27,7 @@ use crate::journal::{
 use crate::limits;
 use crate::notify::run_all;
 use crate::options::Options;
+use crate::partition::append_buffer::counted_bytes;
 use crate::partition::change::remove_log_files;
 use crate::partition::producers::ProducerReplay;
 use crate::partition::state::{Log, LogState};
@@ -226,6 +227,20 @@ async fn build_logs<D: Disk, C: Clock>(
     Ok(recovered)
 }
 
+/// Batches below `end_offset` were held although the segments have them: until the next checkpoint
+/// each start does so again.
+fn note_replayed_in_vain<D: Disk, C: Clock>(
+    shared: &EngineState<D, C>,
+    candidates: &BTreeMap<i64, Candidate>,
+    end_offset: i64,
+) {
+    let written = candidates.range(..end_offset);
+    let bytes: usize = written.map(|(_, one)| counted_bytes(&one.bytes)).sum();
+    shared
+        .unchecked_buffer_bytes
+        .update(|before| before + bytes as u64);
+}
+
 fn build_log<D: Disk, C: Clock>(
     shared: &Rc<EngineState<D, C>>,
     (mut replayed, is_clean): (ReplayedLog, bool),
@@ -237,6 +252,7 @@ fn build_log<D: Disk, C: Clock>(
     let is_untouched = !replayed.asks_files();
     let checkpoint = replayed.checkpoint;
     let end = first_end(&checkpoint, found.end_offset, &candidates);
+    note_replayed_in_vain(shared, &candidates, end);
     let unsynced = found.durable.filter(|(offset, _)| *offset < end);
     let (durable_offset, durable_position) = unsynced.unwrap_or((end, found.end_position));
     let mut state = LogState {
@@ -275,7 +291,13 @@ fn build_log<D: Disk, C: Clock>(
     state.switch_end = replayed.compacted_end.filter(|_| damage.is_some());
     cut_side_entries(&mut state);
     follow_last_term(&mut state);
-    shared.add_buffered(state.buffer.bytes());
+    shared.add_buffered(
+        state
+            .buffer
+            .iter()
+            .map(|batch| counted_bytes(&batch.bytes))
+            .sum(),
+    );
     shared.update_dirty(slot, &mut state);
     let last_index = state.next_index() - 1;
     state.durable.set_released(last_index);

@@ -66,8 +66,8 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     pub(crate) write_back_gate: Rc<Gate>,
     /// When logs were last written back.
     pub(crate) written_back_at: Cell<Duration>,
-    /// A log's append buffer has reached its size.
-    pub(crate) full_log: Cell<bool>,
+    /// Slots of the logs whose append buffer has reached its size.
+    pub(crate) full_logs: RefCell<BTreeSet<u32>>,
     pub(crate) disk_full: Cell<bool>,
     /// Writes that met a full disk are tried again at once.
     pub(crate) space_freed: Changes,
@@ -85,6 +85,8 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     pub(crate) last_checkpoint_bytes: Cell<u64>,
     /// Bytes that went to segments since the last checkpoint: the next start reads them.
     pub(crate) unchecked_bytes: Cell<u64>,
+    /// Bytes that left append buffers since then: the next start holds them in memory again.
+    pub(crate) unchecked_buffer_bytes: Cell<u64>,
     stopped: Cell<bool>,
 }
 
@@ -129,7 +131,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             written_lately: RefCell::default(),
             write_back: Changes::default(),
             write_back_gate: Rc::new(Gate::default()),
-            full_log: Cell::new(false),
+            full_logs: RefCell::default(),
             disk_full: Cell::new(false),
             space_freed: Changes::default(),
             shortages: Shortages::default(),
@@ -140,6 +142,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             checkpoint_bytes: Cell::new(0),
             last_checkpoint_bytes: Cell::new(0),
             unchecked_bytes: Cell::new(0),
+            unchecked_buffer_bytes: Cell::new(0),
             stopped: Cell::new(false),
         }
     }
@@ -288,8 +291,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 
     /// A log's append buffer has reached its size.
-    pub(crate) fn note_full_log(&self) {
-        if !self.full_log.replace(true) {
+    pub(crate) fn note_full_log(&self, slot: u32) {
+        if self.full_logs.borrow_mut().insert(slot) {
             self.write_back.notify();
         }
     }
@@ -303,10 +306,12 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
     }
 
-    /// Whether so much went to segments since the last checkpoint that a start would take long.
+    /// Whether so much went to segments since the last checkpoint that a start would take long,
+    /// or more memory than append buffers have.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
         let checkpoint = self.last_checkpoint_bytes.get() * limits::CHECKPOINT_AFTER_SIZES;
         self.unchecked_bytes.get() >= checkpoint.max(limits::CHECKPOINT_AFTER_BYTES)
+            || self.unchecked_buffer_bytes.get() > self.options.append_buffer_bytes as u64 >> 2
     }
 
     pub(crate) fn add_bulk(&self, bytes: usize) {
@@ -328,6 +333,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let buffered = self.buffered_bytes.get();
         self.buffered_bytes
             .set(buffered.saturating_sub(freed.journal_bytes));
+        self.unchecked_buffer_bytes
+            .update(|bytes| bytes + freed.journal_bytes as u64);
         let bulk = self.bulk_bytes.get();
         self.bulk_bytes.set(bulk.saturating_sub(freed.direct_bytes));
         self.journal.ring_changed.notify();

@@ -2,7 +2,8 @@
 //!
 //! What it is        one worker that starts when the ring is half full, when append buffers are,
 //!                   when much went to segments, or at the end; many logs together, then their
-//!                   syncs, then the checkpoint.
+//!                   syncs, then the checkpoint. A log whose own buffer is full is written alone
+//!                   and without a checkpoint: it must not set the pace of a thousand quiet ones.
 //! What it is not    on the way of any acknowledgement.
 //! Invariants        1. a ring file is freed only after a durable checkpoint that does not need it.
 //!                   2. a log with a large append under way is mentioned by what is replayed.
@@ -34,7 +35,11 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 return;
             }
             let Some(commit) = self.write_back_goal() else {
-                self.write_back.after(seen).await;
+                if self.full_logs.borrow().is_empty() {
+                    self.write_back.after(seen).await;
+                } else {
+                    self.write_full_logs().await;
+                }
                 continue;
             };
             let before = self.backlog();
@@ -58,6 +63,21 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             }
             self.pause_full().await;
         }
+    }
+
+    /// Writes back the logs whose append buffer has reached its size, and no other.
+    async fn write_full_logs(&self) {
+        let _turn = self.write_back_gate.enter().await;
+        self.write_and_sync(&self.take_full_logs()).await;
+    }
+
+    /// Without those that were noted while they were written, and are not full any more.
+    fn take_full_logs(&self) -> Vec<Rc<Log<D>>> {
+        let noted = self.full_logs.take().into_iter();
+        noted
+            .filter_map(|slot| self.log(slot))
+            .filter(|log| log.state.borrow().buffer.bytes() > self.options.log_buffer_bytes)
+            .collect()
     }
 
     /// What write-back makes smaller: bytes in append buffers, and where the journal must start.
@@ -87,10 +107,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         if self.shortages.is_any() {
             return Some(self.journal.acknowledged());
         }
-        let full_log = self.full_log.get().then(|| self.journal.acknowledged());
         // A checkpoint alone: nothing has to be written for it.
         let checkpoint = self.is_checkpoint_due().then_some(0);
-        ring_goal.max(memory_goal).or(full_log).or(checkpoint)
+        ring_goal.max(memory_goal).or(checkpoint)
     }
 
     /// Bytes in append buffers that write-back leaves alone: half of what there may be, and three
@@ -105,18 +124,16 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
     }
 
-    /// Writes back every log whose oldest entry is in commit `commit` or before, and checkpoints.
+    /// Writes back every log whose oldest entry is in commit `commit` or before, and those that
+    /// are full, and checkpoints.
     ///
     /// # Errors
     /// The failure of the checkpoint; failures of single logs stop those logs.
     pub(crate) async fn write_back_to(&self, commit: u64) -> Result<(), DiskError> {
         let _turn = self.write_back_gate.enter().await;
-        self.full_log.set(false);
-        let logs = self.dirty_logs(commit);
-        for log in &logs {
-            let mut state = log.state.borrow_mut();
-            state.write_goal = state.log_end_offset;
-        }
+        let mut logs = self.take_full_logs();
+        logs.retain(|log| log.state.borrow().dirty_commit > Some(commit));
+        logs.extend(self.dirty_logs(commit));
         self.set_disk_full(false);
         self.write_and_sync(&logs).await;
         self.written_back_at.set(self.clock.now());
@@ -150,9 +167,14 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         slots.filter_map(|slot| self.log(slot)).collect()
     }
 
-    /// Writes many logs, then syncs them, so that one transaction of the file system serves all; as
-    /// many at once as descriptors are left. Ends when the engine stops: a stop has its own time.
+    /// Writes many logs to their ends, then syncs them, so that one transaction of the file system
+    /// serves all; as many at once as descriptors are left. Ends when the engine stops: a stop has
+    /// its own time.
     async fn write_and_sync(&self, logs: &[Rc<Log<D>>]) {
+        for log in logs {
+            let mut state = log.state.borrow_mut();
+            state.write_goal = state.log_end_offset;
+        }
         let at_once = usize::try_from(self.options.open_files).unwrap_or(usize::MAX);
         for some in logs.chunks(at_once.max(16)) {
             self.write_and_sync_some(some, || self.closing.get()).await;
@@ -261,6 +283,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         // durable first.
         self.journal.flush().await?;
         let known_bytes = self.unchecked_bytes.get();
+        let known_buffer_bytes = self.unchecked_buffer_bytes.get();
         let Some(checkpoint) = self.build_checkpoint(clean) else {
             return Ok(());
         };
@@ -273,6 +296,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         self.last_checkpoint_bytes.set(bytes);
         self.unchecked_bytes
             .set(self.unchecked_bytes.get() - known_bytes);
+        self.unchecked_buffer_bytes
+            .update(|bytes| bytes - known_buffer_bytes);
         self.replay_from.set(checkpoint.replay_from);
         self.journal.free_below(checkpoint.replay_from);
         for (log, end_offset) in kept {

@@ -1,8 +1,8 @@
 //! Append buffer: the batches of one log that are not yet in a segment, and the memory they share.
 //!
 //! What it is        a queue of batches in offset order; small batches are slices of blocks that
-//!                   all logs of the shard share ([`SharedBlock`]), large ones keep the frame they
-//!                   came in.
+//!                   all logs of the shard share ([`SharedBlock`]) or, in a busy log, of its own;
+//!                   large ones keep the frame they came in.
 //! What it is not    bounded by itself: the engine counts its bytes.
 //! Invariants        1. batches are dense: each begins where the one before ends.
 
@@ -17,7 +17,7 @@ use crate::limits;
 pub(crate) const DIRECT: u64 = u64::MAX;
 /// Bytes of a batch that carry base offset and leader epoch.
 pub(super) const HEAD_BYTES: usize = 16;
-/// Room for batches that an empty buffer keeps, so that a steady trickle allocates nothing.
+/// Room for batches that a buffer keeps when large appends have left it, as each of them does.
 const BATCHES_KEPT: usize = 8;
 
 /// One batch in memory.
@@ -58,6 +58,11 @@ impl BufferedBatch {
     }
 }
 
+/// What a batch takes of its budget.
+pub(crate) fn counted_bytes(batch: &[u8]) -> usize {
+    batch.len().max(limits::BUFFERED_BATCH_BYTES_MIN)
+}
+
 /// Bytes that left a buffer, by the budget that they came from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Freed {
@@ -68,9 +73,9 @@ pub(crate) struct Freed {
 impl Freed {
     fn add(&mut self, batch: &BufferedBatch) {
         if batch.commit == DIRECT {
-            self.direct_bytes += batch.bytes.len();
+            self.direct_bytes += counted_bytes(&batch.bytes);
         } else {
-            self.journal_bytes += batch.bytes.len();
+            self.journal_bytes += counted_bytes(&batch.bytes);
         }
     }
 }
@@ -80,9 +85,32 @@ impl Freed {
 pub(crate) struct AppendBuffer {
     batches: VecDeque<BufferedBatch>,
     bytes: usize,
+    /// What is left of the block that holds batches of this log only.
+    own_block: BytesMut,
 }
 
 impl AppendBuffer {
+    /// Copies a small batch and patches it: the one copy that an append makes.
+    ///
+    /// A busy log is written back long before the quiet ones, and a block lives as long as any of
+    /// its batches: so it has blocks of its own, each an eighth of what it holds.
+    pub(crate) fn copy_patched(
+        &mut self,
+        shared: &mut SharedBlock,
+        batch: &[u8],
+        base_offset: i64,
+        term: u32,
+    ) -> Bytes {
+        let mut copy = if self.bytes + batch.len() <= limits::SHARED_BLOCKS_BYTES_PER_LOG {
+            copy_into(&mut shared.block, batch, limits::APPEND_BLOCK_BYTES)
+        } else {
+            let block_bytes = (self.bytes >> 3).min(limits::APPEND_BLOCK_BYTES);
+            copy_into(&mut self.own_block, batch, block_bytes)
+        };
+        patch(&mut copy, base_offset, term);
+        copy.freeze()
+    }
+
     /// Adds a batch at the end.
     pub(crate) fn push(&mut self, batch: BufferedBatch) {
         debug_assert!(
@@ -156,10 +184,12 @@ impl AppendBuffer {
                 break;
             }
             freed.add(first);
+            self.bytes -= first.bytes.len();
             self.batches.pop_front();
         }
-        self.bytes -= freed.journal_bytes + freed.direct_bytes;
-        if self.batches.is_empty() && self.batches.capacity() > BATCHES_KEPT {
+        self.own_block = BytesMut::new();
+        let keeps_room = freed.direct_bytes > 0 && self.batches.capacity() <= BATCHES_KEPT;
+        if self.batches.is_empty() && !keeps_room {
             // An idle log keeps little memory.
             self.batches = VecDeque::new();
         }
@@ -174,9 +204,10 @@ impl AppendBuffer {
                 break;
             }
             freed.add(last);
+            self.bytes -= last.bytes.len();
             self.batches.pop_back();
         }
-        self.bytes -= freed.journal_bytes + freed.direct_bytes;
+        self.own_block = BytesMut::new();
         freed
     }
 
@@ -270,26 +301,19 @@ pub(crate) struct SharedBlock {
 }
 
 impl SharedBlock {
-    /// Copies a batch and patches it: the one copy that an append makes.
-    pub(crate) fn copy_patched(&mut self, batch: &[u8], base_offset: i64, term: u32) -> Bytes {
-        self.reserve(batch.len());
-        self.block.extend_from_slice(batch);
-        patch(&mut self.block, base_offset, term);
-        self.block.split().freeze()
-    }
-
     /// Copies bytes as they are.
     pub(crate) fn copy(&mut self, batch: &[u8]) -> Bytes {
-        self.reserve(batch.len());
-        self.block.extend_from_slice(batch);
-        self.block.split().freeze()
+        copy_into(&mut self.block, batch, limits::APPEND_BLOCK_BYTES).freeze()
     }
+}
 
-    fn reserve(&mut self, bytes: usize) {
-        if self.block.capacity() < bytes {
-            self.block = BytesMut::with_capacity(bytes.max(limits::APPEND_BLOCK_BYTES));
-        }
+/// A copy of `batch` in what is left of `block`, or in a new one of `block_bytes` or what it takes.
+fn copy_into(block: &mut BytesMut, batch: &[u8], block_bytes: usize) -> BytesMut {
+    if block.capacity() < batch.len() {
+        *block = BytesMut::with_capacity(batch.len().max(block_bytes));
     }
+    block.extend_from_slice(batch);
+    block.split()
 }
 
 /// Writes base offset and leader epoch; both lie outside the CRC.

@@ -59,6 +59,10 @@ impl DurableUpTo {
             last.term = term;
             return;
         }
+        if self.ranges.is_empty() {
+            // Not the four of a first push: most logs never have more than one.
+            self.ranges.reserve_exact(1);
+        }
         self.ranges.push_back(Range {
             last_index,
             term,

@@ -13,7 +13,7 @@ use crate::journal::format::JournalEntry;
 use crate::limits;
 use crate::log_key::LogKey;
 use crate::options::LogConfig;
-use crate::partition::append_buffer::{BufferedBatch, DIRECT};
+use crate::partition::append_buffer::{AppendBuffer, BufferedBatch, DIRECT, counted_bytes};
 use crate::partition::durable::Awaits;
 use crate::partition::state::{Log, LogState};
 use crate::side_table::{SideEntry, SideKind, SideTable};
@@ -188,7 +188,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             batch.bytes = bytes.clone();
             Awaits::Segment
         } else {
-            self.journal_batch(&mut batch, bytes, first_index, is_early)?;
+            self.journal_batch(&mut state.buffer, &mut batch, bytes, first_index, is_early)?;
             Awaits::Commit(batch.commit)
         };
         state.log_end_offset = end_offset;
@@ -227,7 +227,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             state.log_start_offset = state.log_end_offset;
             return;
         }
-        let (bytes, direct) = (batch.bytes.len(), batch.commit == DIRECT);
+        let (bytes, direct) = (counted_bytes(&batch.bytes), batch.commit == DIRECT);
         state.buffer.push(batch);
         if direct {
             shared.add_bulk(bytes);
@@ -240,7 +240,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             shared.update_dirty(self.log.slot, state);
         }
         if state.buffer.bytes() > shared.options.log_buffer_bytes {
-            shared.note_full_log();
+            shared.note_full_log(self.log.slot);
         }
     }
 
@@ -264,9 +264,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         Ok(())
     }
 
-    /// Copies the batch into the shared block and queues it for the journal.
+    /// Copies the batch for the append buffer and queues it for the journal.
     fn journal_batch(
         &self,
+        buffer: &mut AppendBuffer,
         batch: &mut BufferedBatch,
         bytes: &Bytes,
         first_index: u64,
@@ -274,8 +275,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     ) -> Result<(), AppendError> {
         let shared = &self.shared;
         if !shared.options.store_nothing {
-            let mut block = shared.block.borrow_mut();
-            batch.bytes = block.copy_patched(bytes, batch.base_offset, batch.term);
+            let block = &mut shared.block.borrow_mut();
+            batch.bytes = buffer.copy_patched(block, bytes, batch.base_offset, batch.term);
         }
         let entry = JournalEntry::Append {
             first_index,
