@@ -1,5 +1,6 @@
 //! The processor time that a durable acknowledgement costs at least: one thread that takes a
-//! request from a connection, writes it to the disk, and answers.
+//! request from a connection, writes it to the disk, and answers. And what idle consumers cost at
+//! least: one thread that reads their fetches and answers them.
 //!
 //! Why               microseconds depend on the processor, on what the host gives of it, and on the
 //!                   file system. A broker makes the same system calls beside its own work, so how
@@ -26,6 +27,12 @@ pub(crate) const BATCHED_BYTES: usize = 1 << 20;
 
 /// How long it is measured.
 const DURATION: Duration = Duration::from_secs(1);
+
+/// How long a fetch without news waits: the default of every client.
+const FETCH_WAIT: Duration = Duration::from_millis(500);
+
+/// Fetches of each idle consumer that are measured.
+const FETCHES: u32 = 8;
 
 /// Processor time for each `record_bytes` in microseconds, user and system, when requests of
 /// `request_bytes` come one at a time.
@@ -97,6 +104,34 @@ fn serve(mut connection: TcpStream, path: &Path, request_bytes: usize) -> std::i
         position -= position % BLOCK_BYTES;
     }
     Ok((thread_cpu_us() - begun_us) / f64::from(requests.max(1)))
+}
+
+/// Per cent of a core for `count` consumers without news, each a thread as in a client. The server
+/// has it as easy as can be: it wakes once for all of them, and looks at no byte.
+///
+/// # Errors
+/// There is no loopback.
+pub(crate) fn idle_consumers_percent(count: usize) -> std::io::Result<f64> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let mut connections = Vec::new();
+    for _ in 0..count {
+        let mut client = TcpStream::connect(listener.local_addr()?)?;
+        connections.push(listener.accept()?.0);
+        // Ends with its connection.
+        std::thread::spawn(move || {
+            let mut frame = [0; ANSWER_BYTES];
+            while client.write_all(&frame).is_ok() && client.read_exact(&mut frame).is_ok() {}
+        });
+    }
+    let (start, begun_us) = (Instant::now(), thread_cpu_us());
+    for _ in 0..FETCHES {
+        std::thread::sleep(FETCH_WAIT);
+        for connection in &mut connections {
+            connection.read_exact(&mut [0; ANSWER_BYTES])?;
+            connection.write_all(&[0; ANSWER_BYTES])?;
+        }
+    }
+    Ok((thread_cpu_us() - begun_us) / start.elapsed().as_secs_f64() / 10_000.0)
 }
 
 /// User and system time of this thread in microseconds.

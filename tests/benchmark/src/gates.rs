@@ -101,8 +101,8 @@ const GATES: [(Cell, System, u64, &[Gate]); 8] = [
         System::SluiceCounting,
         1,
         &[
-            AtMost("allocations/batch, 1 record", 20.0),
-            AtMost("allocations/batch, 200 KB", 25.0),
+            AtMost("allocations/batch, 1 record", 1.0),
+            AtMost("allocations/batch, 200 KB", 4.5),
         ],
     ),
 ];
@@ -157,6 +157,7 @@ fn measure(
         | Cell::Latency
         | Cell::SmallBehindBulk
         | Cell::ManyPartitions
+        | Cell::QuietBesideBusy
         | Cell::TenThousandPartitions
         | Cell::Allocations => Ok(None),
     };

@@ -55,7 +55,7 @@ fn goals(cell: Cell) -> Vec<Goal> {
         ],
         Cell::Throughput(size_bytes, _) => throughput_goals(size_bytes),
         Cell::SmallBehindBulk => vec![(own, "small p50 µs", AtMost(3000.0))],
-        Cell::ManyPartitions => vec![
+        Cell::ManyPartitions | Cell::QuietBesideBusy => vec![
             (
                 System::SluiceInterval50,
                 "device bytes/payload byte",

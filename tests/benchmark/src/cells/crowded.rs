@@ -17,6 +17,20 @@ const CROWD: Crowd = Crowd {
     partitions: 16,
 };
 
+/// The same with a partition for each record of a second.
+const SENSORS: Crowd = Crowd {
+    partitions: 1000,
+    ..CROWD
+};
+
+/// One producer with a megabyte of small batches in each second.
+const BUSY: Crowd = Crowd {
+    connections: 1,
+    rate_each: 1000,
+    size_bytes: 1024,
+    partitions: 1,
+};
+
 const BULK: Shape = Shape {
     size_bytes: 16_384,
     partitions: 8,
@@ -57,24 +71,24 @@ pub(super) fn small_behind_bulk(
     Ok(figures)
 }
 
+/// Lets 1,000 sensors send to a new topic for a while: with 40 `seconds` and more each
+/// partition has its first file, and the journal its size, before anything is counted.
+fn warm_up_sensors(running: &Running, seconds: u64) -> Result<(), String> {
+    load::create_topic(&running.bootstrap, "sensors", SENSORS.partitions)?;
+    let duration = Duration::from_secs(seconds * 2);
+    crowd::many_producers(&running.bootstrap, "sensors", SENSORS, duration).map(drop)
+}
+
 pub(super) fn many_partitions(
     running: &Running,
     work: &Path,
     seconds: u64,
 ) -> Result<Figures, String> {
-    load::create_topic(&running.bootstrap, "sensors", 1000)?;
-    let sensors = Crowd {
-        partitions: 1000,
-        ..CROWD
-    };
+    warm_up_sensors(running, seconds)?;
     let mut figures = Figures::new();
-    // With 40 s and more each partition has its first file, and the journal its size, before
-    // anything is counted.
-    let warm_up = Duration::from_secs(seconds * 2);
-    crowd::many_producers(&running.bootstrap, "sensors", sensors, warm_up)?;
     let meter = Meter::start(running, work);
     let duration = Duration::from_secs(seconds * 5);
-    let measured = crowd::many_producers(&running.bootstrap, "sensors", sensors, duration)?;
+    let measured = crowd::many_producers(&running.bootstrap, "sensors", SENSORS, duration)?;
     meter.stop(
         &mut figures,
         Work {
@@ -85,6 +99,29 @@ pub(super) fn many_partitions(
     );
     figures.insert("p50 µs", measured.p50);
     figures.insert("p99 µs", measured.p99);
+    Ok(figures)
+}
+
+pub(super) fn quiet_beside_busy(
+    running: &Running,
+    work: &Path,
+    seconds: u64,
+) -> Result<Figures, String> {
+    load::create_topic(&running.bootstrap, "busy", BUSY.partitions)?;
+    warm_up_sensors(running, seconds)?;
+    let (bootstrap, duration) = (running.bootstrap.clone(), Duration::from_secs(seconds * 5));
+    let meter = Meter::start(running, work);
+    let busy =
+        std::thread::spawn(move || crowd::many_producers(&bootstrap, "busy", BUSY, duration));
+    let quiet = crowd::many_producers(&running.bootstrap, "sensors", SENSORS, duration)?;
+    let busy = busy.join().map_err(|_| "the busy producer panicked")??;
+    let done = Work {
+        records: quiet.records + busy.records,
+        payload_bytes: quiet.records * 200 + busy.records * 1024,
+        failed: quiet.failed + busy.failed,
+    };
+    let mut figures = Figures::from([("p50 µs", quiet.p50), ("p99 µs", quiet.p99)]);
+    meter.stop(&mut figures, done);
     Ok(figures)
 }
 

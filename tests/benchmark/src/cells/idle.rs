@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use super::Figures;
+use crate::bare_server;
 use crate::crowd;
 use crate::load;
 use crate::machine;
@@ -40,6 +41,9 @@ pub(super) fn idle(running: &Running) -> Result<Figures, String> {
     let (cpu, switches) = watch(running, || consumers.watch(WATCHED));
     figures.insert("CPU % with 100 idle consumers", cpu);
     figures.insert("context switches/s, 100 idle consumers", switches);
+    drop(consumers);
+    let bare = bare_server::idle_consumers_percent(100).map_err(|error| error.to_string())?;
+    figures.insert("CPU % of a bare server, 100 idle consumers", bare);
     Ok(figures)
 }
 

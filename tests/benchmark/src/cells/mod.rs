@@ -36,6 +36,8 @@ pub(crate) enum Cell {
     SmallBehindBulk,
     /// 1,000 partitions × one 200 B record per second from 200 connections.
     ManyPartitions,
+    /// The same beside one partition that gets 1,000 records of 1 KiB per second.
+    QuietBesideBusy,
     /// A topic of 10,000 partitions, a record in each, all read back.
     TenThousandPartitions,
     /// Allocations of the hot path, in a build that counts them.
@@ -52,6 +54,7 @@ impl Cell {
         cells.extend([
             Self::SmallBehindBulk,
             Self::ManyPartitions,
+            Self::QuietBesideBusy,
             Self::TenThousandPartitions,
             Self::Allocations,
         ]);
@@ -71,6 +74,7 @@ impl Cell {
             }
             Self::SmallBehindBulk => "200 small producers behind bulk".to_owned(),
             Self::ManyPartitions => "1,000 partitions × 1/s × 200 B".to_owned(),
+            Self::QuietBesideBusy => "1,000 quiet partitions beside a busy one".to_owned(),
             Self::TenThousandPartitions => "10,000 partitions".to_owned(),
             Self::Allocations => "allocations".to_owned(),
         }
@@ -83,7 +87,9 @@ impl Cell {
         match system {
             System::SluiceCounting => self == Self::Allocations,
             _ if self == Self::Allocations => false,
-            System::SluiceInterval5 | System::SluiceInterval50 => self == Self::ManyPartitions,
+            System::SluiceInterval5 | System::SluiceInterval50 => {
+                matches!(self, Self::ManyPartitions | Self::QuietBesideBusy)
+            }
             System::Control => produces || self == Self::SmallBehindBulk,
             System::SluiceDiscard => produces || self == Self::SmallBehindBulk,
             System::Tansu => {
@@ -111,6 +117,7 @@ impl Cell {
             }
             Self::SmallBehindBulk => crowded::small_behind_bulk(running, work, seconds),
             Self::ManyPartitions => crowded::many_partitions(running, work, seconds),
+            Self::QuietBesideBusy => crowded::quiet_beside_busy(running, work, seconds),
             Self::TenThousandPartitions => crowded::ten_thousand(running, work),
             Self::Allocations => throughput::allocations(running),
         }
