@@ -111,6 +111,10 @@ pub const ANSWER_LOOKS_MAX: u32 = 15;
 /// three packets in a row is silent for 7 s; whoever waits gives up after 30 s.
 pub const ANSWER_LOOKS_MAX_CROWDED: u32 = 5;
 
+/// Memory of requests, in bytes, that a connection may keep while it waits for its group and others
+/// have found none for [`ANSWER_LOOKS_MAX_CROWDED`] looks. Beyond it the connection is closed.
+pub const JOINING_BYTES_MAX_CROWDED: u64 = 32 * 1024;
+
 /// Time between a failure of the disk that ends the process and its stop: producers hear
 /// KAFKA_STORAGE_ERROR and try again later, `/readyz` and `/metrics` say why.
 pub const FAILURE_LINGER: Duration = Duration::from_secs(2);

@@ -211,7 +211,7 @@ def test_half_sent_large_frames_give_their_memory_back_to_those_who_wait(honest)
         for _ in range(60):
             connection = connect(broker)
             connection.sendall(API_VERSIONS_V0)
-            connection.sendall(struct.pack(">ihhihh", 1_000_000, 0, 9, 1, -1, 0) + b"\x00" * 3000)
+            connection.sendall(struct.pack(">ihhihh", 1_000_000, 0, 9, 1, -1, 0) + b"\x00" * 5000)
             slow.append(connection)
         before = len(workload.acknowledged)
         workload.wait_for_acknowledged(before + 100, seconds=60)
@@ -227,7 +227,7 @@ def test_half_sent_largest_frames_keep_small_requests_of_nobody(honest):
         # Two of them take all memory of large requests; the next ones queue up behind.
         for _ in range(30):
             connection = connect(broker, greets=True)
-            connection.sendall(struct.pack(">ihhihh", 8_000_000, 0, 9, 1, -1, 0) + b"\x00" * 3000)
+            connection.sendall(struct.pack(">ihhihh", 8_000_000, 0, 9, 1, -1, 0) + b"\x00" * 5000)
             slow.append(connection)
         for _ in range(20):
             connect(broker, greets=True).close()

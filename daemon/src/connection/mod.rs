@@ -9,10 +9,11 @@
 //!                   3. the descriptor is open as long as the reader task runs; it clears
 //!                      `descriptor` before it lets the socket go, so that nobody shuts down a
 //!                      descriptor that belongs to somebody else.
-//! Reading order     [`Connection`], then `reader`, `writer`, `stall`, `admission`,
+//! Reading order     [`Connection`], then `reader`, `writer`, `stall`, `crowding`, `admission`,
 //!                   `frame_pool`.
 
 mod admission;
+mod crowding;
 mod frame_pool;
 mod reader;
 mod stall;
@@ -58,6 +59,10 @@ pub struct Connection {
     room: Notify,
     /// Long polls wait here for the end.
     end: Notify,
+    /// Requests before this one (exclusive) are not to wait for news.
+    hurried_end: Cell<u64>,
+    /// The long poll that has its turn waits here for that.
+    hurry: Notify,
     closed: Cell<bool>,
     reading: Cell<bool>,
     last_active: Cell<Instant>,
@@ -80,7 +85,7 @@ struct AnswerSlot {
     key: ApiKey,
     started: Instant,
     answer: Answer,
-    _memory: Reservation,
+    memory: Reservation,
     answer_memory: Option<Reservation>,
     /// Waits until the request is the first in the queue.
     turn: Option<Waker>,
@@ -107,6 +112,8 @@ impl Connection {
             answer_ready: Notify::default(),
             room: Notify::default(),
             end: Notify::default(),
+            hurried_end: Cell::new(0),
+            hurry: Notify::default(),
             closed: Cell::new(false),
             reading: Cell::new(true),
             last_active: Cell::new(Instant::now()),
@@ -240,7 +247,7 @@ impl Connection {
             key,
             started: Instant::now(),
             answer: Answer::Waiting,
-            _memory: memory,
+            memory,
             answer_memory: None,
             turn: None,
         });

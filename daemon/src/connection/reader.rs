@@ -123,6 +123,10 @@ impl<'a> Reader<'a> {
             FrameStatus::BodyMissing { .. } if peek_key(&self.buffer).is_none() => {
                 Err(End::Close("the API is not supported"))
             }
+            // A length alone reserves nothing.
+            FrameStatus::BodyMissing { .. } if self.buffer.len() < READ_BUFFER_IDLE_BYTES => {
+                self.read_more(READ_BUFFER_IDLE_BYTES).await
+            }
             FrameStatus::BodyMissing { frame_end, .. } => {
                 let memory = self.wait_for_room(frame_end).await?;
                 self.connection.frame_since.set(Some(Instant::now()));

@@ -2,7 +2,7 @@
 //!
 //! What it is        one task per shard. It looks again and again at the connections whose socket
 //!                   is full and closes those whose client has taken nothing for too long: what
-//!                   they asked for holds memory that others need.
+//!                   they asked for holds memory that others need. It looks for `crowding` too.
 //! What it is not    a bound of speed: a client that takes one byte between two looks stays.
 //! Invariant         time counts in looks, so that a process that was stopped or a clock that jumps
 //!                   closes nothing.
@@ -12,6 +12,7 @@ use std::rc::Rc;
 use tracing::warn;
 
 use super::Connection;
+use super::crowding::Crowding;
 use crate::limits::{ANSWER_LOOK_INTERVAL, ANSWER_LOOKS_MAX, ANSWER_LOOKS_MAX_CROWDED};
 use crate::shard::Shard;
 use crate::sys::socket;
@@ -38,14 +39,19 @@ impl Stall {
 
 /// Looks after the connections of a shard as long as the shard lives.
 pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
+    let mut crowding = Crowding::default();
     loop {
         monoio::time::sleep(ANSWER_LOOK_INTERVAL).await;
         let looks_max = match shard.budgets().are_answers_waited_for() {
             true => ANSWER_LOOKS_MAX_CROWDED,
             false => ANSWER_LOOKS_MAX,
         };
+        let crowded_looks = crowding.look(shard.budgets());
         for connection in shard.connections() {
             connection.end_stalled(looks_max);
+            if crowded_looks > 0 {
+                connection.give_way(crowded_looks);
+            }
         }
     }
 }

@@ -41,6 +41,8 @@ impl std::fmt::Debug for Spare {
 
 #[derive(Debug)]
 struct Waiter {
+    /// How many had to wait before it.
+    number: u64,
     bytes: u64,
     granted: Cell<bool>,
     waker: RefCell<Option<Waker>>,
@@ -120,6 +122,12 @@ impl MemoryBudget {
     /// How often somebody had to wait.
     pub fn waits(&self) -> u64 {
         self.waits.get()
+    }
+
+    /// Whether somebody waits who did so already when [`MemoryBudget::waits`] was `waits`.
+    pub fn is_waited_for_since(&self, waits: u64) -> bool {
+        let waiting = self.waiting.borrow();
+        waiting.front().is_some_and(|first| first.number < waits)
     }
 
     fn take(&self, bytes: u64) -> bool {
@@ -203,6 +211,7 @@ impl Future for Reserve {
                 }
             }
             let waiter = Rc::new(Waiter {
+                number: self.budget.waits.get(),
                 bytes: self.bytes,
                 granted: Cell::new(false),
                 waker: RefCell::new(Some(context.waker().clone())),

@@ -42,9 +42,10 @@ fn check_request(frame: &[u8]) {
         .encode(header.correlation_id, header.client_id, header.version)
         .expect("what was decoded has a form in its version")
         .to_vec();
-    let (again, body) = RequestHeader::decode(&encoded[LENGTH_BYTES..]).unwrap();
+    let (again, body_again) = RequestHeader::decode(&encoded[LENGTH_BYTES..]).unwrap();
     assert_eq!(again, header);
-    assert_eq!(Request::decode(key, header.version, body), Ok(request));
+    let decode = |body| Request::decode(key, header.version, body);
+    assert_eq!(decode(body_again), decode(body));
 }
 
 fn check_response(input: &[u8]) {

@@ -7,8 +7,8 @@
 //!                   commits in between is missed. 2. the bytes of an answer are reserved before
 //!                   they are read and given back when the answer is written. 3. an error or enough
 //!                   bytes answer at once; otherwise the answer comes at `max_wait_ms` or up to 1/8
-//!                   later, together with those of others, not before. 4. without news it is the
-//!                   answer that was read before the wait.
+//!                   later, together with those of others, and before only when others lack its
+//!                   memory. 4. without news it is the answer that was read before the wait.
 //! Source            Kafka 4.x Fetch 4–17; KIP-74 (sizes), KIP-227 (sessions), KIP-516 (topic ids).
 //! Reading order     [`handle`], [`read`], [`read_ahead`], [`remote_wait`], [`answer`].
 
@@ -192,7 +192,8 @@ impl Fetch {
         reply.turn().await;
         loop {
             let signal = ReadSignal::new();
-            let must_watch = self.shard.clock().now() < self.deadline;
+            let must_watch = self.shard.clock().now() < self.deadline
+                && !reply.connection().is_hurried(reply.sequence);
             if must_watch {
                 self.watch(reply.connection().id(), &signal);
             }
@@ -326,13 +327,14 @@ impl Fetch {
         reads
     }
 
-    /// Waits for news, the end of the wait, or the end of the connection.
+    /// Waits for news, the end of the wait, the end of the connection, or a want of memory.
     async fn wait(&self, signal: &ReadSignal, reply: &Reply) {
         let left = self.deadline.saturating_sub(self.shard.clock().now());
         monoio::select! {
             () = signal.raised() => {}
             () = monoio::time::sleep(left) => {}
             () = reply.connection().closed() => {}
+            () = reply.connection().hurried(reply.sequence) => {}
         }
     }
 }

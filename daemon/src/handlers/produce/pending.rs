@@ -5,8 +5,8 @@
 //!                   durable later; without an answer a client's requests would fill the memory for
 //!                   requests while a disk is full or hangs.
 //! What it is not    exact: the time is looked at once in [`PRODUCE_TIMEOUT_STEP`].
-//! Invariants        1. a request is over when nobody else holds it; only then does its memory serve
-//!                   another, so that no late outcome reaches the wrong one.
+//! Invariants        1. a request is over when nobody else holds it; only then does its memory
+//!                   serve another, so that no late outcome reaches the wrong one.
 //! Source            `timeout_ms` of Produce.
 
 use std::cell::RefCell;
@@ -35,7 +35,7 @@ pub(crate) struct PendingProduces<R = Outcomes> {
 }
 
 impl<R: Expire + Default> PendingProduces<R> {
-    /// A request that expires at `deadline` unless it is over before: a new one, or one that is over.
+    /// A request that expires at `deadline` unless it is over before: a new one or a used one.
     pub(super) fn add(&self, deadline: Duration) -> Rc<R> {
         let mut waiting = self.waiting.borrow_mut();
         let used = match waiting.front() {

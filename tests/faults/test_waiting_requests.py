@@ -1,0 +1,106 @@
+"""Requests that wait for minutes do not keep the memory of requests from everybody else."""
+
+import contextlib
+import pathlib
+import struct
+import sys
+import time
+
+import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "clients" / "python"))
+
+from wire import Wire, batch  # noqa: E402
+
+# Far beyond the patience of `produce`.
+WAIT_MS = 300_000
+
+
+@pytest.fixture
+def broker(start_broker):
+    started = start_broker(flags=("--memory", "130M", "--shards", "1"))
+    admin = AdminClient({"bootstrap.servers": started.bootstrap})
+    for future in admin.create_topics([NewTopic("t", 1, 1), NewTopic("quiet", 1, 1)]).values():
+        future.result()
+    return started
+
+
+def of_requests(broker, figure):
+    start = f'sluice_memory_budget_{figure}{{shard="0",budget="requests"}} '
+    (row,) = [row for row in broker.metrics().splitlines() if row.startswith(start)]
+    return int(row.removeprefix(start))
+
+
+def wait_until_most_is_taken(broker):
+    deadline = time.monotonic() + 30
+    while of_requests(broker, "used_bytes") < 13_000_000:
+        assert time.monotonic() < deadline, "the requests hold memory"
+        time.sleep(0.05)
+
+
+def produce(broker):
+    """A request of 3 MB, of which the last partition has a record."""
+    parts = [{"index": 1, "records": bytes(3_000_000)}, {"index": 0, "records": batch()}]
+    with Wire(broker.bootstrap, seconds=60) as wire:
+        answer = wire.ask("Produce", 8, transactional_id=None, acks=-1, timeout_ms=30_000,
+                          topic_data=[{"name": "t", "partition_data": parts}])
+    assert answer.responses[0].partition_responses[1].error_code == 0
+
+
+def send_long_poll(wire):
+    """One that counts as 400 KB."""
+    part = {"partition": 0, "partition_max_bytes": 4096, "fetch_offset": 0}
+    wire.send("Fetch", 12, replica_id=-1, max_wait_ms=WAIT_MS, min_bytes=1, max_bytes=1 << 20,
+              isolation_level=0, session_id=0, session_epoch=-1, rack_id="r" * 30_000,
+              topics=[{"topic": "quiet", "partitions": [part] * 2_100}])
+
+
+def join(wire, member_id=""):
+    wire.send("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS,
+              rebalance_timeout_ms=WAIT_MS, member_id=member_id, protocol_type="other",
+              protocols=[{"name": "any", "metadata": b""}])
+
+
+def test_long_polls_are_answered_when_others_find_no_memory(broker):
+    with Wire(broker.bootstrap) as waiting:
+        for _ in range(35):
+            send_long_poll(waiting)
+        wait_until_most_is_taken(broker)
+        produce(broker)
+        for _ in range(35):
+            (found,) = waiting.receive("Fetch", 12)[0].responses[0].partitions
+            assert (found.error_code, found.high_watermark) == (0, 0)
+
+
+def test_who_keeps_much_behind_a_join_is_closed_and_who_only_joins_is_not(broker):
+    with contextlib.ExitStack() as stack:
+        first, modest, greedy = [stack.enter_context(Wire(broker.bootstrap)) for _ in range(3)]
+        deadline = time.monotonic() + 30
+        while True:
+            first.ask("FindCoordinator", 2, key="g", key_type=0)
+            join(first)
+            joined = first.receive("JoinGroup", 3)[0]
+            if joined.error_code == 0:
+                break
+            assert time.monotonic() < deadline, "the group has a coordinator"
+        # Both wait for the first one to join again.
+        join(modest)
+        join(greedy)
+        for _ in range(35):
+            send_long_poll(greedy)
+        wait_until_most_is_taken(broker)
+        produce(broker)
+        assert greedy.receive_frame() is None
+        join(first, joined.member_id)
+        assert modest.receive("JoinGroup", 3)[0].error_code == 0
+
+
+def test_the_head_of_a_frame_reserves_nothing(broker):
+    with contextlib.ExitStack() as stack:
+        for _ in range(2):
+            wire = stack.enter_context(Wire(broker.bootstrap))
+            wire.ask("ApiVersions", 2)
+            wire.socket.sendall(struct.pack(">ihhih", 8_000_000, 3, 4, 1, -1))
+        produce(broker)
+        assert of_requests(broker, "waits_total") == 0
