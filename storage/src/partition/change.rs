@@ -10,7 +10,7 @@
 use std::rc::Rc;
 
 use crate::disk::{Clock, Disk, DiskError};
-use crate::errors::ChangeError;
+use crate::errors::{AppendError, ChangeError};
 use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
 use crate::partition::segments::Readable;
@@ -67,7 +67,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// meanwhile (the caller's duty). A batch that `from_index` lies inside goes as a whole.
     ///
     /// # Errors
-    /// [`ChangeError`]; the log is then stopped, recovery finishes the cut.
+    /// [`ChangeError`]; the log is then stopped, recovery finishes the cut. A log that had stopped
+    /// before is not cut: [`ChangeError::Closed`].
     pub async fn truncate_from(&self, from_index: u64) -> Result<(), ChangeError> {
         // No checkpoint sees a log that is half cut.
         let _no_checkpoint = self.shared.write_back_gate.enter().await;
@@ -76,6 +77,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             return Ok(());
         }
         let end_offset = self.boundary(from_index).await?;
+        if self.failure().is_some() {
+            // It has dropped what it could not write, and does not know where those batches begin.
+            return Err(ChangeError::Closed);
+        }
         let from_index = {
             let mut state = self.log.state.borrow_mut();
             let first_record = state.side.index_of_offset(end_offset);
@@ -102,6 +107,12 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             .borrow_mut()
             .truncate(self.log.slot, end_offset);
         self.shared.read_points.borrow_mut().forget(self.log.slot);
+        let cut = self.cut_durably(from_index, end_offset).await;
+        // Memory is cut and the files are not: the next start would cut what is appended now.
+        cut.inspect_err(|error| self.shared.fail_log(&self.log, stopped_by(error)))
+    }
+
+    async fn cut_durably(&self, from_index: u64, end_offset: i64) -> Result<(), ChangeError> {
         self.journal_and_wait(&JournalEntry::Truncate {
             from_index,
             end_offset,
@@ -298,6 +309,15 @@ pub(crate) async fn remove_log_files<D: Disk>(disk: &D, directory: &str) -> Resu
         ignore_missing(disk.remove(directory).await)?;
     }
     Ok(())
+}
+
+/// What appends are told after a change that failed halfway.
+fn stopped_by(error: &ChangeError) -> AppendError {
+    match error {
+        ChangeError::Disk(error) => AppendError::Poisoned(error.clone()),
+        ChangeError::Corrupt(damage) => AppendError::Halted(damage.clone()),
+        ChangeError::Closed => AppendError::Closed,
+    }
 }
 
 fn ignore_missing(result: Result<(), DiskError>) -> Result<(), DiskError> {

@@ -142,7 +142,8 @@ impl Process {
             direct_bytes: settings.direct_kib * 1024,
             bulk_bytes: 64 * 1024,
             append_buffer_bytes: 64 * 1024,
-            log_buffer_bytes: 16 * 1024,
+            // Below a quarter of all, so that logs are written back without a checkpoint too.
+            log_buffer_bytes: settings.direct_kib * 1024 + 2048,
             open_files: 4,
             producer_expiration: PRODUCER_EXPIRATION,
             ..Options::gateway(shard)

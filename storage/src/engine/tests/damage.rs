@@ -97,3 +97,21 @@ fn an_entry_of_a_later_term_than_the_hard_state_is_a_term_that_was_seen() {
     );
     assert_eq!(harness.engine.log(key(1)).unwrap().hard_state(), (7, None));
 }
+
+#[test]
+fn a_cut_that_fails_halfway_stops_the_log_and_is_finished_by_the_next_start() {
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::open(&disk, small_ring());
+    let log = new_log(&harness, 1);
+    for seed in 0..3 {
+        append(&log, batch(1, 70_000, seed));
+        harness.settle();
+    }
+    disk.fail_next_sync();
+    assert!(harness.run(log.truncate_from(4)).is_err());
+    assert!(matches!(log.failure(), Some(AppendError::Poisoned(_))));
+    assert!(harness.run(log.truncate_from(3)).is_err());
+    disk.lose_power();
+    let harness = Harness::open(&disk, small_ring());
+    assert_eq!(harness.engine.log(key(1)).unwrap().log_end_offset(), 2);
+}
