@@ -64,6 +64,12 @@ pub const READ_BUFFER_BYTES: usize = 16 * 1024;
 /// Memory counted per request beside its frame, in bytes: decoded form, response head, bookkeeping.
 pub const REQUEST_OVERHEAD_BYTES: u64 = 2 * 1024;
 
+/// Memory that an element of a request's arrays keeps until the answer is written, in bytes.
+pub const REQUEST_ELEMENT_BYTES: u64 = 200;
+
+/// Frames up to this size, in bytes, are not looked through for their elements: they have too few.
+pub const UNCOUNTED_FRAME_BYTES: usize = 256;
+
 /// Requests of one connection that are not answered yet. Beyond it the connection is not read.
 /// Kafka's clients keep at most 5 produce requests in flight; the rest is for pipelining tools.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 64;

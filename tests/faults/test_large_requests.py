@@ -3,6 +3,7 @@
 import contextlib
 import socket
 import struct
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -62,6 +63,24 @@ def test_too_many_elements_close_the_connection_and_are_told_once(broker, key, v
         is_closed = ask(broker, key, version, body(count)) is None
         assert is_closed, count
     assert broker.log().count(LOG_LINE) == 1
+    assert peak_bytes(broker) < MEMORY_BYTES
+
+
+def test_many_long_lists_at_once_wait_for_one_another(broker):
+    with Wire(broker.bootstrap) as wire:
+        wire.ask("CreateTopics", 4, timeout_ms=30_000, topics=[new_topic("t", 1)])
+    # Produce 8 with 80,000 empty batches: 640 KB, and 7 MB of error messages.
+    head = struct.pack(">hhihhhi", 0, 8, 1, -1, -1, -1, 30_000)
+    frame = head + number(1) + text("t") + array(lambda _: bytes(8), 80_000)
+    with contextlib.ExitStack() as stack:
+        wires = [stack.enter_context(Wire(broker.bootstrap, 120)) for _ in range(22)]
+        for wire in wires:
+            wire.send_frame(frame)
+        with Wire(broker.bootstrap, 120) as other:
+            for _ in range(200):
+                other.ask("ApiVersions", 2)
+        with ThreadPoolExecutor(len(wires)) as readers:
+            assert min(readers.map(skip_frame, wires)) > 5_000_000
     assert peak_bytes(broker) < MEMORY_BYTES
 
 

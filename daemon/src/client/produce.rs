@@ -308,7 +308,7 @@ impl Producer {
         let words = result.record_errors.first();
         let words = words.and_then(|error| error.batch_index_error_message.as_deref());
         let words = result.error_message.as_deref().or(words);
-        let words = words.or(internal_topic_words(&self.topic.name, result.error_code));
+        let words = words.or_else(|| internal_topic_words(&self.topic.name, result.error_code));
         check(result.error_code, words, || self.name_of(result.index))?;
         Ok((Some(result.base_offset), result.log_append_time_ms))
     }

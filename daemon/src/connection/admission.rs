@@ -1,12 +1,13 @@
 //! How much memory a request is going to need, guessed before it is read.
 //!
-//! What it is        an upper guess per API from the length of the frame.
+//! What it is        an upper guess per API from the length of the frame, and a second look at
+//!                   its elements when it is there.
 //! Invariants        1. the guess is at least the length of the frame.
 //! Source            design §3 "Memory"; Redpanda reserves the same way before it reads.
 
-use kafka_lite::api::ApiKey;
+use kafka_lite::api::{ApiKey, Request};
 
-use crate::limits::REQUEST_OVERHEAD_BYTES;
+use crate::limits::{REQUEST_ELEMENT_BYTES, REQUEST_OVERHEAD_BYTES, UNCOUNTED_FRAME_BYTES};
 
 /// End of the API key in a frame, length prefix included (exclusive).
 pub(super) const KEY_END: usize = 6;
@@ -23,6 +24,22 @@ pub(super) fn estimate_bytes(key: Option<ApiKey>, frame_bytes: usize) -> u64 {
     frame_bytes
         .saturating_mul(factor)
         .saturating_add(REQUEST_OVERHEAD_BYTES)
+}
+
+/// Bytes for the elements of a request where they take more than twice what was guessed; `None`
+/// otherwise, and for a body that its handler is going to refuse.
+pub(super) fn long_list_bytes(
+    key: ApiKey,
+    version: i16,
+    body: &[u8],
+    elements_max: usize,
+) -> Option<u64> {
+    if body.len() <= UNCOUNTED_FRAME_BYTES {
+        return None;
+    }
+    let elements = Request::count_elements(key, version, body, elements_max)?;
+    let bytes = u64::try_from(elements).ok()? * REQUEST_ELEMENT_BYTES;
+    (bytes > 2 * estimate_bytes(Some(key), body.len())).then_some(bytes)
 }
 
 /// The API of a frame if its first [`KEY_END`] bytes are there and it is supported.

@@ -16,14 +16,18 @@ use crate::shard::budgets::ShardBudgets;
 /// What the looks at the budgets of requests have seen.
 #[derive(Debug, Default)]
 pub(super) struct Crowding {
-    waits: [u64; 2],
+    waits: [u64; 3],
     looks: u32,
 }
 
 impl Crowding {
     /// Takes a look and returns at how many in a row somebody had waited since the one before.
     pub(super) fn look(&mut self, budgets: &ShardBudgets) -> u32 {
-        let budgets = [&budgets.requests, &budgets.small_requests];
+        let budgets = [
+            &budgets.requests,
+            &budgets.small_requests,
+            &budgets.long_lists,
+        ];
         let mut seen = budgets.iter().zip(self.waits);
         let is_crowded = seen.any(|(budget, waits)| budget.is_waited_for_since(waits));
         self.waits = budgets.map(|budget| budget.waits());

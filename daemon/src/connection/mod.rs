@@ -86,6 +86,7 @@ struct AnswerSlot {
     started: Instant,
     answer: Answer,
     memory: Reservation,
+    _long_list: Option<Reservation>,
     answer_memory: Option<Reservation>,
     /// Waits until the request is the first in the queue.
     turn: Option<Waker>,
@@ -240,7 +241,7 @@ impl Connection {
     }
 
     /// Queues a request behind the others and returns its number.
-    fn enqueue(&self, key: ApiKey, memory: Reservation) -> u64 {
+    fn enqueue(&self, key: ApiKey, memory: Reservation, long_list: Option<Reservation>) -> u64 {
         let mut answers = self.answers.borrow_mut();
         let sequence = answers.first_sequence + queue_length(&answers);
         answers.slots.push_back(AnswerSlot {
@@ -248,6 +249,7 @@ impl Connection {
             started: Instant::now(),
             answer: Answer::Waiting,
             memory,
+            _long_list: long_list,
             answer_memory: None,
             turn: None,
         });
@@ -319,7 +321,8 @@ mod tests {
     fn a_request_has_its_turn_when_the_earlier_ones_are_answered_or_nobody_is_there() {
         let connection = Connection::new(1, "127.0.0.1:1".parse().unwrap(), -1);
         let budget = MemoryBudget::new("test", 100);
-        let enqueue = || connection.enqueue(ApiKey::OffsetFetch, budget.try_reserve(1).unwrap());
+        let enqueue =
+            || connection.enqueue(ApiKey::OffsetFetch, budget.try_reserve(1).unwrap(), None);
         let sequences = [enqueue(), enqueue(), enqueue()];
         let counted = Arc::new(Counted::default());
         let waker = Waker::from(Arc::clone(&counted));

@@ -24,7 +24,7 @@ use monoio::io::{AsyncReadRent, OwnedReadHalf, Splitable};
 use monoio::net::TcpStream;
 use tracing::{debug, warn};
 
-use super::admission::{KEY_END, estimate_bytes, peek_key};
+use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
 use super::{Connection, ConnectionId, frame_pool, writer};
 use crate::handlers::{self, Reply, RequestContext};
 use crate::limits::{
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
             FrameStatus::Complete { frame_end } => {
                 let memory = self.wait_for_room(frame_end).await?;
                 let frame = self.buffer.split_to(frame_end).freeze();
-                self.handle_frame(frame, memory)
+                self.handle_frame(frame, memory).await
             }
             FrameStatus::BodyMissing { frame_end, .. } if frame_end <= READ_BUFFER_BYTES => {
                 self.read_more(frame_end).await
@@ -132,7 +132,7 @@ impl<'a> Reader<'a> {
                 self.connection.frame_since.set(Some(Instant::now()));
                 let frame = self.read_large_frame(frame_end).await?;
                 self.connection.frame_since.set(None);
-                self.handle_frame(frame, memory)
+                self.handle_frame(frame, memory).await
             }
             FrameStatus::LengthMissing(missing_bytes) | FrameStatus::HeadMissing(missing_bytes) => {
                 self.read_more(self.buffer.len() + missing_bytes).await
@@ -191,6 +191,25 @@ impl<'a> Reader<'a> {
                     }
                 }
             }
+        }
+    }
+
+    /// Waits for the memory of a request that lists very much. Who has such memory waits for no
+    /// other of requests, so that it comes back.
+    async fn wait_for_long_list(
+        &self,
+        request: &RequestContext,
+    ) -> Result<Option<Reservation>, End> {
+        let budgets = self.shard.budgets();
+        let elements_max = budgets.plan.request_elements_max(self.shard.shard_count());
+        let bytes = long_list_bytes(request.key, request.version, request.body(), elements_max);
+        let Some(bytes) = bytes else {
+            return Ok(None);
+        };
+        let memory = budgets.long_lists.reserve(bytes).await;
+        match self.connection.is_closed() {
+            true => Err(End::Close("closed")),
+            false => Ok(Some(memory)),
         }
     }
 
@@ -266,7 +285,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Hands a whole frame, length prefix included, to the handlers.
-    fn handle_frame(&mut self, frame: Bytes, memory: Reservation) -> Result<(), End> {
+    async fn handle_frame(&mut self, frame: Bytes, memory: Reservation) -> Result<(), End> {
         let frame = frame.slice(LENGTH_PREFIX_BYTES..);
         let (header, body) = RequestHeader::decode(&frame).map_err(|error| {
             debug!(peer = %self.connection.peer(), %error, "not a request");
@@ -283,7 +302,8 @@ impl<'a> Reader<'a> {
         self.splitter.handle_valid_request();
         let connection = Rc::clone(self.connection);
         let request = RequestContext::new(connection, frame.clone(), key, &header, body.len());
-        let sequence = self.connection.enqueue(key, memory);
+        let long_list = self.wait_for_long_list(&request).await?;
+        let sequence = self.connection.enqueue(key, memory, long_list);
         handlers::handle_request(self.shard, &request, Reply::new(&request, sequence));
         if self.connection.is_closed() {
             return Err(End::Close("closed"));

@@ -262,6 +262,9 @@ pub struct ShardBudgets {
     /// What requests that fit a read buffer may take beyond that: clients that send large ones
     /// slowly must not keep heartbeats and small records waiting.
     pub small_requests: Rc<MemoryBudget>,
+    /// Requests with far more elements than their size lets expect. Used up: the next such request
+    /// waits, and its socket is not read.
+    pub long_lists: Rc<MemoryBudget>,
     /// Answers that handlers build. Used up: fetches wait or return less.
     pub responses: Rc<MemoryBudget>,
     /// What answers without records may take beyond that: a client that does not read what it
@@ -287,6 +290,7 @@ impl ShardBudgets {
             plan,
             requests: MemoryBudget::new("requests", plan.requests_bytes - small_bytes),
             small_requests: MemoryBudget::new("small_requests", small_bytes),
+            long_lists: MemoryBudget::new("long_lists", plan.requests_bytes >> 1),
             responses: MemoryBudget::new("responses", plan.responses_bytes - small_answers_bytes),
             small_responses: MemoryBudget::new("small_responses", small_answers_bytes),
             answers_in_building: MemoryBudget::new("answers_in_building", 1),
@@ -304,7 +308,9 @@ impl ShardBudgets {
 
     /// Whether a request waits for memory of its answer.
     pub fn are_answers_waited_for(&self) -> bool {
-        self.responses.is_waited_for() || self.small_responses.is_waited_for()
+        [&self.responses, &self.small_responses, &self.long_lists]
+            .iter()
+            .any(|budget| budget.is_waited_for())
     }
 
     /// Adds limits, use and high-water marks.
@@ -312,6 +318,7 @@ impl ShardBudgets {
         let all = [
             &self.requests,
             &self.small_requests,
+            &self.long_lists,
             &self.responses,
             &self.small_responses,
             &self.waiting_appends,

@@ -254,6 +254,22 @@ macro_rules! apis {
                 }
             }
 
+            /// Counts the elements of all arrays in the body of a request; `None` if there are
+            /// more than `elements_max`, or the body is not well formed.
+            pub fn count_elements(
+                key: ApiKey,
+                version: i16,
+                body: &'a [u8],
+                elements_max: usize,
+            ) -> Option<usize> {
+                let decoder = Decoder::new(body, version, key.table().is_flexible(version));
+                let mut decoder = decoder.with_elements_max(elements_max);
+                let is_whole = match key {
+                    $(ApiKey::$key => <$request>::decode(&mut decoder).is_ok(),)*
+                };
+                is_whole.then(|| elements_max - decoder.elements_left())
+            }
+
             /// Encodes the request with its header as one frame.
             ///
             /// # Errors

@@ -52,6 +52,11 @@ impl<'a> Decoder<'a> {
         self
     }
 
+    /// Returns how many more elements the message may have.
+    pub(crate) const fn elements_left(&self) -> usize {
+        self.elements_left
+    }
+
     /// Takes the next `count` bytes without a copy.
     ///
     /// # Errors
