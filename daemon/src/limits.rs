@@ -178,7 +178,11 @@ pub const PRODUCE_ANSWER_KEPT_PARTITIONS: usize = 8;
 
 /// The most by which a fetch without news is answered later than the client asked, so that one
 /// wake-up answers many.
-pub const FETCH_WAIT_STEP_MAX: Duration = Duration::from_millis(32);
+pub const FETCH_WAIT_SLACK_MAX: Duration = Duration::from_millis(63);
+
+/// Of so many moments at which such fetches may be answered, one is preferred: every 256 ms with
+/// the wait that clients have by default. A wake-up with cold caches costs as much as ten answers.
+pub const FETCH_WAIT_STEPS_SHARED: u32 = 8;
 
 /// Least time between two lines of a shard that say that groups have no room: consumers commit
 /// every few seconds.
@@ -372,9 +376,9 @@ pub const MQTT_RETAINED_AT_ONCE: usize = 32;
 /// How often MQTT sessions whose time is over are looked for.
 pub const MQTT_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How often an MQTT client that waits for its identifier is looked at: one that has gone, and will
-/// come again, leaves nothing behind.
-pub const MQTT_GIVEN_UP_INTERVAL: Duration = Duration::from_secs(1);
+/// Passwords that a shard has given to its thread at once: one is hashed, the next is at hand.
+/// Further clients wait their turn, and nothing is hashed for those who leave before it.
+pub const MQTT_LOGINS_AT_ONCE: u64 = 2;
 
 /// Topics that a shard remembers to take records of MQTT clients, 16 bytes each. Beyond it all are
 /// forgotten, and each costs one question to the controller again.

@@ -566,7 +566,7 @@ impl ShardState {
 }
 
 /// Partitions that the node's memory allows.
-fn partitions_max(shard: &Shard) -> usize {
+pub(crate) fn partitions_max(shard: &Shard) -> usize {
     let fitting = shard.budgets().plan.partitions_max();
     let all = fitting.saturating_mul(u64::from(shard.shard_count()));
     usize::try_from(all).unwrap_or(usize::MAX)

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
@@ -94,6 +95,12 @@ class Broker:
         url = f"http://127.0.0.1:{self.admin_port}/metrics"
         with urllib.request.urlopen(url, timeout=5) as answer:
             return answer.read().decode()
+
+    def metric(self, name):
+        """The sum of all values of a family."""
+        values = re.findall(rf"^{name}(?:{{.*}})? (\S+)$", self.metrics(), re.MULTILINE)
+        assert values, f"{name} is not shown"
+        return sum(map(float, values))
 
     def health(self):
         """Status code and text of /readyz."""

@@ -6,6 +6,9 @@ how fast the machine is.
 """
 
 import pathlib
+import socket
+import struct
+import subprocess
 import sys
 
 import pytest
@@ -14,15 +17,18 @@ from confluent_kafka.admin import AdminClient, NewTopic
 TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS), str(TESTS / "clients" / "python")]
 
+from broker import sluice_binary  # noqa: E402
 from mqtt_client import (  # noqa: E402
     PINGRESP, PUBACK, PUBCOMP, PUBLISH, PUBREC, SUBACK, UNSUBACK, Client, connect_packet, packet,
     publish_packet, string,
 )
+from test_mqtt_bridge import until  # noqa: E402
 from wire import Wire, batch  # noqa: E402
 
 REQUESTS = 10_000
 WARM_UP = 4_000
 IN_FLIGHT = 20
+LEAVING_AT_ONCE = 50
 GROWTH_BYTES_MAX = 1_000_000
 PARTITION = {"topic": "t", "partitions": [{"partition": 0, "partition_max_bytes": 4096}]}
 
@@ -241,6 +247,43 @@ def test_mqtt_clients_that_come_and_go_leave_nothing_behind(start_broker, clean)
     judge_growth(broker, "connections", come_and_go, 1_000, 2_000)
 
 
+def give_up(broker, connect, count):
+    """Clients send a CONNECT and leave; never so many are connected that their own memory counts."""
+    staying = broker.metric("sluice_mqtt_connections")
+    opened = broker.metric("sluice_mqtt_connections_opened_total")
+    for _ in range(count // LEAVING_AT_ONCE):
+        for _ in range(LEAVING_AT_ONCE):
+            one = Client(broker.mqtt_port, connect=False)
+            one.send(connect)
+            one.close()
+        opened += LEAVING_AT_ONCE
+        until(lambda: broker.metric("sluice_mqtt_connections_opened_total") == opened)
+        until(lambda: broker.metric("sluice_mqtt_connections") <= staying)
+
+
+def test_a_long_keep_alive_ends_with_its_connection(start_broker):
+    broker = start_broker(flags=("--memory", "130M", "--shards", "1"))
+
+    def come_and_go(count):
+        for _ in range(count):
+            client = Client(broker.mqtt_port, "sensor", keep_alive=65_535)
+            # With a reset, which leaves no port of this machine taken.
+            client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            client.socket.close()
+
+    judge_growth(broker, "connections", come_and_go, 1_000, 30_000)
+
+
+def test_nothing_is_kept_or_hashed_for_clients_that_guess_and_leave(start_broker, tmp_path):
+    passwords = tmp_path / "passwords"
+    subprocess.run([sluice_binary(), "mqtt", "password", passwords, "slow", "--iterations", "100000"],
+                   input=b"right", check=True, timeout=60)
+    broker = start_broker(flags=("--shards", "1", "--mqtt-password-file", str(passwords)))
+    guess = connect_packet("guest", user="slow", password="wrong")
+    judge_growth(broker, "guesses", lambda count: give_up(broker, guess, count), 100, 3_000)
+    assert Client(broker.mqtt_port, "known", user="slow", password="right").code == 0
+
+
 def test_clients_that_give_up_while_the_disk_is_stuck_leave_nothing_behind(start_broker, fault_disk):
     """Whoever has a last will is let in again when that is stored, and may not wait so long."""
     disk = fault_disk()
@@ -254,23 +297,9 @@ def test_clients_that_give_up_while_the_disk_is_stuck_leave_nothing_behind(start
     lost = Client(broker.mqtt_port, "lost", will=("s/1", "lost", 1, False))
     disk.tell("hold write once journal/")
     lost.close()
-
-    def give_up(count):
-        before = anonymous_bytes(broker)
-        for _ in range(count):
-            one = Client(broker.mqtt_port, connect=False)
-            one.send(connect_packet("lost"))
-            one.close()
-        other.ping()
-        other.receive()
-        return anonymous_bytes(broker) - before
-
-    # The room of those who have gone is used again.
-    grown = [give_up(1_000)]
-    while grown[-1] > 300_000:
-        assert len(grown) < 10, grown
-        grown.append(give_up(1_000))
-    print(f"bytes for each thousand: {grown}")
+    until(lambda: disk.figures()["held_writes"])
+    again = connect_packet("lost")
+    judge_growth(broker, "attempts", lambda count: give_up(broker, again, count), 100, 3_000)
     disk.tell("release")
     assert Client(broker.mqtt_port, "lost").code == 0
     assert broker.stop() == 0

@@ -25,12 +25,13 @@ use super::publish::{PublishBatch, Taken};
 use super::reader::Framing;
 use super::registry::Holder;
 use super::sender::Sender;
+use super::timers::SLOW_PACKET_MS;
 use super::{exact, now_ms, open, subscribe};
 use crate::connection::ConnectionId;
 use crate::limits::{EOF_GRACE, MQTT_READ_AHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
 use crate::shard::Shard;
 use crate::shard::memory_budget::Reservation;
-use crate::shard::notify::Notify;
+use crate::shard::notify::{Notify, Step};
 use crate::shard::promise::Promise;
 
 /// One connection; its tasks and its unfinished publishes share it.
@@ -58,7 +59,7 @@ pub(super) struct MqttConnection {
     pending: RefCell<Vec<u8>>,
     /// Length of the packet that is being read, if it is not complete.
     needed_bytes: Cell<usize>,
-    /// Memory of that packet, and since when.
+    /// Memory of that packet, and the time in ms by which it must be whole.
     packet_memory: RefCell<Option<(Reservation, u64)>>,
     /// An order that waits.
     held: RefCell<Option<Output>>,
@@ -71,6 +72,7 @@ pub(super) struct MqttConnection {
     again: Cell<bool>,
     room: Notify,
     closing: Cell<Option<Closing>>,
+    closed: Step,
 }
 
 /// Counts what is under way.
@@ -134,6 +136,7 @@ impl MqttConnection {
             again: Cell::new(false),
             room: Notify::default(),
             closing: Cell::new(None),
+            closed: Step::default(),
         })
     }
 
@@ -170,6 +173,16 @@ impl MqttConnection {
     /// Whether nothing more is read.
     pub(super) fn is_closed(&self) -> bool {
         self.closing.get().is_some()
+    }
+
+    /// What `wait` gives; `None` as soon as the connection is closed. A closed connection counts
+    /// against no limit, so nothing may stay in a queue for it.
+    pub(super) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        monoio::select! {
+            biased;
+            value = wait => Some(value),
+            () = self.closed.taken() => None,
+        }
     }
 
     /// Takes bytes of the client; false when nothing more is to be read.
@@ -452,6 +465,7 @@ impl MqttConnection {
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
         debug!(peer = %self.peer, client = %self.client_id(), reason = ?closing.reason, "MQTT end");
         self.closing.set(Some(closing));
+        self.closed.take();
         self.flush(shard);
         if let Some(websocket) = &self.websocket {
             let last = websocket.borrow_mut().close();
@@ -500,10 +514,9 @@ impl MqttConnection {
     pub(super) fn handle_timeout(self: &Rc<Self>, shard: &Rc<Shard>) {
         let now_ms = now_ms(shard);
         self.core.borrow_mut().handle_timeout(now_ms);
-        let is_slow =
-            |(_, since_ms): &(Reservation, u64)| now_ms >= since_ms + super::timers::SLOW_PACKET_MS;
-        if self.packet_memory.borrow().as_ref().is_some_and(is_slow) {
+        if self.packet_due_ms().is_some_and(|due_ms| now_ms >= due_ms) {
             self.core.borrow_mut().handle_end(ReasonCode::Unspecified);
+            return self.resume(shard);
         }
         self.resume(shard);
         self.watch_timeout(shard);
@@ -512,9 +525,16 @@ impl MqttConnection {
     /// Asks for [`MqttConnection::handle_timeout`] when it is due.
     pub(super) fn watch_timeout(&self, shard: &Rc<Shard>) {
         let due_ms = self.core.borrow().poll_timeout();
-        if let Some(due_ms) = due_ms {
-            shard.state().mqtt().timers.add(due_ms, self.id);
+        if let Some(due_ms) = due_ms.into_iter().chain(self.packet_due_ms()).min() {
+            shard.state().mqtt().timers.set(due_ms, self.id);
         }
+    }
+
+    fn packet_due_ms(&self) -> Option<u64> {
+        self.packet_memory
+            .borrow()
+            .as_ref()
+            .map(|(_, due_ms)| *due_ms)
     }
 
     /// Waits while more is read ahead than may be, and for the memory of a large packet.
@@ -528,10 +548,8 @@ impl MqttConnection {
         }
         let bytes = u64::try_from(needed).unwrap_or(u64::MAX) + REQUEST_OVERHEAD_BYTES;
         let memory = shard.budgets().requests.reserve(bytes).await;
-        let since_ms = now_ms(shard);
-        *self.packet_memory.borrow_mut() = Some((memory, since_ms));
-        let due_ms = since_ms + super::timers::SLOW_PACKET_MS;
-        shard.state().mqtt().timers.add(due_ms, self.id);
+        *self.packet_memory.borrow_mut() = Some((memory, now_ms(shard) + SLOW_PACKET_MS));
+        self.watch_timeout(shard);
     }
 
     /// The client has closed its side: what it sent before is still taken, whatever it waits for.

@@ -5,6 +5,7 @@
 //! Invariants        1. hashing runs on a thread of its own, one for each shard: neither the shard
 //!                      nor its disk waits for it. 2. a changed file holds from the next CONNECT
 //!                      on; one that cannot be read leaves the earlier entries in force.
+//!                   3. nothing is hashed for a client that has left before its turn.
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
@@ -16,10 +17,13 @@ use mqtt::password::{Passwords, Verifier};
 use mqtt::reason::ReasonCode;
 use tracing::{info, warn};
 
+use super::connection::MqttConnection;
 use crate::config::Config;
 use crate::config::passwords::{self, Stamp};
 use crate::io::helper_thread::Helper;
+use crate::limits::MQTT_LOGINS_AT_ONCE;
 use crate::shard::Shard;
+use crate::shard::memory_budget::MemoryBudget;
 
 /// The check of one shard.
 #[derive(Debug)]
@@ -28,6 +32,8 @@ pub(super) struct Login {
     file: Option<PathBuf>,
     loaded: Arc<Mutex<Loaded>>,
     helper: OnceCell<Helper>,
+    /// Counts passwords, not bytes.
+    turns: Rc<MemoryBudget>,
 }
 
 /// What was read of the file last.
@@ -47,6 +53,7 @@ impl Login {
                 verifier: Verifier::new(Passwords::default(), random_key()),
             })),
             helper: OnceCell::new(),
+            turns: MemoryBudget::new("logins", MQTT_LOGINS_AT_ONCE),
         }
     }
 
@@ -62,7 +69,11 @@ impl Login {
     }
 
     /// Whether a client may connect.
-    pub(super) async fn check(&self, connect: &Connect) -> Result<(), ReasonCode> {
+    pub(super) async fn check(
+        &self,
+        connection: &MqttConnection,
+        connect: &Connect,
+    ) -> Result<(), ReasonCode> {
         let Some(user) = &connect.user_name else {
             return if self.allows_anonymous {
                 Ok(())
@@ -77,6 +88,8 @@ impl Login {
         let Some(helper) = self.helper.get() else {
             return Err(ReasonCode::ServerUnavailable);
         };
+        let turn = connection.unless_closed(self.turns.reserve(1)).await;
+        let _turn = turn.ok_or(ReasonCode::Unspecified)?;
         let (loaded, user) = (Arc::clone(&self.loaded), Arc::clone(user));
         let password = connect.password.clone().unwrap_or_default();
         let verified = helper.run(move || {

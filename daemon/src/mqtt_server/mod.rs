@@ -203,6 +203,7 @@ impl MqttService {
 
     fn remove(&self, connection: &MqttConnection) {
         self.metrics.count_closed();
+        self.timers.remove(connection.id());
         self.connections.borrow_mut().remove(&connection.id());
     }
 }

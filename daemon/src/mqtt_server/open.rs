@@ -20,7 +20,6 @@ use super::member;
 use super::publish::publish_alone;
 use super::registry::{self, owner_of};
 use super::sessions::{self, Resumed};
-use crate::limits::MQTT_GIVEN_UP_INTERVAL;
 use crate::shard::Shard;
 
 /// A session that was opened.
@@ -65,7 +64,7 @@ async fn open(
     connect: &Connect,
 ) -> Result<Opened, ReasonCode> {
     let service = shard.state().mqtt();
-    if let Err(reason) = service.login.check(connect).await {
+    if let Err(reason) = service.login.check(connection, connect).await {
         service.metrics.count_login_refused();
         return Err(reason);
     }
@@ -103,17 +102,12 @@ async fn acquire(
 ) -> Result<(), ReasonCode> {
     let holder = connection.holder(shard);
     let name = Arc::clone(client_id);
-    let mut acquired = shard.call_with(owner_of(shard, client_id), move |there, answer| {
+    let acquired = shard.call_with(owner_of(shard, client_id), move |there, answer| {
         registry::acquire(there, name, holder, answer);
     });
-    while monoio::time::timeout(MQTT_GIVEN_UP_INTERVAL, &mut acquired)
-        .await
-        .is_err()
-    {
-        if connection.is_closed() {
-            release(shard, connection, Arc::clone(client_id));
-            return Err(ReasonCode::Unspecified);
-        }
+    if connection.unless_closed(acquired).await.is_none() {
+        release(shard, connection, Arc::clone(client_id));
+        return Err(ReasonCode::Unspecified);
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use crate::client::partitioner::partition_of;
 use crate::controller;
 use crate::limits::MQTT_READY_TOPICS_MAX;
 use crate::shard::Shard;
+use crate::shard_state::partitions_max;
 
 /// What is known of the topic of a message.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,17 +62,26 @@ pub(super) fn find(shard: &Rc<Shard>, name: &str, key: &[u8]) -> Found {
 
 /// Whether rules may make another topic; says once that they may not.
 fn has_room(shard: &Rc<Shard>) -> bool {
-    let most = shard.config().mqtt_topics_max;
-    let is_full = shard.catalog().user_topics_count() >= most;
+    let catalog = shard.catalog();
+    let layers = catalog.layers(shard.node_id(), shard.static_configs());
+    let added = usize::try_from(layers.broker_number("num.partitions")).unwrap_or(usize::MAX);
+    let topics = catalog.user_topics_count();
+    let limit = if topics >= shard.config().mqtt_topics_max {
+        Some("mqtt.topics.max")
+    } else if catalog.partitions_count().saturating_add(added) > partitions_max(shard) {
+        Some("the number of partitions that the memory allows")
+    } else {
+        None
+    };
     let told = &shard.process().mqtt_topics_full;
-    let was_full = told.swap(is_full, Ordering::Relaxed);
-    if is_full && !was_full {
+    let was_told = told.swap(limit.is_some(), Ordering::Relaxed);
+    if let Some(limit) = limit.filter(|_| !was_told) {
         warn!(
-            "mqtt.topics.max is reached: the broker has {most} topics or more, and messages for \
-             further ones go to the topic {CATCH_ALL_TOPIC}"
+            "{limit} is reached: the broker has {topics} topics, and messages for further ones go \
+             to the topic {CATCH_ALL_TOPIC}"
         );
     }
-    !is_full
+    limit.is_none()
 }
 
 /// Makes a topic with the broker's defaults, unless somebody else was faster; returns when it takes
@@ -101,7 +111,12 @@ async fn create(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
             assignments: &[],
             configs: &[],
         };
-        match Planner::new(catalog, layers).create_topic(&new, topic_id) {
+        let mut planner = Planner::new(catalog, layers);
+        // Where messages go that have no other place is made whatever there is.
+        if name != CATCH_ALL_TOPIC {
+            planner = planner.with_partitions_max(context.partitions_max);
+        }
+        match planner.create_topic(&new, topic_id) {
             Ok(command) => (vec![command], Ok(())),
             Err(fault) if fault.error_code == ErrorCode::TopicAlreadyExists => (Vec::new(), Ok(())),
             Err(fault) => (Vec::new(), Err(fault.error_code)),

@@ -36,7 +36,9 @@ use self::read::{PartitionRead, ReadOrder};
 use super::{Reply, RequestContext};
 use crate::connection::ConnectionId;
 use crate::controller;
-use crate::limits::{FETCH_RESPONSE_BYTES_MAX, FETCH_WAIT_MAX, FETCH_WAIT_STEP_MAX};
+use crate::limits::{
+    FETCH_RESPONSE_BYTES_MAX, FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED,
+};
 use crate::partition::ReadSignal;
 use crate::shard::memory_budget::Reservation;
 use crate::shard::{Shard, ShardId};
@@ -91,17 +93,21 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     drop(monoio::spawn(fetch.run(reply)));
 }
 
-/// End of a wait that starts `now`, moved back to the next of the moments which waits of this
-/// length share: one wake-up of the shard ends many of them. A power of two of milliseconds lies
-/// between two such moments, at most 1/8 of the wait and [`FETCH_WAIT_STEP_MAX`].
+/// End of a wait that starts `now`, moved back so that one wake-up of the shard ends many: by at
+/// most 1/8 of the wait and [`FETCH_WAIT_SLACK_MAX`].
+///
+/// Waits end at multiples of a step, a power of two of milliseconds. Every
+/// [`FETCH_WAIT_STEPS_SHARED`]th of them is taken if it can be, else the last one that can. So
+/// idle consumers, which ask again at once, drift to the same few moments and stay there.
 fn shared_deadline(now: Duration, wait: Duration) -> Duration {
-    let step = (wait / 8).min(FETCH_WAIT_STEP_MAX).as_millis();
-    let Some(step_bits) = step.checked_ilog2() else {
+    let slack = (wait / 8).min(FETCH_WAIT_SLACK_MAX).as_millis();
+    let Some(step_bits) = slack.checked_ilog2() else {
         return now + wait;
     };
     let end = (now + wait).as_millis();
-    let shared = end.div_ceil(1 << step_bits) << step_bits;
-    u64::try_from(shared)
+    let last = ((end + slack) >> step_bits) << step_bits;
+    let shared = end.next_multiple_of(u128::from(FETCH_WAIT_STEPS_SHARED) << step_bits);
+    u64::try_from(shared.min(last))
         .map_or(now + wait, Duration::from_millis)
         .max(now + wait)
 }
@@ -382,17 +388,23 @@ mod tests {
     }
 
     #[test]
-    fn waits_of_one_length_end_together_and_never_early() {
-        let ends: Vec<Duration> = (1_000..1_032)
-            .map(|now| shared_deadline(ms(now), ms(500)))
-            .collect();
-        let (first, last) = (ends[0], ends[31]);
-        assert_eq!((first, last), (ms(1_504), ms(1_536)));
-        for (now, end) in (1_000..1_032).zip(ends) {
-            assert!(
-                end >= ms(now + 500) && end < ms(now + 532),
-                "{now} ms: {end:?}"
-            );
+    fn a_wait_ends_never_early_and_at_most_an_eighth_late() {
+        for wait in [8, 16, 100, 500, 1_000] {
+            for now in 1_000..2_024 {
+                let took = shared_deadline(ms(now), ms(wait)) - ms(now);
+                let allowed = ms(wait)..=ms(wait) + ms(wait) / 8;
+                assert!(allowed.contains(&took), "{wait} ms from {now}: {took:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn idle_consumers_drift_to_the_same_moments() {
+        let ask_again = |answered: Duration, _| shared_deadline(answered + ms(2), ms(500));
+        for first in 1_000..1_512 {
+            let answered = (0..8).fold(ms(first), ask_again);
+            assert!(answered.as_millis().is_multiple_of(256), "from {first} ms");
+            assert_eq!(ask_again(answered, 0), answered + ms(512));
         }
     }
 
@@ -406,8 +418,8 @@ mod tests {
     }
 
     #[test]
-    fn long_waits_end_at_most_a_step_late() {
+    fn long_waits_end_at_most_the_slack_late() {
         let now = ms(7);
-        assert_eq!(shared_deadline(now, ms(60_000)), ms(60_032));
+        assert_eq!(shared_deadline(now, ms(60_000)), ms(60_064));
     }
 }

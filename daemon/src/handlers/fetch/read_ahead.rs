@@ -2,7 +2,7 @@
 //!
 //! What it is        the next part of a partition, kept until the fetch that asks for it.
 //! What it is not    a cache: what is kept is given once, to whoever asks for exactly that offset.
-//! Invariants        1. it holds at most half of the budget for answers together with all who use
+//! Invariants        1. it holds at most 3/4 of the budget for answers together with all who use
 //!                   it, and gives everything back before anybody waits for it. 2. nothing at or
 //!                   behind the high watermark is read. 3. a failed read says nothing here: the
 //!                   fetch reads again and answers with the error.
@@ -230,11 +230,12 @@ impl ReadAhead {
         left > 0
     }
 
-    /// Only from the first half of the budget: the other is for who waits already.
+    /// Not from the last quarter of the budget: that is a full answer for who waits already.
     fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let used = self.budget.used_bytes().saturating_add(bytes);
-        if used > self.budget.limit_bytes() >> 1 {
+        let limit_bytes = self.budget.limit_bytes();
+        if used > limit_bytes - (limit_bytes >> 2) {
             return None;
         }
         self.budget.try_reserve(bytes)
@@ -281,11 +282,11 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_budget_is_for_who_waits_already() {
+    fn a_quarter_of_the_budget_is_for_who_waits_already() {
         let budget = MemoryBudget::new("test", 100);
         let ahead = ReadAhead::new(&budget);
-        let first = ahead.reserve(30).unwrap();
-        assert!(ahead.reserve(21).is_none(), "51 of 100");
+        let first = ahead.reserve(55).unwrap();
+        assert!(ahead.reserve(21).is_none(), "76 of 100");
         let second = ahead.reserve(20).unwrap();
         drop(first);
         let answers = budget.try_reserve(80).unwrap();
