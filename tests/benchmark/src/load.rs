@@ -364,6 +364,8 @@ pub(crate) fn read_back(
         .set("enable.auto.commit", "false")
         .set("queued.min.messages", "1000000")
         .set("queued.max.messages.kbytes", "65536")
+        // By default a full queue pauses fetching for a second: the faster broker would lose.
+        .set("fetch.queue.backoff.ms", "10")
         .set("fetch.wait.max.ms", "100")
         .create()
         .map_err(|error| error.to_string())?;
