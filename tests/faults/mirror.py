@@ -158,13 +158,25 @@ def log_starts(broker):
         consumer.close()
 
 
+def knows_the_ends(gateway, lanes):
+    """Whether the mirror has heard of the last records, which their producer does first."""
+    consumer = Consumer({"bootstrap.servers": gateway.bootstrap, "group.id": "-", "log_level": 0})
+    try:
+        topics = {one["topic"] for one in lanes}
+        bounds = {topic: offset_bounds(consumer, topic) for topic in topics}
+    finally:
+        consumer.close()
+    return all(one["high_watermark"] == bounds[one["topic"]][one["partition"]][1] for one in lanes)
+
+
 def wait_until_mirrored(gateway, seconds=90):
     deadline = time.monotonic() + seconds
     while True:
         text = mirror_command(gateway, "status", "--output", "json")
         found = json.loads(text)
         # After a start the partitions are there a moment later than the port.
-        if len(found["partitions"]) >= PARTITIONS and found["mirrors"][0]["lag_records"] == 0:
+        if (len(found["partitions"]) >= PARTITIONS and found["mirrors"][0]["lag_records"] == 0
+                and knows_the_ends(gateway, found["partitions"])):
             return found["mirrors"][0]
         assert time.monotonic() < deadline, f"not mirrored: {text}\n{gateway.log()}"
         time.sleep(0.2)

@@ -16,7 +16,7 @@ def test_a_topic_that_goes_in_a_crash_takes_the_offsets_of_its_groups_with_it(st
     client = {"bootstrap.servers": broker.bootstrap, "log_level": 0}
     group = Consumer(client | {"group.id": "billing"})
     gone = 0
-    for number in range(TRIES):
+    for number in range(TRIES + 1):
         name = f"orders-{number}"
         place = TopicPartition(name, 0, 1)
         admin = AdminClient(client)
@@ -25,8 +25,12 @@ def test_a_topic_that_goes_in_a_crash_takes_the_offsets_of_its_groups_with_it(st
         producer.produce(name, b"old")
         assert producer.flush(20) == 0
         group.commit(offsets=[place], asynchronous=False)
-        admin.delete_topics([name])
-        time.sleep(number / 1000)
+        deletion = admin.delete_topics([name])[name]
+        if number < TRIES:
+            time.sleep(number / 1000)
+        else:
+            # In time on any machine.
+            deletion.result(20)
         broker.kill()
         broker.start()
         if name in AdminClient(client).list_topics(timeout=20).topics:

@@ -4,6 +4,7 @@ import collections
 import itertools
 import os
 import pathlib
+import select
 import subprocess
 import sys
 import time
@@ -227,18 +228,17 @@ def test_mqtt_clients_are_told_that_the_disk_is_full_and_are_served(start_broker
     assert broker.stop() == 0
 
 
-def publish_until_one_waits(publisher, topic, packet_ids):
+def publish_until_one_waits(broker, publisher, topic, packet_ids):
     """The broker measures the disk now and then; returns the identifier of the message that waits."""
-    usual = publisher.socket.gettimeout()
+    deadline = time.monotonic() + 60
     for packet_id in packet_ids:
         publisher.publish(topic, "x", 1, packet_id)
-        publisher.socket.settimeout(1)
-        try:
-            assert publisher.acknowledged(PUBACK, packet_id) == 0
-        except TimeoutError:
-            return packet_id
-        finally:
-            publisher.socket.settimeout(usual)
+        while not publisher.buffer and not select.select([publisher.socket], [], [], 1)[0]:
+            # A disk that is only slow keeps a message waiting as well.
+            if broker.health()[0] == 503:
+                return packet_id
+            assert time.monotonic() < deadline, "a message waits, and not for room"
+        assert publisher.acknowledged(PUBACK, packet_id) == 0
 
 
 def test_a_message_waits_for_room_in_each_shortage(start_broker, loop_disk):
@@ -251,12 +251,12 @@ def test_a_message_waits_for_room_in_each_shortage(start_broker, loop_disk):
     publisher, packet_ids = Client5(broker.mqtt_port, "publisher", timeout=20), itertools.count(1)
     ballast, quota_exceeded = disk.mount / "ballast", 0x97
     fill(ballast, leave_bytes=0)
-    waiting = publish_until_one_waits(publisher, "quiet/1", packet_ids)
+    waiting = publish_until_one_waits(broker, publisher, "quiet/1", packet_ids)
     assert publisher.acknowledged(PUBACK, waiting) == quota_exceeded
     ballast.unlink()
     wait_until_healthy(broker)
     fill(ballast, leave_bytes=0)
-    waiting = publish_until_one_waits(publisher, "busy/1", packet_ids)
+    waiting = publish_until_one_waits(broker, publisher, "busy/1", packet_ids)
     publisher.publish("quiet/1", "x", 1, waiting + 1)
     ballast.unlink()
     assert publisher.acknowledged(PUBACK, waiting) == 0
@@ -298,11 +298,13 @@ def test_what_clients_send_again_does_not_pile_up_on_a_full_disk(start_broker):
     for future in admin.create_topics([topic]).values():
         future.result()
     value, errors = os.urandom(1_000_000), collections.Counter()
-    with Wire(broker.bootstrap) as wire:
+    with Wire(broker.bootstrap, seconds=60) as wire:
         for number in range(200):
             records = batch(value, key=str(number).encode())
             part = {"index": 0, "records": records}
-            answer = wire.ask("Produce", 8, transactional_id=None, acks=-1, timeout_ms=100,
+            # The first ones have room, and the time that a slow disk takes.
+            timeout_ms = 30_000 if number <= 20 else 100
+            answer = wire.ask("Produce", 8, transactional_id=None, acks=-1, timeout_ms=timeout_ms,
                               topic_data=[{"name": "compacted", "partition_data": [part]}])
             errors[answer.responses[0].partition_responses[0].error_code] += 1
             if errors[not_stored] > 10:

@@ -31,12 +31,16 @@ def fetch_request(group):
             "topics": [{"name": TOPIC, "partition_indexes": [0]}]}
 
 
-def commit(wire, group, offset):
-    """Commits when there is a coordinator."""
+def try_commit(wire, group, offset):
+    """Commits when there is a coordinator; returns the error code."""
     answer = patiently(
         lambda: wire.ask("OffsetCommit", 8, **commit_request(group, offset)),
         lambda one: one.topics[0].partitions[0].error_code in LOADING | {NOT_COORDINATOR})
-    assert answer.topics[0].partitions[0].error_code == 0
+    return answer.topics[0].partitions[0].error_code
+
+
+def commit(wire, group, offset):
+    assert try_commit(wire, group, offset) == 0
 
 
 def found(answer):
@@ -110,3 +114,18 @@ def test_a_fetch_sees_the_commit_that_was_sent_right_before_it(start_broker):
             assert committed.topics[0].partitions[0].error_code == 0
             fetched, _ = wire.receive("OffsetFetch", 7)
             assert found(fetched) == (0, [(0, offset)])
+
+
+def test_the_log_says_once_that_groups_have_no_room_and_deleting_one_makes_some(start_broker):
+    broker = start_broker(flags=[*FLAGS, "--memory", "51M"])
+    admin = AdminClient({"bootstrap.servers": broker.bootstrap})
+    admin.create_topics([NewTopic(TOPIC, 1, 1)])[TOPIC].result(20)
+    groups = [f"{number:04000}" for number in range(150)]
+    with Wire(broker.bootstrap) as wire:
+        patiently(lambda: wire.ask("FindCoordinator", 2, key=groups[0], key_type=0),
+                  lambda answer: answer.error_code != 0)
+        refused = [group for group in groups if try_commit(wire, group, 1) != 0]
+        assert 2 <= len(refused) < len(groups)
+        assert broker.log().count("it exceeds the memory for groups") == 1
+        admin.delete_consumer_groups(groups[:1])[groups[0]].result(20)
+        commit(wire, refused[0], 1)

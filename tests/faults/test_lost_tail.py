@@ -1,7 +1,9 @@
 """Records that a topic need not flush, and a crash that takes them."""
 
+import itertools
 import signal
 import subprocess
+import time
 
 from broker import sluice_binary
 from confluent_kafka import Producer
@@ -35,7 +37,9 @@ def test_a_reader_behind_a_lost_tail_goes_on_at_the_end(start_broker, tmp_path):
         try:
             producer = Producer(client | {"linger.ms": 0})
             # The first one that is printed shows that the reader has found the end.
-            for number in range(100):
+            deadline = time.monotonic() + 20
+            for number in itertools.count():
+                assert time.monotonic() < deadline, "the reader prints nothing"
                 producer.produce("t", f"lost {number}")
                 assert producer.flush(20) == 0
                 if printed.stat().st_size:

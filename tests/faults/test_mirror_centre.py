@@ -82,6 +82,7 @@ def test_a_target_topic_that_is_deleted_and_made_again_gets_what_was_not_acknowl
     pair = mirrored(kind, relay=True, **{"create.topics": False})
     create_topic(pair.centre, "events", {})
     workload = start_workload(pair, sizes=(120, 900))
+    wait_for(lambda: any(one["cursor"] > 0 for one in partitions(pair.gateway)))
     missing = []
     for _ in range(4):
         time.sleep(seeded.random())

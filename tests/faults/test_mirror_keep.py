@@ -12,7 +12,10 @@ SMALL = ["--log-segment-bytes", str(64 << 10), "--log-retention-check-interval-m
 def watch_starts(gateway, until):
     """Asserts that nothing goes before a moment of the monotonic clock."""
     while time.monotonic() < until:
-        assert set(log_starts(gateway)) == {0}, f"{until - time.monotonic():.1f} s early"
+        starts = log_starts(gateway)
+        # An answer that comes after the moment may tell of what went after it.
+        early = until - time.monotonic()
+        assert set(starts) == {0} or early <= 0, f"{early:.1f} s early"
         time.sleep(0.3)
 
 

@@ -40,9 +40,10 @@ def test_everything_arrives_once_over_a_link_that_is_cut_and_flaps(mirrored, kin
         pair.relay.mend()
         time.sleep(seeded.random() * 0.6)
     pair.relay.cut()
-    workload.wait_for_acknowledged(len(workload.acknowledged) + 500)
+    # What was sent before the cut, or is being sent, may have arrived.
+    workload.wait_for_acknowledged(workload.sent + 1 + 500)
     workload.finish()
-    assert status(pair.gateway)["lag_records"] >= 500
+    wait_for(lambda: status(pair.gateway)["lag_records"] >= 500)
     pair.relay.mend()
     wait_until_mirrored(pair.gateway)
     assert pair.relay.connections > 5
@@ -80,7 +81,8 @@ def test_everything_arrives_once_after_packets_were_swallowed_without_a_word(
 def test_a_slow_link_is_used_and_not_given_up(mirrored):
     pair = mirrored("kafka", relay=True, compression="none", **{"linger.ms": 200})
     pair.relay.rate, pair.relay.delay = 200_000, 0.3
-    workload = start_workload(pair, sizes=(900, 40_000))
+    # Half a minute of this link at most, however long the first acknowledgements take.
+    workload = start_workload(pair, sizes=(900, 40_000), count_max=300)
     workload.wait_for_acknowledged(60)
     workload.finish()
     mirrored_to = wait_until_mirrored(pair.gateway)

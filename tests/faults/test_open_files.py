@@ -49,12 +49,13 @@ def test_a_log_that_cannot_open_its_file_waits_until_it_can(start_broker):
     resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
     faults = []
     producer.produce("t", LARGE, on_delivery=lambda fault, _: faults.append(fault))
+    told = "the limit of open files is reached (ulimit -n)"
+    eventually(lambda: told in broker.log(), 20, "the log meets the limit")
     producer.flush(2)
     assert (broker.is_running(), faults) == (True, [])
     resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE, limits)
     assert producer.flush(20) == 0
     assert faults == [None]
-    assert "the limit of open files is reached (ulimit -n)" in broker.log()
     assert read_sizes(broker, 1) == {0: len(LARGE)}
     eventually(lambda: broker.health()[0] == 200, 10, "healthy again")
 

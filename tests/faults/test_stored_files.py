@@ -130,7 +130,11 @@ def test_old_records_go_by_bytes_and_by_time_and_the_broker_starts_again(start_b
         produce(broker, topic, 2000)
 
     def is_small():
-        return sum(log.stat().st_size for log in segments(broker, "by-bytes")) <= 2 * limit
+        try:
+            return sum(log.stat().st_size for log in segments(broker, "by-bytes")) <= 2 * limit
+        except FileNotFoundError:
+            # Retention is at work.
+            return False
 
     eventually(is_small, 20, "segments over retention.bytes are removed")
     eventually(lambda: offsets(broker, "by-time") == (2000, 2000), 20, "all records expire")
@@ -178,8 +182,10 @@ def test_a_byte_budget_holds_over_all_topics_and_the_oldest_go_first(start_broke
     assert broker.stored_bytes() <= budget
     assert offsets(broker, "newer")[1] == 4000
     # Room was made each time within a moment: what goes is told, that anything is refused is not.
+    # It is told when the files are gone, which is after the offsets have moved.
+    eventually(lambda: "the byte budget is used up: the oldest records go" in broker.log(), 20,
+               "the log tells what goes")
     log = broker.output.read_text()
-    assert "the byte budget is used up: the oldest records go" in log
     assert "refused" not in log and "disk is full" not in log
 
 

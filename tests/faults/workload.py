@@ -30,13 +30,14 @@ class Workload:
     """Sends numbered records until stopped; restarts of the broker are librdkafka's to survive."""
 
     def __init__(self, bootstrap, topic, sizes=(120, 900, 100_000), rate_pause=0.0005,
-                 clock=lambda: 0):
+                 clock=lambda: 0, count_max=None):
         # Timestamps of the records, ms; 0 is the present.
         self.clock = clock
         self.bootstrap = bootstrap
         self.topic = topic
         self.sizes = sizes
         self.rate_pause = rate_pause
+        self.count_max = count_max
         self.acknowledged = {}
         self.sent = 0
         self.failed = []
@@ -101,6 +102,9 @@ class Workload:
 
     def _run(self):
         while not self._stop.is_set():
+            if self.sent == self.count_max:
+                self.producer.poll(0.05)
+                continue
             number = self.sent
             value = self.value_of(number)
             try:
