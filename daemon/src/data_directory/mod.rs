@@ -10,6 +10,10 @@
 //!                   3. nothing but the lock is written before the marker was read and accepted.
 //!                   4. what is mounted over the directory later is never touched.
 
+mod identity;
+
+pub use self::identity::Identity;
+
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::IntoRawFd;
@@ -20,7 +24,6 @@ use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock};
 use rustix::io::Errno;
 use thiserror::Error;
 use tracing::warn;
-use uuid::Uuid;
 
 use crate::io::blocking::sync_directory;
 use crate::io::probe::PROBE_FILE_NAME;
@@ -36,28 +39,11 @@ const JOURNALS: &str = "journal";
 /// Where it keeps its segments.
 const LOGS: &str = "logs";
 
-/// First line of the marker.
-const TITLE: &str = "sluice data directory";
-
-/// The only format there is.
-const FORMAT: u32 = 1;
-
 /// Largest marker in bytes; a longer file is not ours.
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
 const HARMLESS: [&str; 4] = [LOCK, MARKER_NEW, PROBE_FILE_NAME, "lost+found"];
-
-/// Who a data directory belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// Identifier of the cluster, as Kafka's clients see it: 22 characters.
-    pub cluster_id: String,
-    /// Number of the broker.
-    pub node_id: u32,
-    /// Tells this directory from an earlier or copied one of the same broker.
-    pub incarnation: Uuid,
-}
 
 /// A data directory that this process owns until it ends.
 #[derive(Debug)]
@@ -251,63 +237,6 @@ impl DataDirectory {
     }
 }
 
-impl Identity {
-    fn new(node_id: u32) -> Self {
-        Self {
-            cluster_id: url_safe(Uuid::new_v4().as_bytes()),
-            node_id,
-            incarnation: Uuid::new_v4(),
-        }
-    }
-
-    fn encode(&self) -> String {
-        let Self {
-            cluster_id,
-            node_id,
-            incarnation,
-        } = self;
-        let body = format!(
-            "{TITLE}\nformat={FORMAT}\ncluster.id={cluster_id}\nnode.id={node_id}\n\
-             incarnation={incarnation}\n"
-        );
-        let crc = crc32c::crc32c(body.as_bytes());
-        format!("{body}crc32c={crc:08x}\n")
-    }
-
-    fn decode(text: &str) -> Result<Self, String> {
-        let split = text.rfind("crc32c=").ok_or("has no checksum")?;
-        let (body, last) = text.split_at_checked(split).ok_or("has no checksum")?;
-        let crc = crc32c::crc32c(body.as_bytes());
-        if last != format!("crc32c={crc:08x}\n") {
-            return Err("is damaged: its checksum is wrong".to_owned());
-        }
-        let mut lines = body.lines();
-        if lines.next() != Some(TITLE) {
-            return Err("is not of a Sluice broker".to_owned());
-        }
-        let mut field = |name: &str| {
-            let line = lines.next().and_then(|line| line.strip_prefix(name));
-            line.ok_or_else(|| format!("lacks `{name}`"))
-        };
-        let format = field("format=")?;
-        if format != FORMAT.to_string() {
-            return Err(format!(
-                "has format {format}, this version reads format {FORMAT}; use the version that wrote it"
-            ));
-        }
-        let cluster_id = field("cluster.id=")?.to_owned();
-        let node_id = field("node.id=")?.parse().map_err(|_| "has no node id")?;
-        let incarnation = field("incarnation=")?
-            .parse()
-            .map_err(|_| "has no incarnation")?;
-        Ok(Self {
-            cluster_id,
-            node_id,
-            incarnation,
-        })
-    }
-}
-
 /// Refuses a directory that holds something and has no marker; a missing one is fine.
 fn refuse_foreign(path: &Path) -> Result<(), DataDirectoryError> {
     let failed = |source| DataDirectoryError::Io {
@@ -460,26 +389,9 @@ fn new_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Base 64 of the URL alphabet without padding, as Kafka writes its identifiers.
-fn url_safe(bytes: &[u8; 16]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let number = u128::from_be_bytes(*bytes);
-    // 22 digits of six bits hold 132 bits; the last four are zero.
-    (0..22_u32)
-        .map(|digit| {
-            let six_bits = match 122_u32.checked_sub(6 * digit) {
-                Some(shift) => (number >> shift) & 63,
-                None => (number << 4) & 63,
-            };
-            let place = usize::try_from(six_bits).unwrap_or(0);
-            ALPHABET.get(place).copied().map_or('A', char::from)
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{DataDirectory, DataDirectoryError, Identity, url_safe};
+    use super::{DataDirectory, DataDirectoryError};
     use crate::io::blocking::leads_to;
     use crate::test_directory::TestDirectory;
     use rustix::fs::{CWD, Mode, mkfifoat};
@@ -599,22 +511,5 @@ mod tests {
             matches!(error, DataDirectoryError::Marker { .. }),
             "{error}"
         );
-    }
-
-    #[test]
-    fn a_marker_of_a_later_format_says_so() {
-        let text = Identity::new(1).encode().replace("format=1", "format=2");
-        let body = text.split("crc32c=").next().unwrap();
-        let crc = crc32c::crc32c(body.as_bytes());
-        let error = Identity::decode(&format!("{body}crc32c={crc:08x}\n")).unwrap_err();
-        assert!(error.contains("has format 2"), "{error}");
-    }
-
-    #[test]
-    fn identifiers_are_base_64_of_the_url_alphabet() {
-        assert_eq!(url_safe(&[0; 16]), "AAAAAAAAAAAAAAAAAAAAAA");
-        assert_eq!(url_safe(&[0xff; 16]), "_____________________w");
-        let bytes = *b"0123456789abcdef";
-        assert_eq!(url_safe(&bytes), "MDEyMzQ1Njc4OWFiY2RlZg");
     }
 }
