@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use kafka_lite::catalog::{
     Applied, Catalog, CatalogFault, CatalogSnapshot, Command, METADATA_TOPIC, NewPartitions,
@@ -50,7 +50,21 @@ pub(crate) struct PlanContext {
 }
 
 type Done = Box<dyn FnOnce(Result<(), ErrorCode>)>;
-type Job = Box<dyn FnOnce(&Catalog, &PlanContext) -> (Vec<Command>, Done)>;
+type Plan = Box<dyn FnOnce(&Catalog, &PlanContext) -> (Vec<Command>, Done)>;
+
+/// A change that has not begun.
+struct Job {
+    plan: Plan,
+    /// Lives while somebody waits for the change; `None` for one of the controller's own.
+    requester: Option<Weak<()>>,
+}
+
+impl Job {
+    fn is_wanted(&self) -> bool {
+        let requester = self.requester.as_ref();
+        requester.is_none_or(|requester| requester.strong_count() > 0)
+    }
+}
 
 /// The controller, on its shard.
 pub(crate) struct Controller {
@@ -64,7 +78,8 @@ pub(crate) struct Controller {
 }
 
 /// Plans on the latest catalog, commits the commands, and resolves when every shard has applied
-/// them.
+/// them. Who drops the future does not know whether the change is made: one that has begun is
+/// finished, one that has not gives way to the next that comes.
 ///
 /// Errors: the code of a controller that cannot write its log; a retry may succeed.
 pub(crate) fn change<T, P>(
@@ -75,19 +90,26 @@ where
     T: Send + 'static,
     P: FnOnce(&Catalog, &PlanContext) -> (Vec<Command>, T) + Send + 'static,
 {
-    shard.call_with(CONTROLLER_SHARD, move |zero, answer| {
+    let waiting = Arc::new(());
+    let requester = Some(Arc::downgrade(&waiting));
+    let changed = shard.call_with(CONTROLLER_SHARD, move |zero, answer| {
         let home = Rc::clone(zero);
         let Some(controller) = zero.controller() else {
             return answer.send(&home, Err(ErrorCode::NotController));
         };
-        controller.submit(Box::new(move |catalog, context| {
+        let plan: Plan = Box::new(move |catalog, context| {
             let (commands, value) = plan(catalog, context);
             let done = move |result: Result<(), ErrorCode>| {
                 answer.send(&home, result.map(|()| value));
             };
             (commands, Box::new(done) as Done)
-        }));
-    })
+        });
+        controller.submit(Job { plan, requester });
+    });
+    async move {
+        let _waiting = waiting;
+        changed.await
+    }
 }
 
 /// The shard of this node that owns a partition; `None` if it does not exist or lives elsewhere.
@@ -354,19 +376,22 @@ impl Controller {
     }
 
     fn submit(&self, job: Job) {
+        self.jobs.borrow_mut().retain(Job::is_wanted);
         self.jobs.borrow_mut().push_back(job);
         self.job_added.notify();
     }
 
     /// Registers this node when it says something new of itself.
     pub(crate) fn register(&self, registration: NodeRegistration) {
-        self.submit(Box::new(move |catalog, _context| {
+        let plan: Plan = Box::new(move |catalog, _context| {
             let known = catalog.view().nodes().get(&registration.node_id);
             let is_known = known.is_some_and(|node| same_node(node, &registration));
             let command = Command::RegisterNode(registration);
             let commands = if is_known { Vec::new() } else { vec![command] };
             (commands, Box::new(|_result| {}) as Done)
-        }));
+        });
+        let requester = None;
+        self.submit(Job { plan, requester });
     }
 
     /// Carries out changes one after the other, for ever.
@@ -377,7 +402,7 @@ impl Controller {
                 self.job_added.wait().await;
                 continue;
             };
-            let (commands, done) = job(&self.catalog.borrow(), &self.context);
+            let (commands, done) = (job.plan)(&self.catalog.borrow(), &self.context);
             if commands.is_empty() {
                 done(Ok(()));
                 continue;

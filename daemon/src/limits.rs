@@ -118,7 +118,8 @@ pub const ANSWER_LOOKS_MAX: u32 = 15;
 pub const ANSWER_LOOKS_MAX_CROWDED: u32 = 5;
 
 /// Memory of requests, in bytes, that a connection may keep while it waits for its group and others
-/// have found none for [`ANSWER_LOOKS_MAX_CROWDED`] looks. Beyond it the connection is closed.
+/// have found none for [`ANSWER_LOOKS_MAX_CROWDED`] looks. Beyond it, or beyond its share of a
+/// quarter of the budget where many wait, the connection is closed.
 pub const JOINING_BYTES_MAX_CROWDED: u64 = 32 * 1024;
 
 /// Time between a failure of the disk that ends the process and its stop: producers hear
@@ -154,6 +155,13 @@ pub const SMALL_ANSWER_BYTES: usize = 8 * 1024;
 /// Bytes of records in one answer to a fetch, whatever the client asks for; the first batch comes
 /// whole. Clients ask again for the rest.
 pub const FETCH_RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Bytes that the first batch of a read is taken to have until it is known: the default of
+/// `max.message.bytes`. A fetch that finds a larger one and no memory for it reads it again later.
+pub const FIRST_BATCH_BYTES: u64 = 1_048_588;
+
+/// Requests of a shard that search logs or delete records at the same time. Further ones wait.
+pub const REQUESTS_AT_DISK_MAX: u64 = 8;
 
 /// A fetch that finds at least this many bytes in segments makes the shard read on for the next.
 pub const READ_AHEAD_BYTES_MIN: usize = 128 * 1024;

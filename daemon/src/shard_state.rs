@@ -27,14 +27,16 @@ use tracing::{info, warn};
 use crate::config::HostPort;
 use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
 use crate::group_service::GroupService;
-use crate::handlers::{PendingProduces, ReadAhead, RemoteWaits};
+use crate::handlers::{PendingProduces, ReadAhead};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
 use crate::mirror_service::MirrorService;
 use crate::mirror_service::state::MirrorState;
 use crate::mqtt_server::{self, MqttService};
 use crate::partition::set::PartitionSet;
-use crate::partition::{Log, LogEngine, Partition, PartitionParts, log_config, sole_voter};
+use crate::partition::{
+    Log, LogEngine, Partition, PartitionParts, RemoteWaits, log_config, sole_voter,
+};
 use crate::shard::Shard;
 use crate::shard::core_options::{engine_options, group_options};
 use crate::shard::notify::Step;

@@ -33,6 +33,9 @@ pub const SCAN_WINDOW_BYTES: u32 = 128 * 1024;
 /// Window of the forward search from an index entry to a batch in bytes; a few index intervals.
 pub const SEARCH_WINDOW_BYTES: u32 = 16 * 1024;
 
+/// Searches by timestamp that a shard has under way; each holds a whole batch. Further ones wait.
+pub const SEARCHES_AT_ONCE: usize = 2;
+
 /// Entries that one offset or time index may have, in memory and in its file. At the bound every
 /// second entry is dropped and the interval doubles: 16,384 entries are 320 KiB for both indexes of
 /// a segment.

@@ -6,6 +6,8 @@
 //!                   is closed.
 //! What it is not    for a broker that is only busy: there everybody gets memory within a look.
 
+use std::rc::Rc;
+
 use kafka_lite::api::ApiKey;
 use tracing::warn;
 
@@ -40,17 +42,28 @@ impl Crowding {
     }
 }
 
+/// Others have waited for memory during `looks` looks, one at least.
+pub(super) fn give_way(connections: &[Rc<Connection>], budgets: &ShardBudgets, looks: u32) {
+    let joining = connections.iter().map(|one| u64::from(one.is_joining()));
+    let share_bytes = (budgets.requests.limit_bytes() >> 2).div_euclid(joining.sum::<u64>().max(1));
+    for connection in connections {
+        connection.give_way(looks, share_bytes.min(JOINING_BYTES_MAX_CROWDED));
+    }
+}
+
 impl Connection {
-    /// Others have waited for memory during `looks` looks, one at least.
-    pub(super) fn give_way(&self, looks: u32) {
+    fn is_joining(&self) -> bool {
+        let first = self.answers.borrow().slots.front().map(|slot| slot.key);
+        matches!(first, Some(ApiKey::JoinGroup | ApiKey::SyncGroup))
+    }
+
+    fn give_way(&self, looks: u32, joining_bytes_max: u64) {
         let answers = self.answers.borrow();
         self.hurried_end
             .set(answers.first_sequence + queue_length(&answers));
         self.hurry.notify();
-        let first = answers.slots.front().map(|slot| slot.key);
-        let is_joining = matches!(first, Some(ApiKey::JoinGroup | ApiKey::SyncGroup));
         let bytes: u64 = answers.slots.iter().map(|slot| slot.memory.bytes()).sum();
-        if is_joining && bytes > JOINING_BYTES_MAX_CROWDED && looks >= ANSWER_LOOKS_MAX_CROWDED {
+        if self.is_joining() && bytes > joining_bytes_max && looks >= ANSWER_LOOKS_MAX_CROWDED {
             warn!(
                 connection = self.id, peer = %self.peer, bytes,
                 "a client waits for its group with memory that others need: it is closed"

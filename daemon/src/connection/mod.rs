@@ -148,6 +148,23 @@ impl Connection {
         self.end.notify();
     }
 
+    /// What `wait` gives; `None` as soon as the connection is closed.
+    pub(crate) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        monoio::select! {
+            biased;
+            () = self.closed() => None,
+            value = wait => Some(value),
+        }
+    }
+
+    /// Runs the work for a request as a task that is dropped, wherever it waits, when the
+    /// connection is closed: the memory of the request is somebody else's then.
+    pub(crate) fn spawn(self: &Rc<Self>, work: impl Future<Output = ()> + 'static) {
+        // Boxed, or the task would have room for it three times.
+        let (this, work) = (Rc::clone(self), Box::pin(work));
+        drop(monoio::spawn(async move { this.unless_closed(work).await }));
+    }
+
     /// Closes the connection: pending socket operations return, answers that are not written are
     /// dropped.
     pub fn close(&self, reason: &'static str) {

@@ -5,17 +5,18 @@
 //!                   they asked for holds memory that others need. It looks for `crowding` too.
 //! What it is not    a bound of speed: a client that takes one byte between two looks stays.
 //! Invariant         time counts in looks, so that a process that was stopped or a clock that jumps
-//!                   closes nothing.
+//!                   closes no client that is still there.
 
 use std::rc::Rc;
 
+use kafka_lite::api::ApiKey;
 use tracing::warn;
 
 use super::Connection;
-use super::crowding::Crowding;
-use crate::limits::{ANSWER_LOOK_INTERVAL, ANSWER_LOOKS_MAX, ANSWER_LOOKS_MAX_CROWDED};
+use super::crowding::{Crowding, give_way};
+use crate::limits::{ANSWER_LOOK_INTERVAL, ANSWER_LOOKS_MAX, ANSWER_LOOKS_MAX_CROWDED, EOF_GRACE};
 use crate::shard::Shard;
-use crate::sys::socket;
+use crate::sys::socket::{self, PeerEnd};
 
 /// A write that waits for its socket.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,16 +48,42 @@ pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
             false => ANSWER_LOOKS_MAX,
         };
         let crowded_looks = crowding.look(shard.budgets());
-        for connection in shard.connections() {
+        let connections = shard.connections();
+        for connection in &connections {
             connection.end_stalled(looks_max);
-            if crowded_looks > 0 {
-                connection.give_way(crowded_looks);
-            }
+            connection.end_deserted();
+        }
+        if crowded_looks > 0 {
+            give_way(&connections, shard.budgets(), crowded_looks);
         }
     }
 }
 
 impl Connection {
+    /// Closes a connection whose client has gone while requests queue behind one that may wait for
+    /// minutes: the reader, if it waits for room, does not see that.
+    fn end_deserted(&self) {
+        let answers = self.answers.borrow();
+        let (Some(first), Some(descriptor)) = (answers.slots.front(), self.descriptor.get()) else {
+            return;
+        };
+        let may_wait = matches!(
+            first.key,
+            ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup
+        );
+        if !may_wait || answers.slots.len() == 1 {
+            return;
+        }
+        let is_deserted = match socket::peer_end(descriptor) {
+            None => false,
+            Some(PeerEnd::Finished) => self.last_active().elapsed() > EOF_GRACE,
+            Some(PeerEnd::Reset) => true,
+        };
+        if is_deserted {
+            self.close("the client ended while it was not read");
+        }
+    }
+
     /// Takes a look at a connection whose socket is full, and closes it when its client has taken
     /// nothing for `looks_max` looks.
     fn end_stalled(&self, looks_max: u32) {

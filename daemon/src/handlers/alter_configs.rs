@@ -65,6 +65,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let wanted = wanted.collect();
     alter(
         shard,
+        request,
         wanted,
         Others::Reset,
         body.validate_only,
@@ -104,6 +105,7 @@ pub(super) fn handle_incremental(shard: &Rc<Shard>, request: &RequestContext, re
     let wanted = wanted.collect();
     alter(
         shard,
+        request,
         wanted,
         Others::Keep,
         body.validate_only,
@@ -141,6 +143,7 @@ type Told = (ErrorCode, Option<std::borrow::Cow<'static, str>>);
 /// Changes what is wanted, then `answer`s with one outcome for each resource.
 fn alter(
     shard: &Rc<Shard>,
+    request: &RequestContext,
     wanted: Vec<Wanted>,
     others: Others,
     validate_only: bool,
@@ -151,13 +154,13 @@ fn alter(
         let (commands, faults) = plan(catalog, context, &asked, others);
         (if validate_only { Vec::new() } else { commands }, faults)
     });
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let told = match altered.await {
             Ok(faults) => faults.into_iter().map(told).collect(),
             Err(code) => wanted.iter().map(|_| (code, None)).collect(),
         };
         answer(&wanted, told);
-    }));
+    });
 }
 
 fn told(fault: Option<CatalogFault>) -> Told {

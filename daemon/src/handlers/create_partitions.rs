@@ -37,7 +37,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let created = controller::change(shard, move |catalog, context| {
         plan(catalog, context, &wanted, validate_only)
     });
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let faults = within(timeout_ms, created).await;
         let results = each_name_once(&names).map(|(place, name)| {
             let (error_code, message) = match &faults {
@@ -57,7 +57,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             results: results.collect(),
             ..CreatePartitionsResponse::default()
         });
-    }));
+    });
 }
 
 impl Wanted {

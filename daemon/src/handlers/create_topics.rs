@@ -55,7 +55,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         plan(catalog, context, &wanted, validate_only)
     });
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let outcomes = within(timeout_ms, created).await;
         let created = outcomes.iter().flatten().flatten().count();
         let bytes = created.saturating_mul(CONFIGS_ANSWER_BYTES);
@@ -81,7 +81,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             },
         });
         reply.send_results(topics);
-    }));
+    });
 }
 
 impl Wanted {

@@ -9,7 +9,7 @@ use kafka_lite::error_code::ErrorCode;
 
 use crate::limits::{ADMIN_TIMEOUT_DEFAULT, ADMIN_TIMEOUT_MAX};
 
-/// Waits for `work` as long as the client says; the work goes on when the time is over.
+/// Waits for `work` as long as the client says; what has begun goes on when the time is over.
 ///
 /// # Errors
 /// REQUEST_TIMED_OUT, or what `work` says.

@@ -41,7 +41,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let deletions: ByTopic<_> = topics.collect();
     let timeout_ms = Some(body.timeout_ms);
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let deleted = ask_partitions(&shard, timeout_ms, deletions, delete).await;
         let topics = deleted
             .into_iter()
@@ -53,7 +53,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             topics: topics.collect(),
             ..DeleteRecordsResponse::default()
         });
-    }));
+    });
 }
 
 /// Moves the start of one partition; returns where it is then.

@@ -44,7 +44,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let deleted = controller::change(shard, move |catalog, context| {
         plan(catalog, context, &asked)
     });
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let outcomes = within(timeout_ms, deleted).await.unwrap_or_else(|code| {
             let failed = |topic: Wanted| topic.refused(code, code.name());
             wanted.into_iter().map(failed).collect()
@@ -59,7 +59,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             responses: outcomes.collect(),
             ..DeleteTopicsResponse::default()
         });
-    }));
+    });
 }
 
 fn wanted(body: &DeleteTopicsRequest<'_>) -> Vec<Wanted> {

@@ -20,11 +20,8 @@ use crate::shard::Shard;
 
 /// Answers DescribeConfigs.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    drop(monoio::spawn(answer(
-        Rc::clone(shard),
-        request.clone(),
-        reply,
-    )));
+    let work = answer(Rc::clone(shard), request.clone(), reply);
+    request.connection.spawn(work);
 }
 
 async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {

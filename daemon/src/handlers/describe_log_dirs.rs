@@ -30,7 +30,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     };
     let wanted: Arc<Wanted> = Arc::new(wanted(&body));
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         // What is asked for by name is bounded by the request.
         let bytes = match wanted.is_none() {
             true => all_bytes(&shard),
@@ -59,7 +59,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             results: vec![result],
             ..DescribeLogDirsResponse::default()
         });
-    }));
+    });
 }
 
 fn all_bytes(shard: &Shard) -> usize {
@@ -125,11 +125,10 @@ fn sizes_here(shard: &Rc<Shard>, wanted: &Wanted) -> Vec<Size> {
 
 /// Bytes of the volume and how many of them this process may still use; `None` if it does not say.
 async fn volume_bytes(shard: &Rc<Shard>, directory: PathBuf) -> Option<(i64, i64)> {
-    let found = shard
-        .helper()
-        .run(move || rustix::fs::statvfs(&directory))
-        .await
-        .ok()?;
+    let helper = shard.helper().clone();
+    // A task of its own: the helper counts a job only while somebody waits for it.
+    let asked = async move { helper.run(move || rustix::fs::statvfs(&directory)).await };
+    let found = monoio::spawn(asked).await.ok()?;
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(found.f_frsize)).ok();
     Some((bytes(found.f_blocks)?, bytes(found.f_bavail)?))
 }

@@ -17,9 +17,8 @@ use kafka_lite::catalog::{CatalogSnapshot, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 
-use super::cluster_view::{
-    Broker, TOPIC_OPERATIONS, answer_bytes, brokers, leader_epochs, make_room, replica_nodes,
-};
+use super::cluster_view::{Broker, TOPIC_OPERATIONS, brokers, leader_epochs, replica_nodes};
+use super::measured::{self, Built};
 use super::{Reply, RequestContext};
 use crate::limits::DESCRIBED_PARTITIONS_MAX;
 use crate::shard::Shard;
@@ -41,14 +40,15 @@ struct Page {
 
 /// Answers DescribeTopicPartitions.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
-    let body: DescribeTopicPartitionsRequest<'_> = match request.decode(shard) {
-        Ok(body) => body,
-        Err(error) => return reply.close_undecodable(&error),
-    };
+    measured::answer(shard, request, reply, build);
+}
+
+async fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
+    let body: DescribeTopicPartitionsRequest<'_> = request.decode(shard)?;
     let cursor = body.cursor.as_ref();
     let first = cursor.map_or(Ok(0), |cursor| usize::try_from(cursor.partition_index));
     let Ok(first) = first else {
-        return reply.send(&refusal(&body));
+        return Ok(request.encode(&refusal(&body)));
     };
     let entries = entries(&shard.catalog(), &body);
     let starts_there = entries
@@ -67,10 +67,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .collect();
     let first = if starts_there { first } else { 0 };
     let page = page(&counts, first, limit.clamp(1, DESCRIBED_PARTITIONS_MAX));
-    let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
-        answer(&shard, &entries, &page, reply).await
-    }));
+    Ok(request.encode(&response(shard, &entries, &page).await))
 }
 
 /// The answer to a cursor with a partition number below 0.
@@ -139,7 +136,11 @@ fn page(counts: &[usize], first: usize, limit: usize) -> Page {
     Page { parts, next: None }
 }
 
-async fn answer(shard: &Rc<Shard>, entries: &[Entry], page: &Page, reply: Reply) {
+async fn response<'a>(
+    shard: &Rc<Shard>,
+    entries: &'a [Entry],
+    page: &Page,
+) -> DescribeTopicPartitionsResponse<'a> {
     let on_page: Vec<(&Entry, Range<usize>)> = page
         .parts
         .iter()
@@ -149,9 +150,6 @@ async fn answer(shard: &Rc<Shard>, entries: &[Entry], page: &Page, reply: Reply)
         .iter()
         .filter_map(|(entry, _)| entry.topic.clone())
         .collect();
-    let names = on_page.iter().map(|(entry, _)| entry.name.len());
-    let partitions_count = on_page.iter().map(|(_, range)| range.len()).sum();
-    make_room(shard, &reply, answer_bytes(names, partitions_count)).await;
     let epochs = leader_epochs(shard, &topics).await;
     let mut epochs = epochs.iter();
     let brokers = brokers(shard);
@@ -178,11 +176,11 @@ async fn answer(shard: &Rc<Shard>, entries: &[Entry], page: &Page, reply: Reply)
             partition_index: i32::try_from(partition).ok()?,
         })
     });
-    reply.send(&DescribeTopicPartitionsResponse {
+    DescribeTopicPartitionsResponse {
         topics: topics.collect(),
         next_cursor,
         ..DescribeTopicPartitionsResponse::default()
-    });
+    }
 }
 
 fn missing(name: &str) -> DescribeTopicPartitionsResponseTopic<'_> {

@@ -52,8 +52,9 @@ pub(super) fn find(shard: &Shard, topic: &str, index: i32) -> Result<Place, Erro
     })
 }
 
-/// Asks each partition on its shard; a question that is an error already is its own answer. With
-/// `timeout_ms` of the client, all answers are REQUEST_TIMED_OUT when they are not there in time.
+/// Asks each partition on its shard; a question that is an error already is its own answer.
+/// Questions that need the disk come with `timeout_ms` of the client: they take turns with others
+/// of their kind, and all answers are REQUEST_TIMED_OUT when they are not there in time.
 pub(super) async fn ask_partitions<K, T, L>(
     shard: &Rc<Shard>,
     timeout_ms: Option<i32>,
@@ -72,9 +73,10 @@ where
         topics.push((name, indexes));
         asked.extend(questions);
     }
-    let answers = ask_in_order(shard, asked, look);
+    let here = Rc::clone(shard);
+    let answers = async move { ask_in_order(&here, asked, look).await };
     let answers = match timeout_ms {
-        Some(timeout_ms) => within(timeout_ms, async { Ok(answers.await) }).await,
+        Some(timeout_ms) => within(timeout_ms, async { Ok(in_turn(shard, answers).await) }).await,
         None => Ok(answers.await),
     };
     let missing = answers.as_ref().err().copied();
@@ -85,6 +87,16 @@ where
     topics
         .map(|(name, indexes)| (name, indexes.into_iter().map(&mut next).collect()))
         .collect()
+}
+
+/// Work that cannot be called back keeps its turn until it ends, whether or not anybody waits.
+async fn in_turn<T: 'static>(shard: &Shard, work: impl Future<Output = T> + 'static) -> T {
+    let turn = shard.budgets().requests_at_disk.reserve(1).await;
+    let finished = monoio::spawn(async move {
+        let _turn = turn;
+        work.await
+    });
+    finished.await
 }
 
 async fn ask_in_order<K, T, L>(

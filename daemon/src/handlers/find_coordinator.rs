@@ -37,12 +37,12 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     // The topic of the groups is made for the first one that asks.
     let exists = controller::ensure_offsets_topic(shard);
     let made = monoio::time::timeout(COORDINATOR_TIMEOUT, exists);
-    let (shard, request) = (Rc::clone(shard), request.clone());
-    drop(monoio::spawn(async move {
+    let (shard, kept) = (Rc::clone(shard), request.clone());
+    request.connection.spawn(async move {
         let made = made.await.unwrap_or(Err(ErrorCode::RequestTimedOut));
         let fault = made.err().map(not_available);
-        answer(&shard, &request, reply, fault);
-    }));
+        answer(&shard, &kept, reply, fault);
+    });
 }
 
 fn answer(shard: &Rc<Shard>, request: &RequestContext, reply: Reply, fault: Option<Fault>) {

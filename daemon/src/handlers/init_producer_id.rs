@@ -24,13 +24,13 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         return reply.send(&response(Err(error_code)));
     }
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         // Producers ask again on this code; what the controller says might end them.
         let allocated = controller::next_producer_id(&shard).await;
         reply.send(&response(
             allocated.map_err(|_reason| ErrorCode::CoordinatorNotAvailable),
         ));
-    }));
+    });
 }
 
 fn fault(body: &InitProducerIdRequest<'_>) -> Option<ErrorCode> {

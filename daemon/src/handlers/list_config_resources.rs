@@ -31,13 +31,13 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         }
     };
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let catalog = shard.catalog();
         let bytes = answer_bytes(catalog.topics().map(|topic| topic.name.len()), 0);
         drop(catalog);
         make_room(&shard, &reply, bytes).await;
         reply.send(&resources(&shard, &wanted));
-    }));
+    });
 }
 
 fn resources(shard: &Shard, wanted: &[ResourceType]) -> ListConfigResourcesResponse<'static> {

@@ -71,9 +71,9 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         (name.to_owned(), searches.collect())
     });
     let searches: ByTopic<_> = topics.collect();
-    let timeout_ms = Some(body.timeout_ms);
+    let timeout_ms = needs_disk(&searches).then_some(body.timeout_ms);
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let found = ask_partitions(&shard, timeout_ms, searches, look).await;
         let topics = found
             .into_iter()
@@ -85,7 +85,14 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             topics: topics.collect(),
             ..ListOffsetsResponse::default()
         });
-    }));
+    });
+}
+
+/// The ends of partitions are known without it, and wait for no search of somebody else.
+fn needs_disk(searches: &ByTopic<Question<Search>>) -> bool {
+    let questions = searches.iter().flat_map(|(_, partitions)| partitions);
+    let mut asked = questions.filter_map(|(_, question)| question.as_ref().ok());
+    asked.any(|(_, search)| matches!(search.wanted, Wanted::At(_) | Wanted::MaxTimestamp))
 }
 
 /// Partitions that stand more than once in the request.

@@ -26,12 +26,12 @@ pub(super) fn answer(
     reply: Reply,
     build: impl AsyncFn(&Rc<Shard>, &RequestContext) -> Built + 'static,
 ) {
-    let (shard, request) = (Rc::clone(shard), request.clone());
-    drop(monoio::spawn(async move {
+    let (shard, kept) = (Rc::clone(shard), request.clone());
+    request.connection.spawn(async move {
         reply.turn().await;
         // Boxed, so that the many that wait for their turn are small.
-        Box::pin(build_and_send(&shard, &request, reply, build)).await;
-    }));
+        Box::pin(build_and_send(&shard, &kept, reply, build)).await;
+    });
 }
 
 async fn build_and_send(
@@ -44,9 +44,6 @@ async fn build_and_send(
     let (mut memory, mut allowed_bytes) = (None, SMALL_ANSWER_BYTES);
     let frame = loop {
         let building = budgets.answers_in_building.reserve(1).await;
-        if reply.connection().is_closed() {
-            return reply.send_nothing();
-        }
         let frame = match build(shard, request).await {
             Ok(frame) => frame,
             Err(error) => return reply.close_undecodable(&error),

@@ -7,6 +7,7 @@
 //! Reading order     [`handle`], [`Question`], [`answer`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -65,9 +66,9 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     }
     let question = Question::new(request.version, &body);
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
-        answer(&shard, question, reply).await
-    }));
+    request
+        .connection
+        .spawn(async move { answer(&shard, question, reply).await });
 }
 
 /// Whether topics are asked for in a way that the version does not have (ids come with 12).
@@ -121,6 +122,21 @@ impl Question {
         }
     }
 
+    /// Bytes of the answer for the topics that exist; the others are bounded by the request.
+    fn answer_bytes(&self, catalog: &CatalogSnapshot) -> usize {
+        let bytes =
+            |topic: &Arc<Topic>| answer_bytes(once(topic.name.len()), topic.partitions.len());
+        let find = |wanted: &Wanted| match wanted {
+            Wanted::Name(name) => catalog.topic(name),
+            Wanted::Id(topic_id) => catalog.topic_by_id(topic_id),
+            Wanted::Nothing => None,
+        };
+        match &self.topics {
+            None => catalog.topics().map(bytes).sum(),
+            Some(wanted) => wanted.iter().filter_map(find).map(bytes).sum(),
+        }
+    }
+
     /// Names that no topic has and that a topic may have.
     fn names_to_create(&self, catalog: &CatalogSnapshot) -> Vec<String> {
         let names = self
@@ -140,15 +156,16 @@ impl Question {
 
 async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
     let faults = create_missing(shard, &question).await;
+    // Nothing of the answer is built while it waits.
+    reply.turn().await;
+    let bytes = question.answer_bytes(&shard.catalog());
+    make_room(shard, &reply, bytes).await;
     let catalog = shard.catalog();
     let found = find_topics(&catalog, &question, &faults);
     let topics: Vec<Arc<Topic>> = found
         .iter()
         .filter_map(|found| found.topic.as_ref().ok().cloned())
         .collect();
-    let names = topics.iter().map(|topic| topic.name.len());
-    let partitions_count = topics.iter().map(|topic| topic.partitions.len()).sum();
-    make_room(shard, &reply, answer_bytes(names, partitions_count)).await;
     let epochs = leader_epochs(shard, &topics).await;
     let brokers = brokers(shard);
     let mut epochs = epochs.iter();

@@ -14,8 +14,8 @@
 //!    the first await). Messages of one shard to another keep their order too, so that two produce
 //!    requests of one connection meet a remote partition in order.
 //! 2. **Answer**, at any later time: [`Reply`] is an owned value that travels into a task
-//!    (`monoio::spawn`), into a partition's list of waiters, or into a message's answer. It is used
-//!    up by [`Reply::send`], [`Reply::send_frame`], [`Reply::send_nothing`] (acks=0) or
+//!    ([`Connection::spawn`]), into a partition's list of waiters, or into a message's answer. It
+//!    is used up by [`Reply::send`], [`Reply::send_frame`], [`Reply::send_nothing`] (acks=0) or
 //!    [`Reply::close`].
 //!
 //! The connection writes answers in the order of the requests, whatever order they are given in.
@@ -25,6 +25,8 @@
 //!                   2. [`handle_request`] never blocks and never awaits.
 //!                   3. a [`Reply`] stays on the shard of its connection; for work elsewhere keep
 //!                      it here and `call` the other shard.
+//!                   4. a request counts in no budget once it is answered or its connection is
+//!                      closed, so that nothing may stay in a queue for it.
 //!
 //! What a handler has at hand
 //! * [`RequestContext::decode`], which bounds the elements, and [`RequestContext::bytes_of`],
@@ -84,7 +86,7 @@ use crate::connection::Connection;
 use crate::shard::Shard;
 use crate::shard::memory_budget::Reservation;
 
-pub(crate) use fetch::{ReadAhead, RemoteWaits};
+pub(crate) use fetch::ReadAhead;
 pub(crate) use produce::{PendingProduces, expire_produces};
 
 /// An answer as a frame, or why it has no form.
@@ -345,7 +347,7 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if !self.used {
+        if !self.used && !self.connection.is_closed() {
             error!(
                 api = self.key.name(),
                 "a request was dropped without an answer"

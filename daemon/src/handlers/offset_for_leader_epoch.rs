@@ -44,7 +44,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     });
     let questions: ByTopic<_> = topics.collect();
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let found = ask_partitions(&shard, None, questions, look).await;
         let topics = found
             .into_iter()
@@ -56,7 +56,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             topics: topics.collect(),
             ..OffsetForLeaderEpochResponse::default()
         });
-    }));
+    });
 }
 
 async fn look(partition: Rc<Partition>, question: Question) -> Result<End, ErrorCode> {

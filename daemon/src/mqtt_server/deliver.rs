@@ -28,7 +28,7 @@ use super::member::{Memberships, SHARED};
 use super::owed::{Owed, RETAINED};
 use super::sessions::name_of;
 use super::{messages, now_ms, open};
-use crate::limits::{MQTT_BEGINS_MAX, MQTT_CURSOR_SAVE_MS, MQTT_FETCH_WAIT};
+use crate::limits::{MQTT_BEGINS_MAX, MQTT_CURSOR_SAVE_MS};
 use crate::shard::Shard;
 use crate::shard::notify::Notify;
 
@@ -398,9 +398,8 @@ async fn run_source(
     let client_id = connection.client_id();
     loop {
         let next = source.next.get();
-        monoio::select! {
-            () = wait_for_more(shard, source.place, next, MQTT_FETCH_WAIT) => {}
-            () = deliveries.wait_for_end() => return,
+        if !wait_for_more(shard, source.place, next, deliveries.wait_for_end()).await {
+            return;
         }
         let is_wanted = |offset, stored: &StoredMessage| {
             let is_own = stored.client_id.as_deref() == Some(&*client_id);

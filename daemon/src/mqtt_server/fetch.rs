@@ -1,14 +1,13 @@
 //! Records of a partition, on whatever shard of this node it lives.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use storage::{ReadError, join_parts};
 
 use super::append::Place;
-use crate::limits::{MQTT_FETCH_BYTES, MQTT_UNREADABLE_PAUSE};
+use crate::limits::{MQTT_FETCH_BYTES, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 use crate::partition::{Partition, ReadSignal};
 use crate::shard::Shard;
 
@@ -52,35 +51,48 @@ pub(super) async fn end_offset(shard: &Rc<Shard>, place: Place) -> Result<i64, U
     Ok(fetched.high_watermark)
 }
 
-/// Waits until there is something to read at `offset`, or the partition is gone, or for so long.
-/// May be dropped at any time.
-pub(super) async fn wait_for_more(shard: &Rc<Shard>, place: Place, offset: i64, wait: Duration) {
+/// Waits until there is something to read at `offset`, or the partition is gone, or for
+/// [`MQTT_FETCH_WAIT`]; false when the reader's `end` comes first.
+pub(super) async fn wait_for_more(
+    shard: &Rc<Shard>,
+    place: Place,
+    offset: i64,
+    end: impl Future<Output = ()>,
+) -> bool {
     if place.shard == shard.id() {
-        return wait_here(shard, place, offset, wait).await;
+        let signal = ReadSignal::new();
+        watch(shard, place, offset, &signal);
+        return monoio::select! {
+            () = signal.raised() => true,
+            () = monoio::time::sleep(MQTT_FETCH_WAIT) => true,
+            () = end => false,
+        };
     }
+    let next_wait = &shard.state().mqtt().next_wait;
+    let waiter = (shard.id(), next_wait.replace(next_wait.get() + 1));
     let waited = shard.call_with(place.shard, move |there, answer| {
+        let signal = there.state().mqtt().remote_waits.begin(waiter);
+        watch(there, place, offset, &signal);
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            wait_here(&there, place, offset, wait).await;
-            answer.send(&there, ());
+            let waits = &there.state().mqtt().remote_waits;
+            answer.send(&there, waits.finish(waiter, signal, MQTT_FETCH_WAIT).await);
         }));
     });
-    waited.await;
+    let cancel = move |there: &Rc<Shard>| there.state().mqtt().remote_waits.cancel(waiter);
+    monoio::select! {
+        _is_raised = waited => return true,
+        () = end => shard.send(place.shard, cancel),
+    }
+    false
 }
 
-async fn wait_here(shard: &Rc<Shard>, place: Place, offset: i64, wait: Duration) {
-    let partitions = shard.state().partitions();
-    let Some(partition) = partitions.get(place.topic_id, place.index) else {
-        return;
-    };
-    if offset < partition.high_watermark() || partition.failure().is_some() {
-        return;
-    }
-    let signal = ReadSignal::new();
-    partition.watch(&signal);
-    monoio::select! {
-        () = signal.raised() => {}
-        () = monoio::time::sleep(wait) => {}
+/// Raises `signal` when a partition of this shard has more than `offset` or cannot be read.
+fn watch(shard: &Shard, place: Place, offset: i64, signal: &Rc<ReadSignal>) {
+    let partition = shard.state().partitions().get(place.topic_id, place.index);
+    match partition.filter(|one| offset >= one.high_watermark() && one.failure().is_none()) {
+        Some(partition) => partition.watch(signal),
+        None => signal.signal(),
     }
 }
 

@@ -63,6 +63,7 @@ use self::timers::Timers;
 use crate::config::Config;
 use crate::connection::ConnectionId;
 use crate::limits::{MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX};
+use crate::partition::RemoteWaits;
 use crate::shard::Shard;
 use storage::disk::Clock as _;
 
@@ -85,6 +86,9 @@ pub(crate) struct MqttService {
     retaining: Rc<retaining::UnderWay>,
     shares: Shares,
     reads: SharedReads,
+    remote_waits: RemoteWaits,
+    /// Number of the next wait for a partition of another shard.
+    next_wait: Cell<u64>,
     /// Last wills that wait for their delay, each with its number.
     delayed_wills: RefCell<BTreeMap<Arc<str>, (u64, Message)>>,
     next_will: Cell<u64>,
@@ -115,6 +119,8 @@ impl MqttService {
             retaining: Rc::default(),
             shares: Shares::default(),
             reads: SharedReads::default(),
+            remote_waits: RemoteWaits::default(),
+            next_wait: Cell::new(0),
             delayed_wills: RefCell::default(),
             next_will: Cell::new(0),
             timers: Timers::default(),

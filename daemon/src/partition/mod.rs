@@ -13,6 +13,7 @@ mod append;
 mod observe;
 mod queue;
 mod recovered;
+mod remote_waits;
 pub(crate) mod set;
 
 use std::cell::{Cell, RefCell};
@@ -32,6 +33,7 @@ pub(crate) use self::append::{AppendRequest, AppendedBatch, Author};
 pub(crate) use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal};
 use self::queue::WaitingAppend;
 pub(crate) use self::recovered::{log_config, sole_voter};
+pub(crate) use self::remote_waits::RemoteWaits;
 use crate::io::clock::ShardClock;
 use crate::io::disk::FileDisk;
 use crate::shard::memory_budget::MemoryBudget;

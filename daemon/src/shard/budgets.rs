@@ -13,7 +13,7 @@ use std::rc::Rc;
 use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 
 use super::memory_budget::MemoryBudget;
-use crate::limits::REQUEST_ELEMENTS_PER_PARTITION;
+use crate::limits::{FIRST_BATCH_BYTES, REQUEST_ELEMENTS_PER_PARTITION, REQUESTS_AT_DISK_MAX};
 use crate::metrics::{Collector, Family, Kind};
 
 /// Bytes for the process itself: code 6 MiB, control thread, logs, allocator waste.
@@ -272,6 +272,11 @@ pub struct ShardBudgets {
     pub small_responses: Rc<MemoryBudget>,
     /// Answers, not bytes, that are built before their size is known. Used up: the next waits.
     pub answers_in_building: Rc<MemoryBudget>,
+    /// Requests, not bytes, that search logs or delete records. Used up: the next waits.
+    pub requests_at_disk: Rc<MemoryBudget>,
+    /// Partitions that fetches have from their sessions: as many as two fetches of each. Used up:
+    /// the client is told to name its partitions.
+    pub incremental_fetches: Rc<MemoryBudget>,
     /// Batches that wait for room in their partition, perhaps longer than the client waits for its
     /// answer. Used up: further ones are refused.
     pub waiting_appends: Rc<MemoryBudget>,
@@ -294,6 +299,11 @@ impl ShardBudgets {
             responses: MemoryBudget::new("responses", plan.responses_bytes - small_answers_bytes),
             small_responses: MemoryBudget::new("small_responses", small_answers_bytes),
             answers_in_building: MemoryBudget::new("answers_in_building", 1),
+            requests_at_disk: MemoryBudget::new("requests_at_disk", REQUESTS_AT_DISK_MAX),
+            incremental_fetches: MemoryBudget::new(
+                "incremental_fetches",
+                2 * plan.fetch_sessions_bytes,
+            ),
             waiting_appends: MemoryBudget::new("waiting_appends", plan.waiting_appends_bytes),
             mirror_reads: MemoryBudget::new(
                 "mirror_reads",
@@ -304,6 +314,13 @@ impl ShardBudgets {
                 percent_of(plan.mirror_bytes, MIRROR_RESPONSES_PERCENT),
             ),
         }
+    }
+
+    /// Bytes of `responses` that a read of `wanted_bytes` reserves: its first batch comes whole,
+    /// however little is wanted. Half of the budget at most, of which some is kept for long.
+    pub fn read_bytes(&self, wanted_bytes: u64) -> u64 {
+        let half = self.responses.limit_bytes() >> 1;
+        wanted_bytes.max(FIRST_BATCH_BYTES).min(half)
     }
 
     /// Whether a request waits for memory of its answer.
@@ -321,6 +338,7 @@ impl ShardBudgets {
             &self.long_lists,
             &self.responses,
             &self.small_responses,
+            &self.incremental_fetches,
             &self.waiting_appends,
             &self.mirror_reads,
             &self.mirror_responses,

@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd, RawFd};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{SendAncillaryBuffer, SendFlags, Shutdown, sendmsg, shutdown, sockopt};
 
 /// Sends what the socket takes now and returns the count of bytes; `WouldBlock` when it takes
@@ -37,6 +38,32 @@ fn shut(descriptor: RawFd, how: Shutdown) {
     // SAFETY: the caller owns the open socket and keeps it open during this call.
     let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
     let _ignored: Result<(), rustix::io::Errno> = shutdown(socket, how);
+}
+
+/// How a peer has ended a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerEnd {
+    /// It sends no more, and may still read.
+    Finished,
+    /// Nothing reaches it any more.
+    Reset,
+}
+
+/// How the peer has ended, if it has, however much of what it sent is unread.
+///
+/// The caller owns the socket.
+pub fn peer_end(descriptor: RawFd) -> Option<PeerEnd> {
+    // SAFETY: the caller owns the open socket and keeps it open during this call.
+    let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
+    let mut polled = [PollFd::new(&socket, PollFlags::RDHUP)];
+    poll(&mut polled, Some(&Timespec::default())).ok()?;
+    let [events] = polled.map(|one| one.revents());
+    if events.intersects(PollFlags::HUP | PollFlags::ERR) {
+        return Some(PeerEnd::Reset);
+    }
+    events
+        .contains(PollFlags::RDHUP)
+        .then_some(PeerEnd::Finished)
 }
 
 /// Bytes that were given to the socket and that the peer has not acknowledged; `None` when the

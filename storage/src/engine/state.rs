@@ -51,6 +51,8 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     bulk_bytes: Cell<usize>,
     /// Who writes a large append while small ones are about.
     pub(crate) bulk_turn: Permits,
+    /// Who searches a log for a timestamp.
+    pub(crate) search_turns: Permits,
     /// Which log with appends that found no room asks again at each change; the others stand behind
     /// it. Those that may use the reserve go on while the disk is full for the rest.
     pub(crate) room_turn: Permits,
@@ -124,6 +126,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             closing: Cell::new(false),
             bulk_bytes: Cell::new(0),
             bulk_turn: Permits::new(1),
+            search_turns: Permits::new(limits::SEARCHES_AT_ONCE),
             room_turn: Permits::new(1),
             reserve_turn: Permits::new(1),
             write_queue: RefCell::default(),

@@ -22,6 +22,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         timestamp: i64,
         end_offset: i64,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
+        let _turn = self.shared.search_turns.acquire().await;
         let start = self.log_start_offset();
         let mut next = start;
         loop {

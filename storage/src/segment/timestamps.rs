@@ -95,7 +95,6 @@ impl<D: Disk> SegmentReader<D> {
         };
         let mut window = self.source.window(SEARCH_WINDOW_BYTES);
         let mut position = self.start_at(&mut window, entry).await?;
-        let mut scratch = Vec::new();
         let mut next_min = self.source.base_offset;
         while let Some(header) = window.header_at(position, self.end_position).await? {
             self.check_offsets(position, &header, next_min)?;
@@ -104,7 +103,8 @@ impl<D: Disk> SegmentReader<D> {
             let end = after(position, &header);
             if header.max_timestamp >= timestamp && header.last_offset() >= offset_min {
                 let bytes = self.source.read_range(position, end).await?;
-                let limits = DecompressLimits::default();
+                // Not kept over a read: only one search at a time holds a decompressed batch.
+                let (limits, mut scratch) = (DecompressLimits::default(), Vec::new());
                 let found = BatchView::new(&bytes).map_err(BatchReadError::Batch);
                 let found = found.and_then(|batch| {
                     first_record_at_or_after(&batch, timestamp, offset_min, &limits, &mut scratch)

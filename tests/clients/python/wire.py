@@ -43,6 +43,14 @@ def fields_of(struct_, version, values):
     return fields
 
 
+def framed(api, version, correlation_id=1, **values):
+    """A request as it is sent."""
+    request_class = message_class(api + "Request")
+    request = request_class(version=version, **fields_of(request_class._struct, version, values))
+    request.with_header(correlation_id, "wire")
+    return bytes(api_message.ApiMessage.encode(request, header=True, framed=True))
+
+
 class Wire:
     """One connection."""
 
@@ -62,12 +70,8 @@ class Wire:
 
     def send(self, api, version, **values):
         """Sends a request and returns its correlation id."""
-        request_class = message_class(api + "Request")
-        fields = fields_of(request_class._struct, version, values)
-        request = request_class(version=version, **fields)
         self._correlation_id += 1
-        request.with_header(self._correlation_id, "wire")
-        self.socket.sendall(api_message.ApiMessage.encode(request, header=True, framed=True))
+        self.socket.sendall(framed(api, version, self._correlation_id, **values))
         return self._correlation_id
 
     def receive_frame(self):

@@ -10,15 +10,13 @@
 //!                   later, together with those of others, and before only when others lack its
 //!                   memory. 4. without news it is the answer that was read before the wait.
 //! Source            Kafka 4.x Fetch 4–17; KIP-74 (sizes), KIP-227 (sessions), KIP-516 (topic ids).
-//! Reading order     [`handle`], [`read`], [`read_ahead`], [`remote_wait`], [`answer`].
+//! Reading order     [`handle`], [`read`], [`read_ahead`], [`answer`].
 
 mod answer;
 mod read;
 mod read_ahead;
-mod remote_wait;
 
 pub(crate) use self::read_ahead::ReadAhead;
-pub(crate) use self::remote_wait::RemoteWaits;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -34,12 +32,13 @@ use storage::disk::Clock;
 
 use self::read::{PartitionRead, ReadOrder};
 use super::{Reply, RequestContext};
-use crate::connection::ConnectionId;
+use crate::connection::Connection;
 use crate::controller;
 use crate::limits::{
     FETCH_RESPONSE_BYTES_MAX, FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED,
 };
 use crate::partition::ReadSignal;
+use crate::shard::budgets::FETCH_SESSION_PARTITION_BYTES;
 use crate::shard::memory_budget::Reservation;
 use crate::shard::{Shard, ShardId};
 
@@ -55,6 +54,7 @@ struct Fetch {
     min_bytes: usize,
     deadline: Duration,
     wants_committed: bool,
+    _session_memory: Reservation,
 }
 
 /// Takes a Fetch request.
@@ -75,6 +75,9 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         Ok(context) => context,
         Err(fault) => return answer::refuse(reply, fault.error_code()),
     };
+    let Some(session_memory) = reserve_for_session(shard, &body, &context) else {
+        return answer::refuse(reply, ErrorCode::FetchSessionIdNotFound);
+    };
     let orders = context
         .partitions
         .iter()
@@ -89,8 +92,24 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         deadline: shared_deadline(shard.clock().now(), wait.min(FETCH_WAIT_MAX)),
         wants_committed: body.isolation_level == READ_COMMITTED,
         shard: Rc::clone(shard),
+        _session_memory: session_memory,
     };
+    // It ends by itself with its connection: a read that has begun keeps its memory.
     drop(monoio::spawn(fetch.run(reply)));
+}
+
+/// Memory of the partitions that a fetch has from its session, of which its frame tells nothing.
+fn reserve_for_session(
+    shard: &Shard,
+    body: &FetchRequest<'_>,
+    context: &FetchContext,
+) -> Option<Reservation> {
+    let count = match body.session_epoch > SessionRequest::INITIAL_EPOCH {
+        true => u64::try_from(context.partitions.len()).ok()?,
+        false => 0,
+    };
+    let budget = &shard.budgets().incremental_fetches;
+    budget.try_reserve(count * FETCH_SESSION_PARTITION_BYTES)
 }
 
 /// End of a wait that starts `now`, moved back so that one wake-up of the shard ends many: by at
@@ -196,21 +215,18 @@ impl Fetch {
     async fn run(self, reply: Reply) {
         // Answers leave in order: one that is ready early would keep its memory from those before.
         reply.turn().await;
-        loop {
+        while !reply.connection().is_closed() {
             let signal = ReadSignal::new();
             let must_watch = self.shard.clock().now() < self.deadline
                 && !reply.connection().is_hurried(reply.sequence);
             if must_watch {
-                self.watch(reply.connection().id(), &signal);
+                self.watch(reply.connection(), &signal);
             }
-            let reservation = self.reserve().await;
-            if reply.connection().is_closed() {
-                // Others wait for the memory.
-                return reply.close("it is closed");
-            }
-            let reads = self.read_all(reservation.bytes()).await;
+            let Some((reads, reservation)) = self.read(reply.connection()).await else {
+                return;
+            };
             let is_last = !must_watch || reply.connection().is_closed();
-            let is_enough = self.is_enough(&reads, reservation.bytes());
+            let is_enough = self.is_enough(&reads, self.answer_bytes());
             if is_last || is_enough || self.shard.is_stopping() {
                 return answer::send(&self, reads, Some(reservation), reply);
             }
@@ -226,9 +242,25 @@ impl Fetch {
         }
     }
 
-    /// Memory of the answer: all that is asked for if it is there, otherwise what a small answer
-    /// takes.
-    async fn reserve(&self) -> Reservation {
+    /// Reads when there is memory for it; `None` when the connection is closed before.
+    async fn read(&self, connection: &Connection) -> Option<(Vec<PartitionRead>, Reservation)> {
+        let (budgets, answer_bytes) = (self.shard.budgets(), self.answer_bytes());
+        let mut bytes = answer_bytes;
+        loop {
+            let reserve = budgets.responses.reserve(budgets.read_bytes(bytes));
+            let mut memory = connection.unless_closed(reserve).await?;
+            let reads = self.read_all(answer_bytes).await;
+            let found: usize = reads.iter().map(PartitionRead::byte_count).sum();
+            // Pieces keep the whole buffer that they were read into.
+            bytes = answer_bytes.max(u64::try_from(found).unwrap_or(u64::MAX));
+            if memory.try_resize(bytes.min(budgets.read_bytes(bytes))) {
+                return Some((reads, memory));
+            }
+        }
+    }
+
+    /// Bytes of a full answer: what is asked for, a quarter of the budget at most.
+    fn answer_bytes(&self) -> u64 {
         let budget = &self.shard.budgets().responses;
         let partitions_bytes: usize = self
             .orders
@@ -238,7 +270,7 @@ impl Fetch {
             .sum();
         let wanted = self.max_bytes.min(partitions_bytes.max(1));
         let wanted = u64::try_from(wanted).unwrap_or(u64::MAX);
-        budget.reserve(wanted.min(budget.limit_bytes() >> 2)).await
+        wanted.min(budget.limit_bytes() >> 2)
     }
 
     /// A fetch of nothing, as at the end of a session, has nothing to wait for. An answer that
@@ -253,30 +285,45 @@ impl Fetch {
     }
 
     /// Asks every partition to raise `signal` when there is something new.
-    fn watch(&self, connection: ConnectionId, signal: &Rc<ReadSignal>) {
-        let waiter = (self.shard.id(), connection);
+    fn watch(&self, connection: &Rc<Connection>, signal: &Rc<ReadSignal>) {
         for (owner, orders) in self.orders_by_shard() {
-            if owner == self.shard.id() {
-                read::watch(&self.shard, orders.iter().map(|(_, order)| order), signal);
-                continue;
+            match owner == self.shard.id() {
+                true => read::watch(&self.shard, &orders, signal),
+                false => self.watch_at(owner, orders, connection, signal),
             }
-            let left = self.deadline.saturating_sub(self.shard.clock().now());
-            let orders: Vec<ReadOrder> = orders.into_iter().map(|(_, order)| order).collect();
-            let raised = self.shard.call_with(owner, move |remote, answer| {
-                let remote = Rc::clone(remote);
-                drop(monoio::spawn(async move {
-                    let is_raised = remote_wait::wait(&remote, waiter, &orders, left).await;
-                    answer.send(&remote, is_raised);
-                }));
-            });
-            let signal = Rc::downgrade(signal);
-            drop(monoio::spawn(async move {
-                let is_raised = raised.await;
-                if let (true, Some(signal)) = (is_raised, signal.upgrade()) {
-                    signal.signal();
-                }
-            }));
         }
+    }
+
+    /// The same on another shard, as long as the connection is open.
+    fn watch_at(
+        &self,
+        owner: ShardId,
+        orders: Vec<(usize, ReadOrder)>,
+        connection: &Rc<Connection>,
+        signal: &Rc<ReadSignal>,
+    ) {
+        let waiter = (self.shard.id(), connection.id());
+        let left = self.deadline.saturating_sub(self.shard.clock().now());
+        let raised = self.shard.call_with(owner, move |remote, answer| {
+            let signal = remote.state().remote_waits().begin(waiter);
+            read::watch(remote, &orders, &signal);
+            let remote = Rc::clone(remote);
+            drop(monoio::spawn(async move {
+                let waits = remote.state().remote_waits();
+                answer.send(&remote, waits.finish(waiter, signal, left).await);
+            }));
+        });
+        let (shard, connection) = (Rc::clone(&self.shard), Rc::clone(connection));
+        let signal = Rc::downgrade(signal);
+        drop(monoio::spawn(async move {
+            match (connection.unless_closed(raised).await, signal.upgrade()) {
+                (None, _) => shard.send(owner, move |remote| {
+                    remote.state().remote_waits().cancel(waiter);
+                }),
+                (Some(true), Some(signal)) => signal.signal(),
+                (Some(_), _) => {}
+            }
+        }));
     }
 
     fn orders_by_shard(&self) -> BTreeMap<ShardId, Vec<(usize, ReadOrder)>> {

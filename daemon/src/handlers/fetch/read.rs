@@ -150,12 +150,8 @@ pub(super) fn cut_to(reads: &mut [PartitionRead], max_bytes: usize) {
 }
 
 /// Raises `signal` when any of the partitions has something new.
-pub(super) fn watch<'a>(
-    shard: &Rc<Shard>,
-    orders: impl Iterator<Item = &'a ReadOrder>,
-    signal: &Rc<ReadSignal>,
-) {
-    for order in orders {
+pub(super) fn watch(shard: &Rc<Shard>, orders: &[(usize, ReadOrder)], signal: &Rc<ReadSignal>) {
+    for (_, order) in orders {
         if let Some(partition) = shard.state().partitions().get(order.topic_id, order.index) {
             partition.watch(signal);
         }

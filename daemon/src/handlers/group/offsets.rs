@@ -260,7 +260,7 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
         .into_iter()
         .map(|(owner, group_ids)| delete_at(shard, owner, group_ids))
         .collect();
-    drop(monoio::spawn(async move {
+    request.connection.spawn(async move {
         let mut codes: BTreeMap<String, ErrorCode> = BTreeMap::new();
         for call in calls {
             if let group::Reply::DeleteGroups(results) = call.await {
@@ -283,7 +283,7 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
             results: results.collect(),
             ..DeleteGroupsResponse::default()
         });
-    }));
+    });
 }
 
 /// Deletes groups on the shard that serves them.

@@ -18,7 +18,6 @@ use super::super::fetch::{end_offset, wait_for_more, wait_until_retry};
 use super::super::messages::{self, Read};
 use super::super::sessions::name_of;
 use super::{Group, kept};
-use crate::limits::MQTT_FETCH_WAIT;
 use crate::shard::Shard;
 use crate::shard::notify::Notify;
 
@@ -88,9 +87,8 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>, f
     let name = name_of(source.place);
     let mut next = first;
     loop {
-        monoio::select! {
-            () = wait_for_more(shard, source.place, next, MQTT_FETCH_WAIT) => {}
-            () = group.wait_for_end() => return,
+        if !wait_for_more(shard, source.place, next, group.wait_for_end()).await {
+            return;
         }
         if !wait_for_question(group, &source.room, false).await {
             return;

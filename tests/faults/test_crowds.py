@@ -1,0 +1,228 @@
+"""Many clients that ask at the same moment, or leave before their answer, stay inside the memory limit."""
+
+import contextlib
+import signal
+import socket
+import struct
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from mqtt_client import Client
+from test_large_requests import MEMORY_BYTES, new_topic, skip_frame
+from test_lasting_clients import anonymous_bytes
+from test_mqtt_bridge import until
+from test_unread_answers import peak_bytes
+from wire import Wire, batch, framed
+
+WAIT_MS = 300_000
+# What those who have left may keep together: memory that the allocator has for the next ones.
+LEFT_BYTES_MAX = 15_000_000
+GREETING = framed("ApiVersions", 0)
+JOIN = framed("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS, rebalance_timeout_ms=WAIT_MS,
+              member_id="", protocol_type="other", protocols=[{"name": "any", "metadata": b""}])
+
+
+@pytest.fixture
+def gateway(start_broker):
+    """Starts one with these topics, each with its number of partitions."""
+
+    def start(topics, *flags, shards=1):
+        broker = start_broker(flags=("--memory", "130M", "--shards", str(shards), *flags))
+        create(broker, topics)
+        return broker
+
+    return start
+
+
+@pytest.fixture
+def connect():
+    """Makes a connection that the broker has accepted, and sends bytes on it."""
+    with contextlib.ExitStack() as stack:
+
+        def make(broker, requests=b""):
+            wire = stack.enter_context(Wire(broker.bootstrap, seconds=120))
+            wire.socket.sendall(GREETING + requests)
+            assert wire.receive_frame()
+            return wire
+
+        yield make
+
+
+def create(broker, topics):
+    size = {"configs": [{"name": "max.message.bytes", "value": "4000000"}]}
+    wanted = [new_topic(name, count) | size for name, count in topics.items()]
+    with Wire(broker.bootstrap, seconds=120) as wire:
+        answer = wire.ask("CreateTopics", 4, topics=wanted, timeout_ms=60_000)
+    assert {topic.error_code for topic in answer.topics} == {0}
+
+
+def produce(broker, topic, partitions, value_bytes):
+    records = batch(bytes(value_bytes))
+    with Wire(broker.bootstrap, seconds=60) as wire:
+        for index in partitions:
+            data = [{"name": topic, "partition_data": [{"index": index, "records": records}]}]
+            answer = wire.ask("Produce", 8, transactional_id=None, acks=-1, timeout_ms=30_000,
+                              topic_data=data)
+            assert answer.responses[0].partition_responses[0].error_code == 0
+
+
+def fetch(topic, partitions, bytes_max=1 << 20, **others):
+    parts = [{"partition": index, "fetch_offset": 0, "partition_max_bytes": bytes_max}
+             for index in range(partitions)]
+    usual = {"replica_id": -1, "max_wait_ms": WAIT_MS, "min_bytes": 1, "max_bytes": 50 << 20,
+             "session_epoch": -1, "topics": [{"topic": topic, "partitions": parts}]}
+    return framed("Fetch", 7, **usual | others)
+
+
+def ask_at_once(broker, wires, request):
+    """The broker finds the requests of all at one moment; returns the size of the smallest answer."""
+    broker.process.send_signal(signal.SIGSTOP)
+    for wire in wires:
+        wire.socket.sendall(request)
+    broker.process.send_signal(signal.SIGCONT)
+    with ThreadPoolExecutor(len(wires)) as readers:
+        return min(readers.map(skip_frame, wires))
+
+
+def reset(client):
+    client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    client.socket.close()
+
+
+def left_behind(broker, connect, requests, clients):
+    """Bytes that stay of clients which go, one after the other, when the broker has their requests."""
+    before = anonymous_bytes(broker)
+    for _ in range(clients):
+        wanted = broker.metric("sluice_received_bytes_total") + len(GREETING + requests)
+        wire = connect(broker, requests)
+        until(lambda: broker.metric("sluice_received_bytes_total") >= wanted)
+        reset(wire)
+    return anonymous_bytes(broker) - before
+
+
+def hold_joins(broker, connect):
+    """Further members wait for this one, which never joins again."""
+    first = connect(broker)
+
+    def has_joined():
+        first.ask("FindCoordinator", 2, key="g", key_type=0)
+        first.socket.sendall(JOIN)
+        return first.receive("JoinGroup", 3)[0].error_code == 0
+
+    until(has_joined)
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_all_search_large_batches_by_time(gateway, connect, shards):
+    broker = gateway({"t": 32}, shards=shards)
+    produce(broker, "t", range(32), 900_000)
+    parts = [{"partition_index": index, "timestamp": 1} for index in range(32)]
+    wires = [connect(broker) for _ in range(20)]
+    for wire in wires:
+        wire.send("ListOffsets", 1, replica_id=-1, topics=[{"name": "t", "partitions": parts}])
+    for wire in wires:
+        found = wire.receive("ListOffsets", 1)[0].topics[0].partitions
+        assert [(one.error_code, one.offset) for one in found] == [(0, 0)] * 32
+    assert peak_bytes(broker) < MEMORY_BYTES
+
+
+@pytest.mark.parametrize("question", [
+    pytest.param(framed("Metadata", 4, topics=None), id="Metadata"),
+    pytest.param(framed("DescribeTopicPartitions", 0, topics=[], response_partition_limit=2000,
+                        cursor=None), id="DescribeTopicPartitions"),
+])
+def test_all_ask_for_all_topics(gateway, connect, question):
+    broker = gateway({f"plant.line.sensor-{number}": 1 for number in range(5_000)})
+    assert ask_at_once(broker, [connect(broker) for _ in range(400)], question) > 100_000
+    assert peak_bytes(broker) < MEMORY_BYTES
+
+
+@pytest.mark.parametrize("shards, clients, value_bytes", [
+    (1, 300, 900_000), (2, 300, 900_000), (1, 60, 3_500_000)])
+def test_all_fetch_little_and_get_a_large_batch(gateway, connect, shards, clients, value_bytes):
+    broker = gateway({"t": 1}, shards=shards)
+    produce(broker, "t", [0], value_bytes)
+    wires = [connect(broker) for _ in range(clients)]
+    assert ask_at_once(broker, wires, fetch("t", 1, bytes_max=16_384)) > value_bytes
+    assert peak_bytes(broker) < MEMORY_BYTES
+
+
+def test_fetches_of_one_session_do_not_multiply_it(gateway, connect):
+    broker = gateway({"t": 1_000})
+    first = connect(broker, fetch("t", 1_000, max_wait_ms=0, session_epoch=0))
+    session_id = first.receive("Fetch", 7)[0].session_id
+    for epoch in range(1, 2_400, 40):
+        epochs = range(epoch, epoch + 40)
+        last = connect(broker, b"".join(
+            fetch("t", 0, session_id=session_id, session_epoch=one) for one in epochs))
+    assert peak_bytes(broker) < MEMORY_BYTES
+    # Upon both a client names its partitions again.
+    session_not_found, wrong_epoch = 70, 71
+    assert last.receive("Fetch", 7)[0].error_code in (session_not_found, wrong_epoch)
+
+
+def test_fetches_that_were_left_do_not_wait_on_another_shard(gateway, connect):
+    broker = gateway({"t": 4_000}, shards=2)
+    assert left_behind(broker, connect, fetch("t", 4_000), 300) < LEFT_BYTES_MAX
+
+
+def test_subscribers_that_have_left_do_not_wait_on_another_shard(gateway):
+    broker = gateway({"t": 400}, "--mqtt-publish-rules", "t -> t/{key}", shards=2)
+    before = anonymous_bytes(broker)
+    for _ in range(400):
+        client = Client(broker.mqtt_port, "reader")
+        assert client.subscribe(1, ("t/#", 1)) == [1]
+        client.ping()
+        client.receive()
+        reset(client)
+    assert anonymous_bytes(broker) - before < LEFT_BYTES_MAX
+
+
+def test_fetches_that_were_left_do_not_wait_for_memory(gateway, connect):
+    broker = gateway({"t": 100, "large": 1})
+    produce(broker, "large", [0] * 3, 900_000)
+    for _ in range(8):
+        connect(broker, fetch("large", 1, bytes_max=4 << 20) * 8)
+    until(lambda: broker.metric("sluice_memory_budget_waits_total"))
+    assert left_behind(broker, connect, fetch("t", 100) * 30, 200) < 2 * LEFT_BYTES_MAX
+
+
+def test_changes_that_nobody_waits_for_do_not_pile_up_behind_a_stuck_disk(
+        start_broker, fault_disk, connect):
+    disk = fault_disk()
+    broker = start_broker.without_start(disk.mount / "data", ("--memory", "130M", "--shards", "1"))
+    # io_uring itself waits for a stuck write where the file system is one of FUSE.
+    broker.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
+    broker.start()
+    create(broker, {"before": 1})
+    disk.tell("hold write once journal/")
+    patient = connect(broker)
+    for name in ("begun", "queued"):
+        patient.send("CreateTopics", 4, topics=[new_topic(name, 1)], timeout_ms=WAIT_MS)
+    until(lambda: disk.figures()["held_writes"])
+    names = [f"{number:0200}" for number in range(1_000)]
+    for timeout_ms in (1, WAIT_MS):
+        request = framed("DeleteTopics", 3, topic_names=names, timeout_ms=timeout_ms)
+        assert left_behind(broker, connect, request, 150) < LEFT_BYTES_MAX
+    disk.tell("release")
+    assert [patient.receive("CreateTopics", 4)[0].topics[0].error_code for _ in range(2)] == [0, 0]
+
+
+def test_a_client_that_is_not_read_is_seen_to_leave(gateway, connect):
+    broker = gateway({"t": 1})
+    hold_joins(broker, connect)
+    for waiting in (JOIN, fetch("t", 1)):
+        _stays, resets, closes = [connect(broker, waiting + GREETING * 70) for _ in range(3)]
+        reset(resets)
+        closes.socket.close()
+    until(lambda: broker.metric("sluice_connections") <= 3, seconds=40)
+    assert broker.metric("sluice_connections") == 3
+
+
+def test_many_who_keep_little_behind_a_join_give_way(gateway, connect):
+    broker = gateway({"t": 1})
+    hold_joins(broker, connect)
+    for _ in range(450):
+        connect(broker, JOIN + GREETING * 14)
+    produce(broker, "t", [0], 2_000_000)
