@@ -65,7 +65,8 @@ def test_appends_go_on_when_the_budget_is_used_up_and_what_goes_is_announced(mir
     told = status(gateway)
     assert told["missing_records"] > 0, "told while the link is down"
     assert told["lag_records"] > 0
-    assert 0 < told["lag_bytes"] <= 10_000_000
+    # The lag also has what is only in the journal, for which room is made when it is written back.
+    wait_for(lambda: 0 < status(gateway)["lag_bytes"] <= 10_000_000)
     gateway.kill()
     gateway.start()
     pair.relay.mend()
