@@ -157,7 +157,7 @@ pub const SMALL_ANSWER_BYTES: usize = 8 * 1024;
 pub const FETCH_RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes that the first batch of a read is taken to have until it is known: the default of
-/// `max.message.bytes`. A fetch that finds a larger one and no memory for it reads it again later.
+/// `max.message.bytes`. A fetch that has no memory to keep what it finds reads it again later.
 pub const FIRST_BATCH_BYTES: u64 = 1_048_588;
 
 /// Requests of a shard that search logs or delete records at the same time. Further ones wait.
@@ -395,8 +395,12 @@ pub const MQTT_READY_TOPICS_MAX: usize = 10_000;
 /// Bytes of the file with MQTT passwords. A larger one is refused.
 pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Bytes of messages that one source of a subscriber holds while the subscriber is slow, or one
-/// message that is larger. What does not fit is read from the log again.
+/// Partitions that are read for each MQTT subscriber whatever the others have. Further ones come
+/// out of a budget.
+pub const MQTT_OWN_SOURCES_MAX: usize = 4;
+
+/// Bytes of messages that wait for a subscriber that is slow, or one message that is larger.
+/// What does not fit is read from the log again.
 pub const MQTT_HELD_BYTES_MAX: usize = 32 * 1024;
 
 /// Reads of one shard that are kept as messages for other subscribers which stand at the same

@@ -1,6 +1,7 @@
 """Many clients that ask at the same moment, or leave before their answer, stay inside the memory limit."""
 
 import contextlib
+import re
 import signal
 import socket
 import struct
@@ -8,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mqtt_client import Client
+from mqtt_client import Client, Closed
 from test_large_requests import MEMORY_BYTES, new_topic, skip_frame
 from test_lasting_clients import anonymous_bytes
 from test_mqtt_bridge import until
@@ -18,6 +19,7 @@ from wire import Wire, batch, framed
 WAIT_MS = 300_000
 # What those who have left may keep together: memory that the allocator has for the next ones.
 LEFT_BYTES_MAX = 15_000_000
+PUBLISHED = ("--mqtt-publish-rules", "t -> t/{key}")
 GREETING = framed("ApiVersions", 0)
 JOIN = framed("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS, rebalance_timeout_ms=WAIT_MS,
               member_id="", protocol_type="other", protocols=[{"name": "any", "metadata": b""}])
@@ -85,6 +87,12 @@ def ask_at_once(broker, wires, request):
         return min(readers.map(skip_frame, wires))
 
 
+def subscribed(broker, client_id):
+    client = Client(broker.mqtt_port, client_id, keep_alive=0)
+    assert client.subscribe(1, ("t/#", 1)) == [1]
+    return client
+
+
 def reset(client):
     client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     client.socket.close()
@@ -148,6 +156,51 @@ def test_all_fetch_little_and_get_a_large_batch(gateway, connect, shards, client
     assert peak_bytes(broker) < MEMORY_BYTES
 
 
+def test_a_small_read_needs_little_of_the_memory_that_slow_consumers_keep(gateway, connect):
+    broker = gateway({"t": 1}, *PUBLISHED)
+    subscriber = subscribed(broker, "reader")
+    produce(broker, "t", [0], 10)
+    assert subscriber.message()
+    assert connect(broker, fetch("t", 1, bytes_max=65_536)).receive_frame()
+    most = re.search(r'high_water_bytes\{.*budget="responses"\} (\d+)', broker.metrics())
+    assert int(most[1]) <= 2 * 65_536
+
+
+def test_subscribers_of_many_partitions_end_at_a_bound(gateway):
+    broker = gateway({"t": 1_000}, *PUBLISHED)
+    clients = [Client(broker.mqtt_port, f"reader-{number}") for number in range(60)]
+    assert [one.subscribe(1, ("t/#", 1))[0] for one in clients] == [1] * 14 + [0x80] * 46
+    assert clients[-1].subscribe(2, ("other/#", 1)) == [1]
+    produce(broker, "t", [999], 10)
+    assert all(one.message() for one in clients[:14])
+    assert peak_bytes(broker) < MEMORY_BYTES // 2
+
+
+def test_a_subscriber_that_outgrows_the_bound_is_disconnected_and_misses_nothing(gateway):
+    broker = gateway({"t": 1_000}, "--mqtt-publish-rules", "t -> t/{key}\nu -> u/{key} qos=1")
+    others = [subscribed(broker, f"reader-{number}") for number in range(14)]
+    lasting = Client(broker.mqtt_port, "lasting", clean=False)
+    assert lasting.subscribe(1, ("u/#", 1)) == [1]
+    create(broker, {"u": 1_000})
+    with pytest.raises(Closed):
+        lasting.receive()
+    assert "more partitions than there is memory for" in broker.log()
+    produce(broker, "u", [0, 999], 10)
+    for other in others:
+        other.close()
+    until(lambda: broker.metric("sluice_mqtt_connections") == 0)
+    lasting = Client(broker.mqtt_port, "lasting", clean=False)
+    assert lasting.message() and lasting.message()
+
+
+def test_slow_subscribers_keep_messages_of_one_partition_only(gateway):
+    broker = gateway({"t": 200}, *PUBLISHED)
+    subscriber = subscribed(broker, "reader")
+    produce(broker, "t", range(200), 900_000)
+    assert all(subscriber.message() for _ in range(200))
+    assert peak_bytes(broker) < MEMORY_BYTES
+
+
 def test_fetches_of_one_session_do_not_multiply_it(gateway, connect):
     broker = gateway({"t": 1_000})
     first = connect(broker, fetch("t", 1_000, max_wait_ms=0, session_epoch=0))
@@ -168,11 +221,10 @@ def test_fetches_that_were_left_do_not_wait_on_another_shard(gateway, connect):
 
 
 def test_subscribers_that_have_left_do_not_wait_on_another_shard(gateway):
-    broker = gateway({"t": 400}, "--mqtt-publish-rules", "t -> t/{key}", shards=2)
+    broker = gateway({"t": 400}, *PUBLISHED, shards=2)
     before = anonymous_bytes(broker)
     for _ in range(400):
-        client = Client(broker.mqtt_port, "reader")
-        assert client.subscribe(1, ("t/#", 1)) == [1]
+        client = subscribed(broker, "reader")
         client.ping()
         client.receive()
         reset(client)
@@ -182,7 +234,8 @@ def test_subscribers_that_have_left_do_not_wait_on_another_shard(gateway):
 def test_fetches_that_were_left_do_not_wait_for_memory(gateway, connect):
     broker = gateway({"t": 100, "large": 1})
     produce(broker, "large", [0] * 3, 900_000)
-    for _ in range(8):
+    # The broker closes four of them every ten seconds.
+    for _ in range(60):
         connect(broker, fetch("large", 1, bytes_max=4 << 20) * 8)
     until(lambda: broker.metric("sluice_memory_budget_waits_total"))
     assert left_behind(broker, connect, fetch("t", 100) * 30, 200) < 2 * LEFT_BYTES_MAX

@@ -162,11 +162,9 @@ impl SharedRead {
 
 async fn fetch_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Messages>, Unreadable> {
     let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
-    let budgets = shard.budgets();
-    let mut memory = budgets.responses.reserve(budgets.read_bytes(bytes)).await;
+    let memory = shard.budgets().responses.reserve(bytes).await;
+    let _first_batch = shard.budgets().reserve_first_batch(bytes).await;
     let fetched = fetch(shard, place, from).await?;
-    // Few are kept, for any time: they must not keep the next read waiting.
-    memory.shrink_to(bytes);
     let service = shard.state().mqtt();
     let outgoing = topic_of(shard, place);
     let outgoing = outgoing

@@ -65,7 +65,10 @@ async fn open(
 ) -> Result<Opened, ReasonCode> {
     let service = shard.state().mqtt();
     if let Err(reason) = service.login.check(connection, connect).await {
-        service.metrics.count_login_refused();
+        // Who left before the check was not refused.
+        if reason != ReasonCode::Unspecified {
+            service.metrics.count_login_refused();
+        }
         return Err(reason);
     }
     let is_assigned = connect.client_id.is_empty();

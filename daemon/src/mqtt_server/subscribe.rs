@@ -42,6 +42,8 @@ pub(super) async fn subscribe(
         } else if is_shared(&request.filter) {
             let wanted = (request, subscribe.identifier);
             take_shared(shard, connection, wanted, count_max).await
+        } else if !deliver::has_room_for(shard, &deliveries, &request.filter) {
+            ReasonCode::QuotaExceeded
         } else {
             let wants_retained = wants_retained(&deliveries, request);
             let reason = take(&deliveries, (request, subscribe.identifier), count_max);

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 
-use super::memory_budget::MemoryBudget;
+use super::memory_budget::{MemoryBudget, Reservation};
 use crate::limits::{FIRST_BATCH_BYTES, REQUEST_ELEMENTS_PER_PARTITION, REQUESTS_AT_DISK_MAX};
 use crate::metrics::{Collector, Family, Kind};
 
@@ -252,6 +252,10 @@ fn percent_of(bytes: u64, percent: u64) -> u64 {
 /// and a session that outlives the connection.
 pub const MQTT_CONNECTION_BYTES: u64 = 3_300;
 
+/// Memory of a partition that is read for an MQTT subscriber and has nothing new, in bytes.
+/// Measured with 20,000 of them: 2,000 on one shard, 2,800 on two.
+pub const MQTT_SOURCE_BYTES: u64 = 2_500;
+
 /// The budgets of one shard.
 #[derive(Debug)]
 pub struct ShardBudgets {
@@ -272,6 +276,12 @@ pub struct ShardBudgets {
     pub small_responses: Rc<MemoryBudget>,
     /// Answers, not bytes, that are built before their size is known. Used up: the next waits.
     pub answers_in_building: Rc<MemoryBudget>,
+    /// What reads under way may find beyond what they asked for. Used up: the next read waits, for
+    /// the disk and never for a client.
+    first_batches: Rc<MemoryBudget>,
+    /// Partitions that are read for MQTT subscribers, beyond the first few of each. Used up: their
+    /// filters are refused.
+    pub mqtt_sources: Rc<MemoryBudget>,
     /// Requests, not bytes, that search logs or delete records. Used up: the next waits.
     pub requests_at_disk: Rc<MemoryBudget>,
     /// Partitions that fetches have from their sessions: as many as two fetches of each. Used up:
@@ -299,6 +309,8 @@ impl ShardBudgets {
             responses: MemoryBudget::new("responses", plan.responses_bytes - small_answers_bytes),
             small_responses: MemoryBudget::new("small_responses", small_answers_bytes),
             answers_in_building: MemoryBudget::new("answers_in_building", 1),
+            first_batches: MemoryBudget::new("first_batches", plan.responses_bytes),
+            mqtt_sources: MemoryBudget::new("mqtt_sources", 2 * plan.mqtt_bytes),
             requests_at_disk: MemoryBudget::new("requests_at_disk", REQUESTS_AT_DISK_MAX),
             incremental_fetches: MemoryBudget::new(
                 "incremental_fetches",
@@ -316,11 +328,11 @@ impl ShardBudgets {
         }
     }
 
-    /// Bytes of `responses` that a read of `wanted_bytes` reserves: its first batch comes whole,
-    /// however little is wanted. Half of the budget at most, of which some is kept for long.
-    pub fn read_bytes(&self, wanted_bytes: u64) -> u64 {
-        let half = self.responses.limit_bytes() >> 1;
-        wanted_bytes.max(FIRST_BATCH_BYTES).min(half)
+    /// What a read of `reserved_bytes` needs beside them while it is under way: its first batch
+    /// comes whole, however little is wanted.
+    pub async fn reserve_first_batch(&self, reserved_bytes: u64) -> Reservation {
+        let bytes = FIRST_BATCH_BYTES.saturating_sub(reserved_bytes);
+        self.first_batches.reserve(bytes).await
     }
 
     /// Whether a request waits for memory of its answer.
@@ -339,6 +351,7 @@ impl ShardBudgets {
             &self.responses,
             &self.small_responses,
             &self.incremental_fetches,
+            &self.mqtt_sources,
             &self.waiting_appends,
             &self.mirror_reads,
             &self.mirror_responses,

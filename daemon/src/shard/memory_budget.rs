@@ -181,22 +181,15 @@ impl Reservation {
         self.bytes
     }
 
-    /// Gives back what is above `bytes`, or takes what is missing if that is there at once; false
-    /// when it is not, and nothing has changed.
-    pub fn try_resize(&mut self, bytes: u64) -> bool {
-        if bytes <= self.bytes {
-            self.shrink_to(bytes);
-        } else if !self.budget.is_waited_for() && self.budget.take(bytes - self.bytes) {
+    /// Takes what is missing to `bytes` if it is there at once; whether nothing is missing now.
+    pub fn try_grow_to(&mut self, bytes: u64) -> bool {
+        if bytes > self.bytes
+            && !self.budget.is_waited_for()
+            && self.budget.take(bytes - self.bytes)
+        {
             self.bytes = bytes;
         }
-        self.bytes == bytes
-    }
-
-    /// Gives back what is above `bytes`.
-    pub fn shrink_to(&mut self, bytes: u64) {
-        let spare_bytes = self.bytes.saturating_sub(bytes);
-        self.bytes -= spare_bytes;
-        self.budget.release(spare_bytes);
+        self.bytes >= bytes
     }
 }
 
@@ -312,18 +305,16 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_grows_only_into_what_nobody_waits_for_and_shrinks_for_who_does() {
+    fn a_reservation_grows_only_into_what_nobody_waits_for() {
         let budget = MemoryBudget::new("test", 100);
         let mut first = budget.try_reserve(40).unwrap();
-        assert_eq!(
-            [101, 60].map(|bytes| first.try_resize(bytes)),
-            [false, true]
-        );
+        assert_eq!([101, 60].map(|to| first.try_grow_to(to)), [false, true]);
         let mut second = budget.reserve(50);
         assert!(poll(&mut second).is_pending());
-        assert_eq!([61, 50].map(|bytes| first.try_resize(bytes)), [false, true]);
-        drop((ready(&mut second), first));
-        assert_eq!((budget.used_bytes(), budget.high_water_bytes()), (0, 100));
+        assert_eq!([61, 50].map(|to| first.try_grow_to(to)), [false, true]);
+        assert_eq!(budget.used_bytes(), 60);
+        drop((first, second));
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[test]

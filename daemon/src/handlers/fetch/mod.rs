@@ -247,30 +247,35 @@ impl Fetch {
         let (budgets, answer_bytes) = (self.shard.budgets(), self.answer_bytes());
         let mut bytes = answer_bytes;
         loop {
-            let reserve = budgets.responses.reserve(budgets.read_bytes(bytes));
-            let mut memory = connection.unless_closed(reserve).await?;
+            let mut memory = connection
+                .unless_closed(budgets.responses.reserve(bytes))
+                .await?;
+            let _first_batch = connection
+                .unless_closed(budgets.reserve_first_batch(bytes))
+                .await?;
             let reads = self.read_all(answer_bytes).await;
-            let found: usize = reads.iter().map(PartitionRead::byte_count).sum();
-            // Pieces keep the whole buffer that they were read into.
-            bytes = answer_bytes.max(u64::try_from(found).unwrap_or(u64::MAX));
-            if memory.try_resize(bytes.min(budgets.read_bytes(bytes))) {
+            bytes = self.counted_bytes(reads.iter().map(PartitionRead::byte_count).sum());
+            if memory.try_grow_to(bytes) {
                 return Some((reads, memory));
             }
         }
     }
 
-    /// Bytes of a full answer: what is asked for, a quarter of the budget at most.
+    /// Bytes of a full answer: what is asked for, as far as it counts.
     fn answer_bytes(&self) -> u64 {
-        let budget = &self.shard.budgets().responses;
         let partitions_bytes: usize = self
             .orders
             .iter()
             .flatten()
             .map(|order| order.max_bytes)
             .sum();
-        let wanted = self.max_bytes.min(partitions_bytes.max(1));
-        let wanted = u64::try_from(wanted).unwrap_or(u64::MAX);
-        wanted.min(budget.limit_bytes() >> 2)
+        self.counted_bytes(self.max_bytes.min(partitions_bytes.max(1)))
+    }
+
+    /// One answer takes a quarter of the budget at most: its client may be slow.
+    fn counted_bytes(&self, bytes: usize) -> u64 {
+        let quarter = self.shard.budgets().responses.limit_bytes() >> 2;
+        u64::try_from(bytes).map_or(quarter, |bytes| bytes.min(quarter))
     }
 
     /// A fetch of nothing, as at the end of a session, has nothing to wait for. An answer that

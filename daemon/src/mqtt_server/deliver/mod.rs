@@ -6,14 +6,16 @@
 //! Invariants        1. a message of a partition is sent after all earlier ones. 2. QoS 1 messages
 //!                      that are not acknowledged fit the window of the client. 3. the cursor that
 //!                      is kept never passes a message that was not acknowledged.
-//! Reading order     [`super::subscribe`], [`open_sources`], [`run_source`], [`super::owed`].
+//! Reading order     [`super::subscribe`], [`sources`], [`deliver`], [`super::owed`].
+
+mod sources;
+
+pub(super) use self::sources::{handle_topic_created, has_room_for, open_sources};
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use kafka_lite::catalog::Topic;
 use mqtt::encode::Delivery;
 use mqtt::filter::matches;
 use mqtt::message::Qos;
@@ -23,13 +25,13 @@ use mqtt::session::{Begin, Cursor, PartitionName, Session, Subscription, subscri
 
 use super::append::Place;
 use super::connection::MqttConnection;
-use super::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
 use super::member::{Memberships, SHARED};
 use super::owed::{Owed, RETAINED};
 use super::sessions::name_of;
-use super::{messages, now_ms, open};
+use super::{now_ms, open};
 use crate::limits::{MQTT_BEGINS_MAX, MQTT_CURSOR_SAVE_MS};
 use crate::shard::Shard;
+use crate::shard::memory_budget::MemoryBudget;
 use crate::shard::notify::Notify;
 
 /// What a connection with subscriptions keeps.
@@ -43,6 +45,8 @@ pub(super) struct Deliveries {
     begins: RefCell<Vec<Begin>>,
     outbound: RefCell<Outbound>,
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
+    /// Of the one source that reads and sends.
+    turn: Rc<MemoryBudget>,
     /// Where the session goes on, until its partitions are read.
     cursors: RefCell<Vec<Cursor>>,
     /// What was made behind this version of the catalog, while the client was away, has no cursor
@@ -76,6 +80,7 @@ impl Deliveries {
             begins: RefCell::new(session.begins.clone()),
             outbound: RefCell::new(Outbound::new(receive_maximum, again)),
             sources: RefCell::default(),
+            turn: MemoryBudget::new("turn", 1),
             cursors: RefCell::new(session.cursors.clone()),
             made_behind: Cell::new(if is_new {
                 u64::MAX
@@ -282,156 +287,6 @@ impl Source {
     fn oldest(&self, outbound: &Outbound) -> i64 {
         let unacknowledged = outbound.oldest(name_of(self.place));
         unacknowledged.unwrap_or(i64::MAX).min(self.next.get())
-    }
-}
-
-/// A topic was made: subscribers whose messages it may hold read it from its beginning.
-pub(super) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
-    for connection in shard.state().mqtt().connections() {
-        let Some(deliveries) = connection.deliveries_if_any() else {
-            continue;
-        };
-        for (place, name) in places(shard, &deliveries, topic) {
-            let next = deliveries.cursor(name).unwrap_or(0);
-            add_source(shard, &connection, &deliveries, place, (next, 0));
-        }
-    }
-}
-
-/// The partitions of a topic that may hold messages of the subscriber and are not read yet.
-fn places(
-    shard: &Rc<Shard>,
-    deliveries: &Deliveries,
-    topic: &Arc<Topic>,
-) -> Vec<(Place, PartitionName)> {
-    let subscriptions = deliveries.subscriptions.borrow();
-    let own = subscriptions.iter().filter(|one| !one.is_shared());
-    let all = messages::places(shard, topic, own.map(|one| one.filter.as_str()));
-    let sources = deliveries.sources.borrow();
-    let all = all.into_iter();
-    all.filter(|(_, name)| !sources.contains_key(name))
-        .collect()
-}
-
-/// Reads the partitions that may hold messages of the subscriber: from its cursors where it has
-/// some, from its beginning what was made while it was away, else from the end.
-pub(super) async fn open_sources(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    deliveries: &Rc<Deliveries>,
-) {
-    let catalog = shard.catalog();
-    let topics: Vec<Arc<Topic>> = catalog.topics().cloned().collect();
-    begin_filters(shard, deliveries).await;
-    for topic in topics {
-        let is_made = topic.partitions_made_at > deliveries.made_behind.get();
-        for (place, name) in places(shard, deliveries, &topic) {
-            let known = deliveries.cursor(name).or_else(|| is_made.then_some(0));
-            let range = match (known, end_offset(shard, place).await) {
-                (Some(next), Ok(end)) => (next, end),
-                // Where the client is in it must not be forgotten.
-                (Some(next), Err(Unreadable)) => (next, i64::MAX),
-                (None, Ok(end)) => (end, end),
-                (None, Err(Unreadable)) => continue,
-            };
-            add_source(shard, connection, deliveries, place, range);
-        }
-    }
-    // When the connection has ended meanwhile, they are still to be kept.
-    if !deliveries.ended.get() {
-        deliveries.cursors.take();
-        let count = deliveries.subscriptions.borrow().len();
-        deliveries.opened.set(count);
-        deliveries.made_behind.set(u64::MAX);
-    }
-}
-
-/// Finds out where new filters begin in the partitions that are read already.
-async fn begin_filters(shard: &Rc<Shard>, deliveries: &Deliveries) {
-    let sources: Vec<Rc<Source>> = deliveries.sources.borrow().values().cloned().collect();
-    for source in sources {
-        if let Ok(end) = end_offset(shard, source.place).await {
-            deliveries.begin_opening(&source, end);
-        }
-    }
-}
-
-fn add_source(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    deliveries: &Rc<Deliveries>,
-    place: Place,
-    (next, live_from): (i64, i64),
-) {
-    let source = Rc::new(Source {
-        place,
-        next: Cell::new(next),
-        live_from,
-        room: Notify::default(),
-    });
-    let mut sources = deliveries.sources.borrow_mut();
-    // At the end of the connection too: what is made before the session is saved needs a cursor.
-    if sources.contains_key(&name_of(place)) {
-        return;
-    }
-    sources.insert(name_of(place), Rc::clone(&source));
-    drop(sources);
-    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-    let deliveries = Rc::clone(deliveries);
-    drop(monoio::spawn(async move {
-        run_source(&shard, &connection, &deliveries, &source).await;
-        // The partition is gone; at the end of the connection its cursor is still to be kept.
-        if !deliveries.ended.get() {
-            let mut sources = deliveries.sources.borrow_mut();
-            sources.remove(&name_of(source.place));
-        }
-    }));
-}
-
-/// Sends the messages of one partition until the connection or the partition ends.
-async fn run_source(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    deliveries: &Rc<Deliveries>,
-    source: &Rc<Source>,
-) {
-    let client_id = connection.client_id();
-    loop {
-        let next = source.next.get();
-        if !wait_for_more(shard, source.place, next, deliveries.wait_for_end()).await {
-            return;
-        }
-        let is_wanted = |offset, stored: &StoredMessage| {
-            let is_own = stored.client_id.as_deref() == Some(&*client_id);
-            let place = (name_of(source.place), offset);
-            let found = deliveries.matching(&stored.message.topic, is_own, place);
-            found.is_some()
-        };
-        let Ok(read) = messages::read(shard, source.place, next, is_wanted).await else {
-            monoio::select! {
-                is_there = wait_until_retry(shard, source.place) => match is_there {
-                    true => continue,
-                    false => return,
-                },
-                () = deliveries.wait_for_end() => return,
-            }
-        };
-        for (offset, stored) in read.messages {
-            deliver(shard, connection, deliveries, source, (offset, &stored)).await;
-            if deliveries.ended.get() {
-                return;
-            }
-            source.next.set(offset + 1);
-        }
-        if deliveries.ended.get() {
-            return;
-        }
-        source.next.set(read.behind);
-        deliveries
-            .outbound
-            .borrow_mut()
-            .handle_passed(name_of(source.place), read.behind);
-        save_now_and_then(shard, connection, deliveries);
     }
 }
 
