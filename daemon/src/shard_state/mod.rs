@@ -1,42 +1,32 @@
 //! What the rooms behind the Kafka API keep on one shard: log engine, partitions, groups, catalog.
 //!
-//! What it is        the order in which they open, follow the catalog, and close.
-//! Invariants        1. a partition is open here before any shard's catalog places it here, and
-//!                   until none does any more. 2. a shard's catalog never goes back. 3. a change
-//!                   of topics waits for the shards that still open.
-//! Reading order     [`ShardState::open`], [`ShardState::open_created`],
-//!                   [`ShardState::handle_catalog`], [`ShardState::close_deleted`].
+//! What it is        the order in which they open and close.
+//! Invariant         a shard's catalog never goes back.
+//! Reading order     [`ShardState::open`], [`placement`].
+
+mod placement;
 
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_lite::catalog::{
-    Applied, Catalog, CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
-    NodeRegistration, OFFSETS_TOPIC, Topic,
-};
+use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
 use kafka_lite::fetch_session::{FetchSessionOptions, FetchSessions};
-use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::DecompressLimits;
-use kafka_lite::topic_config::{ConfigMap, TopicConfig};
-use replication::Raft;
-use storage::disk::Clock;
-use storage::{Engine, LogKey, OpenError};
-use tracing::{info, warn};
+use kafka_lite::topic_config::ConfigMap;
+use storage::{Engine, OpenError};
+use tracing::warn;
 
 use crate::config::HostPort;
-use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
+use crate::controller::{CONTROLLER_SHARD, Controller, PlanContext};
 use crate::group_service::GroupService;
 use crate::handlers::{PendingProduces, ReadAhead};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
 use crate::mirror_service::MirrorService;
 use crate::mirror_service::state::MirrorState;
-use crate::mqtt_server::{self, MqttService};
+use crate::mqtt_server::MqttService;
 use crate::partition::set::PartitionSet;
-use crate::partition::{
-    Log, LogEngine, Partition, PartitionParts, RemoteWaits, log_config, sole_voter,
-};
+use crate::partition::{LogEngine, RemoteWaits};
 use crate::shard::Shard;
 use crate::shard::core_options::{engine_options, group_options};
 use crate::shard::notify::Step;
@@ -76,23 +66,6 @@ impl std::fmt::Debug for ShardState {
 fn random_below(bound: i32) -> i32 {
     let [a, b, c, d, ..] = uuid::Uuid::new_v4().into_bytes();
     i32::from_be_bytes([a & 0x7f, b, c, d]) % bound.max(1)
-}
-
-/// Topics with new partitions, and the first of these.
-fn created(applied: &[Applied]) -> impl Iterator<Item = (&Arc<Topic>, u32)> {
-    applied.iter().filter_map(|change| match change {
-        Applied::TopicCreated(topic) => Some((topic, 0)),
-        Applied::PartitionsCreated {
-            topic,
-            first_partition,
-        } => Some((topic, *first_partition)),
-        Applied::NodeRegistered { .. }
-        | Applied::TopicDeleted(_)
-        | Applied::TopicConfigsAltered(_)
-        | Applied::BrokerConfigsAltered
-        | Applied::ProducerIds { .. }
-        | Applied::Rejected(_) => None,
-    })
 }
 
 impl ShardState {
@@ -230,246 +203,6 @@ impl ShardState {
         }
         drop(current);
         self.catalog_received.take();
-    }
-
-    /// Opens every partition that the catalog places on this shard.
-    async fn open_placed(&self, shard: &Rc<Shard>) {
-        let catalog = self.catalog();
-        let mut opened = Vec::new();
-        for topic in catalog.topics() {
-            opened.extend(self.open_partitions(shard, &catalog, topic, 0));
-        }
-        if !opened.is_empty() {
-            info!(
-                shard = shard.id(),
-                partitions = opened.len(),
-                "partitions are open"
-            );
-        }
-        for partition in opened {
-            partition.wait_until_ready().await;
-            self.load_internal(shard, &partition).await;
-        }
-    }
-
-    /// Opens the partitions of a topic from number `first` on, those that live here.
-    fn open_partitions(
-        &self,
-        shard: &Rc<Shard>,
-        catalog: &CatalogSnapshot,
-        topic: &Arc<Topic>,
-        first: u32,
-    ) -> Vec<Rc<Partition>> {
-        let config = Arc::new(self.topic_config(shard, catalog, topic));
-        let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-        let indexes = (first..count).filter_map(|index| i32::try_from(index).ok());
-        let here = |index: &i32| controller::place(shard, topic, *index) == Some(shard.id());
-        indexes
-            .filter(here)
-            .filter_map(|index| {
-                let home = controller::home(shard, topic, index)?;
-                let key = LogKey {
-                    topic_id: topic.topic_id,
-                    partition: index,
-                };
-                let log_config = log_config(&topic.name, &config);
-                let log = self
-                    .engine()
-                    .create_log_of(home.into(), key, &topic.name, log_config);
-                Some(self.open_partition(shard, &topic.name, log, Arc::clone(&config)))
-            })
-            .collect()
-    }
-
-    #[expect(
-        clippy::expect_used,
-        reason = "the side table is checked when the log is recovered"
-    )]
-    fn open_partition(
-        &self,
-        shard: &Rc<Shard>,
-        topic: &str,
-        log: Log,
-        config: Arc<TopicConfig>,
-    ) -> Rc<Partition> {
-        log.remove_empty_terms();
-        let (options, recovered) = sole_voter(&log, shard.node_id());
-        let raft = Raft::new(shard.clock().now(), options, recovered)
-            .expect("what the log holds is what Raft wrote");
-        let key = log.key();
-        let partition = Partition::new(PartitionParts {
-            topic: topic.into(),
-            topic_id: Uuid(key.topic_id),
-            index: key.partition,
-            engine: self.engine().clone(),
-            log,
-            raft,
-            config,
-            waiting_appends: Rc::clone(&shard.budgets().waiting_appends),
-            decompress_limits: DecompressLimits {
-                output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
-            },
-        });
-        self.partitions.insert(Rc::clone(&partition));
-        partition
-    }
-
-    /// The controller's partition: its topic is in no catalog, and no setting reaches it.
-    pub(crate) fn open_metadata(&self, shard: &Rc<Shard>, log: Log) -> Rc<Partition> {
-        let (catalog, none) = (Catalog::new(), ConfigMap::new());
-        let layers = catalog.view().layers(shard.node_id(), &none);
-        let config = Arc::new(TopicConfig::resolve_internal(&none, &layers));
-        let topic = log.name().to_owned();
-        self.open_partition(shard, &topic, log, config)
-    }
-
-    fn topic_config(&self, shard: &Shard, catalog: &CatalogSnapshot, topic: &Topic) -> TopicConfig {
-        catalog.topic_config(topic, shard.node_id(), &self.static_configs)
-    }
-
-    /// Reads what the broker itself keeps in a topic; what can be waited for later goes on by
-    /// itself.
-    async fn load_internal(&self, shard: &Rc<Shard>, partition: &Rc<Partition>) {
-        let (home, partition) = (Rc::clone(shard), Rc::clone(partition));
-        match &*Arc::clone(partition.topic()) {
-            OFFSETS_TOPIC => {
-                let groups = Rc::clone(&self.groups);
-                drop(monoio::spawn(groups.load(home, partition)));
-            }
-            MIRROR_TOPIC => {
-                drop(monoio::spawn(MirrorState::load(home, partition)));
-            }
-            MQTT_SESSIONS_TOPIC => {
-                drop(monoio::spawn(mqtt_server::sessions::load(home, partition)));
-            }
-            MQTT_RETAINED_TOPIC => {
-                mqtt_server::retained::load(home, partition).await;
-            }
-            _ => {}
-        }
-    }
-
-    /// Logs that no topic owns: what is left of a deletion goes, anything else stays and is told.
-    async fn settle_orphans(&self, shard: &Rc<Shard>) {
-        for key in self.engine().keys() {
-            if self
-                .partitions
-                .get(Uuid(key.topic_id), key.partition)
-                .is_some()
-            {
-                continue;
-            }
-            let was_deleted = shard
-                .call(CONTROLLER_SHARD, move |zero| {
-                    let controller = zero.controller();
-                    controller.is_some_and(|one| one.was_deleted(&key.topic_id))
-                })
-                .await;
-            if was_deleted {
-                self.delete_log(key).await;
-            } else {
-                warn!(log = ?key, "a log belongs to no topic; it is left as it is");
-            }
-        }
-    }
-
-    async fn delete_log(&self, key: LogKey) {
-        if let Err(error) = self.engine().delete_log(key).await {
-            warn!(log = ?key, %error, "a deleted log is not gone; the next start tries again");
-        }
-    }
-
-    /// Opens what a change creates, before any client hears of it; returns when it serves.
-    pub(crate) async fn open_created(
-        &self,
-        shard: &Rc<Shard>,
-        catalog: &CatalogSnapshot,
-        applied: &[Applied],
-    ) {
-        // No client is there yet, but the mirrors of shards that were faster make topics.
-        self.opening.taken().await;
-        let opened: Vec<_> = created(applied)
-            .flat_map(|(topic, first)| self.open_partitions(shard, catalog, topic, first))
-            .collect();
-        for partition in opened {
-            partition.wait_until_ready().await;
-        }
-    }
-
-    /// Follows a change of the catalog, whose new partitions are open.
-    pub(crate) async fn handle_catalog(
-        &self,
-        shard: &Rc<Shard>,
-        snapshot: Arc<CatalogSnapshot>,
-        applied: &[Applied],
-    ) {
-        self.receive_catalog(snapshot);
-        for change in applied {
-            match change {
-                Applied::TopicConfigsAltered(topic) => self.reconfigure(shard, topic),
-                Applied::BrokerConfigsAltered => {
-                    for topic in self.catalog().topics() {
-                        self.reconfigure(shard, topic);
-                    }
-                }
-                Applied::TopicCreated(_)
-                | Applied::PartitionsCreated { .. }
-                | Applied::TopicDeleted(_)
-                | Applied::NodeRegistered { .. }
-                | Applied::ProducerIds { .. }
-                | Applied::Rejected(_) => {}
-            }
-        }
-        for (topic, first) in created(applied) {
-            let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-            for index in (first..count).filter_map(|index| i32::try_from(index).ok()) {
-                if let Some(partition) = self.partitions.get(Uuid(topic.topic_id), index) {
-                    self.load_internal(shard, &partition).await;
-                }
-            }
-        }
-        for (topic, _) in created(applied) {
-            mqtt_server::handle_topic_created(shard, topic);
-        }
-        self.mirrors.handle_catalog();
-    }
-
-    /// Closes what a change deletes, when no shard's catalog has it any more.
-    pub(crate) fn close_deleted(&self, shard: &Rc<Shard>, applied: &[Applied]) {
-        for change in applied {
-            if let Applied::TopicDeleted(topic) = change {
-                self.close_topic(shard, topic);
-                // A downlink makes its topic anew: it has to see that the partitions are gone.
-                self.mirrors.handle_catalog();
-            }
-        }
-    }
-
-    fn close_topic(&self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
-        let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        for index in 0..count {
-            let Some(partition) = self.partitions.remove(Uuid(topic.topic_id), index) else {
-                continue;
-            };
-            if topic.name.as_ref() == OFFSETS_TOPIC {
-                self.groups.unload(shard, index);
-            }
-            let (shard, key) = (Rc::clone(shard), partition.log().key());
-            drop(monoio::spawn(
-                async move { shard.state().delete_log(key).await },
-            ));
-        }
-        self.groups.handle_topic_deleted(shard, &topic.name);
-    }
-
-    fn reconfigure(&self, shard: &Shard, topic: &Topic) {
-        let config = Arc::new(self.topic_config(shard, &self.catalog(), topic));
-        let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        for index in 0..count {
-            if let Some(partition) = self.partitions.get(Uuid(topic.topic_id), index) {
-                partition.set_config(Arc::clone(&config));
-            }
-        }
     }
 
     /// Writes everything back and marks the logs clean, after the last connection is gone.
