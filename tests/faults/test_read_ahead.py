@@ -6,12 +6,14 @@ import re
 import sys
 import time
 
+import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS), str(TESTS / "clients" / "python")]
 
+from test_crowds import create, produce  # noqa: E402
 from wire import Wire  # noqa: E402
 
 LARGE, SMALL = 1 << 20, 16 << 10
@@ -21,14 +23,20 @@ OFFSET_OUT_OF_RANGE = 1
 RECORDS, VALUE_BYTES = 12_000, 1_000
 
 
-def fetch(wire, offset, bytes_max):
-    """The bytes of one fetch, its error and the high watermark."""
-    part = {"partition": 0, "partition_max_bytes": bytes_max, "fetch_offset": offset}
+def fetch_all(wire, offsets, bytes_max):
+    """What one fetch gives of partitions, named in the order of the dictionary."""
+    parts = [{"partition": index, "partition_max_bytes": bytes_max, "fetch_offset": offset}
+             for index, offset in offsets.items()]
     answer = wire.ask(
         "Fetch", 11, replica_id=-1, max_wait_ms=0, min_bytes=1, max_bytes=50 << 20,
         isolation_level=0, session_id=0, session_epoch=-1, rack_id="",
-        topics=[{"topic": "t", "partitions": [part]}])
-    found = answer.responses[0].partitions[0]
+        topics=[{"topic": "t", "partitions": parts}])
+    return answer.responses[0].partitions
+
+
+def fetch(wire, offset, bytes_max):
+    """The bytes of one fetch, its error and the high watermark."""
+    found, = fetch_all(wire, {0: offset}, bytes_max)
     return bytes(found.records or b""), found.error_code, found.high_watermark
 
 
@@ -72,7 +80,8 @@ def reads_ahead(broker):
     """How many reads ahead were used and were of no use."""
     pattern = r'^sluice_fetch_read_ahead_total\{.*outcome="%s".*\} (\d+)$'
     metrics = broker.metrics()
-    return tuple(int(re.search(pattern % outcome, metrics, re.M)[1]) for outcome in ("used", "unused"))
+    return tuple(sum(map(int, re.findall(pattern % outcome, metrics, re.M)))
+                 for outcome in ("used", "unused"))
 
 
 def wait_until_dropped(broker):
@@ -98,6 +107,26 @@ def test_what_was_read_ahead_is_what_the_log_holds(start_broker):
         assert end == RECORDS
     assert ahead == plain
     assert first + second + third == plain
+
+
+@pytest.mark.parametrize("shards, memory", [(1, "130M"), (2, "240M")])
+@pytest.mark.parametrize("moved", [0, 1, 2], ids=["in order", "as librdkafka", "as Java"])
+def test_partitions_are_read_ahead_in_the_order_of_their_turns(start_broker, shards, memory, moved):
+    partitions, batches, fetches = 16, 8, 40
+    broker = start_broker(flags=("--memory", memory, "--shards", str(shards)))
+    create(broker, {"t": partitions})
+    produce(broker, "t", list(range(partitions)) * batches, 900_000)
+    offsets = dict.fromkeys(range(partitions), 0)
+    with Wire(broker.bootstrap) as wire:
+        for _ in range(fetches):
+            served = [one for one in fetch_all(wire, offsets, LARGE) if one.records]
+            assert len(served) == 2
+            for one in served:
+                offsets[one.partition_index] += 1
+                assert next_offset(bytes(one.records)) == offsets[one.partition_index]
+            for one in served[:moved]:
+                offsets[one.partition_index] = offsets.pop(one.partition_index)
+    assert reads_ahead(broker)[0] >= 0.8 * 2 * fetches
 
 
 def test_deleted_records_are_not_given_because_they_were_read_ahead(start_broker):

@@ -29,7 +29,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use kafka_lite::api::ApiKey;
-use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory};
+use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
 use tracing::debug;
 
 use crate::limits::REQUESTS_IN_FLIGHT_MAX;
@@ -70,6 +70,8 @@ pub struct Connection {
     frame_since: Cell<Option<Instant>>,
     /// Set while the writer waits for a socket that is full.
     stall: Cell<Option<Stall>>,
+    /// Topic and index of the first partition of which the last large fetch got its fill.
+    first_served: Cell<Option<(Uuid, i32)>>,
 }
 
 /// Requests in the order of arrival, and their answers.
@@ -120,6 +122,7 @@ impl Connection {
             last_active: Cell::new(Instant::now()),
             frame_since: Cell::new(None),
             stall: Cell::new(None),
+            first_served: Cell::new(None),
         })
     }
 
@@ -195,6 +198,14 @@ impl Connection {
     /// When the last byte arrived or left.
     pub fn last_active(&self) -> Instant {
         self.last_active.get()
+    }
+
+    /// Notes the partition that a fetch served first, and returns that of the fetch before.
+    pub(crate) fn replace_first_served(
+        &self,
+        partition: Option<(Uuid, i32)>,
+    ) -> Option<(Uuid, i32)> {
+        self.first_served.replace(partition)
     }
 
     /// An empty frame for an answer.

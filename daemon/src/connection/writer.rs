@@ -2,7 +2,7 @@
 //!
 //! What it is        one task per connection. It gathers the answers that are there and sends them
 //!                   with one system call that does not wait; only what the socket does not take
-//!                   goes through the runtime.
+//!                   goes through the runtime, and the head of a large answer.
 //! Invariants        1. an answer is written whole before the next one starts.
 //!                   2. the memory of a request is given back when its answer is written or
 //!                      dropped.
@@ -19,7 +19,7 @@ use monoio::net::TcpStream;
 
 use super::stall::Stall;
 use super::{Answer, AnswerSlot, Connection};
-use crate::limits::SEND_SLICES_MAX;
+use crate::limits::{READ_AHEAD_BYTES_MIN, SEND_SLICES_MAX};
 use crate::shard::Shard;
 use crate::sys::socket;
 
@@ -71,19 +71,23 @@ async fn send(
     half: &mut OwnedWriteHalf<TcpStream>,
     outgoing: &mut Outgoing,
 ) -> io::Result<()> {
+    // Sending records takes as long as reading the next ones. An operation of the runtime comes
+    // first, since the reads that wait in the ring reach the disk only with one.
+    let mut is_submission_due = outgoing.byte_count() >= READ_AHEAD_BYTES_MIN;
     while let Some(descriptor) = connection.descriptor.get()
         && !outgoing.is_sent()
     {
-        let count = match outgoing.try_send(descriptor) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+        let count = if std::mem::take(&mut is_submission_due) {
+            write(connection, half, outgoing.front()).await?
+        } else {
+            match outgoing.try_send(descriptor) {
                 // Only a whole operation of the runtime tells the epoll driver that the socket is
                 // full.
-                connection.stall.set(Some(Stall::default()));
-                let (result, _piece) = half.write(outgoing.front()).await;
-                connection.stall.set(None);
-                result?
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    write(connection, half, outgoing.front()).await?
+                }
+                other => other?,
             }
-            other => other?,
         };
         if count == 0 {
             return Err(io::ErrorKind::WriteZero.into());
@@ -95,6 +99,18 @@ async fn send(
     outgoing.pieces.clear();
     outgoing.next = 0;
     Ok(())
+}
+
+/// Writes through the runtime, which waits for the socket; returns the bytes that it took.
+async fn write(
+    connection: &Connection,
+    half: &mut OwnedWriteHalf<TcpStream>,
+    piece: Bytes,
+) -> io::Result<usize> {
+    connection.stall.set(Some(Stall::default()));
+    let (result, _piece) = half.write(piece).await;
+    connection.stall.set(None);
+    result
 }
 
 impl Outgoing {
@@ -109,6 +125,10 @@ impl Outgoing {
             }
             self.slots.push(slot);
         }
+    }
+
+    fn byte_count(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
     }
 
     fn is_sent(&self) -> bool {

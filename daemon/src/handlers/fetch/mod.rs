@@ -10,9 +10,10 @@
 //!                   later, together with those of others, and before only when others lack its
 //!                   memory. 4. without news it is the answer that was read before the wait.
 //! Source            Kafka 4.x Fetch 4–17; KIP-74 (sizes), KIP-227 (sessions), KIP-516 (topic ids).
-//! Reading order     [`handle`], [`read`], [`read_ahead`], [`answer`].
+//! Reading order     [`handle`], [`read`], [`forecast`], [`read_ahead`], [`answer`].
 
 mod answer;
+mod forecast;
 mod read;
 mod read_ahead;
 
@@ -228,6 +229,7 @@ impl Fetch {
             let is_last = !must_watch || reply.connection().is_closed();
             let is_enough = self.is_enough(&reads, self.answer_bytes());
             if is_last || is_enough || self.shard.is_stopping() {
+                self.read_ahead(reply.connection(), &reads);
                 return answer::send(&self, reads, Some(reservation), reply);
             }
             let is_empty = reads.iter().all(|read| read.pieces.is_empty());
@@ -257,6 +259,27 @@ impl Fetch {
             bytes = self.counted_bytes(reads.iter().map(PartitionRead::byte_count).sum());
             if memory.try_grow_to(bytes) {
                 return Some((reads, memory));
+            }
+        }
+    }
+
+    /// Has the shards read what the next fetch of a consumer that catches up will get.
+    fn read_ahead(&self, connection: &Connection, reads: &[PartitionRead]) {
+        if !reads.iter().any(|read| read.progress.is_served()) {
+            return;
+        }
+        let progress: Vec<_> = reads.iter().map(|read| read.progress).collect();
+        let order_at = |place: usize| self.orders.get(place)?.as_ref().ok();
+        let partition_at = |place| order_at(place).map(ReadOrder::partition);
+        let first = forecast::first_served(&progress).and_then(partition_at);
+        let earlier = connection.replace_first_served(first).and_then(|earlier| {
+            (0..reads.len()).find(|place| partition_at(*place) == Some(earlier))
+        });
+        for (place, offset) in forecast::next_reads(&progress, earlier) {
+            if let Some(order) = order_at(place) {
+                let next = ReadOrder { offset, ..*order };
+                self.shard
+                    .send(next.shard, move |owner| read_ahead::begin(owner, &next));
             }
         }
     }

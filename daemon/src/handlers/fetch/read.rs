@@ -7,6 +7,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use storage::ReadError;
 
+use super::forecast::Progress;
 use super::read_ahead::{self, ReadBounds};
 use crate::partition::{Partition, ReadSignal};
 use crate::shard::{Shard, ShardId};
@@ -23,6 +24,13 @@ pub(super) struct ReadOrder {
     pub(super) max_bytes: usize,
 }
 
+impl ReadOrder {
+    /// Topic and index of the partition.
+    pub(super) fn partition(&self) -> (Uuid, i32) {
+        (self.topic_id, self.index)
+    }
+}
+
 /// What one partition gave. Offsets are -1 with an error.
 #[derive(Clone, Debug)]
 pub(super) struct PartitionRead {
@@ -32,6 +40,7 @@ pub(super) struct PartitionRead {
     /// Epoch and end offset where the reader's log and this one part (Fetch 12).
     pub(super) diverging: Option<(i32, i64)>,
     pub(super) pieces: Vec<Bytes>,
+    pub(super) progress: Progress,
 }
 
 impl PartitionRead {
@@ -43,6 +52,7 @@ impl PartitionRead {
             log_start_offset: -1,
             diverging: None,
             pieces: Vec::new(),
+            progress: Progress::CaughtUp,
         }
     }
 
@@ -96,6 +106,7 @@ async fn read_partition(
         log_start_offset: partition.log().log_start_offset(),
         diverging: diverging(partition, order),
         pieces: Vec::new(),
+        progress: Progress::CaughtUp,
     };
     if read.diverging.is_some() {
         return read;
@@ -104,7 +115,11 @@ async fn read_partition(
     if order.offset > end || order.offset < read.log_start_offset {
         return PartitionRead::error(ErrorCode::OffsetOutOfRange);
     }
-    if order.offset >= high_watermark || (left == 0 && !at_least_one) {
+    if order.offset >= high_watermark {
+        return read;
+    }
+    if left == 0 && !at_least_one {
+        read.progress = Progress::PassedOver(order.offset);
         return read;
     }
     let bounds = ReadBounds {
@@ -113,7 +128,7 @@ async fn read_partition(
         at_least_one,
     };
     match read_ahead::read(shard, partition, order, bounds).await {
-        Ok(found) => read.pieces = found.pieces,
+        Ok((found, progress)) => (read.pieces, read.progress) = (found.pieces, progress),
         Err(error) => return PartitionRead::error(error_code(&error)),
     }
     read
@@ -141,8 +156,10 @@ pub(super) fn cut_to(reads: &mut [PartitionRead], max_bytes: usize) {
     let mut total = 0;
     for read in reads {
         let found = read.byte_count();
-        if total > 0 && total + found > max_bytes {
+        if total > 0 && found > 0 && total + found > max_bytes {
             read.pieces.clear();
+            // Its consumer does not come to where the read has ended.
+            read.progress = Progress::CaughtUp;
         } else {
             total += found;
         }

@@ -6,7 +6,7 @@
 //!                   it, and gives everything back before anybody waits for it. 2. nothing at or
 //!                   behind the high watermark is read. 3. a failed read says nothing here: the
 //!                   fetch reads again and answers with the error.
-//! Reading order     [`read`], [`ReadAhead`].
+//! Reading order     [`read`], [`begin`], [`ReadAhead`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,6 +17,7 @@ use kafka_lite::primitive::Uuid;
 use storage::disk::Clock;
 use storage::{LogRead, ReadError};
 
+use super::forecast::Progress;
 use super::read::ReadOrder;
 use crate::limits::{
     FETCH_RESPONSE_BYTES_MAX, READ_AHEAD_BYTES_MIN, READ_AHEAD_KEPT, READ_AHEAD_PAUSES,
@@ -66,7 +67,7 @@ pub(super) struct ReadBounds {
     pub(super) at_least_one: bool,
 }
 
-/// Reads what was ordered, and has the shard read on if the consumer seems to go on.
+/// Reads what was ordered, or takes it from what was read ahead.
 ///
 /// # Errors
 /// Those of [`storage::PartitionLog::read`].
@@ -75,7 +76,7 @@ pub(super) async fn read(
     partition: &Rc<Partition>,
     order: &ReadOrder,
     bounds: ReadBounds,
-) -> Result<LogRead, ReadError> {
+) -> Result<(LogRead, Progress), ReadError> {
     let ahead = shard.state().read_ahead();
     let ReadBounds {
         high_watermark,
@@ -93,10 +94,21 @@ pub(super) async fn read(
     };
     let full_bytes = ahead.answer_bytes(order.max_bytes);
     let is_full = read.byte_count() >= READ_AHEAD_BYTES_MIN.max(full_bytes >> 1);
-    if let Some(next) = read.next_offset.filter(|_| is_full) {
-        ahead.go_on(shard, partition, (order, next), high_watermark);
+    let progress = match read.next_offset.filter(|next| *next < high_watermark) {
+        Some(next) if is_full => Progress::Served(next),
+        Some(next) => Progress::PassedOver(next),
+        None if read.pieces.is_empty() => Progress::PassedOver(order.offset),
+        None => Progress::CaughtUp,
+    };
+    Ok((read, progress))
+}
+
+/// Has this shard read what a consumer is expected to order.
+pub(super) fn begin(shard: &Rc<Shard>, order: &ReadOrder) {
+    let state = shard.state();
+    if let Some(partition) = state.partitions().get(order.topic_id, order.index) {
+        state.read_ahead().go_on(shard, partition, order);
     }
-    Ok(read)
 }
 
 impl ReadAhead {
@@ -179,21 +191,17 @@ impl ReadAhead {
         Some(taken)
     }
 
-    /// Reads from `next` on, or from behind what is there already.
-    fn go_on(
-        self: &Rc<Self>,
-        shard: &Rc<Shard>,
-        partition: &Rc<Partition>,
-        (order, next): (&ReadOrder, i64),
-        high_watermark: i64,
-    ) {
-        let Some(offset) = self.end_of_chain((order.topic_id, order.index, next)) else {
+    /// Reads from the offset of the order on, or from behind what is there already.
+    fn go_on(&self, shard: &Shard, partition: Rc<Partition>, order: &ReadOrder) {
+        let bytes = self.answer_bytes(order.max_bytes);
+        let start = (order.topic_id, order.index, order.offset);
+        let Some(offset) = self.end_of_chain(start, bytes >> 1) else {
             return;
         };
+        let high_watermark = partition.high_watermark();
         if offset >= high_watermark || self.is_paused() {
             return;
         }
-        let bytes = self.answer_bytes(order.max_bytes);
         let Some(memory) = self.reserve(bytes) else {
             return;
         };
@@ -205,7 +213,6 @@ impl ReadAhead {
         });
         let key = (order.topic_id, order.index, offset);
         self.reads.borrow_mut().insert(key, Rc::clone(&read));
-        let partition = Rc::clone(partition);
         drop(monoio::spawn(async move {
             let log = partition.log();
             let found = log.read_on(offset, high_watermark, bytes, false).await;
@@ -214,12 +221,16 @@ impl ReadAhead {
         }));
     }
 
-    /// The first offset from this one on that is not read ahead; `None` while a read is on its way.
-    fn end_of_chain(&self, (topic_id, index, next): Key) -> Option<i64> {
+    /// The first offset from this one on that is not read ahead; `None` while a read is on its way,
+    /// and when more than `enough_bytes` are there.
+    fn end_of_chain(&self, (topic_id, index, next): Key, enough_bytes: usize) -> Option<i64> {
         let reads = self.reads.borrow();
-        let mut offset = next;
+        let (mut offset, mut missing_bytes) = (next, enough_bytes);
         while let Some(read) = reads.get(&(topic_id, index, offset)) {
-            offset = read.found.borrow().as_ref()?.next_offset?;
+            let found = read.found.borrow();
+            let found = found.as_ref()?;
+            missing_bytes = missing_bytes.checked_sub(found.byte_count())?;
+            offset = found.next_offset?;
         }
         Some(offset)
     }
@@ -326,6 +337,16 @@ mod tests {
         let taken = ready(ahead.take(second, 3 * size, false)).unwrap();
         assert_eq!(taken.pieces.concat(), batches[1..].concat());
         assert_eq!((ahead.used.get(), budget.used_bytes()), (2, 0));
+    }
+
+    #[test]
+    fn a_partition_that_is_not_asked_for_is_not_read_further_and_further() {
+        let ahead = ReadAhead::new(&MemoryBudget::new("test", 100));
+        let size = batch(0).len();
+        assert_eq!(ahead.end_of_chain(KEY, size), Some(0));
+        keep(&ahead, &[batch(0), batch(1)], ahead.reserve(50).unwrap());
+        assert_eq!(ahead.end_of_chain(KEY, 3 * size), Some(2));
+        assert_eq!(ahead.end_of_chain(KEY, size), None);
     }
 
     #[test]
