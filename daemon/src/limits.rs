@@ -80,7 +80,21 @@ pub const EOF_GRACE: Duration = Duration::from_secs(10);
 /// Pieces of memory given to one `sendmsg`; the rest follows in the next one. Linux takes 1,024.
 pub const SEND_SLICES_MAX: usize = 64;
 
-/// Frame buffers in bytes that a shard keeps for reuse. More are freed.
+/// Resident memory in per cent of the limit from which on the budgets of requests and answers are
+/// tight. The rest is for what was let in already.
+pub const PRESSURE_PERCENT: u64 = 70;
+
+/// Bytes of a tight budget that may be in use at least: twice what is kept of the answers' budget
+/// for MQTT subscribers, which does not come back by itself.
+pub const TIGHT_BUDGET_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;
+
+/// Time between two looks of a busy shard at the resident memory.
+pub const PRESSURE_LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Least time after which a busy shard with tight budgets gives free memory back again.
+pub const PRESSURE_RELIEF_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Frame buffers in bytes that a shard keeps for reuse at most. More are freed.
 pub const FRAME_POOL_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Pause after `accept` failed for lack of descriptors or memory.
@@ -151,6 +165,17 @@ pub const REQUEST_ELEMENTS_PER_PARTITION: u64 = 8;
 /// connection has two of them at most, and nobody's metadata shall wait for clients that do not
 /// read.
 pub const SMALL_ANSWER_BYTES: usize = 8 * 1024;
+
+/// Bytes of larger answers without records that a shard builds before its other work has a turn.
+pub const ANSWER_BYTES_PER_TURN: u64 = 64 * 1024;
+
+/// Bytes of records that a fetch gets while others hold the memory for answers. A socket takes that
+/// at once, however slow its client is.
+pub const SMALL_FETCH_BYTES: u64 = 32 * 1024;
+
+/// Time after which a fetch that has found enough reads no further partition: thousands of them,
+/// one after the other, would keep its memory from others for minutes.
+pub const FETCH_READ_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Bytes of records in one answer to a fetch, whatever the client asks for; the first batch comes
 /// whole. Clients ask again for the rest.
@@ -402,6 +427,14 @@ pub const MQTT_OWN_SOURCES_MAX: usize = 4;
 /// Bytes of messages that wait for a subscriber that is slow, or one message that is larger.
 /// What does not fit is read from the log again.
 pub const MQTT_HELD_BYTES_MAX: usize = 32 * 1024;
+
+/// Bytes of the messages that one read is made into: a tiny record takes thirty times as much as a
+/// message as it does in its batch. The rest of the batch is read again.
+pub const MQTT_DECODED_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Records that the subscribers of a shard go through before its other work has a turn: about a
+/// millisecond. What one of them has read is not divided.
+pub const MQTT_RECORDS_PER_TURN: u64 = 256;
 
 /// Reads of one shard that are kept as messages for other subscribers which stand at the same
 /// offset, each [`MQTT_FETCH_BYTES`] of the responses budget. The oldest one is dropped.

@@ -2,6 +2,8 @@
 //!
 //! Invariants        1. `length <= capacity`. 2. the memory never moves while the buffer lives.
 
+use std::sync::Arc;
+
 use bytes::{Buf, BytesMut};
 
 /// Alignment of the memory in bytes; enough for every device we know (512 to 4,096).
@@ -21,6 +23,18 @@ pub struct AlignedBuffer {
     /// As long as the capacity.
     memory: BytesMut,
     length: usize,
+    /// Counts the pair that this buffer is half of, until both halves are gone.
+    pair: Option<Arc<PairCount>>,
+}
+
+/// How many pairs hold memory, on whichever threads their buffers are.
+#[derive(Debug, Default)]
+pub(crate) struct PairCount(Arc<()>);
+
+impl PairCount {
+    pub(crate) fn get(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
 }
 
 impl AlignedBuffer {
@@ -30,6 +44,7 @@ impl AlignedBuffer {
         Self {
             memory: zeroed(capacity_bytes, MEMORY_ALIGNMENT_BYTES),
             length: 0,
+            pair: None,
         }
     }
 
@@ -43,11 +58,21 @@ impl AlignedBuffer {
 
     /// Two buffers of [`PAIRED_BUFFER_BYTES`] that share a huge page, if the system has one: a
     /// buffer of a MiB with a huge page of its own would waste half of it.
-    pub(crate) fn pair(prepare: impl FnOnce(&mut [u8])) -> [Self; 2] {
+    pub(crate) fn pair(count: &PairCount, prepare: impl FnOnce(&mut [u8])) -> [Self; 2] {
         let mut memory = zeroed(2 * PAIRED_BUFFER_BYTES, HUGE_PAGE_BYTES);
         prepare(&mut memory);
         let second = memory.split_off(PAIRED_BUFFER_BYTES);
-        [memory, second].map(|memory| Self { memory, length: 0 })
+        let pair = Some(Arc::new(PairCount(Arc::clone(&count.0))));
+        [memory, second].map(|memory| Self {
+            memory,
+            length: 0,
+            pair: pair.clone(),
+        })
+    }
+
+    /// Whether it is half of a pair.
+    pub(crate) fn is_paired(&self) -> bool {
+        self.pair.is_some()
     }
 
     /// Bytes in use.
@@ -150,7 +175,9 @@ impl AsRef<[u8]> for AlignedBuffer {
 
 #[cfg(test)]
 mod tests {
-    use super::{AlignedBuffer, HUGE_PAGE_BYTES, MEMORY_ALIGNMENT_BYTES, PAIRED_BUFFER_BYTES};
+    use super::{
+        AlignedBuffer, HUGE_PAGE_BYTES, MEMORY_ALIGNMENT_BYTES, PAIRED_BUFFER_BYTES, PairCount,
+    };
 
     #[test]
     fn memory_is_aligned_and_padding_is_zero() {
@@ -165,7 +192,8 @@ mod tests {
     #[test]
     fn a_pair_shares_a_huge_page_and_no_byte() {
         let mut prepared = 0..0;
-        let [mut one, mut other] = AlignedBuffer::pair(|memory| {
+        let count = PairCount::default();
+        let [mut one, mut other] = AlignedBuffer::pair(&count, |memory| {
             let start = memory.as_ptr().addr();
             prepared = start..start + memory.len();
         });
@@ -181,5 +209,8 @@ mod tests {
         drop(one);
         other.as_mut_slice().fill(2);
         assert_eq!(other.as_slice().last(), Some(&2));
+        assert_eq!(count.get(), 1);
+        drop(other);
+        assert_eq!(count.get(), 0);
     }
 }

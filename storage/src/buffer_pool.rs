@@ -3,8 +3,10 @@
 //! What it is        per thread and [`PoolKind`] a few buffers: a fresh megabyte costs 256 page
 //!                   faults and is cleared by the kernel, as much work as copying it.
 //! What it is not    a limit: who takes a buffer has reserved the memory.
-//! Invariants        1. kept buffers together hold at most [`PoolKind::KEPT_BYTES_MAX`] per thread.
+//! Invariants        1. kept buffers together hold at most the limit of their thread.
 //!                   2. a buffer that another thread drops enriches that thread's pool: no lock.
+//!                   3. fresh memory is taken only when three quarters of that are free, but for
+//!                      buffers that would free nothing: kept and used ones do not add up.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -22,6 +24,10 @@ pub trait PooledMemory: AsRef<[u8]> + Send + 'static {
     fn capacity(&self) -> usize;
     /// Empties the buffer and keeps the memory.
     fn clear(&mut self);
+    /// Whether the memory stays as long as another buffer does.
+    fn is_shared(&self) -> bool {
+        false
+    }
 }
 
 /// What is kept, and how much of it.
@@ -30,7 +36,7 @@ pub trait PoolKind: fmt::Debug + Sized + 'static {
     type Memory: PooledMemory;
     /// Smallest buffer that is worth keeping, in bytes of capacity.
     const KEPT_BYTES_MIN: usize;
-    /// Bytes that a thread keeps; the oldest buffers go first.
+    /// Bytes that a thread keeps at most; the oldest buffers go first.
     const KEPT_BYTES_MAX: usize;
 
     /// The pool of this thread.
@@ -49,6 +55,7 @@ pub trait PoolKind: fmt::Debug + Sized + 'static {
 pub struct BufferPool<K: PoolKind> {
     buffers: Vec<K::Memory>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 /// Shared memory; goes back to the pool of the thread that drops it.
@@ -90,7 +97,16 @@ pub fn freeze<K: PoolKind>(memory: K::Memory) -> Bytes {
 
 /// Frees the buffers that this thread keeps; whether there were any.
 pub fn free_kept<K: PoolKind>() -> bool {
-    K::pool().take().bytes > 0
+    K::pool().with_borrow_mut(|pool| {
+        pool.buffers = Vec::new();
+        std::mem::take(&mut pool.bytes) > 0
+    })
+}
+
+/// Has this thread keep at most `bytes` from now on, and never more than
+/// [`PoolKind::KEPT_BYTES_MAX`].
+pub fn limit_kept<K: PoolKind>(bytes: usize) {
+    K::pool().with_borrow_mut(|pool| pool.bytes_max = bytes.min(K::KEPT_BYTES_MAX));
 }
 
 impl<K: PoolKind> BufferPool<K> {
@@ -99,29 +115,47 @@ impl<K: PoolKind> BufferPool<K> {
         self.bytes
     }
 
-    /// A kept buffer that is large enough and not much larger.
+    /// A kept buffer that is large enough and not much larger; a shared one if there is any, since
+    /// those stay.
     fn take(&mut self, capacity_bytes: usize) -> Option<K::Memory> {
         let fits = capacity_bytes..=K::largest_bytes(capacity_bytes);
-        let place = self
-            .buffers
-            .iter()
-            .position(|buffer| fits.contains(&buffer.capacity()))?;
-        let buffer = self.buffers.swap_remove(place);
-        self.bytes -= buffer.capacity();
-        Some(buffer)
+        let buffers = self.buffers.iter().enumerate();
+        let best = buffers
+            .filter(|(_, buffer)| fits.contains(&buffer.capacity()))
+            .max_by_key(|(_, buffer)| buffer.is_shared());
+        let Some((place, _)) = best else {
+            self.shrink_to(self.bytes_max >> 2);
+            return None;
+        };
+        Some(self.remove(place))
     }
 
     fn keep(&mut self, mut buffer: K::Memory) {
-        if buffer.capacity() > K::KEPT_BYTES_MAX {
+        if buffer.capacity() > self.bytes_max {
             return;
-        }
-        while self.bytes + buffer.capacity() > K::KEPT_BYTES_MAX && !self.buffers.is_empty() {
-            // The oldest goes: its size is asked for no more.
-            self.bytes -= self.buffers.remove(0).capacity();
         }
         buffer.clear();
         self.bytes += buffer.capacity();
         self.buffers.push(buffer);
+        self.shrink_to(self.bytes_max);
+        while self.bytes > self.bytes_max {
+            self.remove(0);
+        }
+    }
+
+    /// Frees buffers that are not shared, the oldest first: its size is asked for no more.
+    fn shrink_to(&mut self, bytes: usize) {
+        while self.bytes > bytes
+            && let Some(place) = self.buffers.iter().position(|one| !one.is_shared())
+        {
+            self.remove(place);
+        }
+    }
+
+    fn remove(&mut self, place: usize) -> K::Memory {
+        let buffer = self.buffers.remove(place);
+        self.bytes -= buffer.capacity();
+        buffer
     }
 }
 
@@ -130,6 +164,7 @@ impl<K: PoolKind> Default for BufferPool<K> {
         Self {
             buffers: Vec::new(),
             bytes: 0,
+            bytes_max: K::KEPT_BYTES_MAX,
         }
     }
 }
@@ -161,6 +196,10 @@ impl PooledMemory for AlignedBuffer {
 
     fn clear(&mut self) {
         self.clear();
+    }
+
+    fn is_shared(&self) -> bool {
+        self.is_paired()
     }
 }
 

@@ -46,4 +46,4 @@ pub use partition::{
     AppendedEntry, CompactionRequest, Entry, LogRead, PartitionLog, SegmentFacts, join_parts,
 };
 pub use side_table::{SideEntry, SideKind, SideTable};
-pub use transfer_buffers::free_kept_buffers;
+pub use transfer_buffers::{free_kept_buffers, limit_kept_buffers};

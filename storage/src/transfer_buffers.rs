@@ -2,14 +2,15 @@
 //! memory that lies in one piece.
 //!
 //! What it is not    for small reads: their buffers are cheap to make.
+//! Invariant         a thread makes a bounded number of pairs: one half keeps the memory of both.
 //! Source            docs/benchmarks.md "Memory in one piece": a device takes a MiB of scattered
 //!                   pages in many requests, which halves what it writes and quarters what it
 //!                   reads in a second.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::thread::LocalKey;
 
-use crate::aligned_buffer::{AlignedBuffer, PAIRED_BUFFER_BYTES};
+use crate::aligned_buffer::{AlignedBuffer, PAIRED_BUFFER_BYTES, PairCount};
 use crate::buffer_pool::{self, BufferPool, PoolKind};
 use crate::disk::Disk;
 use crate::limits::{TRANSFER_POOL_BYTES_MAX, TRANSFER_POOL_BYTES_MIN};
@@ -23,6 +24,8 @@ pub(crate) struct TransferBuffers;
 
 thread_local! {
     static POOL: RefCell<BufferPool<TransferBuffers>> = RefCell::default();
+    static PAIRS: PairCount = PairCount::default();
+    static PAIRED_BYTES_MAX: Cell<usize> = const { Cell::new(TRANSFER_POOL_BYTES_MAX) };
 }
 
 impl PoolKind for TransferBuffers {
@@ -59,9 +62,22 @@ pub(crate) fn take<D: Disk>(disk: &D, capacity_bytes: usize) -> AlignedBuffer {
     if fresh_bytes != PAIRED_BUFFER_BYTES {
         return AlignedBuffer::prepared(fresh_bytes, |memory| disk.prepare_memory(memory));
     }
-    let [one, other] = AlignedBuffer::pair(|memory| disk.prepare_memory(memory));
+    if (PAIRS.with(PairCount::get) + 1) * 2 * PAIRED_BUFFER_BYTES > PAIRED_BYTES_MAX.get() {
+        return AlignedBuffer::with_capacity(fresh_bytes);
+    }
+    let prepare = |memory: &mut [u8]| disk.prepare_memory(memory);
+    let [one, other] = PAIRS.with(|count| AlignedBuffer::pair(count, prepare));
     buffer_pool::keep::<TransferBuffers>(other);
     one
+}
+
+/// Has this thread keep at most `kept_bytes` of freed transfer buffers, and have in huge pages at
+/// most that and the `cache_bytes` which its batch cache may hold of them.
+pub fn limit_kept_buffers(kept_bytes: usize, cache_bytes: usize) {
+    buffer_pool::limit_kept::<TransferBuffers>(kept_bytes);
+    // A cache takes no range above a quarter of itself.
+    let is_cached = cache_bytes >> 2 >= PAIRED_BUFFER_BYTES;
+    PAIRED_BYTES_MAX.set(kept_bytes.saturating_add(usize::from(is_cached) * cache_bytes));
 }
 
 /// Frees the transfer buffers that this thread keeps; whether there were any.
@@ -142,6 +158,19 @@ mod tests {
         assert_eq!(kept_bytes(), 0);
         drop(freeze(take(4 << 20)));
         assert_eq!(take(600_000).capacity(), 3 * 256 * 1024);
-        assert_eq!(kept_bytes(), 4 << 20);
+        assert_eq!(kept_bytes(), 0, "it made room for the fresh one");
+    }
+
+    #[test]
+    fn pairs_are_bounded_and_kept_whole() {
+        free_kept_buffers();
+        super::limit_kept_buffers(4 * PAIRED_BUFFER_BYTES, 0);
+        for _ in 0..2 {
+            let buffers = [(); 6].map(|()| take(1 << 20));
+            let paired = buffers.each_ref().map(AlignedBuffer::is_paired);
+            assert_eq!(paired, [true, true, true, true, false, false]);
+            drop(buffers.map(freeze));
+            assert_eq!(kept_bytes(), 4 * PAIRED_BUFFER_BYTES);
+        }
     }
 }

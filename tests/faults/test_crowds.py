@@ -8,6 +8,7 @@ import struct
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from confluent_kafka import Producer
 
 from mqtt_client import Client, Closed
 from test_large_requests import MEMORY_BYTES, new_topic, skip_frame
@@ -87,9 +88,9 @@ def ask_at_once(broker, wires, request):
         return min(readers.map(skip_frame, wires))
 
 
-def subscribed(broker, client_id):
+def subscribed(broker, client_id, qos=1):
     client = Client(broker.mqtt_port, client_id, keep_alive=0)
-    assert client.subscribe(1, ("t/#", 1)) == [1]
+    assert client.subscribe(1, ("t/#", qos)) == [qos]
     return client
 
 
@@ -279,3 +280,47 @@ def test_many_who_keep_little_behind_a_join_give_way(gateway, connect):
     for _ in range(450):
         connect(broker, JOIN + GREETING * 14)
     produce(broker, "t", [0], 2_000_000)
+
+
+@pytest.mark.parametrize("environment", [{}, {"MONOIO_FORCE_LEGACY_DRIVER": "1"}], ids=["ring", "epoll"])
+def test_the_shard_answers_others_while_it_delivers_to_many_subscribers(start_broker, environment):
+    broker = start_broker.without_start(flags=("--shards", "1", *PUBLISHED))
+    broker.environment.update(environment)
+    broker.start()
+    create(broker, {"t": 1})
+    subscribers = [subscribed(broker, f"reader-{number}", qos=0) for number in range(200)]
+    records = 1_000
+    each_round, seen = len(subscribers) * records, {0}
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.num.messages": records,
+                         "linger.ms": 60_000})
+
+    def delivered():
+        seen.add(broker.metric("sluice_mqtt_deliveries_total"))
+        return max(seen)
+
+    for rounds in range(1, 6):
+        for _ in range(records):
+            producer.produce("t", b"v", key="k")
+        until(lambda: delivered() == rounds * each_round, seconds=60)
+    # The shard itself tells the figure: it did so in the middle of a batch.
+    assert any(count % each_round for count in seen), seen
+
+
+def test_batches_of_tiny_records_are_delivered_whole_and_inside_the_limit(gateway):
+    partitions, records = 6, 120_000
+    broker = gateway({"t": partitions}, *PUBLISHED)
+    client = subscribed(broker, "reader", qos=0)
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.num.messages": records + 1,
+                         "batch.size": 3_900_000, "message.max.bytes": 3_900_000,
+                         "queue.buffering.max.messages": 0, "linger.ms": 60_000})
+    for index in range(partitions):
+        for number in range(records):
+            producer.produce("t", b"%d" % number, key=str(index), partition=index)
+    assert producer.flush(60) == 0
+    expected = {f"t/{index}": 0 for index in range(partitions)}
+    for _ in range(partitions * records):
+        topic, payload, *_ = client.message()
+        assert int(payload) == expected[topic]
+        expected[topic] += 1
+    assert peak_bytes(broker) < MEMORY_BYTES / 2
+    assert broker.metric("sluice_mqtt_subscriber_reads_total") < partitions * records / 2_000

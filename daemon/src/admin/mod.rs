@@ -35,6 +35,7 @@ use crate::metrics::{Collector, Family, Kind, Sample, prometheus};
 use crate::mqtt_bridge::BridgeTask;
 use crate::shard::mail::{MailSender, TooManySenders};
 use crate::shard::{Message, Process, Shard, ShardId, run};
+use crate::sys::memory::ResidentMemory;
 
 /// Pause before a message that did not fit a shard's ring is tried again.
 const FULL_RING_PAUSE: Duration = Duration::from_millis(1);
@@ -193,7 +194,7 @@ impl Control {
         }
         process.number(&SILENT, &[], silent);
         process.number(&DRIVER, &[("driver", self.driver.name())], 1);
-        if let Some(bytes) = resident_bytes() {
+        if let Some(bytes) = ResidentMemory::default().bytes() {
             process.number(&RESIDENT, &[], bytes);
         }
         #[cfg(feature = "count-allocations")]
@@ -274,14 +275,6 @@ fn answer(trouble: Option<String>) -> Response {
 async fn metrics(State(control): State<Arc<Control>>) -> Response {
     let text = prometheus::render(&control.samples().await);
     ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
-}
-
-/// Resident memory of this process.
-fn resident_bytes() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kibibytes.checked_mul(1024)
 }
 
 #[cfg(feature = "count-allocations")]

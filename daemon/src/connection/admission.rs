@@ -2,11 +2,12 @@
 //!
 //! What it is        an upper guess per API from the length of the frame, and a second look at
 //!                   its elements when it is there.
-//! Invariants        1. the guess is at least the length of the frame.
+//! Invariants        1. the guess is at least the buffer that the frame is read into.
 //! Source            design §3 "Memory"; Redpanda reserves the same way before it reads.
 
 use kafka_lite::api::{ApiKey, Request};
 
+use super::frame_pool::buffer_bytes;
 use crate::limits::{REQUEST_ELEMENT_BYTES, REQUEST_OVERHEAD_BYTES, UNCOUNTED_FRAME_BYTES};
 
 /// End of the API key in a frame, length prefix included (exclusive).
@@ -14,6 +15,7 @@ pub(super) const KEY_END: usize = 6;
 
 /// Bytes to reserve for a frame of `frame_bytes` (length prefix included) with this key.
 pub(super) fn estimate_bytes(key: Option<ApiKey>, frame_bytes: usize) -> u64 {
+    let buffer_bytes = u64::try_from(buffer_bytes(frame_bytes)).unwrap_or(u64::MAX);
     let frame_bytes = u64::try_from(frame_bytes).unwrap_or(u64::MAX);
     let factor = match key {
         // Record data is a part of the frame and is not copied.
@@ -23,6 +25,7 @@ pub(super) fn estimate_bytes(key: Option<ApiKey>, frame_bytes: usize) -> u64 {
     };
     frame_bytes
         .saturating_mul(factor)
+        .max(buffer_bytes)
         .saturating_add(REQUEST_OVERHEAD_BYTES)
 }
 
@@ -59,6 +62,10 @@ mod tests {
         let produce = peek_key(&[0, 0, 0, 9, 0, 0]);
         assert_eq!(produce, Some(ApiKey::Produce));
         assert_eq!(estimate_bytes(produce, 1000), 1000 + REQUEST_OVERHEAD_BYTES);
+        assert_eq!(
+            estimate_bytes(produce, 600_000),
+            (1 << 20) + REQUEST_OVERHEAD_BYTES
+        );
         assert_eq!(peek_key(&[0, 0, 0, 9, 0]), None);
         assert_eq!(estimate_bytes(None, 1000), 4000 + REQUEST_OVERHEAD_BYTES);
     }

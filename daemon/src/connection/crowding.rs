@@ -45,7 +45,8 @@ impl Crowding {
 /// Others have waited for memory during `looks` looks, one at least.
 pub(super) fn give_way(connections: &[Rc<Connection>], budgets: &ShardBudgets, looks: u32) {
     let joining = connections.iter().map(|one| u64::from(one.is_joining()));
-    let share_bytes = (budgets.requests.limit_bytes() >> 2).div_euclid(joining.sum::<u64>().max(1));
+    let all_bytes = (budgets.requests.limit_bytes() >> 2).min(budgets.requests.mark_bytes() >> 1);
+    let share_bytes = all_bytes.div_euclid(joining.sum::<u64>().max(1));
     for connection in connections {
         connection.give_way(looks, share_bytes.min(JOINING_BYTES_MAX_CROWDED));
     }

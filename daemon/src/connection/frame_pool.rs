@@ -12,6 +12,9 @@ use storage::buffer_pool::{self, BufferPool, PoolKind};
 
 use crate::limits::FRAME_POOL_BYTES_MAX;
 
+/// Steps of the sizes of buffers above a MiB, in bytes.
+const STEP_BYTES: usize = 512 * 1024;
+
 /// Buffers of frames.
 #[derive(Debug)]
 struct Frames;
@@ -29,13 +32,23 @@ impl PoolKind for Frames {
         &POOL
     }
 
-    /// Powers of two, so that they fit the next frame.
+    /// Few sizes, so that they fit the next frame.
     fn fresh_bytes(capacity_bytes: usize) -> usize {
-        capacity_bytes.next_power_of_two()
+        capacity_bytes
+            .next_power_of_two()
+            .min(capacity_bytes.next_multiple_of(STEP_BYTES))
     }
 
     fn largest_bytes(capacity_bytes: usize) -> usize {
         Self::fresh_bytes(capacity_bytes)
+    }
+}
+
+/// Bytes of the buffer that [`take`] gives for a frame.
+pub(super) fn buffer_bytes(frame_bytes: usize) -> usize {
+    match frame_bytes < Frames::KEPT_BYTES_MIN {
+        true => frame_bytes,
+        false => Frames::fresh_bytes(frame_bytes),
     }
 }
 
@@ -47,6 +60,11 @@ pub(super) fn take(capacity: usize) -> Vec<u8> {
 /// Makes a shared frame of a filled buffer.
 pub(super) fn freeze(buffer: Vec<u8>) -> Bytes {
     buffer_pool::freeze::<Frames>(buffer)
+}
+
+/// Has this thread keep at most so many bytes of frame buffers.
+pub(crate) fn limit_kept_frames(bytes: usize) {
+    buffer_pool::limit_kept::<Frames>(bytes);
 }
 
 /// Frees the frame buffers that this thread keeps; whether there were any.

@@ -39,6 +39,7 @@ use crate::sys::socket;
 use stall::Stall;
 
 pub use frame_pool::free_kept_frames;
+pub(crate) use frame_pool::limit_kept_frames;
 pub use reader::serve;
 pub(crate) use stall::end_stalled_connections;
 

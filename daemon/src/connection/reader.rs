@@ -162,6 +162,7 @@ impl<'a> Reader<'a> {
             self.connection.room.wait().await;
         }
         self.shard.wait_until_not_congested().await;
+        self.shard.watch_memory();
         let bytes = estimate_bytes(peek_key(&self.buffer), frame_bytes);
         let budgets = self.shard.budgets();
         let memory = match budgets.requests.try_reserve(bytes) {

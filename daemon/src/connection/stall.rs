@@ -2,7 +2,8 @@
 //!
 //! What it is        one task per shard. It looks again and again at the connections whose socket
 //!                   is full and closes those whose client has taken nothing for too long: what
-//!                   they asked for holds memory that others need. It looks for `crowding` too.
+//!                   they asked for holds memory that others need. It looks for `crowding` and
+//!                   at the memory of the process too.
 //! What it is not    a bound of speed: a client that takes one byte between two looks stays.
 //! Invariant         time counts in looks, so that a process that was stopped or a clock that jumps
 //!                   closes no client that is still there.
@@ -43,6 +44,7 @@ pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
     let mut crowding = Crowding::default();
     loop {
         monoio::time::sleep(ANSWER_LOOK_INTERVAL).await;
+        shard.look_at_memory();
         let looks_max = match shard.budgets().are_answers_waited_for() {
             true => ANSWER_LOOKS_MAX_CROWDED,
             false => ANSWER_LOOKS_MAX,

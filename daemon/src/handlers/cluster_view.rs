@@ -157,4 +157,5 @@ pub(super) async fn make_room(shard: &Shard, reply: &Reply, bytes: usize) {
         None => budgets.small_responses.reserve(wanted).await,
     };
     reply.hold(memory);
+    budgets.large_answers.admit(shard, wanted).await;
 }

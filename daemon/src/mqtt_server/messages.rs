@@ -22,7 +22,9 @@ use super::append::Place;
 use super::fetch::{Unreadable, fetch, for_each_record};
 use super::sessions::name_of;
 use crate::controller;
-use crate::limits::{MQTT_FETCH_BYTES, MQTT_HELD_BYTES_MAX, MQTT_SHARED_READS_MAX};
+use crate::limits::{
+    MQTT_DECODED_BYTES_MAX, MQTT_FETCH_BYTES, MQTT_HELD_BYTES_MAX, MQTT_SHARED_READS_MAX,
+};
 use crate::shard::Shard;
 use crate::shard::memory_budget::Reservation;
 use crate::shard::notify::Notify;
@@ -45,10 +47,11 @@ struct SharedRead {
     done: Notify,
 }
 
-/// The messages of whole batches.
+/// The messages of one read.
 struct Messages {
+    /// Each with the bytes that it takes, roughly.
     messages: Vec<(Read, usize)>,
-    /// Offset behind the last batch.
+    /// Offset behind the last record that was looked at.
     behind: i64,
     _memory: Reservation,
 }
@@ -58,6 +61,8 @@ pub(super) struct Wanted {
     pub(super) messages: Vec<Read>,
     /// Everything before this offset was looked at.
     pub(super) behind: i64,
+    /// Up to this offset (exclusive) messages were made, and are kept for a short while.
+    pub(super) decoded_end: i64,
 }
 
 impl SharedReads {
@@ -90,7 +95,7 @@ impl SharedReads {
 }
 
 /// The messages of a partition at `from` and behind it that `is_wanted` says, as many as one source
-/// may hold.
+/// may hold, when it is its turn to deliver them.
 pub(super) async fn read(
     shard: &Rc<Shard>,
     place: Place,
@@ -101,6 +106,7 @@ pub(super) async fn read(
     let mut wanted = Wanted {
         messages: Vec::new(),
         behind: all.behind,
+        decoded_end: all.behind,
     };
     let mut bytes = 0;
     for ((offset, stored), record_bytes) in &all.messages {
@@ -115,6 +121,9 @@ pub(super) async fn read(
         bytes += record_bytes;
         wanted.messages.push((*offset, Rc::clone(stored)));
     }
+    drop(all);
+    let looked_at = wanted.behind.abs_diff(from);
+    shard.budgets().deliveries.admit(shard, looked_at).await;
     Ok(wanted)
 }
 
@@ -163,26 +172,33 @@ impl SharedRead {
 async fn fetch_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Messages>, Unreadable> {
     let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
     let memory = shard.budgets().responses.reserve(bytes).await;
-    let _first_batch = shard.budgets().reserve_first_batch(bytes).await;
+    let _first_batch = shard.budgets().reserve_first_batch(bytes, 1).await;
     let fetched = fetch(shard, place, from).await?;
     let service = shard.state().mqtt();
     let outgoing = topic_of(shard, place);
     let outgoing = outgoing
         .as_ref()
         .and_then(|topic| Some((&topic.name, service.outgoing.rule(&topic.name)?)));
-    let mut messages = Vec::new();
+    let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
     let behind = for_each_record(fetched.pieces, from, |record| {
+        if decoded_bytes >= MQTT_DECODED_BYTES_MAX {
+            rest.get_or_insert(record.offset);
+            return;
+        }
         let published = StoredMessage::read(record);
         let stored =
             published.or_else(|| outgoing.and_then(|(name, rule)| rule.message(name, record)));
         if let Some(stored) = stored {
-            messages.push(((record.offset, Rc::new(stored)), record_bytes(record)));
+            let bytes =
+                size_of::<StoredMessage>() + stored.message.topic.len() + record_bytes(record);
+            decoded_bytes += bytes;
+            messages.push(((record.offset, Rc::new(stored)), bytes));
         }
     });
     service.reads.count.set(service.reads.count.get() + 1);
     Ok(Rc::new(Messages {
         messages,
-        behind: behind.max(fetched.log_start_offset),
+        behind: rest.unwrap_or(behind).max(fetched.log_start_offset),
         _memory: memory,
     }))
 }
@@ -199,7 +215,7 @@ fn topic_of(shard: &Rc<Shard>, place: Place) -> Option<Arc<Topic>> {
     shard.catalog().topic_by_id(&place.topic_id.0).cloned()
 }
 
-/// Bytes that a message takes while it waits for its subscriber, roughly.
+/// Bytes of key, value and headers.
 fn record_bytes(record: &Record<'_>) -> usize {
     let length = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
     let headers = record

@@ -119,6 +119,7 @@ impl MqttService {
             retaining: Rc::default(),
             shares: Shares::default(),
             reads: SharedReads::default(),
+
             remote_waits: RemoteWaits::default(),
             next_wait: Cell::new(0),
             delayed_wills: RefCell::default(),

@@ -144,7 +144,10 @@ impl PublishBatch {
         let length = message.topic.len() + message.payload.len();
         let bytes = u64::try_from(length).unwrap_or(u64::MAX) + MQTT_MESSAGE_OVERHEAD_BYTES;
         let budget = Rc::clone(&shard.budgets().requests);
-        let memory = budget.try_reserve(bytes);
+        let memory = match may_wait {
+            true => budget.try_reserve(bytes),
+            false => budget.try_reserve_perishable(bytes),
+        };
         if memory.is_none() && may_wait {
             connection.wait();
             let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));

@@ -69,6 +69,7 @@ async fn read_all(
 ) -> OwnedReadHalf<TcpStream> {
     let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
     while !connection.is_closed() {
+        shard.watch_memory();
         connection.wait_for_room(shard).await;
         shard.wait_until_not_congested().await;
         if connection.is_closed() {

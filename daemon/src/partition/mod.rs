@@ -187,6 +187,11 @@ impl Partition {
         self.wake_readers();
     }
 
+    /// Gives back the room that a burst of appends has left.
+    pub(crate) fn shrink_queues(&self) {
+        self.commit_waiters.borrow_mut().shrink_to(1);
+    }
+
     fn fail_waiters(&self, fault: &AppendFault) {
         let waiters = std::mem::take(&mut *self.commit_waiters.borrow_mut());
         for waiter in waiters {

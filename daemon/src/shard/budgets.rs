@@ -3,7 +3,9 @@
 //! What it is        one table of named parts. The fixed part is for code, stacks, rings, the
 //!                   allocator's own waste and the control thread; the rest belongs to the shards
 //!                   in equal parts, each split by the shares below.
-//! Invariants        1. fixed part and budgets together never exceed the limit.
+//! Invariants        1. fixed part and shares together never exceed the limit. What is derived from
+//!                      a share (kept buffers, first batches, long lists) lies on top: see
+//!                      `pressure`.
 //!                   2. with 130 MB on one shard every budget is large enough for one request of
 //!                      the default size.
 //! Source            design §3 "Memory".
@@ -13,7 +15,11 @@ use std::rc::Rc;
 use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 
 use super::memory_budget::{MemoryBudget, Reservation};
-use crate::limits::{FIRST_BATCH_BYTES, REQUEST_ELEMENTS_PER_PARTITION, REQUESTS_AT_DISK_MAX};
+use super::pace::Pace;
+use crate::limits::{
+    ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_RECORDS_PER_TURN,
+    REQUEST_ELEMENTS_PER_PARTITION, REQUESTS_AT_DISK_MAX,
+};
 use crate::metrics::{Collector, Family, Kind};
 
 /// Bytes for the process itself: code 6 MiB, control thread, logs, allocator waste.
@@ -88,7 +94,7 @@ pub struct ShardPlan {
     pub shard_bytes: u64,
     /// Requests from the socket until their answer is written.
     pub requests_bytes: u64,
-    /// Twice the requests: what clients still wait for fits.
+    /// The requests of this shard and of one other: what clients still wait for fits.
     pub waiting_appends_bytes: u64,
     /// Answers that handlers build.
     pub responses_bytes: u64,
@@ -134,7 +140,7 @@ impl ShardPlan {
         Self {
             shard_bytes,
             requests_bytes: share(REQUESTS_PERCENT),
-            waiting_appends_bytes: share(REQUESTS_PERCENT) * 2,
+            waiting_appends_bytes: share(REQUESTS_PERCENT) * shards.min(2),
             responses_bytes: share(RESPONSES_PERCENT),
             append_buffers_bytes: share(APPEND_BUFFERS_PERCENT),
             batch_cache_bytes: share(BATCH_CACHE_PERCENT) + partitions_share - partitions_bytes,
@@ -168,6 +174,11 @@ impl ShardPlan {
     pub fn decompressed_bytes_max(&self) -> usize {
         let share = usize::try_from(self.shard_bytes.div_euclid(8)).unwrap_or(usize::MAX);
         share.min(DECOMPRESSED_BATCH_BYTES_MAX)
+    }
+
+    /// Bytes of freed buffers that the shard keeps for reuse, of frames and of transfers each.
+    pub fn kept_buffer_bytes(&self) -> usize {
+        usize::try_from(self.requests_bytes >> 1).unwrap_or(usize::MAX)
     }
 
     /// Bytes of batches that all mirrors of the shard keep until the centre acknowledges them.
@@ -274,6 +285,13 @@ pub struct ShardBudgets {
     /// What answers without records may take beyond that: a client that does not read what it
     /// fetched must not keep metadata from the others.
     pub small_responses: Rc<MemoryBudget>,
+    /// What fetches take a little of while `responses` is used up: consumers at the end of their
+    /// logs must not wait for slow ones that catch up.
+    pub small_fetches: Rc<MemoryBudget>,
+    /// The building of large answers without records, by their bytes.
+    pub(crate) large_answers: Pace,
+    /// Deliveries to MQTT subscribers, by records.
+    pub(crate) deliveries: Pace,
     /// Answers, not bytes, that are built before their size is known. Used up: the next waits.
     pub answers_in_building: Rc<MemoryBudget>,
     /// What reads under way may find beyond what they asked for. Used up: the next read waits, for
@@ -308,6 +326,9 @@ impl ShardBudgets {
             long_lists: MemoryBudget::new("long_lists", plan.requests_bytes >> 1),
             responses: MemoryBudget::new("responses", plan.responses_bytes - small_answers_bytes),
             small_responses: MemoryBudget::new("small_responses", small_answers_bytes),
+            small_fetches: MemoryBudget::new("small_fetches", small_answers_bytes),
+            large_answers: Pace::new(ANSWER_BYTES_PER_TURN),
+            deliveries: Pace::new(MQTT_RECORDS_PER_TURN),
             answers_in_building: MemoryBudget::new("answers_in_building", 1),
             first_batches: MemoryBudget::new("first_batches", plan.responses_bytes),
             mqtt_sources: MemoryBudget::new("mqtt_sources", 2 * plan.mqtt_bytes),
@@ -328,10 +349,10 @@ impl ShardBudgets {
         }
     }
 
-    /// What a read of `reserved_bytes` needs beside them while it is under way: its first batch
-    /// comes whole, however little is wanted.
-    pub async fn reserve_first_batch(&self, reserved_bytes: u64) -> Reservation {
-        let bytes = FIRST_BATCH_BYTES.saturating_sub(reserved_bytes);
+    /// What a read of `reserved_bytes` needs beside them while it is under way: on each of its
+    /// `shards` the first batch comes whole, however little is wanted.
+    pub async fn reserve_first_batch(&self, reserved_bytes: u64, shards: u64) -> Reservation {
+        let bytes = (shards * FIRST_BATCH_BYTES).saturating_sub(reserved_bytes);
         self.first_batches.reserve(bytes).await
     }
 
@@ -342,6 +363,29 @@ impl ShardBudgets {
             .any(|budget| budget.is_waited_for())
     }
 
+    /// Whether requests or answers hold more than sensors and idle consumers make them.
+    pub(super) fn is_busy(&self) -> bool {
+        let is_used = |budget: &Rc<MemoryBudget>| budget.used_bytes() > budget.limit_bytes() >> 4;
+        self.elastic().into_iter().any(is_used)
+    }
+
+    /// Lets fewer requests and answers in, or as many as planned again.
+    pub(super) fn set_tight(&self, is_tight: bool) {
+        for budget in self.elastic() {
+            budget.set_tight(is_tight);
+        }
+    }
+
+    /// The large budgets for which clients wait, and are not refused.
+    fn elastic(&self) -> [&Rc<MemoryBudget>; 4] {
+        [
+            &self.requests,
+            &self.long_lists,
+            &self.responses,
+            &self.first_batches,
+        ]
+    }
+
     /// Adds limits, use and high-water marks.
     pub fn collect(&self, collector: &mut Collector) {
         let all = [
@@ -350,6 +394,7 @@ impl ShardBudgets {
             &self.long_lists,
             &self.responses,
             &self.small_responses,
+            &self.small_fetches,
             &self.incremental_fetches,
             &self.mqtt_sources,
             &self.waiting_appends,
@@ -363,6 +408,7 @@ impl ShardBudgets {
             collector.number(&HIGH_WATER, &labels, budget.high_water_bytes());
             collector.number(&WAITS, &labels, budget.waits());
         }
+        collector.number(&TIGHT, &[], u64::from(self.requests.is_tight()));
         for (name, bytes) in self.plan.kept_by_rooms() {
             collector.number(&PLAN, &[("budget", name)], bytes);
         }
@@ -372,6 +418,11 @@ impl ShardBudgets {
 static LIMIT: Family = Family {
     name: "sluice_memory_budget_limit_bytes",
     help: "Bytes that a memory budget may hold.",
+    kind: Kind::Gauge,
+};
+static TIGHT: Family = Family {
+    name: "sluice_memory_tight",
+    help: "1 while the process is near its memory limit and lets fewer requests in.",
     kind: Kind::Gauge,
 };
 static PLAN: Family = Family {

@@ -4,7 +4,7 @@
 //!                   first served.
 //! What it is not    an allocator: it counts promises, the memory comes from elsewhere.
 //! Invariants        1. `used <= limit`. 2. a small reservation never overtakes a waiting large
-//!                      one.
+//!                      one, unless it is perishable and the budget tight.
 //!                   3. a reservation that is larger counts as 7/8 of the limit: large ones are
 //!                      served one by one, and small ones that are held for long do not keep them
 //!                      waiting. 4. nobody waits for bytes that only make something faster:
@@ -18,12 +18,15 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use crate::limits::TIGHT_BUDGET_BYTES_MIN;
+
 /// A named budget of one shard, in bytes.
 #[derive(Debug)]
 pub struct MemoryBudget {
     name: &'static str,
     limit_bytes: u64,
     used_bytes: Cell<u64>,
+    is_tight: Cell<bool>,
     high_water_bytes: Cell<u64>,
     waits: Cell<u64>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
@@ -55,6 +58,7 @@ impl MemoryBudget {
             name,
             limit_bytes,
             used_bytes: Cell::new(0),
+            is_tight: Cell::new(false),
             high_water_bytes: Cell::new(0),
             waits: Cell::new(0),
             waiting: RefCell::default(),
@@ -75,6 +79,18 @@ impl MemoryBudget {
             return None;
         }
         Some(Reservation {
+            budget: Rc::clone(self),
+            bytes,
+        })
+    }
+
+    /// As [`MemoryBudget::try_reserve`], for what is lost if it is refused: a tight budget takes it
+    /// up to its limit, before those who wait.
+    pub fn try_reserve_perishable(self: &Rc<Self>, bytes: u64) -> Option<Reservation> {
+        if !self.is_tight() {
+            return self.try_reserve(bytes);
+        }
+        self.take_within_limit(bytes).then(|| Reservation {
             budget: Rc::clone(self),
             bytes,
         })
@@ -109,6 +125,28 @@ impl MemoryBudget {
         self.used_bytes.get()
     }
 
+    /// A tight budget lets nobody in while more than a quarter of it is used. Who is let in gets
+    /// as much as ever, so that large ones still have their turn.
+    pub fn set_tight(&self, is_tight: bool) {
+        self.is_tight.set(is_tight);
+        self.grant_waiting();
+    }
+
+    /// Whether it is tight now.
+    pub fn is_tight(&self) -> bool {
+        self.is_tight.get()
+    }
+
+    /// Bytes that may be used when somebody is let in, inclusive.
+    pub fn mark_bytes(&self) -> u64 {
+        match self.is_tight() {
+            true => (self.limit_bytes >> 2)
+                .max(TIGHT_BUDGET_BYTES_MIN)
+                .min(self.limit_bytes),
+            false => self.limit_bytes,
+        }
+    }
+
     /// The most bytes that were reserved at once.
     pub fn high_water_bytes(&self) -> u64 {
         self.high_water_bytes.get()
@@ -131,6 +169,10 @@ impl MemoryBudget {
     }
 
     fn take(&self, bytes: u64) -> bool {
+        (bytes == 0 || self.used_bytes.get() <= self.mark_bytes()) && self.take_within_limit(bytes)
+    }
+
+    fn take_within_limit(&self, bytes: u64) -> bool {
         let used = self.used_bytes.get() + bytes;
         if used > self.limit_bytes {
             return false;
@@ -282,6 +324,23 @@ mod tests {
             Poll::Ready(reservation) => reservation,
             Poll::Pending => panic!("the reservation waits"),
         }
+    }
+
+    #[test]
+    fn a_tight_budget_lets_in_below_a_quarter_whatever_the_size() {
+        let budget = MemoryBudget::new("test", 16 << 20);
+        budget.set_tight(true);
+        let _lasting = budget.try_reserve(4 << 20).unwrap();
+        let large = budget.try_reserve(8 << 20).unwrap();
+        let mut waiting = [budget.reserve(1), budget.reserve(1)];
+        assert!(waiting.iter_mut().all(|one| poll(one).is_pending()));
+        assert!(budget.try_reserve_perishable(4 << 20).is_some());
+        assert!(budget.try_reserve_perishable(5 << 20).is_none());
+        drop(large);
+        let _first = ready(&mut waiting[0]);
+        assert!(poll(&mut waiting[1]).is_pending());
+        budget.set_tight(false);
+        assert!(poll(&mut waiting[1]).is_ready());
     }
 
     #[test]

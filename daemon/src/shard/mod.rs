@@ -18,6 +18,8 @@ pub mod failure;
 pub mod mail;
 pub mod memory_budget;
 pub mod notify;
+mod pace;
+mod pressure;
 pub mod promise;
 pub mod run;
 
@@ -39,6 +41,7 @@ use self::budgets::ShardBudgets;
 use self::failure::Failure;
 use self::mail::{MailSender, Mailbox, TooManySenders};
 use self::notify::Notify;
+use self::pressure::Pressure;
 use self::promise::{Fulfil, Promise, promise};
 use crate::config::{Config, HostPort};
 use crate::connection::{Connection, ConnectionId};
@@ -101,6 +104,7 @@ pub struct Shard {
     id: ShardId,
     process: Arc<Process>,
     outgoing: RefCell<Vec<Outgoing>>,
+    pressure: Pressure,
     congested: Cell<usize>,
     congestion_ended: Notify,
     connections: RefCell<BTreeMap<ConnectionId, Rc<Connection>>>,
@@ -157,6 +161,7 @@ impl Shard {
             id: parts.id,
             process: parts.process,
             outgoing: RefCell::new((0..shards).map(|_| Outgoing::default()).collect()),
+            pressure: Pressure::default(),
             congested: Cell::new(0),
             congestion_ended: Notify::default(),
             connections: RefCell::default(),
@@ -188,6 +193,14 @@ impl Shard {
             return;
         }
         self.post(target, Box::new(message));
+    }
+
+    /// Goes on when the runtime has looked at sockets and disk. A task that only wakes itself runs
+    /// again at once; this goes by the shard's own bell.
+    async fn yield_now(&self) {
+        let (fulfil, rung) = promise();
+        self.post(self.id, Box::new(move |_shard| fulfil.fulfil(())));
+        rung.await;
     }
 
     /// Runs `call` on another shard and returns its result. The message leaves when this function

@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 use super::budgets::{ShardBudgets, ShardPlan};
 use super::mail::MailReceiver;
 use super::{Message, Process, Shard, ShardId, ShardParts};
-use crate::connection::{end_stalled_connections, free_kept_frames};
+use crate::connection::{end_stalled_connections, free_kept_frames, limit_kept_frames};
 use crate::handlers::expire_produces;
 use crate::io::clock::ShardClock;
 use crate::io::disk::{FileDisk, FileDriver};
@@ -151,6 +151,9 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     let shards = u16::try_from(start.process.mailboxes.len()).unwrap_or(u16::MAX);
     let has_mirrors = !start.process.config.mirrors.is_empty();
     let plan = ShardPlan::new(start.process_memory_bytes, shards, has_mirrors);
+    let cache_bytes = usize::try_from(plan.batch_cache_bytes).unwrap_or(usize::MAX);
+    limit_kept_frames(plan.kept_buffer_bytes());
+    storage::limit_kept_buffers(plan.kept_buffer_bytes(), cache_bytes);
     let disk = FileDisk::new(
         start.data_directory,
         driver,

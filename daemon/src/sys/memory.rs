@@ -1,10 +1,33 @@
 //! The allocator and memory locking.
 
 use std::ffi::c_void;
+use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 
 use rustix::mm::{Advice, MlockAllFlags, madvise, mlockall};
+
+/// The memory that this process holds. The file stays open: a look takes one system call.
+#[derive(Debug)]
+pub struct ResidentMemory(Option<File>);
+
+impl Default for ResidentMemory {
+    fn default() -> Self {
+        Self(File::open("/proc/self/statm").ok())
+    }
+}
+
+impl ResidentMemory {
+    /// Bytes now; `None` without `/proc`.
+    pub fn bytes(&self) -> Option<u64> {
+        let mut text = [0; 64];
+        let length = self.0.as_ref()?.read_at(&mut text, 0).ok()?;
+        let mut figures = str::from_utf8(text.get(..length)?).ok()?.split(' ');
+        let pages: u64 = figures.nth(1)?.parse().ok()?;
+        pages.checked_mul(u64::try_from(rustix::param::page_size()).ok()?)
+    }
+}
 
 /// Tells glibc's allocator to serve a small process: few arenas, and freed memory goes back.
 ///

@@ -11,9 +11,11 @@
 //!                   doubles.
 //! Source            Kafka 4.3 `OffsetIndex`, `TimeIndex`, `LogSegment.append`.
 
+mod active;
 mod offset_index;
 mod time_index;
 
+pub(crate) use active::ActiveIndexes;
 pub(crate) use offset_index::{OffsetEntry, OffsetIndex};
 pub(crate) use time_index::{TimeEntry, TimeIndex};
 
@@ -170,6 +172,13 @@ impl SegmentIndex {
     pub(crate) fn relative(&self, offset: i64) -> Option<u32> {
         let relative = i32::try_from(offset.checked_sub(self.base_offset)?).ok()?;
         u32::try_from(relative).ok()
+    }
+
+    /// Keeps one entry for each `spacing_bytes` of the log, and the last.
+    fn space_out(&mut self, spacing_bytes: u64) {
+        self.offsets.space_out(spacing_bytes);
+        let kept = self.offsets.entries().iter();
+        self.times.keep_at(kept.map(|entry| entry.relative_offset));
     }
 
     fn thin(&mut self) {

@@ -73,6 +73,15 @@ impl OffsetIndex {
         });
     }
 
+    /// Keeps the first entry in each `spacing_bytes` of the file, and the last of all.
+    pub(super) fn space_out(&mut self, spacing_bytes: u64) {
+        let last = self.entries.pop();
+        self.entries
+            .dedup_by_key(|entry| u64::from(entry.position).div_euclid(spacing_bytes));
+        self.entries.extend(last);
+        self.entries.shrink_to_fit();
+    }
+
     pub(crate) fn encode(&self, target: &mut Vec<u8>) {
         for entry in &self.entries {
             target.extend_from_slice(&entry.relative_offset.to_be_bytes());

@@ -90,6 +90,20 @@ impl TimeIndex {
         self.offsets.retain(|_| keep(&mut second));
     }
 
+    /// Keeps the entries that tell the largest timestamp up to each of these offsets, which rise,
+    /// and the last.
+    pub(super) fn keep_at(&mut self, relative_offsets: impl Iterator<Item = u32>) {
+        let all = std::mem::take(self);
+        for relative_offset in relative_offsets.chain([u32::MAX]) {
+            let after = all
+                .offsets
+                .partition_point(|offset| *offset <= relative_offset);
+            if let Some(entry) = after.checked_sub(1).and_then(|number| all.entry(number)) {
+                self.push(entry);
+            }
+        }
+    }
+
     pub(crate) fn encode(&self, target: &mut Vec<u8>) {
         for (timestamp, offset) in self.timestamps.iter().zip(&self.offsets) {
             target.extend_from_slice(&timestamp.to_be_bytes());

@@ -64,6 +64,7 @@ impl<D: Disk> Segment<D> {
             return Err(error.into());
         }
         self.publish(pieces, start, end);
+        self.store.active_indexes().note_indexed(end - start);
         match durability {
             Durability::OnWrite if self.state.borrow().durable_position == start => {
                 self.state.borrow_mut().durable_position = end;

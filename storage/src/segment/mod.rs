@@ -163,7 +163,7 @@ impl<D: Disk> Segment<D> {
         tail: KnownTail,
     ) -> Self {
         store.budget().adopt(tail.file_length_bytes);
-        let index = SegmentIndex::new(base_offset, store.index_interval_bytes());
+        let index = store.active_indexes().create(base_offset);
         Self {
             store: store.clone(),
             directory: Rc::clone(directory),
@@ -186,7 +186,7 @@ impl<D: Disk> Segment<D> {
                 poisoned: false,
                 closed: false,
             }),
-            index: Rc::new(RefCell::new(index)),
+            index,
             uses_reserve: Cell::new(false),
             beside_small: Cell::new(false),
         }
@@ -388,6 +388,7 @@ impl<D: Disk> Segment<D> {
                 index.extend(&self.index.borrow());
                 *self.index.borrow_mut() = index;
                 state.indexed_from = 0;
+                self.store.active_indexes().note_indexed(covered_to);
             }
         }
     }

@@ -345,7 +345,7 @@ impl<D: Disk> SegmentReader<D> {
         }
         let fits = taken.length > 0 && taken.length <= wish.bytes_max as usize;
         if fits || taken.length > 0 && wish.at_least_one {
-            let bytes = owned(bytes.slice(start..start + taken.length));
+            let bytes = owned(bytes.slice(start..start + taken.length), bytes.len());
             return Ok(Some(taken.into_read(bytes, position)));
         }
         if !wish.at_least_one {
@@ -464,9 +464,10 @@ impl WholeBatches {
 }
 
 /// A short piece gets memory of its own: what it was cut from is aligned and some KiB longer, and a
-/// fetch of thousands of partitions holds thousands of pieces.
-fn owned(piece: Bytes) -> Bytes {
-    if piece.len() < READ_OWNED_BYTES_MAX {
+/// fetch of thousands of partitions holds thousands of pieces. So does one that is less than half
+/// of the `read_bytes`: answers and the cache count its length.
+fn owned(piece: Bytes, read_bytes: usize) -> Bytes {
+    if piece.len() < READ_OWNED_BYTES_MAX.max(read_bytes >> 1) {
         return Bytes::copy_from_slice(&piece);
     }
     piece

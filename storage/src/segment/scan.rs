@@ -82,6 +82,9 @@ impl<D: Disk> Segment<D> {
         let source = self.source().await?;
         let scan = scan_source(&source, start, |position, header| {
             self.index.borrow_mut().note_batch(position, header);
+            self.store
+                .active_indexes()
+                .note_indexed(after(position, header) - position);
             let mut state = self.state.borrow_mut();
             state.note_batch(header);
             state.end_position = after(position, header);

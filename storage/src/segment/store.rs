@@ -7,13 +7,13 @@
 //! Invariants        1. at most `open_files_max` handles of closed segments. 2. cached indexes stay
 //!                   in their bytes.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use crate::disk::{Disk, DiskError, OpenMode};
 use crate::disk_budget::DiskBudget;
-use crate::index::SegmentIndex;
+use crate::index::{ActiveIndexes, SegmentIndex};
 use crate::lru::Lru;
 use crate::permits::{Permit, Permits};
 use crate::segment::error::SegmentError;
@@ -33,6 +33,7 @@ pub struct StoreOptions {
     /// Open handles of segments that are only read; the one used longest ago is closed.
     pub open_files_max: u64,
     /// Memory for indexes of closed segments in bytes; the one used longest ago is forgotten.
+    /// Those of active segments have as much, and get sparser.
     pub index_cache_bytes: u64,
     /// Kafka's `index.interval.bytes`.
     pub index_interval_bytes: u32,
@@ -75,6 +76,7 @@ struct Shared<D: Disk> {
     budget: DiskBudget,
     files: RefCell<Lru<SegmentKey, D::File>>,
     indexes: RefCell<Lru<SegmentKey, Rc<RefCell<SegmentIndex>>>>,
+    active_indexes: RefCell<ActiveIndexes>,
     switches: RefCell<Switches>,
     switch_turn: Permits,
 }
@@ -121,6 +123,10 @@ impl<D: Disk> SegmentStore<D> {
             budget,
             files: RefCell::new(Lru::new(options.open_files_max.max(1))),
             indexes: RefCell::new(Lru::new(options.index_cache_bytes)),
+            active_indexes: RefCell::new(ActiveIndexes::new(
+                options.index_cache_bytes,
+                options.index_interval_bytes,
+            )),
             switches: RefCell::default(),
             switch_turn: Permits::new(1),
         }))
@@ -264,6 +270,10 @@ impl<D: Disk> SegmentStore<D> {
 
     pub(crate) fn staging(&self) -> &StagingPool {
         &self.0.staging
+    }
+
+    pub(super) fn active_indexes(&self) -> RefMut<'_, ActiveIndexes> {
+        self.0.active_indexes.borrow_mut()
     }
 
     pub(crate) fn index_interval_bytes(&self) -> u32 {

@@ -48,7 +48,7 @@ impl Progress {
         matches!(self, Self::Served(_))
     }
 
-    fn next_offset(self) -> Option<i64> {
+    pub(super) fn next_offset(self) -> Option<i64> {
         match self {
             Self::CaughtUp => None,
             Self::PassedOver(offset) | Self::Served(offset) => Some(offset),

@@ -10,10 +10,11 @@
 //!                   later, together with those of others, and before only when others lack its
 //!                   memory. 4. without news it is the answer that was read before the wait.
 //! Source            Kafka 4.x Fetch 4–17; KIP-74 (sizes), KIP-227 (sessions), KIP-516 (topic ids).
-//! Reading order     [`handle`], [`read`], [`forecast`], [`read_ahead`], [`answer`].
+//! Reading order     [`handle`], [`memory`], [`read`], [`forecast`], [`read_ahead`], [`answer`].
 
 mod answer;
 mod forecast;
+mod memory;
 mod read;
 mod read_ahead;
 
@@ -31,7 +32,7 @@ use kafka_lite::fetch_session::{
 use kafka_lite::primitive::Uuid;
 use storage::disk::Clock;
 
-use self::read::{PartitionRead, ReadOrder};
+use self::read::{PartitionRead, ReadLimits, ReadOrder};
 use super::{Reply, RequestContext};
 use crate::connection::Connection;
 use crate::controller;
@@ -227,7 +228,7 @@ impl Fetch {
                 return;
             };
             let is_last = !must_watch || reply.connection().is_closed();
-            let is_enough = self.is_enough(&reads, self.answer_bytes());
+            let is_enough = self.is_enough(&reads, reservation.bytes().min(self.asked_bytes()));
             if is_last || is_enough || self.shard.is_stopping() {
                 self.read_ahead(reply.connection(), &reads);
                 return answer::send(&self, reads, Some(reservation), reply);
@@ -240,25 +241,6 @@ impl Fetch {
                 && !signal.is_raised()
             {
                 return answer::send(&self, reads, None, reply);
-            }
-        }
-    }
-
-    /// Reads when there is memory for it; `None` when the connection is closed before.
-    async fn read(&self, connection: &Connection) -> Option<(Vec<PartitionRead>, Reservation)> {
-        let (budgets, answer_bytes) = (self.shard.budgets(), self.answer_bytes());
-        let mut bytes = answer_bytes;
-        loop {
-            let mut memory = connection
-                .unless_closed(budgets.responses.reserve(bytes))
-                .await?;
-            let _first_batch = connection
-                .unless_closed(budgets.reserve_first_batch(bytes))
-                .await?;
-            let reads = self.read_all(answer_bytes).await;
-            bytes = self.counted_bytes(reads.iter().map(PartitionRead::byte_count).sum());
-            if memory.try_grow_to(bytes) {
-                return Some((reads, memory));
             }
         }
     }
@@ -282,23 +264,6 @@ impl Fetch {
                     .send(next.shard, move |owner| read_ahead::begin(owner, &next));
             }
         }
-    }
-
-    /// Bytes of a full answer: what is asked for, as far as it counts.
-    fn answer_bytes(&self) -> u64 {
-        let partitions_bytes: usize = self
-            .orders
-            .iter()
-            .flatten()
-            .map(|order| order.max_bytes)
-            .sum();
-        self.counted_bytes(self.max_bytes.min(partitions_bytes.max(1)))
-    }
-
-    /// One answer takes a quarter of the budget at most: its client may be slow.
-    fn counted_bytes(&self, bytes: usize) -> u64 {
-        let quarter = self.shard.budgets().responses.limit_bytes() >> 2;
-        u64::try_from(bytes).map_or(quarter, |bytes| bytes.min(quarter))
     }
 
     /// A fetch of nothing, as at the end of a session, has nothing to wait for. An answer that
@@ -367,9 +332,9 @@ impl Fetch {
         by_shard
     }
 
-    /// Reads every partition, in all no more than `memory_bytes` but the first batch whole; the
-    /// results stand in the order of the request.
-    async fn read_all(&self, memory_bytes: u64) -> Vec<PartitionRead> {
+    /// Reads every partition, in all no more than `memory_bytes` but the first batch whole if
+    /// `at_least_one`; the results stand in the order of the request.
+    async fn read_all(&self, memory_bytes: u64, at_least_one: bool) -> Vec<PartitionRead> {
         let memory_bytes = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
         let max_bytes = self.max_bytes.min(memory_bytes);
         let mut reads: Vec<PartitionRead> = self
@@ -381,7 +346,11 @@ impl Fetch {
         let mut local = Vec::new();
         let by_shard = self.orders_by_shard();
         // What one shard reads beyond its part would only be cut away again.
-        let shard_bytes = max_bytes.div_ceil(by_shard.len().max(1));
+        let limits = ReadLimits {
+            max_bytes: max_bytes.div_ceil(by_shard.len().max(1)),
+            min_bytes: self.min_bytes,
+            at_least_one,
+        };
         for (owner, orders) in by_shard {
             if owner == self.shard.id() {
                 local = orders;
@@ -390,12 +359,12 @@ impl Fetch {
             remote.push(self.shard.call_with(owner, move |remote, answer| {
                 let remote = Rc::clone(remote);
                 drop(monoio::spawn(async move {
-                    let found = read::read_orders(&remote, &orders, shard_bytes).await;
+                    let found = read::read_orders(&remote, &orders, limits).await;
                     answer.send(&remote, found);
                 }));
             }));
         }
-        let mut found = read::read_orders(&self.shard, &local, shard_bytes).await;
+        let mut found = read::read_orders(&self.shard, &local, limits).await;
         for answered in remote {
             found.extend(answered.await);
         }

@@ -1,14 +1,17 @@
 //! Reading partitions of one shard.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use storage::ReadError;
+use storage::disk::Clock;
 
 use super::forecast::Progress;
 use super::read_ahead::{self, ReadBounds};
+use crate::limits::FETCH_READ_TIME_MAX;
 use crate::partition::{Partition, ReadSignal};
 use crate::shard::{Shard, ShardId};
 
@@ -62,23 +65,43 @@ impl PartitionRead {
     }
 }
 
-/// Reads in the order of the request until `max_bytes` are found; the first batch comes whole.
+/// What one shard reads for a fetch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadLimits {
+    pub(super) max_bytes: usize,
+    /// What is enough once [`FETCH_READ_TIME_MAX`] is over.
+    pub(super) min_bytes: usize,
+    /// The first batch comes whatever its size.
+    pub(super) at_least_one: bool,
+}
+
+impl ReadLimits {
+    /// Bytes that may still be read when so many were found in this time.
+    fn left_bytes(self, found_bytes: usize, elapsed: Duration) -> usize {
+        match found_bytes >= self.min_bytes.max(1) && elapsed >= FETCH_READ_TIME_MAX {
+            true => 0,
+            false => self.max_bytes.saturating_sub(found_bytes),
+        }
+    }
+}
+
+/// Reads in the order of the request until a limit is reached.
 pub(super) async fn read_orders(
     shard: &Rc<Shard>,
     orders: &[(usize, ReadOrder)],
-    max_bytes: usize,
+    limits: ReadLimits,
 ) -> Vec<(usize, PartitionRead)> {
-    let mut left = max_bytes;
-    let mut is_first = true;
+    let began = shard.clock().now();
+    let mut found_bytes = 0;
     let mut reads = Vec::with_capacity(orders.len());
     for (place, order) in orders {
+        let left = limits.left_bytes(found_bytes, shard.clock().now().saturating_sub(began));
+        let is_first = limits.at_least_one && found_bytes == 0;
         let read = match shard.state().partitions().get(order.topic_id, order.index) {
             None => PartitionRead::error(ErrorCode::NotLeaderOrFollower),
             Some(partition) => read_partition(shard, &partition, order, (left, is_first)).await,
         };
-        let found = read.byte_count();
-        is_first &= found == 0;
-        left = left.saturating_sub(found);
+        found_bytes += read.byte_count();
         reads.push((*place, read));
     }
     reads
@@ -172,5 +195,24 @@ pub(super) fn watch(shard: &Rc<Shard>, orders: &[(usize, ReadOrder)], signal: &R
         if let Some(partition) = shard.state().partitions().get(order.topic_id, order.index) {
             partition.watch(signal);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, FETCH_READ_TIME_MAX, ReadLimits};
+
+    #[test]
+    fn time_ends_only_a_read_that_has_found_enough() {
+        let limits = |min_bytes| ReadLimits {
+            max_bytes: 100,
+            min_bytes,
+            at_least_one: true,
+        };
+        assert_eq!(limits(10).left_bytes(30, Duration::ZERO), 70);
+        assert_eq!(limits(10).left_bytes(130, Duration::ZERO), 0);
+        assert_eq!(limits(10).left_bytes(10, FETCH_READ_TIME_MAX), 0);
+        assert_eq!(limits(10).left_bytes(9, FETCH_READ_TIME_MAX), 91);
+        assert_eq!(limits(0).left_bytes(0, FETCH_READ_TIME_MAX), 100);
     }
 }

@@ -55,7 +55,7 @@ struct AheadRead {
     found: RefCell<Option<LogRead>>,
     done: Notify,
     began: Duration,
-    _memory: Reservation,
+    memory: Reservation,
 }
 
 /// Bounds of one read.
@@ -139,6 +139,12 @@ impl ReadAhead {
         });
     }
 
+    /// Bytes of the budget that it holds.
+    pub(super) fn bytes(&self) -> u64 {
+        let reads = self.reads.borrow();
+        reads.values().map(|read| read.memory.bytes()).sum()
+    }
+
     /// Forgets what nobody asked for in [`READ_AHEAD_KEPT`].
     pub(crate) fn drop_old(&self, now: Duration) {
         self.drop_where(|read| now.saturating_sub(read.began) >= READ_AHEAD_KEPT);
@@ -209,7 +215,7 @@ impl ReadAhead {
             found: RefCell::default(),
             done: Notify::default(),
             began: shard.clock().now(),
-            _memory: memory,
+            memory,
         });
         let key = (order.topic_id, order.index, offset);
         self.reads.borrow_mut().insert(key, Rc::clone(&read));
@@ -245,7 +251,7 @@ impl ReadAhead {
     fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let used = self.budget.used_bytes().saturating_add(bytes);
-        let limit_bytes = self.budget.limit_bytes();
+        let limit_bytes = self.budget.mark_bytes();
         if used > limit_bytes - (limit_bytes >> 2) {
             return None;
         }
@@ -287,7 +293,7 @@ mod tests {
             found: RefCell::new(Some(found)),
             done: Notify::default(),
             began: Duration::ZERO,
-            _memory: memory,
+            memory,
         };
         ahead.reads.borrow_mut().insert(KEY, Rc::new(read));
     }

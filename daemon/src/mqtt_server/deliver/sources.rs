@@ -184,13 +184,28 @@ async fn run_source(
     }
 }
 
-/// Reads once and sends what matches, unless the connection ends before.
+/// Sends all that one read has decoded: after the turns of the other sources it would be read anew.
 async fn serve(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
     source: &Source,
 ) -> Result<(), Unreadable> {
+    let mut end = i64::MAX;
+    while source.next.get() < end && !deliveries.ended.get() {
+        end = end.min(serve_part(shard, connection, deliveries, source).await?);
+    }
+    Ok(())
+}
+
+/// Reads once and sends what matches, unless the connection ends before. Returns the offset behind
+/// what was decoded.
+async fn serve_part(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    source: &Source,
+) -> Result<i64, Unreadable> {
     let (client_id, name) = (connection.client_id(), name_of(source.place));
     let is_wanted = |offset, stored: &StoredMessage| {
         let is_own = stored.client_id.as_deref() == Some(&*client_id);
@@ -201,7 +216,7 @@ async fn serve(
     for (offset, stored) in read.messages {
         deliver(shard, connection, deliveries, source, (offset, &stored)).await;
         if deliveries.ended.get() {
-            return Ok(());
+            return Ok(read.decoded_end);
         }
         source.next.set(offset + 1);
     }
@@ -213,5 +228,5 @@ async fn serve(
             .handle_passed(name, read.behind);
         save_now_and_then(shard, connection, deliveries);
     }
-    Ok(())
+    Ok(read.decoded_end)
 }

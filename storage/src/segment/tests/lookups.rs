@@ -3,7 +3,8 @@
 use kafka_lite::record_batch::BatchView;
 
 use super::{World, append_random, world};
-use crate::segment::{BatchWish, ClosedSegment, Segment};
+use crate::disk_budget::DiskBudget;
+use crate::segment::{BatchWish, ClosedSegment, Segment, SegmentStore, StoreOptions};
 use crate::testing::batches::headers;
 use crate::testing::{MemoryDisk, Random, block_on};
 
@@ -103,6 +104,40 @@ fn every_lookup_agrees_with_a_walk_active_closed_and_recovered() {
         let recovered = block_on(world.store.recover_closed(&world.directory, 70, size)).unwrap();
         assert_eq!(recovered, closed);
         check_lookups(&world, Some(recovered), &segment, &bytes);
+    }
+}
+
+#[test]
+fn the_indexes_of_active_segments_share_a_bound_and_find_everything() {
+    let (roomy, mut narrow) = (world(), world());
+    let options = StoreOptions {
+        index_cache_bytes: 16 * 20,
+        ..StoreOptions::default()
+    };
+    narrow.store = SegmentStore::new(roomy.disk.clone(), DiskBudget::new(None), options);
+    narrow.disk = roomy.disk.clone();
+    let fill = |world: &World, base_offset| {
+        let segment = world.create(base_offset);
+        append_random(&segment, &mut Random::new(base_offset.unsigned_abs()), 600);
+        block_on(segment.settle()).unwrap();
+        segment
+    };
+    let written = [1_000, 2_000].map(|base_offset| fill(&narrow, base_offset));
+    let entries = |one: &Segment<MemoryDisk>| one.index.borrow().offsets.entries().len();
+    assert!(written.iter().map(entries).sum::<usize>() <= 16 + 2 * 2);
+    let dense = fill(&roomy, 3_000);
+    assert!(entries(&dense) > 16 + 2 * 3);
+    let loaded = narrow.reopen(3_000, dense.end_position(), dense.next_offset());
+    block_on(loaded.reader()).unwrap();
+    let all = || written.iter().chain([&loaded]);
+    assert!(all().map(entries).sum::<usize>() <= 16 + 2 * 3);
+    for segment in all() {
+        assert!((2..=entries(segment) + 1).contains(&segment.index.borrow().times.len()));
+        let bytes = narrow.log(segment.base_offset());
+        check_lookups(&narrow, None, segment, &bytes);
+        let closed = block_on(segment.roll()).unwrap();
+        narrow.store.forget(&narrow.directory, closed.base_offset);
+        check_lookups(&narrow, Some(closed), segment, &bytes);
     }
 }
 

@@ -1,0 +1,68 @@
+//! What a shard does when the process comes near its memory limit.
+//!
+//! What it is        a look at the resident memory while there is much to do. Budgets count what is
+//!                   asked of the allocator, some of them by estimate, and not the holes in its
+//!                   heap: all of them full at once are more than the limit. So near the limit
+//!                   fewer requests and answers are let in, and what is free goes back.
+//! What it is not    a refusal: clients wait longer, and their fetches get less.
+//! Source            docs/decisions/2026-12-25-memory-pressure.md.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use storage::disk::Clock;
+
+use super::Shard;
+use crate::connection::free_kept_frames;
+use crate::limits::{
+    IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
+};
+use crate::sys::memory::{self, ResidentMemory};
+
+/// The looks of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Pressure {
+    resident: ResidentMemory,
+    next_look: Cell<Duration>,
+    next_relief: Cell<Duration>,
+}
+
+impl Shard {
+    /// Looks at the memory of the process if this shard has much under way; called for each
+    /// request.
+    pub(crate) fn watch_memory(&self) {
+        if self.budgets.is_busy() && self.clock.now() >= self.pressure.next_look.get() {
+            self.look_at_memory();
+        }
+    }
+
+    /// Tightens or loosens the budgets by what the process holds now.
+    pub(crate) fn look_at_memory(&self) {
+        let (pressure, now) = (&self.pressure, self.clock.now());
+        pressure.next_look.set(now + PRESSURE_LOOK_INTERVAL);
+        let mark_bytes = self.process.memory_bytes.div_euclid(100) * PRESSURE_PERCENT;
+        let is_near = pressure.resident.bytes() > Some(mark_bytes);
+        self.budgets.set_tight(is_near);
+        let due = match self.budgets.is_busy() {
+            true => pressure.next_relief.get(),
+            false => pressure.next_relief.get() + IDLE_SWEEP_INTERVAL,
+        };
+        if is_near && now >= due {
+            self.give_back_memory();
+            // A twentieth of the time at most, however large the heap is.
+            let pause = self.clock.now().saturating_sub(now) * 20;
+            pressure
+                .next_relief
+                .set(now + pause.max(PRESSURE_RELIEF_INTERVAL));
+        }
+    }
+
+    fn give_back_memory(&self) {
+        for partition in self.state().partitions().all() {
+            partition.shrink_queues();
+        }
+        free_kept_frames();
+        storage::free_kept_buffers();
+        memory::give_back_freed_memory();
+    }
+}
