@@ -159,6 +159,12 @@ impl<D: Disk> SegmentReader<D> {
                 self.check_entry(entry, BatchHeader::decode(&bytes).ok())?;
             }
             match self.skip_to(&bytes, from, (wish.offset, self.source.base_offset))? {
+                // Far behind the entry of a sparse index, too little of what is wanted was read.
+                Skipped::Found(start) if start > SEARCH_WINDOW_BYTES as usize => {
+                    return Ok(self
+                        .read_exactly(offset_position(from, start), wish)
+                        .await?);
+                }
                 Skipped::Found(start) => {
                     return Ok(self.take_batches(bytes, from, start, wish).await?);
                 }
