@@ -91,3 +91,12 @@ def test_answers_get_smaller_while_slow_consumers_hold_memory(start_broker):
             stack.enter_context(ask_and_read_nothing(broker, 30))
         until(lambda: 50_000 < fetched_bytes(broker, "large") < full_bytes)
         assert LOG_LINE not in broker.log(), "nobody had to be closed for it"
+
+
+def test_a_backlog_on_one_of_two_shards_does_not_wait_for_min_bytes(start_broker):
+    broker = start_broker(flags=("--memory", "130M", "--shards", "2"))
+    create(broker, {"t": 4})
+    produce(broker, "t", [0] * 30, 100_000)
+    with Wire(broker.bootstrap, seconds=20) as wire:
+        wire.socket.sendall(fetch("t", 4, min_bytes=1_000_000))
+        assert skip_frame(wire) > 100_000

@@ -96,7 +96,7 @@ impl Fetch {
     }
 
     /// Shards that are read, at most.
-    fn shards_max(&self) -> u64 {
+    pub(super) fn shards_max(&self) -> u64 {
         let partitions = u64::try_from(self.orders.len()).unwrap_or(u64::MAX);
         partitions.min(u64::from(self.shard.shard_count()))
     }

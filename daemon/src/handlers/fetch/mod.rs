@@ -267,9 +267,14 @@ impl Fetch {
     }
 
     /// A fetch of nothing, as at the end of a session, has nothing to wait for. An answer that
-    /// holds half of what it may hold is full: whole batches do not fill it to the byte.
+    /// holds half of what it may hold is full: whole batches do not fill it to the byte. Each
+    /// shard reads its part only, so a backlog on one of them fills no more than that.
     fn is_enough(&self, reads: &[PartitionRead], memory_bytes: u64) -> bool {
-        let memory_bytes = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
+        let has_backlog = reads
+            .iter()
+            .any(|read| read.progress.next_offset().is_some());
+        let parts = if has_backlog { self.shards_max() } else { 1 };
+        let memory_bytes = usize::try_from(memory_bytes.div_ceil(parts)).unwrap_or(usize::MAX);
         let full_bytes = (self.max_bytes.min(memory_bytes) >> 1).max(1);
         let bytes: usize = reads.iter().map(PartitionRead::byte_count).sum();
         bytes >= self.min_bytes.min(full_bytes)
