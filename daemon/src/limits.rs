@@ -84,9 +84,12 @@ pub const SEND_SLICES_MAX: usize = 64;
 /// tight. The rest is for what was let in already.
 pub const PRESSURE_PERCENT: u64 = 70;
 
-/// Bytes of a tight budget that may be in use at least: twice what is kept of the answers' budget
-/// for MQTT subscribers, which does not come back by itself.
-pub const TIGHT_BUDGET_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;
+/// Bytes of a tight budget that may be in use at least: a batch of the default size.
+pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Least bytes for the reads of MQTT subscribers: twice what is kept for others, which does not
+/// come back by itself.
+pub const MQTT_READS_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;
 
 /// Time between two looks of a busy shard at the resident memory.
 pub const PRESSURE_LOOK_INTERVAL: Duration = Duration::from_millis(2);
@@ -437,7 +440,7 @@ pub const MQTT_DECODED_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub const MQTT_RECORDS_PER_TURN: u64 = 256;
 
 /// Reads of one shard that are kept as messages for other subscribers which stand at the same
-/// offset, each [`MQTT_FETCH_BYTES`] of the responses budget. The oldest one is dropped.
+/// offset, each [`MQTT_FETCH_BYTES`] of the budget `mqtt_reads`. The oldest one is dropped.
 pub const MQTT_SHARED_READS_MAX: usize = 4;
 
 /// Groups of shared subscriptions that one shard owns, each with a task per partition it reads.

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from test_crowds import create, fetch, produce
+from test_crowds import create, fetch, produce, subscribed
 from test_large_requests import skip_frame
 from test_mqtt_bridge import until
 from test_unread_answers import (LOG_LINE, ask_and_read_nothing, fetch_request, peak_bytes,
@@ -78,6 +78,15 @@ def test_a_small_record_is_fetched_while_others_hold_all_memory_for_answers(star
     produce(broker, "quiet", [0], 100)
     with take_all_memory(broker):
         assert fetched_bytes(broker, "quiet") > 100
+        assert LOG_LINE not in broker.log(), "nobody had to be closed for it"
+
+
+def test_a_subscriber_is_served_while_others_hold_all_memory_for_answers(start_broker):
+    broker = start_filled(start_broker, "--mqtt-publish-rules", "quiet -> t/{key}")
+    subscriber = subscribed(broker, "reader")
+    with take_all_memory(broker):
+        produce(broker, "quiet", [0], 100)
+        assert subscriber.message(timeout=60)
         assert LOG_LINE not in broker.log(), "nobody had to be closed for it"
 
 

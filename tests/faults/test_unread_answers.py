@@ -45,8 +45,8 @@ def fetch_bytes(wire, offset):
     return len(found.records)
 
 
-def start_filled(start_broker):
-    broker = start_broker(flags=("--memory", "130M", "--shards", "1"))
+def start_filled(start_broker, *flags):
+    broker = start_broker(flags=("--memory", "130M", "--shards", "1", *flags))
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     topics = [NewTopic("large", 1, 1), NewTopic("quiet", 1, 1)]
     for future in admin.create_topics(topics).values():

@@ -11,6 +11,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "clients" / "python"))
 
+from mqtt_client import Client  # noqa: E402
+from test_mqtt_bridge import until  # noqa: E402
 from wire import Wire, batch  # noqa: E402
 
 # Far beyond the patience of `produce`.
@@ -26,8 +28,8 @@ def broker(start_broker):
     return started
 
 
-def of_requests(broker, figure):
-    start = f'sluice_memory_budget_{figure}{{shard="0",budget="requests"}} '
+def of_requests(broker, figure, budget="requests"):
+    start = f'sluice_memory_budget_{figure}{{shard="0",budget="{budget}"}} '
     (row,) = [row for row in broker.metrics().splitlines() if row.startswith(start)]
     return int(row.removeprefix(start))
 
@@ -56,21 +58,60 @@ def send_long_poll(wire):
               topics=[{"topic": "quiet", "partitions": [part] * 2_100}])
 
 
+def send_14_megabytes(wire):
+    """Requests that are refused at once, and keep their memory until it is their turn to say so."""
+    data = [{"name": "t", "partition_data": [{"index": 1, "records": bytes(1_000_000)}]}]
+    for _ in range(13):
+        wire.send("Produce", 8, transactional_id=None, acks=-1, timeout_ms=30_000, topic_data=data)
+
+
 def join(wire, member_id=""):
     wire.send("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS,
               rebalance_timeout_ms=WAIT_MS, member_id=member_id, protocol_type="other",
               protocols=[{"name": "any", "metadata": b""}])
 
 
+def receive_empty_answer(wire):
+    (found,) = wire.receive("Fetch", 12)[0].responses[0].partitions
+    assert (found.error_code, found.high_watermark) == (0, 0)
+
+
 def test_long_polls_are_answered_when_others_find_no_memory(broker):
     with Wire(broker.bootstrap) as waiting:
-        for _ in range(35):
-            send_long_poll(waiting)
+        send_long_poll(waiting)
+        send_14_megabytes(waiting)
         wait_until_most_is_taken(broker)
         produce(broker)
+        receive_empty_answer(waiting)
+
+
+def test_long_polls_keep_no_producer_waiting_and_give_way_to_one_another(broker):
+    with Wire(broker.bootstrap, seconds=60) as waiting, Wire(broker.bootstrap, seconds=60) as later:
         for _ in range(35):
-            (found,) = waiting.receive("Fetch", 12)[0].responses[0].partitions
-            assert (found.error_code, found.high_watermark) == (0, 0)
+            send_long_poll(waiting)
+        until(lambda: broker.metric("sluice_memory_budget_used_bytes") > 13_000_000)
+        produce(broker)
+        assert of_requests(broker, "waits_total") == 0
+        for _ in range(10):
+            send_long_poll(later)
+        for _ in range(35):
+            receive_empty_answer(waiting)
+        assert of_requests(broker, "waits_total", "long_polls") > 0
+
+
+def test_small_mqtt_messages_pass_large_requests_that_wait(broker):
+    sensor, subscriber = Client(broker.mqtt_port, "sensor"), Client(broker.mqtt_port, "reader")
+    assert subscriber.subscribe(1, ("s/#", 0)) == [0]
+    with contextlib.ExitStack() as stack:
+        for _ in range(8):
+            wire = stack.enter_context(Wire(broker.bootstrap))
+            wire.ask("ApiVersions", 2)
+            wire.socket.sendall(struct.pack(">ihhih", 8_000_000, 3, 4, 1, -1) + bytes(8_000))
+        until(lambda: of_requests(broker, "waits_total") == 7)
+        sensor.publish("s/a", "at most once")
+        sensor.publish("s/a", "at least once", qos=1, packet_id=1)
+        assert [subscriber.message()[1] for _ in range(2)] == [b"at most once", b"at least once"]
+        assert of_requests(broker, "waits_total") == 7
 
 
 def test_who_keeps_much_behind_a_join_is_closed_and_who_only_joins_is_not(broker):
@@ -87,8 +128,7 @@ def test_who_keeps_much_behind_a_join_is_closed_and_who_only_joins_is_not(broker
         # Both wait for the first one to join again.
         join(modest)
         join(greedy)
-        for _ in range(35):
-            send_long_poll(greedy)
+        send_14_megabytes(greedy)
         wait_until_most_is_taken(broker)
         produce(broker)
         assert greedy.receive_frame() is None

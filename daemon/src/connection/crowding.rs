@@ -18,7 +18,7 @@ use crate::shard::budgets::ShardBudgets;
 /// What the looks at the budgets of requests have seen.
 #[derive(Debug, Default)]
 pub(super) struct Crowding {
-    waits: [u64; 3],
+    waits: [u64; 4],
     looks: u32,
 }
 
@@ -28,6 +28,7 @@ impl Crowding {
         let budgets = [
             &budgets.requests,
             &budgets.small_requests,
+            &budgets.long_polls,
             &budgets.long_lists,
         ];
         let mut seen = budgets.iter().zip(self.waits);

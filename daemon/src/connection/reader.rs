@@ -163,20 +163,29 @@ impl<'a> Reader<'a> {
         }
         self.shard.wait_until_not_congested().await;
         self.shard.watch_memory();
-        let bytes = estimate_bytes(peek_key(&self.buffer), frame_bytes);
-        let budgets = self.shard.budgets();
-        let memory = match budgets.requests.try_reserve(bytes) {
-            Some(memory) => memory,
-            None if frame_bytes <= READ_BUFFER_BYTES => budgets.small_requests.reserve(bytes).await,
-            None => {
-                let reserve = budgets.requests.reserve(bytes);
-                self.outwait_slow_frames(reserve).await
-            }
-        };
+        let memory = self.reserve(frame_bytes).await;
         if self.connection.is_closed() {
             return Err(End::Close("closed"));
         }
         Ok(memory)
+    }
+
+    /// Memory of the request whose frame begins in the buffer.
+    async fn reserve(&self, frame_bytes: usize) -> Reservation {
+        let (budgets, key) = (self.shard.budgets(), peek_key(&self.buffer));
+        let bytes = estimate_bytes(key, frame_bytes);
+        let (borrowed, own) = match key == Some(ApiKey::Fetch) {
+            true => (
+                budgets.requests.try_reserve_leaving_half(bytes),
+                &budgets.long_polls,
+            ),
+            false => (None, &budgets.requests),
+        };
+        match borrowed.or_else(|| own.try_reserve(bytes)) {
+            Some(memory) => memory,
+            None if frame_bytes <= READ_BUFFER_BYTES => budgets.small_requests.reserve(bytes).await,
+            None => self.outwait_slow_frames(own.reserve(bytes)).await,
+        }
     }
 
     /// Waits for memory, and closes those who hold it for frames that never end. The place in the

@@ -3,7 +3,7 @@
 //! What it is        one read of committed batches, made into messages once for all subscribers
 //!                   that stand at the same offset: thousands of them wake up for one record.
 //! What it is not    the choice of who gets what.
-//! Invariants        1. memory comes from the responses budget before anything is read, and stays
+//! Invariants        1. memory comes from `mqtt_reads` before anything is read, and stays
 //!                      reserved as long as the messages are kept for others. 2. at most
 //!                      [`MQTT_SHARED_READS_MAX`] reads are kept.
 
@@ -171,7 +171,7 @@ impl SharedRead {
 
 async fn fetch_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Messages>, Unreadable> {
     let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
-    let memory = shard.budgets().responses.reserve(bytes).await;
+    let memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 1).await;
     let fetched = fetch(shard, place, from).await?;
     let service = shard.state().mqtt();

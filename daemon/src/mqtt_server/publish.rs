@@ -28,7 +28,7 @@ use super::retained;
 use super::retaining::Retaining;
 use super::topics::{self, Found};
 use super::turn::Turn;
-use crate::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES};
+use crate::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES, READ_BUFFER_BYTES};
 use crate::partition::{AppendFault, AppendResult};
 use crate::shard::Shard;
 use crate::shard::memory_budget::Reservation;
@@ -148,6 +148,10 @@ impl PublishBatch {
             true => budget.try_reserve(bytes),
             false => budget.try_reserve_perishable(bytes),
         };
+        let memory = memory.or_else(|| {
+            let small = &shard.budgets().small_requests;
+            (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_leaving_half(bytes))?
+        });
         if memory.is_none() && may_wait {
             connection.wait();
             let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));

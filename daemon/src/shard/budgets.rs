@@ -4,8 +4,8 @@
 //!                   allocator's own waste and the control thread; the rest belongs to the shards
 //!                   in equal parts, each split by the shares below.
 //! Invariants        1. fixed part and shares together never exceed the limit. What is derived from
-//!                      a share (kept buffers, first batches, long lists) lies on top: see
-//!                      `pressure`.
+//!                      a share (kept buffers, first batches, long lists and polls, active indexes)
+//!                      lies on top: see `pressure`.
 //!                   2. with 130 MB on one shard every budget is large enough for one request of
 //!                      the default size.
 //! Source            design §3 "Memory".
@@ -17,7 +17,7 @@ use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 use super::memory_budget::{MemoryBudget, Reservation};
 use super::pace::Pace;
 use crate::limits::{
-    ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_RECORDS_PER_TURN,
+    ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_READS_BYTES_MIN, MQTT_RECORDS_PER_TURN,
     REQUEST_ELEMENTS_PER_PARTITION, REQUESTS_AT_DISK_MAX,
 };
 use crate::metrics::{Collector, Family, Kind};
@@ -277,6 +277,9 @@ pub struct ShardBudgets {
     /// What requests that fit a read buffer may take beyond that: clients that send large ones
     /// slowly must not keep heartbeats and small records waiting.
     pub small_requests: Rc<MemoryBudget>,
+    /// Fetch requests while half of `requests` is used: they wait for records, and must not keep
+    /// the memory from those who bring them. Used up: the next fetch waits.
+    pub long_polls: Rc<MemoryBudget>,
     /// Requests with far more elements than their size lets expect. Used up: the next such request
     /// waits, and its socket is not read.
     pub long_lists: Rc<MemoryBudget>,
@@ -300,6 +303,9 @@ pub struct ShardBudgets {
     /// Partitions that are read for MQTT subscribers, beyond the first few of each. Used up: their
     /// filters are refused.
     pub mqtt_sources: Rc<MemoryBudget>,
+    /// Reads for MQTT subscribers, under way or kept for others. Used up: the next read waits, for
+    /// the disk and never for a client.
+    pub mqtt_reads: Rc<MemoryBudget>,
     /// Requests, not bytes, that search logs or delete records. Used up: the next waits.
     pub requests_at_disk: Rc<MemoryBudget>,
     /// Partitions that fetches have from their sessions: as many as two fetches of each. Used up:
@@ -323,6 +329,7 @@ impl ShardBudgets {
             plan,
             requests: MemoryBudget::new("requests", plan.requests_bytes - small_bytes),
             small_requests: MemoryBudget::new("small_requests", small_bytes),
+            long_polls: MemoryBudget::new("long_polls", plan.requests_bytes >> 1),
             long_lists: MemoryBudget::new("long_lists", plan.requests_bytes >> 1),
             responses: MemoryBudget::new("responses", plan.responses_bytes - small_answers_bytes),
             small_responses: MemoryBudget::new("small_responses", small_answers_bytes),
@@ -332,6 +339,10 @@ impl ShardBudgets {
             answers_in_building: MemoryBudget::new("answers_in_building", 1),
             first_batches: MemoryBudget::new("first_batches", plan.responses_bytes),
             mqtt_sources: MemoryBudget::new("mqtt_sources", 2 * plan.mqtt_bytes),
+            mqtt_reads: MemoryBudget::new(
+                "mqtt_reads",
+                small_answers_bytes.max(MQTT_READS_BYTES_MIN),
+            ),
             requests_at_disk: MemoryBudget::new("requests_at_disk", REQUESTS_AT_DISK_MAX),
             incremental_fetches: MemoryBudget::new(
                 "incremental_fetches",
@@ -377,9 +388,10 @@ impl ShardBudgets {
     }
 
     /// The large budgets for which clients wait, and are not refused.
-    fn elastic(&self) -> [&Rc<MemoryBudget>; 4] {
+    fn elastic(&self) -> [&Rc<MemoryBudget>; 5] {
         [
             &self.requests,
+            &self.long_polls,
             &self.long_lists,
             &self.responses,
             &self.first_batches,
@@ -391,12 +403,14 @@ impl ShardBudgets {
         let all = [
             &self.requests,
             &self.small_requests,
+            &self.long_polls,
             &self.long_lists,
             &self.responses,
             &self.small_responses,
             &self.small_fetches,
             &self.incremental_fetches,
             &self.mqtt_sources,
+            &self.mqtt_reads,
             &self.waiting_appends,
             &self.mirror_reads,
             &self.mirror_responses,

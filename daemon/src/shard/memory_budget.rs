@@ -96,6 +96,12 @@ impl MemoryBudget {
         })
     }
 
+    /// As [`MemoryBudget::try_reserve`], for a guest: half of the mark stays free for others.
+    pub fn try_reserve_leaving_half(self: &Rc<Self>, bytes: u64) -> Option<Reservation> {
+        let fits = self.used_bytes().saturating_add(bytes) <= self.mark_bytes() >> 1;
+        fits.then(|| self.try_reserve(bytes))?
+    }
+
     /// Reserves, after all who came before.
     pub fn reserve(self: &Rc<Self>, bytes: u64) -> Reserve {
         Reserve {
