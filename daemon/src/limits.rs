@@ -313,7 +313,11 @@ pub const PORT_PAUSE: Duration = Duration::from_millis(10);
 /// How often housekeeping looks for logs that have changed, and measures the disk.
 pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The same while the disk is full: what waits shall go on soon.
+/// Time from a start with records to the first check of retention, at most: Kafka's
+/// `log.initial.task.delay.ms`. A device may never run for a whole interval.
+pub const RETENTION_FIRST_CHECK_DELAY: Duration = Duration::from_secs(30);
+
+/// [`HOUSEKEEPING_INTERVAL`] while the disk is full: what waits shall go on soon.
 pub const HOUSEKEEPING_INTERVAL_FULL: Duration = Duration::from_secs(1);
 
 /// Pause after an attempt to make room in which nothing could go.

@@ -144,8 +144,6 @@ impl Options {
 pub struct LogConfig {
     /// `segment.bytes`: a segment is closed before it grows beyond this.
     pub segment_bytes: u32,
-    /// `index.interval.bytes`.
-    pub index_interval_bytes: u32,
     /// `flush.messages`: 1 acknowledges a batch when it is on stable storage. Above, batches are
     /// acknowledged at once as long as fewer records than this are not flushed; a crash may lose
     /// those, never others. Side entries, term and vote are always strict.
@@ -162,7 +160,6 @@ impl Default for LogConfig {
     fn default() -> Self {
         Self {
             segment_bytes: 16 * 1024 * 1024,
-            index_interval_bytes: 4096,
             flush_messages: 1,
             flush_interval: limits::UNFLUSHED_TIME_MAX,
             uses_reserve: false,

@@ -130,6 +130,12 @@ fn is_expired(timestamp: i64, rules: &RetentionRules, clock: WallClock) -> bool 
     clock.is_synchronised && rules.retention_ms.is_some_and(is_over)
 }
 
+/// Whether a segment is known to be too young for `retention.ms`, and so keeps all behind it.
+pub fn is_retained(segment: &ClosedSegment, rules: &RetentionRules, clock: WallClock) -> bool {
+    let is_young = |at| elapsed_ms(at, clock.now_ms).is_some() && !is_expired(at, rules, clock);
+    segment.max_timestamp.is_some_and(is_young)
+}
+
 /// Oldest segments whose records are all older than `retention.ms`. A segment without timestamps,
 /// or with such of before the clock was set, goes only with the expired one behind it.
 fn count_expired(facts: &LogFacts<'_>, rules: &RetentionRules, clock: WallClock) -> usize {
@@ -137,7 +143,7 @@ fn count_expired(facts: &LogFacts<'_>, rules: &RetentionRules, clock: WallClock)
     for (number, segment) in facts.closed.iter().enumerate() {
         match segment.max_timestamp {
             Some(timestamp) if is_expired(timestamp, rules, clock) => count = number + 1,
-            Some(timestamp) if elapsed_ms(timestamp, clock.now_ms).is_some() => break,
+            Some(_) if is_retained(segment, rules, clock) => break,
             Some(_) | None => {}
         }
     }
@@ -169,12 +175,12 @@ fn is_active_expired(facts: &LogFacts<'_>, rules: &RetentionRules, clock: WallCl
     let is_held = facts
         .hold_from
         .is_some_and(|hold| hold < facts.high_watermark);
+    let latest = facts.active_max_timestamp;
+    let is_old = latest.is_some_and(|timestamp| is_expired(timestamp, rules, clock));
     rules.delete
         && !is_held
         && facts.active_size_bytes > 0
-        && facts
-            .active_max_timestamp
-            .is_some_and(|timestamp| is_expired(timestamp, rules, clock))
+        && (is_old || rules.retention_bytes == Some(0))
 }
 
 /// When an active segment is closed.
@@ -264,6 +270,18 @@ mod tests {
     }
 
     const RISING: [Option<i64>; 4] = [Some(1000), Some(2000), Some(3000), Some(4000)];
+
+    #[test]
+    fn only_a_retention_of_no_bytes_takes_the_active_segment() {
+        for (bytes, roll_active) in [(0, true), (1, false)] {
+            let rules = RetentionRules {
+                retention_bytes: Some(bytes),
+                ..KEEP
+            };
+            let plan = plan_retention(&facts(&closed(RISING)), &rules, NOW);
+            assert_eq!(removed(&plan), (4, 40, roll_active));
+        }
+    }
 
     #[test]
     fn segments_go_by_time() {

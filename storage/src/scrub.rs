@@ -1,91 +1,46 @@
-//! Scrub: closed segments are read again to find damage before a reader does.
+//! Scrub: segments are read again to find damage before a reader does.
 //!
 //! What it is        one bounded step at a time: CRC and offset order of each batch, and that the
 //!                   batches end exactly where the segment does.
 //! What it is not    a repair (peers) nor a scheduler: the owner calls it at its own pace.
 //! Invariants        1. a step reads little more than it was told. 2. damage is reported with file
-//!                   and position. 3. a segment that compaction replaced is begun again.
+//!                   and position. 3. steps go by offsets, which outlive compaction and restarts.
 //! Source            design §4 "Scrub".
-
-use std::rc::Rc;
 
 use kafka_lite::record_batch::field;
 
 use crate::disk::Disk;
 use crate::limits::SCAN_WINDOW_BYTES;
-use crate::segment::{ClosedSegment, SegmentError, SegmentStore, crc_of_range};
-
-/// How far a segment has been read. Start with the default; keep it between steps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScrubCursor {
-    position: u32,
-    next_offset: i64,
-    switch_count: u64,
-}
-
-impl ScrubCursor {
-    /// The same place in a log whose closed segments were replaced so many times; the start of the
-    /// segment if they were since.
-    pub(crate) fn in_log(self, switch_count: u64) -> Self {
-        if self.switch_count == switch_count {
-            return self;
-        }
-        Self {
-            switch_count,
-            ..Self::default()
-        }
-    }
-
-    /// Bytes of the segment that were found sound.
-    pub fn position(&self) -> u32 {
-        self.position
-    }
-}
+use crate::segment::{SegmentError, SegmentReader, crc_of_range};
 
 /// What a step did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubStep {
     /// Where the next step goes on.
-    pub cursor: ScrubCursor,
+    pub next_offset: i64,
     /// Bytes read and found sound.
-    pub bytes: u64,
-    /// Batches found sound.
-    pub batches: u64,
-    /// The whole segment is sound.
-    pub is_finished: bool,
+    pub bytes: u32,
 }
 
-/// Reads about `bytes_max` further bytes of a closed segment, at least one batch.
+/// Reads about `bytes_max` bytes of a segment from the batch that holds `offset`, at least that.
 ///
 /// # Errors
-/// [`SegmentError::Corrupt`]: the log halts or repairs. [`SegmentError::Replaced`]: take the
-/// segment out of the list again. [`SegmentError::Disk`].
-pub async fn scrub_step<D: Disk>(
-    store: &SegmentStore<D>,
-    directory: &Rc<str>,
-    segment: &ClosedSegment,
-    mut cursor: ScrubCursor,
+/// [`SegmentError::Corrupt`], [`SegmentError::Disk`].
+pub(crate) async fn scrub_step<D: Disk>(
+    reader: &SegmentReader<D>,
+    offset: i64,
     bytes_max: u32,
 ) -> Result<ScrubStep, SegmentError> {
-    let reader = store.reader(directory, segment).await?;
+    let first = reader.lookup(offset).await?;
+    let start = first.map_or_else(|| reader.end_position(), |(position, _)| position);
     let mut window = reader.window(SCAN_WINDOW_BYTES);
-    let start = cursor.position;
-    let mut batches = 0;
-    while cursor.position < segment.size_bytes
-        && (batches == 0 || cursor.position - start < bytes_max)
-    {
-        let position = cursor.position;
-        let Some(header) = window.header_at(position, segment.size_bytes).await? else {
-            break;
-        };
-        let offsets_min = cursor.next_offset.max(segment.base_offset);
-        let is_ordered = header.base_offset >= offsets_min
-            && header.last_offset_delta >= 0
-            && header.next_offset() <= segment.next_offset;
-        if !is_ordered {
-            let expected = format!("offsets from {offsets_min} below {}", segment.next_offset);
-            let got = format!("offsets {} to {}", header.base_offset, header.last_offset());
-            return Err(reader.corrupt(position, &expected, got));
+    let (mut position, mut next_offset) = (start, 0);
+    while let Some(header) = window.header_at(position, reader.end_position()).await? {
+        // Also of the batch behind the step: no CRC covers the offset at which the next one begins.
+        reader.check_offsets(position, &header, next_offset)?;
+        let bytes = position - start;
+        if bytes >= bytes_max.max(1) {
+            return Ok(ScrubStep { next_offset, bytes });
         }
         let end = u64::from(position) + header.size_bytes as u64;
         let crc_start = u64::from(position) + field::CRC_START as u64;
@@ -94,21 +49,18 @@ pub async fn scrub_step<D: Disk>(
             let got = format!("{crc:08x?} (none is the end of the file)");
             return Err(reader.corrupt(position, &format!("CRC {:#010x}", header.crc), got));
         }
-        batches += 1;
-        cursor.position = u32::try_from(end).unwrap_or(u32::MAX);
-        cursor.next_offset = header.next_offset();
+        position = u32::try_from(end).unwrap_or(u32::MAX);
+        next_offset = header.next_offset();
     }
     Ok(ScrubStep {
-        cursor,
-        bytes: u64::from(cursor.position - start),
-        batches,
-        is_finished: cursor.position >= segment.size_bytes,
+        next_offset: reader.next_offset(),
+        bytes: position - start,
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ScrubCursor, scrub_step};
+    use super::scrub_step;
     use crate::disk_budget::DiskBudget;
     use crate::segment::{
         ClosedSegment, Durability, Segment, SegmentError, SegmentOptions, SegmentStore,
@@ -141,26 +93,22 @@ mod tests {
         store: &SegmentStore<MemoryDisk>,
         directory: &Rc<str>,
         closed: &ClosedSegment,
-    ) -> Result<(u64, u64), SegmentError> {
-        let mut cursor = ScrubCursor::default();
-        let (mut steps, mut batches) = (0, 0);
-        loop {
-            let step = block_on(scrub_step(store, directory, closed, cursor, 30_000))?;
+    ) -> Result<(u32, u32), SegmentError> {
+        let reader = block_on(store.reader(directory, closed))?;
+        let (mut offset, mut steps, mut bytes) = (closed.base_offset, 0, 0);
+        while offset < closed.next_offset {
+            let step = block_on(scrub_step(&reader, offset, 30_000))?;
             assert!(step.bytes > 0 && step.bytes < 60_000);
-            cursor = step.cursor;
-            steps += 1;
-            batches += step.batches;
-            if step.is_finished {
-                return Ok((steps, batches));
-            }
+            (offset, steps, bytes) = (step.next_offset, steps + 1, bytes + step.bytes);
         }
+        Ok((steps, bytes))
     }
 
     #[test]
     fn a_sound_segment_is_read_in_bounded_steps() {
         let (_, store, directory, closed) = written();
-        let (steps, batches) = scrub_all(&store, &directory, &closed).unwrap();
-        assert_eq!(batches, 50);
+        let (steps, bytes) = scrub_all(&store, &directory, &closed).unwrap();
+        assert_eq!(bytes, closed.size_bytes);
         assert!(steps > 10);
     }
 
@@ -169,7 +117,8 @@ mod tests {
         let (disk, store, directory, closed) = written();
         let sound = disk.content(LOG).unwrap();
         let batches = headers(&sound);
-        for at in (0..sound.len()).step_by(4999) {
+        let base_offsets = batches.iter().map(|(start, _)| *start as usize + 7);
+        for at in (0..sound.len()).step_by(4999).chain(base_offsets) {
             let mut bytes = sound.clone();
             bytes[at] ^= 0x10;
             disk.set_content(LOG, &bytes);

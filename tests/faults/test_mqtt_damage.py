@@ -6,6 +6,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 import broker  # noqa: F401  (puts tests/ on the path)
 from mqtt_client import PUBACK, Client
+from test_mqtt_bridge import until
 
 SEGMENT_BYTES = 64 * 1024
 # Place of the magic byte in a batch.
@@ -75,3 +76,38 @@ def test_a_session_keeps_its_place_while_the_partition_cannot_be_read(start_brok
     assert client.is_quiet()
     client.disconnect()
     assert gateway.stop() == 0
+
+
+def change(gateway, topic, old, new):
+    assert gateway.stop() in (0, 1)
+    (log,) = (gateway.data / "logs").glob(f"{topic}-0~*/*.log")
+    assert old in log.read_bytes()
+    log.write_bytes(log.read_bytes().replace(old, new))
+    gateway.start()
+
+
+def test_a_changed_payload_is_not_delivered(start_broker):
+    gateway = start_broker(flags=FLAGS)
+    client = Client(gateway.mqtt_port, "watcher", clean=False)
+    client.subscribe(1, ("damage/#", 1))
+    client.disconnect()
+    publish(gateway.mqtt_port, 4711, 1)
+    change(gateway, "mqtt", b"4711 ", b"4710 ")
+    client = Client(gateway.mqtt_port, "watcher", clean=False)
+    until(lambda: "log halted topic=mqtt" in gateway.log())
+    assert client.is_quiet()
+    change(gateway, "mqtt", b"4710 ", b"4711 ")
+    assert numbers(Client(gateway.mqtt_port, "watcher", clean=False), 1) == [4711]
+
+
+def test_a_changed_retained_message_is_left_out_and_the_others_stay(start_broker):
+    gateway = start_broker(flags=FLAGS)
+    client = Client(gateway.mqtt_port, "valve")
+    for number in (4711, 5):
+        client.publish(f"damage/{number}", f"{number} bar", 1, 1, retain=True)
+        client.expect(PUBACK, 1)
+    change(gateway, "__mqtt_retained", b"4711 bar", b"4710 bar")
+    client = Client(gateway.mqtt_port, "watcher")
+    client.subscribe(1, ("damage/#", 1))
+    assert numbers(client, 1) == [5] and client.is_quiet()
+    assert "retained messages are damaged" in gateway.log()

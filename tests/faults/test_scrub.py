@@ -3,8 +3,11 @@
 import re
 import time
 
+import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+
+from wire import Wire
 
 TOPIC = "meter"
 SEGMENT_BYTES = 64 * 1024
@@ -47,6 +50,24 @@ def closed_segments(broker, partition):
     return sorted((broker.data / "logs").glob(f"{TOPIC}-{partition}~*/*.log"))[:-1]
 
 
+def flip_bit(path):
+    """Changes a value in the middle of the file, or changes it back; returns its number."""
+    content = path.read_bytes()
+    found = re.compile(rb"(\d+) ([xh])xxx").search(content, len(content) >> 1)
+    with open(path, "r+b") as file:
+        file.seek(found.start(2))
+        file.write(bytes([found[2][0] ^ 0x10]))
+    return int(found[1])
+
+
+def fetch(broker, offset):
+    parts = [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]
+    with Wire(broker.bootstrap) as wire:
+        answer = wire.ask("Fetch", 7, replica_id=-1, max_bytes=1 << 20, session_epoch=-1,
+                          topics=[{"topic": TOPIC, "partitions": parts}])
+    return answer.responses[0].partitions[0]
+
+
 def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
     broker = start_broker(flags=FLAGS)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
@@ -59,11 +80,7 @@ def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
 
     # One bit in the middle of a segment that nobody reads.
     damaged = closed_segments(broker, 0)[1]
-    with open(damaged, "r+b") as file:
-        file.seek(damaged.stat().st_size >> 1)
-        byte = file.read(1)[0]
-        file.seek(-1, 1)
-        file.write(bytes([byte ^ 0x10]))
+    changed = flip_bit(damaged)
     wait_for(broker, lambda: "stored records are damaged" in broker.log())
     told = broker.log()
     line = next(line for line in told.splitlines() if "stored records are damaged" in line)
@@ -74,9 +91,45 @@ def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
     told = broker.log()
     assert SOUND not in told[told.index(line):]
 
-    error = read(broker, 0, 0, 1)[0]
-    assert error is None or error.error() is not None, "the damaged log is served"
-    assert error is None or error.error().code() != KafkaError.OFFSET_OUT_OF_RANGE
+    # All but the batch of ten records at most can be rescued.
+    before, at, behind = [fetch(broker, offset) for offset in (0, changed, changed + 10)]
+    assert value(changed - 10) in before.records and b" hxxx" not in before.records
+    assert at.error_code == KafkaError.KAFKA_STORAGE_ERROR and not at.records
+    assert value(RECORDS - 1) in behind.records
     produce(broker, 1, RECORDS, 20)
     messages = read(broker, 1, 0, RECORDS + 20)
     assert [message.value() for message in messages] == [value(n) for n in range(RECORDS + 20)]
+
+
+@pytest.mark.parametrize("way_back", ["backup", "trim"])
+def test_damage_in_an_active_segment_is_found_and_known_to_each_start(start_broker, way_back):
+    broker = start_broker(flags=["--shards", "1"])
+
+    def stopped_after_restart(scrub_interval="604800000"):
+        broker.kill()
+        broker.flags = ["--shards", "1", "--storage-scrub-interval-ms", scrub_interval]
+        broker.start()
+        return broker.metric("sluice_partitions_stopped")
+
+    produce(broker, 0, 0, RECORDS)
+    assert broker.stop() == 0
+    (active,) = (broker.data / "logs").glob(f"{TOPIC}-0~*/*.log")
+    flip_bit(active)
+    stopped_after_restart("1000")
+    wait_for(broker, lambda: "stored records are damaged" in broker.log())
+    assert stopped_after_restart() == 1
+    broker.stop()
+    assert stopped_after_restart() == 1
+
+    first = 0 if way_back == "backup" else RECORDS - 50
+    if way_back == "backup":
+        flip_bit(active)
+    else:
+        assert stopped_after_restart("off") == 0
+        admin = AdminClient({"bootstrap.servers": broker.bootstrap})
+        (deleted,) = admin.delete_records([TopicPartition(TOPIC, 0, first)]).values()
+        deleted.result(20)
+    assert stopped_after_restart() == 0
+    produce(broker, 0, RECORDS, 1)
+    numbers = range(first, RECORDS + 1)
+    assert [one.value() for one in read(broker, 0, first, len(numbers))] == list(map(value, numbers))

@@ -1,10 +1,16 @@
 """Settings that must not reach further than their names say."""
 
+import os
 import time
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from confluent_kafka.admin import (AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource,
+                                   NewTopic)
+
+from mqtt_client import PUBACK, Client
+from test_mqtt_bridge import until
+from wire import Wire, batch
 
 GROUPS = [f"group-{number}" for number in range(8)]
 
@@ -112,3 +118,62 @@ def test_clients_hear_the_settings_that_are_in_force(start_broker):
         "connections.max.idle.ms": "77000",
     }
     assert {name: told[name].value for name in expected} == expected
+
+
+def test_a_relaxed_flush_of_the_broker_does_not_reach_its_own_topics(start_broker):
+    broker = start_broker(flags=("--shards", "1"))
+    admin = AdminClient(client(broker))
+    relaxed = ConfigEntry("log.flush.interval.messages", "1000",
+                          incremental_operation=AlterConfigOpType.SET)
+    (node_id,) = admin.list_topics(timeout=10).brokers
+    resource = ConfigResource(ConfigResource.Type.BROKER, str(node_id), incremental_configs=[relaxed])
+    admin.incremental_alter_configs([resource])[resource].result(10)
+    for number in range(3):
+        device = Client(broker.mqtt_port, f"device-{number}", clean=False)
+        assert device.subscribe(1, ("commands", 1)) == [1]
+        device.publish("state", str(number), qos=1, packet_id=2, retain=True)
+        device.expect(PUBACK, 2)
+        broker.kill()
+        broker.start()
+        device = Client(broker.mqtt_port, f"device-{number}", clean=False)
+        assert device.session_present
+        device.subscribe(1, ("state", 0))
+        assert int(device.message()[1]) == number
+
+
+def start_offset(broker):
+    with Wire(broker.bootstrap) as wire:
+        topics = [{"name": "t", "partitions": [{"partition_index": 0, "timestamp": -2}]}]
+        return wire.ask("ListOffsets", 1, replica_id=-1, topics=topics).topics[0].partitions[0].offset
+
+
+def test_records_without_timestamps_are_as_old_as_their_files(start_broker):
+    broker = start_broker(flags=("--log-retention-check-interval-ms", "200"))
+    create(broker, NewTopic("t", num_partitions=1, config={"segment.bytes": "65536"}))
+    parts = [{"index": 0, "records": batch(bytes(40_000), timestamp=-1)}]
+    with Wire(broker.bootstrap) as wire:
+        for _ in range(3):
+            wire.ask("Produce", 8, transactional_id=None, acks=-1, timeout_ms=30_000,
+                     topic_data=[{"name": "t", "partition_data": parts}])
+    assert broker.stop() == 0
+    broker.start()
+    files = sorted(broker.data.glob("logs/t-0*/*.log"))
+    assert len(files) == 3
+    for offset, file in enumerate(files):
+        assert start_offset(broker) == offset
+        os.utime(file, (time.time() - 8 * 86_400,) * 2)
+        until(lambda: start_offset(broker) > offset)
+
+
+@pytest.mark.parametrize("config, told", [
+    ({"retention.ms": "60000"}, "retention partition"),
+    ({"cleanup.policy": "compact", "max.compaction.lag.ms": "600000"}, "compacted partition"),
+])
+def test_a_short_run_does_what_is_overdue(start_broker, config, told):
+    broker = start_broker()
+    create(broker, NewTopic("t", num_partitions=1, config=config))
+    for _ in range(2):
+        produce(broker, int(time.time() * 1000) - 3_600_000)
+    assert broker.stop() == 0
+    broker.start()
+    until(lambda: told in broker.log(), seconds=120)

@@ -15,6 +15,7 @@ use storage::disk::Clock;
 use storage::{CompactionRequest, LogKey};
 use tracing::{info, warn};
 
+use super::cursors::COMPACTED;
 use super::{is_kept_whole, is_sound, wall_clock};
 use crate::limits::{
     COMPACTION_BYTES_PER_SECOND, COMPACTION_CHECK_INTERVAL, COMPACTION_RETRY_PAUSE,
@@ -22,13 +23,10 @@ use crate::limits::{
 use crate::partition::Partition;
 use crate::shard::Shard;
 
-/// First bytes of the names of our cursors; topic id and partition follow.
-const CURSOR_PREFIX: &[u8] = b"compacted/";
-
 /// Runs until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
     let mut cleaner = Cleaner {
-        clean_ends: recovered_ends(&shard),
+        clean_ends: COMPACTED.all(&shard),
         shard,
         pauses: BTreeMap::new(),
     };
@@ -125,10 +123,7 @@ impl Cleaner {
     }
 
     async fn keep_end(&self, key: LogKey, end: Option<i64>) {
-        let value = end.map(i64::to_be_bytes);
-        let value = value.as_ref().map_or(&[][..], |bytes| bytes);
-        let kept = self.shard.state().engine();
-        if let Err(error) = kept.journal_cursor(&cursor_name(key), value).await {
+        if let Err(error) = COMPACTED.set(&self.shard, key, end).await {
             warn!(%error, "the next start compacts from the beginning");
         }
     }
@@ -154,49 +149,5 @@ fn rules(partition: &Partition) -> CompactionRules {
         max_compaction_lag_ms: time(config.max_compaction_lag_ms),
         delete_retention_ms: time(config.delete_retention_ms),
         segment_bytes: config.segment_bytes,
-    }
-}
-
-fn cursor_name(key: LogKey) -> Vec<u8> {
-    let mut name = CURSOR_PREFIX.to_vec();
-    name.extend_from_slice(&key.topic_id);
-    name.extend_from_slice(&key.partition.to_be_bytes());
-    name
-}
-
-/// The key that a cursor's name speaks of; `None` for another room's cursor.
-fn key_of(name: &[u8]) -> Option<LogKey> {
-    let rest = name.strip_prefix(CURSOR_PREFIX)?;
-    let (topic_id, partition) = rest.split_first_chunk::<16>()?;
-    Some(LogKey {
-        topic_id: *topic_id,
-        partition: i32::from_be_bytes(partition.try_into().ok()?),
-    })
-}
-
-fn recovered_ends(shard: &Shard) -> BTreeMap<LogKey, i64> {
-    let cursors = shard.state().engine().cursors();
-    let ours = cursors.iter().filter_map(|(name, value)| {
-        let end = i64::from_be_bytes(value.as_slice().try_into().ok()?);
-        Some((key_of(name)?, end))
-    });
-    ours.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use storage::LogKey;
-
-    use super::{cursor_name, key_of};
-
-    #[test]
-    fn a_cursor_names_its_log_and_no_other_cursor_does() {
-        let key = LogKey {
-            topic_id: [9; 16],
-            partition: 70_000,
-        };
-        assert_eq!(key_of(&cursor_name(key)), Some(key));
-        assert_eq!(key_of(b"mirror/0123456789abcdef0123"), None);
-        assert_eq!(key_of(b"compacted/short"), None);
     }
 }

@@ -4,17 +4,19 @@
 //!                   [`room`]), [`compaction`] and [`scrub`]. They say when; the rules are
 //!                   `storage`'s.
 //! What it is not    on the way of any request.
-//! Invariants        1. an idle broker wakes every ten seconds and touches no file. 2. the log of
+//! Invariants        1. an idle broker wakes every ten seconds and writes no file. 2. the log of
 //!                   the controller never loses a record. 3. nothing goes by time while the wall
 //!                   clock was never set.
 //! Source            design §4 "Retention", "Compaction", "Scrub"; Kafka 4.3 `LogManager`.
 
 mod compaction;
+mod cursors;
 mod retention;
 mod room;
 mod scrub;
 
 pub(crate) use room::RoomOrders;
+pub(crate) use scrub::look_at_known_damage;
 
 use std::rc::Rc;
 

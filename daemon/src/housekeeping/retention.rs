@@ -16,17 +16,21 @@ use std::time::Duration;
 
 use kafka_lite::catalog::Catalog;
 use kafka_lite::record_batch::BatchView;
+use kafka_lite::wall_clock::elapsed_ms;
 use storage::disk::Clock;
 use storage::disk_budget::DeviceSpace;
 use storage::retention::{
-    LogFacts, RetentionRules, RollRules, is_roll_due, plan_retention, segment_age_ms,
+    LogFacts, RetentionRules, RollRules, is_retained, is_roll_due, plan_retention, segment_age_ms,
 };
-use storage::{ChangeError, DiskError, LogKey, join_parts};
+use storage::segment::{ClosedSegment, FileKind, file_path};
+use storage::{ChangeError, DiskError, LogKey, SegmentFacts, join_parts};
 use tracing::{error, info, warn};
 
 use super::{Bounds, is_kept_whole, is_sound, log_facts, wall_clock};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limits::{HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL, SETTLE_AFTER};
+use crate::limits::{
+    HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL, RETENTION_FIRST_CHECK_DELAY, SETTLE_AFTER,
+};
 use crate::partition::Partition;
 use crate::shard::Shard;
 
@@ -46,6 +50,9 @@ pub(super) async fn run(shard: Rc<Shard>) {
         let log = partition.log();
         let memo = Memo::new(log.log_end_offset(), now);
         keeper.memos.insert(log.key(), memo);
+        if log.size_bytes() > 0 && !is_kept_whole(&partition) {
+            keeper.full_round_at = keeper.full_round_at.min(now + RETENTION_FIRST_CHECK_DELAY);
+        }
     }
     keeper.measure().await;
     loop {
@@ -209,10 +216,20 @@ impl Keeper {
             // Too much only with the append buffer; segments roll while it is written.
             return partition.log().write_back().await;
         }
-        if is_roll_due(&rules, size_bytes, age_ms, 0) {
+        let is_overdue = !has_grown && self.is_compaction_overdue(partition, &facts);
+        if is_overdue || is_roll_due(&rules, size_bytes, age_ms, 0) {
             partition.log().roll().await?;
         }
         Ok(())
+    }
+
+    /// Whether all of the active segment is older than `max.compaction.lag.ms`.
+    fn is_compaction_overdue(&self, partition: &Partition, facts: &LogFacts<'_>) -> bool {
+        let (config, now_ms) = (partition.config(), self.shard.wall_clock_ms());
+        let age_ms = facts
+            .active_max_timestamp
+            .and_then(|at| elapsed_ms(at, now_ms));
+        config.cleanup_policy.is_compact && age_ms > Some(config.max_compaction_lag_ms)
     }
 
     /// What is known of the active segment, which begins at `base_offset`.
@@ -250,8 +267,10 @@ impl Keeper {
             retention_bytes: config.retention_bytes,
         };
         // A segment that was active is looked at again once it is closed.
+        let mut rolled = None;
         for _ in 0..2 {
-            let segments = partition.log().segments();
+            let segments = self.dated_segments(partition, &rules, rolled).await;
+            rolled = segments.active;
             let mirrors = self.shard.state().mirrors();
             let facts = LogFacts {
                 hold_from: mirrors.keep_from(&self.shard, partition),
@@ -276,6 +295,37 @@ impl Keeper {
             partition.log().roll().await?;
         }
         Ok(())
+    }
+
+    /// The segments of a log; as with Kafka, one whose records have no timestamps is as old as its
+    /// file. Files are asked up to the first segment that stays. The one that was `rolled` just now
+    /// keeps the date of before that.
+    async fn dated_segments(
+        &self,
+        partition: &Partition,
+        rules: &RetentionRules,
+        rolled: Option<ClosedSegment>,
+    ) -> SegmentFacts {
+        let mut segments = partition.log().segments();
+        let active = segments
+            .active
+            .as_mut()
+            .filter(|_| segments.buffered_bytes == 0);
+        for segment in segments.closed.iter_mut().chain(active) {
+            let offsets = |one: &ClosedSegment| one.base_offset..one.next_offset;
+            if let Some(rolled) = rolled.filter(|one| offsets(one) == offsets(segment)) {
+                segment.max_timestamp = rolled.max_timestamp;
+            }
+            if segment.max_timestamp.is_none() && segment.size_bytes > 0 {
+                let directory = partition.log().key().directory(partition.topic());
+                let path = file_path(&directory, segment.base_offset, FileKind::Log);
+                segment.max_timestamp = self.shard.disk().modified_ms(&path).await.ok();
+            }
+            if is_retained(segment, rules, wall_clock(&self.shard)) {
+                break;
+            }
+        }
+        segments
     }
 
     /// Tells the budget what the device has; the shards of the broker share what is free.

@@ -1,111 +1,216 @@
 //! Scrub: everything that is stored is read once in an interval, in small steps far apart.
 //!
-//! Invariants        1. a pass takes the interval, however much there is, as long as steps of 256
-//!                   KiB and 20 ms suffice. 2. damage halts its log and is told.
+//! Invariants        1. a pass takes the interval at most, as long as steps of 256 KiB and 20 ms
+//!                   suffice. 2. damage halts its log and is told, again by each start while it is
+//!                   there. 3. a start begins at a random byte of what is stored: a broker that
+//!                   never runs for a whole pass comes everywhere in time, and writes nothing.
 //! Source            design §4 "Scrub".
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::ChangeError;
-use storage::scrub::ScrubCursor;
+use kafka_lite::catalog::is_internal;
+use kafka_lite::primitive::Uuid;
+use storage::disk::Clock;
+use storage::{ChangeError, LogKey};
 use tracing::{error, info, warn};
 
-use super::is_sound;
+use super::cursors::DAMAGED;
+use super::{is_kept_whole, is_sound};
 use crate::limits::{SCRUB_PAUSE_MAX, SCRUB_PAUSE_MIN, SCRUB_STEP_BYTES};
 use crate::partition::Partition;
 use crate::shard::Shard;
 
+/// Offsets of a partition that are to be read.
+type Stretch = (Rc<Partition>, Range<i64>);
+
 /// Runs until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>, interval: Duration) {
-    let scrub = Scrub { shard, interval };
+    let mut scrub = Scrub {
+        shard,
+        interval,
+        lot: uuid::Uuid::new_v4().as_fields().0,
+        stretch_count: 0,
+        silent_until: Duration::ZERO,
+    };
     while !scrub.shard.is_stopping() {
         scrub.pause().await;
         scrub.pass().await;
     }
 }
 
+/// Reads again what was damaged before this start: its log halts unless that is mended or gone.
+/// Not while the scrub is off, so that an operator can delete those records.
+pub(crate) async fn look_at_known_damage(shard: &Rc<Shard>) {
+    if shard.config().storage_scrub_interval.is_none() {
+        return;
+    }
+    for (key, offset) in DAMAGED.all(shard) {
+        let partitions = shard.state().partitions();
+        if let Some(partition) = partitions.get(Uuid(key.topic_id), key.partition)
+            && let Err(error) = partition.log().scrub_step(offset, SCRUB_STEP_BYTES).await
+        {
+            tell(&partition, offset, &error);
+        } else {
+            // A start does not wait for room on the disk.
+            drop(monoio::spawn(note_damage(Rc::clone(shard), key, None)));
+        }
+    }
+}
+
+async fn note_damage(shard: Rc<Shard>, key: LogKey, offset: Option<i64>) {
+    if let Err(error) = DAMAGED.set(&shard, key, offset).await {
+        warn!(%error, "the next start does not know what the scrub has found");
+    }
+}
+
 struct Scrub {
     shard: Rc<Shard>,
     interval: Duration,
+    /// Where passes begin, in 2^-32 of what is stored.
+    lot: u32,
+    /// Of the last pass that began; each takes a step, however small it is.
+    stretch_count: usize,
+    /// That all is well is told once in an interval.
+    silent_until: Duration,
 }
 
 impl Scrub {
-    /// Reads every closed segment of every partition once.
-    async fn pass(&self) {
-        let partitions = self.shard.state().partitions().all();
-        // A broker that is restarted often begins somewhere else each time.
-        let count = u64::try_from(partitions.len()).unwrap_or(0);
-        let now_ms = self.shard.wall_clock_ms().unsigned_abs();
-        let first = now_ms.checked_rem(count).unwrap_or(0);
-        let first = usize::try_from(first).unwrap_or(0);
-        let (before, behind) = partitions.split_at_checked(first).unwrap_or((&[], &[]));
-        let mut bytes = 0;
-        let mut unread = 0;
-        for partition in behind.iter().chain(before) {
-            match self.read(partition).await {
-                Ok(read) => {
-                    bytes += read;
-                    unread += u32::from(!is_sound(partition));
-                }
-                Err(error) => {
-                    tell(partition, &error);
-                    unread += 1;
-                }
-            }
+    /// Reads what is in the segments of every partition once.
+    async fn pass(&mut self) {
+        let stretches = self.stretches();
+        self.stretch_count = stretches.len();
+        let (mut bytes, mut is_whole) = (0, true);
+        for (partition, offsets) in stretches {
+            let read = self.read(&partition, offsets).await;
+            bytes += read.unwrap_or(0);
+            is_whole &= read.is_some() && is_sound(&partition) || partition.is_deleted();
             if self.shard.is_stopping() {
                 return;
             }
         }
-        if unread > 0 {
+        let now = self.shard.clock().now();
+        if !is_whole {
             warn!(
                 bytes,
-                partitions = unread,
                 "some partitions were not read whole; what was read of the others is sound"
             );
-        } else if bytes > 0 {
+        } else if bytes > 0 && now >= self.silent_until {
+            self.silent_until = now.saturating_add(self.interval);
             info!(bytes, "everything that is stored was read and is sound");
         }
     }
 
-    async fn read(&self, partition: &Rc<Partition>) -> Result<u64, ChangeError> {
+    /// All that is stored now, once round from the lot.
+    fn stretches(&self) -> Vec<Stretch> {
+        let whole = |partition: Rc<Partition>| {
+            let offsets = partition.log().log_start_offset()..partition.log().log_end_offset();
+            (partition, offsets)
+        };
+        let partitions = self.shard.state().partitions().all();
+        let stretches = partitions.into_iter().map(whole).collect();
+        round_from(self.lot, stretches, |one| one.log().size_bytes())
+    }
+
+    /// Bytes that were found sound; `None` when something was not.
+    async fn read(&self, partition: &Rc<Partition>, mut offsets: Range<i64>) -> Option<u64> {
         let mut bytes = 0;
-        for segment in partition.log().segments().closed {
-            let mut cursor = ScrubCursor::default();
-            loop {
-                if self.shard.is_stopping() || !is_sound(partition) {
-                    return Ok(bytes);
+        while !offsets.is_empty() && !self.shard.is_stopping() && is_sound(partition) {
+            match partition
+                .log()
+                .scrub_step(offsets.start, SCRUB_STEP_BYTES)
+                .await
+            {
+                Ok(None) => break,
+                Ok(Some(step)) => {
+                    bytes += u64::from(step.bytes);
+                    offsets.start = step.next_offset;
                 }
-                let log = partition.log();
-                let step = log.scrub_step(segment.base_offset, cursor, SCRUB_STEP_BYTES);
-                let Some(step) = step.await? else { break };
-                bytes += step.bytes;
-                cursor = step.cursor;
-                self.pause().await;
-                if step.is_finished || step.bytes == 0 {
-                    break;
+                Err(error) => {
+                    self.handle_error(partition, offsets.start, &error).await;
+                    return None;
                 }
             }
+            self.pause().await;
         }
-        Ok(bytes)
+        Some(bytes)
+    }
+
+    async fn handle_error(&self, partition: &Rc<Partition>, offset: i64, error: &ChangeError) {
+        // Each start reads the broker's own logs whole.
+        let is_own = is_internal(partition.topic()) || is_kept_whole(partition);
+        if matches!(error, ChangeError::Corrupt(_)) && !is_own {
+            note_damage(Rc::clone(&self.shard), partition.log().key(), Some(offset)).await;
+        }
+        tell(partition, offset, error);
     }
 
     /// Waits so that the steps of one pass fill the interval.
     async fn pause(&self) {
         let stored = self.shard.state().engine().stats().segment_bytes;
-        let steps = stored.div_euclid(u64::from(SCRUB_STEP_BYTES)) + 1;
+        let steps = stored.div_euclid(u64::from(SCRUB_STEP_BYTES)) + self.stretch_count as u64 + 1;
         let steps = u32::try_from(steps).unwrap_or(u32::MAX);
         let pause = self.interval.checked_div(steps).unwrap_or(SCRUB_PAUSE_MAX);
         monoio::time::sleep(pause.clamp(SCRUB_PAUSE_MIN, SCRUB_PAUSE_MAX)).await;
     }
 }
 
-/// Says what is wrong with a partition.
-fn tell(partition: &Rc<Partition>, error: &ChangeError) {
+/// The same offsets, beginning behind `lot` × 2^-32 of their bytes. Within a log all offsets count
+/// alike.
+fn round_from<L: Clone>(
+    lot: u32,
+    mut logs: Vec<(L, Range<i64>)>,
+    size_bytes: impl Fn(&L) -> u64,
+) -> Vec<(L, Range<i64>)> {
+    let bytes = |log: &L| i128::from(size_bytes(log));
+    let all_bytes: i128 = logs.iter().map(|(log, _)| bytes(log)).sum();
+    let mut before = (all_bytes * i128::from(lot)) >> u32::BITS;
+    for (place, (log, offsets)) in logs.iter_mut().enumerate() {
+        if before >= bytes(log) {
+            before -= bytes(log);
+            continue;
+        }
+        let passed = (i128::from(offsets.end - offsets.start) * before).div_euclid(bytes(log));
+        let first = offsets.start + i64::try_from(passed).unwrap_or(0);
+        let last = (log.clone(), offsets.start..first);
+        offsets.start = first;
+        logs.rotate_left(place);
+        logs.push(last);
+        break;
+    }
+    logs
+}
+
+/// Says what is wrong with a partition at or behind an offset.
+fn tell(partition: &Rc<Partition>, from_offset: i64, error: &ChangeError) {
     match error {
-        ChangeError::Corrupt(damage) => error!(?partition, %damage, "stored records are damaged"),
+        ChangeError::Corrupt(damage) => {
+            error!(?partition, from_offset, %damage, "stored records are damaged")
+        }
         ChangeError::Disk(_) | ChangeError::Closed => {
             warn!(?partition, %error, "stored records were not read");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::round_from;
+
+    #[test]
+    fn a_pass_begins_anywhere_by_bytes_and_leaves_nothing_out() {
+        let logs = vec![(100, 0..10), (0, 5..5), (300, 30..90)];
+        let round = |lot| round_from(lot, logs.clone(), |bytes| *bytes);
+        assert_eq!(
+            round(0),
+            [(100, 0..10), (0, 5..5), (300, 30..90), (100, 0..0)]
+        );
+        assert_eq!(
+            round(1 << 31),
+            [(300, 50..90), (100, 0..10), (0, 5..5), (300, 30..50)]
+        );
+        assert_eq!(round(u32::MAX)[0], (300, 89..90));
+        assert_eq!(round_from(7, logs.clone(), |_| 0), logs);
     }
 }

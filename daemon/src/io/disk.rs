@@ -14,6 +14,7 @@
 use std::cell::Cell;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -147,6 +148,17 @@ impl FileDisk {
     pub async fn is_at(&self, path: PathBuf) -> Result<bool, DiskError> {
         let look = move |root: &Path| blocking::leads_to(&path, root);
         self.call("look at", ".", look).await
+    }
+
+    /// When a file was last written, ms since 1970, rounded up to a second.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub async fn modified_ms(&self, path: &str) -> Result<i64, DiskError> {
+        let file = PathBuf::from(path);
+        let look = move |root: &Path| root.join(file).metadata();
+        let seconds = self.call("look at", path, look).await?.mtime();
+        Ok(seconds.saturating_add(1).saturating_mul(1_000))
     }
 
     /// Runs a blocking system call on the helper.

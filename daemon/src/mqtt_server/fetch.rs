@@ -3,8 +3,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_lite::catalog::is_internal;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use storage::{ReadError, join_parts};
+use tracing::error;
 
 use super::append::Place;
 use crate::limits::{MQTT_FETCH_BYTES, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
@@ -125,7 +127,7 @@ async fn read(partition: &Rc<Partition>, offset: i64) -> Result<Fetched, Unreada
     if from < high_watermark {
         let log = partition.log();
         pieces = match log.read(from, high_watermark, MQTT_FETCH_BYTES, true).await {
-            Ok(pieces) => pieces,
+            Ok(pieces) => intact(partition, join_parts(pieces)).await?,
             // Retention was faster.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),
             Err(ReadError::Disk(_) | ReadError::Corrupt(_)) => return Err(Unreadable),
@@ -136,6 +138,23 @@ async fn read(partition: &Rc<Partition>, offset: i64) -> Result<Fetched, Unreada
         high_watermark,
         log_start_offset,
     })
+}
+
+/// The pieces if their checksums hold: a subscriber gets none to judge by. Damage on the disk halts
+/// the log. Of sessions and retained messages only the damaged batch is given up.
+async fn intact(partition: &Partition, pieces: Vec<Bytes>) -> Result<Vec<Bytes>, Unreadable> {
+    let is_damaged = |view: &BatchView<'_>| view.check_crc().is_err();
+    let damaged = batches(&pieces).find(is_damaged);
+    match damaged.filter(|_| !is_internal(partition.topic())) {
+        None => Ok(pieces),
+        Some(view) => {
+            let _told = partition
+                .log()
+                .scrub_step(view.header().base_offset, 1)
+                .await;
+            Err(Unreadable)
+        }
+    }
 }
 
 /// The batches of pieces, one after the other; each piece holds whole ones.
@@ -161,6 +180,11 @@ pub(super) fn for_each_record(
     for view in batches(&join_parts(pieces)) {
         next = next.max(view.header().next_offset());
         if view.header().is_control() {
+            continue;
+        }
+        if let Err(error) = view.check_crc() {
+            let offset = view.header().base_offset;
+            error!(offset, %error, "stored MQTT sessions or retained messages are damaged");
             continue;
         }
         let mut scratch = Vec::new();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_lite::catalog::{OFFSETS_TOPIC, is_bookkeeping};
+use kafka_lite::catalog::{is_bookkeeping, is_internal};
 use kafka_lite::topic_config::TopicConfig;
 use replication::{
     EntryId, HardState, LogIndex, NodeId, Options, Recovered, Term, VoterSet, VotersEntry,
@@ -65,11 +65,10 @@ pub(crate) fn sole_voter(log: &Log, node_id: i32) -> (Options, Recovered) {
 pub(crate) fn log_config(topic: &str, config: &Arc<TopicConfig>) -> LogConfig {
     let base = LogConfig {
         segment_bytes: config.segment_bytes,
-        index_interval_bytes: config.index_interval_bytes,
         uses_reserve: is_bookkeeping(topic),
         ..LogConfig::default()
     };
-    if topic == OFFSETS_TOPIC || config.is_durable_before_acknowledge() {
+    if is_internal(topic) || config.is_durable_before_acknowledge() {
         return base;
     }
     LogConfig {

@@ -138,6 +138,7 @@ impl ShardState {
         }
         state.open_placed(shard).await;
         state.settle_orphans(shard).await;
+        housekeeping::look_at_known_damage(shard).await;
         state.opening.take();
         drop(monoio::spawn(
             Rc::clone(&state.groups).run_timers(Rc::clone(shard)),

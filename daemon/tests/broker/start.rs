@@ -97,6 +97,13 @@ fn a_wrong_configuration_is_one_line_and_exit_code_2() {
             .unwrap()
     };
     assert_eq!(check(file).status.code(), Some(2));
+    for wrong in [
+        "mqtt.password.file = '/no/such/file'",
+        "num.partitions = 'auto'",
+    ] {
+        fs::write(file, wrong).unwrap();
+        assert_eq!(check(file).status.code(), Some(2), "{wrong}");
+    }
     fs::write(file, "shards = 2\n").unwrap();
     assert_eq!(check(file).status.code(), Some(0));
 }

@@ -335,7 +335,8 @@ fn edited(current: &ConfigMap, edits: &[ConfigEdit]) -> ConfigMap {
 }
 
 /// Checks what only shows between two configs.
-fn check_topic_conflicts(
+/// Refuses values of a topic that contradict each other, from whichever layers they come.
+pub(crate) fn check_topic_conflicts(
     configs: &ConfigMap,
     layers: &ConfigLayers<'_>,
 ) -> Result<(), ConfigFault> {

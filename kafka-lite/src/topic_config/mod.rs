@@ -24,6 +24,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+pub(crate) use alter::check_topic_conflicts;
 pub use alter::{
     ConfigChange, ConfigEdit, ConfigFault, ConfigOperation, alter_broker_configs,
     alter_topic_configs, apply_edits, replace_broker_configs, replace_topic_configs,

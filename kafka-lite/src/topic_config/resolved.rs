@@ -34,8 +34,6 @@ pub struct TopicConfig {
     pub flush_messages: i64,
     /// `flush.ms`: counts when `flush_messages` is larger than 1.
     pub flush_ms: i64,
-    /// `index.interval.bytes`.
-    pub index_interval_bytes: u32,
     /// `max.compaction.lag.ms`.
     pub max_compaction_lag_ms: i64,
     /// `max.message.bytes`: size of a whole batch, inclusive.
@@ -91,7 +89,6 @@ impl TopicConfig {
             file_delete_delay_ms: long("file.delete.delay.ms"),
             flush_messages: long("flush.messages"),
             flush_ms: long("flush.ms"),
-            index_interval_bytes: size("index.interval.bytes"),
             max_compaction_lag_ms: long("max.compaction.lag.ms"),
             max_message_bytes: size("max.message.bytes"),
             message_timestamp_after_max_ms: long("message.timestamp.after.max.ms"),

@@ -163,7 +163,6 @@ impl<D: Disk, C: Clock> SegmentSwitch for Turns<'_, D, C> {
             let end = (at + sources.len()).min(closed.len());
             closed.splice(at..end, [output]).for_each(drop);
         }
-        state.switch_count += 1;
         state.switch_end = None;
         drop(state);
         // Readers shall see what is on the disk now.

@@ -3,6 +3,7 @@
 //! Invariant         the pieces, one after the other, are whole batches.
 
 use bytes::Bytes;
+use kafka_lite::record_batch::BatchView;
 
 use crate::partition::append_buffer::HEAD_BYTES;
 use crate::segment::WholeBatches;
@@ -22,6 +23,21 @@ impl LogRead {
     /// Bytes of the batches.
     pub fn byte_count(&self) -> usize {
         self.pieces.iter().map(Bytes::len).sum()
+    }
+
+    /// Bytes before the first batch whose CRC is wrong, if there is one. Parts must be joined.
+    pub(crate) fn bytes_before_damage(&self) -> Option<usize> {
+        let mut bytes = 0;
+        for mut rest in self.pieces.iter().map(Bytes::as_ref) {
+            while let Ok(Some((batch, behind))) = BatchView::split_first(rest) {
+                if batch.check_crc().is_err() {
+                    return Some(bytes);
+                }
+                bytes += batch.header().size_bytes;
+                rest = behind;
+            }
+        }
+        None
     }
 
     /// Takes batches from the front of a read whose end is known, up to `bytes_max`, the first one

@@ -14,7 +14,7 @@ use crate::error::Corrupt;
 use crate::errors::{AppendError, ReadError};
 use crate::limits;
 use crate::partition::segments::Readable;
-use crate::partition::{LogRead, PartitionLog};
+use crate::partition::{LogRead, PartitionLog, join_parts};
 use crate::read_points::ReadPoint;
 use crate::segment::{BatchWish, ReadBatches, SegmentError, SegmentReader};
 
@@ -102,7 +102,21 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             found.next_offset = Some(after);
             found.pieces.push(bytes);
         }
-        Ok(found)
+        self.without_damage(found)
+    }
+
+    /// Checksums are left to consumers, but for a log that is known to be damaged: it gives what
+    /// lies before a changed batch, and an error for that one.
+    fn without_damage(&self, mut found: LogRead) -> Result<LogRead, ReadError> {
+        let Some(AppendError::Halted(damage)) = self.failure() else {
+            return Ok(found);
+        };
+        found.pieces = join_parts(found.pieces);
+        match found.bytes_before_damage() {
+            None => Ok(found),
+            Some(0) => Err(damage.into()),
+            Some(bytes) => Ok(found.take_front(bytes, false)),
+        }
     }
 
     /// Where the record at `offset` is. Offsets below the end that neither a segment nor the buffer

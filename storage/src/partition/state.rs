@@ -74,8 +74,6 @@ pub(crate) struct LogState<D: Disk> {
     pub(crate) perhaps_settled_end_offset: Option<i64>,
     /// Compaction replaces closed segments that begin below, or has stopped halfway.
     pub(crate) switch_end: Option<i64>,
-    /// How many times compaction has replaced closed segments in this life.
-    pub(crate) switch_count: u64,
     /// Knows every batch below `log_end_offset`, durable or not.
     pub(crate) producers: ProducerTable,
     /// A durable checkpoint knows the producers of every batch below.
@@ -112,7 +110,6 @@ impl<D: Disk> Default for LogState<D> {
             settled_end_offset: None,
             perhaps_settled_end_offset: None,
             switch_end: None,
-            switch_count: 0,
             producers: ProducerTable::new(ProducerTableOptions::default()),
             producers_kept_to: 0,
             failure: None,

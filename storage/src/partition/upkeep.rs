@@ -9,8 +9,9 @@ use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
 use crate::errors::ChangeError;
 use crate::partition::PartitionLog;
+use crate::partition::segments::Readable;
 use crate::partition::state::Log;
-use crate::scrub::{ScrubCursor, ScrubStep, scrub_step};
+use crate::scrub::{ScrubStep, scrub_step};
 use crate::segment::{Durability, SegmentError};
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
@@ -64,42 +65,41 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         Ok(shared.sync_log(&self.log).await?)
     }
 
-    /// Reads the next bytes of a closed segment again; `None` when there is no such segment any
-    /// more. Damage halts the log.
+    /// Reads about `bytes_max` bytes again from the batch that holds `offset`, or from the log's
+    /// start if that is later; `None` when no segment has any more. Damage halts the log.
     ///
     /// # Errors
     /// [`ChangeError::Corrupt`], [`ChangeError::Disk`].
     pub async fn scrub_step(
         &self,
-        base_offset: i64,
-        cursor: ScrubCursor,
+        offset: i64,
         bytes_max: u32,
     ) -> Result<Option<ScrubStep>, ChangeError> {
-        let (segment, cursor) = {
-            let state = self.log.state.borrow();
-            let mut closed = state.segments.closed.iter();
-            let segment = closed.find(|segment| segment.base_offset == base_offset);
-            (segment.copied(), cursor.in_log(state.switch_count))
-        };
-        let Some(segment) = segment else {
-            return Ok(None);
-        };
-        let store = &self.shared.store;
-        match scrub_step(store, self.log.directory(), &segment, cursor, bytes_max).await {
-            Ok(step) => Ok(Some(step)),
-            Err(SegmentError::Replaced) => Ok(None),
-            Err(error) => {
-                // What was removed or compacted while it was read is no damage.
-                let is_listed = self.log.state.borrow().segments.closed.contains(&segment);
-                if !is_listed {
-                    return Ok(None);
-                }
-                if let SegmentError::Corrupt(damage) = &error {
-                    self.shared.halt_log(&self.log, damage.clone());
-                }
-                Err(error.into())
-            }
+        if let Ok(step) = self.try_scrub_step(offset, bytes_max).await {
+            return Ok(step);
         }
+        // What was cut, removed or compacted while it was read is no damage: once more, at rest.
+        let _turn = self.log.gate.enter().await;
+        let step = self.try_scrub_step(offset, bytes_max).await;
+        if let Err(SegmentError::Corrupt(damage)) = &step {
+            self.shared.halt_log(&self.log, damage.clone());
+        }
+        Ok(step?)
+    }
+
+    async fn try_scrub_step(
+        &self,
+        offset: i64,
+        bytes_max: u32,
+    ) -> Result<Option<ScrubStep>, SegmentError> {
+        let (store, offset) = (&self.shared.store, offset.max(self.log_start_offset()));
+        let segment = self.log.state.borrow().segments.find(offset);
+        let reader = match segment {
+            None => return Ok(None),
+            Some(Readable::Closed(closed)) => store.reader(self.log.directory(), &closed).await?,
+            Some(Readable::Active(active)) => active.reader().await?,
+        };
+        scrub_step(&reader, offset, bytes_max).await.map(Some)
     }
 }
 

@@ -95,6 +95,11 @@ impl<D: Disk> SegmentReader<D> {
         self.end_position
     }
 
+    /// Offset behind what can be read, exclusive.
+    pub(crate) fn next_offset(&self) -> i64 {
+        self.next_offset
+    }
+
     /// Reads up to `bytes_max` bytes from `position`, whatever they are; fewer only at the end.
     ///
     /// # Errors

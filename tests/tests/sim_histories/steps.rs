@@ -10,7 +10,6 @@ use storage::compaction::{
 };
 use storage::disk::Clock;
 use storage::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
-use storage::scrub::ScrubCursor;
 use storage::{AppendError, ChangeError, CompactionRequest, Entry, ReadError, SideKind};
 
 use crate::SimLog;
@@ -359,14 +358,9 @@ impl Process {
 }
 
 async fn scrub(log: &SimLog) -> Result<(), ChangeError> {
-    for segment in log.segments().closed {
-        let mut cursor = ScrubCursor::default();
-        while let Some(step) = log.scrub_step(segment.base_offset, cursor, 8_192).await? {
-            cursor = step.cursor;
-            if step.is_finished || step.bytes == 0 {
-                break;
-            }
-        }
+    let mut offset = 0;
+    while let Some(step) = log.scrub_step(offset, 8_192).await? {
+        offset = step.next_offset;
     }
     Ok(())
 }

@@ -13,17 +13,16 @@ use rustix::fs::statvfs;
 use tracing::{info, warn};
 
 use super::not_started::{NotStarted, failure, refused, usage};
+use crate::command::config_check::check_named_files;
 use crate::config::check::check_memory;
 use crate::config::downlink::idle_patterns;
 use crate::config::load::{self, Flags};
-use crate::config::{Config, HostPort, environment, memory, passwords};
+use crate::config::{Config, HostPort, environment, memory};
 use crate::data_directory::{DataDirectory, is_of_the_disk};
 use crate::io::device::Device;
 use crate::io::probe::{self, Abilities};
 use crate::limits::{DISK_BYTES_MIN, PORT_PAUSE, PORT_WAIT};
 use crate::log;
-use crate::mirror_service::security::Security;
-use crate::mqtt_bridge;
 use crate::sys::memory as system_memory;
 use crate::sys::process::{self, StopSignals};
 
@@ -62,18 +61,19 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     let sizes = choose_sizes(&config);
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
-    check_passwords(&config)?;
-    check_mirrors(&config)?;
-    drop(mqtt_bridge::build(&config, sizes.shards).map_err(usage)?);
+    check_named_files(&config).map_err(usage)?;
+    for line in idle_patterns(&config.mirrors) {
+        warn!("{line}");
+    }
     let kafka = bind("kafka.listen", &config.kafka_listen, signals)?;
     let kafka_address = kafka.local_addr().map_err(failure("kafka.listen"))?;
     let listeners = Listeners::bind(&config, signals)?;
     let disk_bytes = disk_bytes(&config.data_dir)?;
-    let data = DataDirectory::open(&config.data_dir, config.node_id)
-        .map_err(|error| refused(error.is_of_the_disk(), error))?;
     if config.memory_lock {
         lock_memory()?;
     }
+    let data = DataDirectory::open(&config.data_dir, config.node_id)
+        .map_err(|error| refused(error.is_of_the_disk(), error))?;
     let abilities = probe::probe(data.root(), config.storage_direct_io).map_err(|error| {
         let line = format!("data directory {}: {error}", data.path().display());
         refused(is_of_the_disk(&error), line)
@@ -140,29 +140,6 @@ fn tell_last_stop(data: &DataDirectory) {
     if !data.was_clean() {
         info!("the last stop was not clean; the logs are recovered");
     }
-}
-
-/// A password file that cannot be read is found now, not by the first client.
-fn check_passwords(config: &Config) -> Result<(), NotStarted> {
-    let Some(file) = &config.mqtt_password_file else {
-        return Ok(());
-    };
-    let read = passwords::read(file);
-    read.map(drop)
-        .map_err(|reason| usage(format!("mqtt.password.file: {reason}")))
-}
-
-/// Files of a mirror that cannot be used are found now, not by the first connection.
-fn check_mirrors(config: &Config) -> Result<(), NotStarted> {
-    for line in idle_patterns(&config.mirrors) {
-        warn!("{line}");
-    }
-    for mirror in &config.mirrors {
-        let read = Security::load(mirror);
-        let refused = |reason| usage(format!("mirror.{reason} (mirror {})", mirror.name));
-        drop(read.map_err(refused)?);
-    }
-    Ok(())
 }
 
 /// Settings that the operator leaves to the disk.

@@ -104,7 +104,8 @@ pub(super) static KEYS: &[Key] = &[
 
 fn set_broker_config(config: &mut Config, name: &str, text: &str) -> Result<(), String> {
     let definition = broker_config(name).ok_or("no broker config of that name")?;
-    if text == "auto" {
+    let has_auto = |key: &Key| key.name == name && key.default == "auto";
+    if text == "auto" && KEYS.iter().any(has_auto) {
         return Ok(());
     }
     definition.check(text)?;

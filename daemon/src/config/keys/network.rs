@@ -75,7 +75,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "600000",
         value: "MS",
-        help: "A connection that is silent for longer is closed; 0 is never",
+        help: "A connection that is silent for longer is closed within 15 s; 0 is never",
         apply: |config, text| {
             let parsed = number(text, 0, u64::from(u32::MAX));
             set(&mut config.connections_max_idle_ms, parsed)

@@ -13,7 +13,7 @@ use crate::error_code::ErrorCode;
 use crate::limits;
 use crate::topic_config::{
     ConfigChange, ConfigEdit, ConfigMap, alter_broker_configs, alter_topic_configs, apply_edits,
-    replace_broker_configs, replace_topic_configs,
+    check_topic_conflicts, replace_broker_configs, replace_topic_configs,
 };
 
 impl Planner<'_> {
@@ -64,7 +64,7 @@ impl Planner<'_> {
         self.check_node(node_id)?;
         let current = self.view().broker_configs(node_id);
         let edits = alter_broker_configs(current, changes, &self.layers)?;
-        Ok(Command::AlterBrokerConfigs { node_id, edits })
+        self.broker_command(node_id, edits)
     }
 
     /// Plans an AlterConfigs of one broker, or with `None` of all.
@@ -79,6 +79,23 @@ impl Planner<'_> {
         self.check_node(node_id)?;
         let current = self.view().broker_configs(node_id);
         let edits = replace_broker_configs(current, configs, &self.layers)?;
+        self.broker_command(node_id, edits)
+    }
+
+    /// Defaults that contradict each other would refuse every new topic, the broker's own too.
+    fn broker_command(
+        &self,
+        node_id: Option<i32>,
+        edits: Vec<ConfigEdit>,
+    ) -> Result<Command, CatalogFault> {
+        let mut edited = self.view().broker_configs(node_id).clone();
+        apply_edits(&mut edited, &edits);
+        let mut layers = self.layers;
+        match node_id {
+            Some(_) => layers.dynamic_broker = &edited,
+            None => layers.dynamic_default = &edited,
+        }
+        check_topic_conflicts(&ConfigMap::new(), &layers)?;
         Ok(Command::AlterBrokerConfigs { node_id, edits })
     }
 

@@ -93,6 +93,24 @@ fn configs_of_topics_and_brokers_change_with_a_version() {
     });
 }
 
+#[test]
+fn defaults_of_brokers_may_not_contradict_each_other() {
+    let mut catalog = catalog(1);
+    let least = ("log.cleaner.min.compaction.lag.ms", Some("5000"));
+    let most = ("log.cleaner.max.compaction.lag.ms", Some("1000"));
+    let command = planning(&catalog, &[], |planner| {
+        let both = planner.replace_broker_configs(None, &[least, most]);
+        assert_eq!(code(both), ErrorCode::InvalidConfig);
+        planner.replace_broker_configs(None, &[least]).unwrap()
+    });
+    catalog.apply(&command);
+    planning(&catalog, &[], |planner| {
+        let over_two_layers = planner.replace_broker_configs(Some(1), &[most]);
+        assert_eq!(code(over_two_layers), ErrorCode::InvalidConfig);
+        planner.replace_broker_configs(None, &[most]).unwrap();
+    });
+}
+
 fn bounded(catalog: &Catalog, partitions_max: usize) -> Planner<'_> {
     let layers = catalog.view().layers(1, const { &ConfigMap::new() });
     Planner::new(catalog, layers).with_partitions_max(partitions_max)

@@ -11,9 +11,8 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView};
 use crate::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
 use crate::disk::DiskError;
 use crate::engine::tests::segments::small_ring;
-use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log};
+use crate::engine::tests::{Harness, TestLog, append, key, new_log};
 use crate::retention::WallClock;
-use crate::scrub::ScrubCursor;
 use crate::testing::MemoryDisk;
 use crate::{ChangeError, CompactionRequest, LogConfig, Options};
 
@@ -252,35 +251,17 @@ fn a_round_that_retention_overtakes_ends_and_is_no_failure() {
 }
 
 #[test]
-fn scrub_goes_on_beside_the_compaction_of_another_log() {
+fn scrub_goes_on_at_its_offset_after_a_compaction() {
     let disk = MemoryDisk::new();
     let (mut harness, log, _) = filled(&disk);
-    let other = new_log(&harness, 2);
-    append(&other, batch(1, 70_000, 1));
-    append(&other, batch(1, 70_000, 2));
-    harness.settle();
-    harness.run(other.close_segment()).unwrap();
-    let start = ScrubCursor::default();
-    let first = harness.run(other.scrub_step(0, start, 1)).unwrap().unwrap();
+    let first = harness.run(log.scrub_step(0, 1)).unwrap().unwrap();
     compact(&mut harness, &log).unwrap();
-    let next = harness.run(other.scrub_step(0, first.cursor, 1));
-    let next = next.unwrap().unwrap();
-    assert_eq!((first.is_finished, next.is_finished), (false, true));
-    // In the log itself a place means nothing any more.
-    let base = log.segments().closed[0].base_offset;
-    let first = harness
-        .run(log.scrub_step(base, start, 1))
-        .unwrap()
-        .unwrap();
-    append(&log, keyed(0, 9, 40_000));
-    harness.settle();
-    harness.run(log.close_segment()).unwrap();
-    compact(&mut harness, &log).unwrap();
-    let again = harness.run(log.scrub_step(base, first.cursor, 1));
-    assert_eq!(
-        again.unwrap().unwrap().cursor.position(),
-        first.cursor.position()
-    );
+    let mut offset = first.next_offset;
+    while let Some(step) = harness.run(log.scrub_step(offset, 1)).unwrap() {
+        assert!(step.next_offset > offset);
+        offset = step.next_offset;
+    }
+    assert!(offset >= log.segments().closed.last().unwrap().next_offset);
 }
 
 #[test]

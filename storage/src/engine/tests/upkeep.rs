@@ -6,7 +6,6 @@ use std::task::{Context, Waker};
 
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, append, batch, key, new_log, read_all, turn_ring};
-use crate::scrub::ScrubCursor;
 use crate::testing::MemoryDisk;
 use crate::{ChangeError, LogConfig};
 
@@ -230,23 +229,20 @@ fn scrub_halts_a_log_whose_closed_segment_is_damaged() {
         append(&log, batch(2, 1000, seed));
     }
     harness.run(log.roll()).unwrap();
-    let cursor = ScrubCursor::default();
-    let step = harness.run(log.scrub_step(0, cursor, 3000)).unwrap();
-    let step = step.unwrap();
-    assert!(!step.is_finished && step.batches == 2);
-    let last = harness
-        .run(log.scrub_step(0, step.cursor, 1 << 20))
-        .unwrap();
-    assert!(last.unwrap().is_finished);
-    let gone = harness.run(log.scrub_step(77, cursor, 3000)).unwrap();
-    assert_eq!(gone, None);
+    let mut next_offset = |offset, bytes_max| {
+        let step = harness.run(log.scrub_step(offset, bytes_max)).unwrap();
+        step.map(|step| step.next_offset)
+    };
+    assert_eq!(next_offset(0, 3000), Some(4));
+    assert_eq!(next_offset(4, 1 << 20), Some(8));
+    assert_eq!(next_offset(8, 3000), None);
 
     let mut bytes = disk.content(LOG_FILE).unwrap();
     bytes[500] ^= 1;
     disk.set_content(LOG_FILE, &bytes);
     let directory = "logs/topic1-0~01010101".into();
     harness.engine.shared.store.forget(&directory, 0);
-    let found = harness.run(log.scrub_step(0, cursor, 1 << 20));
+    let found = harness.run(log.scrub_step(0, 1 << 20));
     assert!(matches!(found, Err(ChangeError::Corrupt(_))), "{found:?}");
     assert!(log.failure().is_some(), "no further record is taken");
 }
