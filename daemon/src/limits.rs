@@ -341,6 +341,9 @@ pub const COMPACTION_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
 /// Bytes that one step of the scrub reads.
 pub const SCRUB_STEP_BYTES: u32 = 256 * 1024;
 
+/// Time from a start to the first step of the scrub, at most.
+pub const SCRUB_FIRST_PAUSE: Duration = Duration::from_secs(60);
+
 /// Shortest pause between two steps of the scrub, however much there is to read.
 pub const SCRUB_PAUSE_MIN: Duration = Duration::from_millis(20);
 

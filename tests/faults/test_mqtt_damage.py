@@ -94,14 +94,17 @@ def test_a_changed_payload_is_not_delivered(start_broker):
     publish(gateway.mqtt_port, 4711, 1)
     change(gateway, "mqtt", b"4711 ", b"4710 ")
     client = Client(gateway.mqtt_port, "watcher", clean=False)
-    until(lambda: "log halted topic=mqtt" in gateway.log())
+    until(lambda: "stored records are damaged" in gateway.log())
     assert client.is_quiet()
+    gateway.kill()
+    gateway.start()
+    assert gateway.metric("sluice_partitions_stopped") == 1
     change(gateway, "mqtt", b"4710 ", b"4711 ")
     assert numbers(Client(gateway.mqtt_port, "watcher", clean=False), 1) == [4711]
 
 
 def test_a_changed_retained_message_is_left_out_and_the_others_stay(start_broker):
-    gateway = start_broker(flags=FLAGS)
+    gateway = start_broker(flags=[*FLAGS, "--storage-scrub-interval-ms", "1000"])
     client = Client(gateway.mqtt_port, "valve")
     for number in (4711, 5):
         client.publish(f"damage/{number}", f"{number} bar", 1, 1, retain=True)
@@ -111,3 +114,6 @@ def test_a_changed_retained_message_is_left_out_and_the_others_stay(start_broker
     client.subscribe(1, ("damage/#", 1))
     assert numbers(client, 1) == [5] and client.is_quiet()
     assert "retained messages are damaged" in gateway.log()
+    until(lambda: "stored records are damaged" in gateway.log())
+    client.publish("other", "goes on", 1, 2, retain=True)
+    client.expect(PUBACK, 2)

@@ -4,7 +4,7 @@ import re
 import time
 
 import pytest
-from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from wire import Wire
@@ -12,6 +12,7 @@ from wire import Wire
 TOPIC = "meter"
 SEGMENT_BYTES = 64 * 1024
 RECORDS = 300
+CORRUPT_MESSAGE = 2
 SOUND = "everything that is stored was read and is sound"
 FLAGS = ["--shards", "1", "--log-segment-bytes", str(SEGMENT_BYTES),
          "--storage-scrub-interval-ms", "1000"]
@@ -94,7 +95,7 @@ def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
     # All but the batch of ten records at most can be rescued.
     before, at, behind = [fetch(broker, offset) for offset in (0, changed, changed + 10)]
     assert value(changed - 10) in before.records and b" hxxx" not in before.records
-    assert at.error_code == KafkaError.KAFKA_STORAGE_ERROR and not at.records
+    assert at.error_code == CORRUPT_MESSAGE and not at.records
     assert value(RECORDS - 1) in behind.records
     produce(broker, 1, RECORDS, 20)
     messages = read(broker, 1, 0, RECORDS + 20)

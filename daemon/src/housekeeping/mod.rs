@@ -16,7 +16,7 @@ mod room;
 mod scrub;
 
 pub(crate) use room::RoomOrders;
-pub(crate) use scrub::look_at_known_damage;
+pub(crate) use scrub::{examine, look_at_known_damage};
 
 use std::rc::Rc;
 

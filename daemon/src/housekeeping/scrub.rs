@@ -1,6 +1,6 @@
 //! Scrub: everything that is stored is read once in an interval, in small steps far apart.
 //!
-//! Invariants        1. a pass takes the interval at most, as long as steps of 256 KiB and 20 ms
+//! Invariants        1. a pass takes about the interval, as long as steps of 256 KiB and 20 ms
 //!                   suffice. 2. damage halts its log and is told, again by each start while it is
 //!                   there. 3. a start begins at a random byte of what is stored: a broker that
 //!                   never runs for a whole pass comes everywhere in time, and writes nothing.
@@ -13,12 +13,13 @@ use std::time::Duration;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::primitive::Uuid;
 use storage::disk::Clock;
+use storage::scrub::ScrubStep;
 use storage::{ChangeError, LogKey};
 use tracing::{error, info, warn};
 
 use super::cursors::DAMAGED;
 use super::{is_kept_whole, is_sound};
-use crate::limits::{SCRUB_PAUSE_MAX, SCRUB_PAUSE_MIN, SCRUB_STEP_BYTES};
+use crate::limits::{SCRUB_FIRST_PAUSE, SCRUB_PAUSE_MAX, SCRUB_PAUSE_MIN, SCRUB_STEP_BYTES};
 use crate::partition::Partition;
 use crate::shard::Shard;
 
@@ -34,9 +35,10 @@ pub(super) async fn run(shard: Rc<Shard>, interval: Duration) {
         stretch_count: 0,
         silent_until: Duration::ZERO,
     };
+    monoio::time::sleep(SCRUB_FIRST_PAUSE.min(interval / 10)).await;
     while !scrub.shard.is_stopping() {
-        scrub.pause().await;
         scrub.pass().await;
+        scrub.pause().await;
     }
 }
 
@@ -57,6 +59,25 @@ pub(crate) async fn look_at_known_damage(shard: &Rc<Shard>) {
             drop(monoio::spawn(note_damage(Rc::clone(shard), key, None)));
         }
     }
+}
+
+/// Takes one step from `offset`. What is wrong is told, and damage noted for the next start. The
+/// broker's own logs do not halt: it works from memory, and each start reads them whole.
+pub(crate) async fn examine(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    offset: i64,
+) -> Result<Option<ScrubStep>, ChangeError> {
+    let log = partition.log();
+    let is_own = is_internal(partition.topic()) || is_kept_whole(partition);
+    let step = match is_own {
+        true => log.verify_step(offset, SCRUB_STEP_BYTES).await,
+        false => log.scrub_step(offset, SCRUB_STEP_BYTES).await,
+    };
+    if matches!(step, Err(ChangeError::Corrupt(_))) && !is_own {
+        note_damage(Rc::clone(shard), log.key(), Some(offset)).await;
+    }
+    step.inspect_err(|error| tell(partition, offset, error))
 }
 
 async fn note_damage(shard: Rc<Shard>, key: LogKey, offset: Option<i64>) {
@@ -117,33 +138,14 @@ impl Scrub {
     async fn read(&self, partition: &Rc<Partition>, mut offsets: Range<i64>) -> Option<u64> {
         let mut bytes = 0;
         while !offsets.is_empty() && !self.shard.is_stopping() && is_sound(partition) {
-            match partition
-                .log()
-                .scrub_step(offsets.start, SCRUB_STEP_BYTES)
-                .await
-            {
-                Ok(None) => break,
-                Ok(Some(step)) => {
-                    bytes += u64::from(step.bytes);
-                    offsets.start = step.next_offset;
-                }
-                Err(error) => {
-                    self.handle_error(partition, offsets.start, &error).await;
-                    return None;
-                }
-            }
+            let Some(step) = examine(&self.shard, partition, offsets.start).await.ok()? else {
+                break;
+            };
+            bytes += u64::from(step.bytes);
+            offsets.start = step.next_offset;
             self.pause().await;
         }
         Some(bytes)
-    }
-
-    async fn handle_error(&self, partition: &Rc<Partition>, offset: i64, error: &ChangeError) {
-        // Each start reads the broker's own logs whole.
-        let is_own = is_internal(partition.topic()) || is_kept_whole(partition);
-        if matches!(error, ChangeError::Corrupt(_)) && !is_own {
-            note_damage(Rc::clone(&self.shard), partition.log().key(), Some(offset)).await;
-        }
-        tell(partition, offset, error);
     }
 
     /// Waits so that the steps of one pass fill the interval.

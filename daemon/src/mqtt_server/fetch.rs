@@ -9,6 +9,7 @@ use storage::{ReadError, join_parts};
 use tracing::error;
 
 use super::append::Place;
+use crate::housekeeping;
 use crate::limits::{MQTT_FETCH_BYTES, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 use crate::partition::{Partition, ReadSignal};
 use crate::shard::Shard;
@@ -113,10 +114,14 @@ async fn fetch_here(shard: &Rc<Shard>, place: Place, offset: i64) -> Result<Fetc
         .get(place.topic_id, place.index)
         .ok_or(Unreadable)?;
     partition.wait_until_ready().await;
-    read(&partition, offset).await
+    read(shard, &partition, offset).await
 }
 
-async fn read(partition: &Rc<Partition>, offset: i64) -> Result<Fetched, Unreadable> {
+async fn read(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    offset: i64,
+) -> Result<Fetched, Unreadable> {
     if partition.is_deleted() || partition.failure().is_some() {
         return Err(Unreadable);
     }
@@ -127,7 +132,7 @@ async fn read(partition: &Rc<Partition>, offset: i64) -> Result<Fetched, Unreada
     if from < high_watermark {
         let log = partition.log();
         pieces = match log.read(from, high_watermark, MQTT_FETCH_BYTES, true).await {
-            Ok(pieces) => intact(partition, join_parts(pieces)).await?,
+            Ok(pieces) => intact(shard, partition, join_parts(pieces)).await?,
             // Retention was faster.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),
             Err(ReadError::Disk(_) | ReadError::Corrupt(_)) => return Err(Unreadable),
@@ -142,16 +147,17 @@ async fn read(partition: &Rc<Partition>, offset: i64) -> Result<Fetched, Unreada
 
 /// The pieces if their checksums hold: a subscriber gets none to judge by. Damage on the disk halts
 /// the log. Of sessions and retained messages only the damaged batch is given up.
-async fn intact(partition: &Partition, pieces: Vec<Bytes>) -> Result<Vec<Bytes>, Unreadable> {
+async fn intact(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    pieces: Vec<Bytes>,
+) -> Result<Vec<Bytes>, Unreadable> {
     let is_damaged = |view: &BatchView<'_>| view.check_crc().is_err();
     let damaged = batches(&pieces).find(is_damaged);
     match damaged.filter(|_| !is_internal(partition.topic())) {
         None => Ok(pieces),
         Some(view) => {
-            let _told = partition
-                .log()
-                .scrub_step(view.header().base_offset, 1)
-                .await;
+            let _told = housekeeping::examine(shard, partition, view.header().base_offset).await;
             Err(Unreadable)
         }
     }

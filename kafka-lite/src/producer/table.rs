@@ -184,11 +184,14 @@ impl ProducerTable {
     }
 
     /// Forgets the least recently used producer, for an owner with a budget over many partitions.
+    /// Between equal times, as after a recovery, the order of the log decides.
     pub fn evict_oldest(&mut self) -> Option<i64> {
-        let oldest = self
-            .entries
-            .iter()
-            .min_by_key(|(_, entry)| entry.last_append_ms);
+        let oldest = self.entries.iter().min_by_key(|(_, entry)| {
+            (
+                entry.last_append_ms,
+                entry.last().map(|last| last.base_offset),
+            )
+        });
         let producer_id = *oldest?.0;
         self.entries.remove(&producer_id);
         Some(producer_id)
@@ -246,15 +249,6 @@ impl ProducerTable {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
-    }
-
-    /// Returns the time of the oldest last append, ms: who is evicted next.
-    #[must_use]
-    pub fn oldest_append_ms(&self) -> Option<i64> {
-        self.entries
-            .values()
-            .map(|entry| entry.last_append_ms)
-            .min()
     }
 
     /// Iterates over the producers in the order of their ids, for DescribeProducers.

@@ -219,7 +219,8 @@ fn the_least_recently_used_producer_gives_way() {
         .map(|producer| producer.producer_id)
         .collect();
     assert_eq!(ids, [0, 2, 7]);
-    assert_eq!(table.oldest_append_ms(), Some(NOW + 2));
+    let times = table.describe().map(|one| one.last_timestamp);
+    assert_eq!(times.min(), Some(NOW + 2));
 }
 
 #[test]

@@ -335,7 +335,6 @@ fn edited(current: &ConfigMap, edits: &[ConfigEdit]) -> ConfigMap {
 }
 
 /// Checks what only shows between two configs.
-/// Refuses values of a topic that contradict each other, from whichever layers they come.
 pub(crate) fn check_topic_conflicts(
     configs: &ConfigMap,
     layers: &ConfigLayers<'_>,

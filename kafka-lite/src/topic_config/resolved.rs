@@ -115,12 +115,16 @@ impl TopicConfig {
     }
 
     /// Resolves the configs of what the broker keeps for itself: as [`TopicConfig::resolve`], but
-    /// `message.max.bytes` is meant for clients and never keeps the broker from its own records.
+    /// limits that are meant for clients neither refuse its records nor keep them from compaction.
     #[must_use]
     pub fn resolve_internal(topic: &ConfigMap, layers: &ConfigLayers<'_>) -> Self {
         let config = Self::resolve(topic, layers);
         Self {
             max_message_bytes: config.max_message_bytes.max(INTERNAL_BATCH_BYTES_MAX),
+            message_timestamp_after_max_ms: i64::MAX,
+            message_timestamp_before_max_ms: i64::MAX,
+            min_compaction_lag_ms: 0,
+            min_cleanable_dirty_ratio: config.min_cleanable_dirty_ratio.min(0.5),
             ..config
         }
     }

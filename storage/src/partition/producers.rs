@@ -10,6 +10,7 @@
 //! Source            KIP-98; docs/formats/producer-snapshot.md; design §1 promise 4.
 
 use std::cell::Cell;
+use std::cmp::Reverse;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -189,24 +190,21 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
         let logs: Vec<Rc<Log<D>>> = self.logs.borrow().values().map(Rc::clone).collect();
         let mut ages = Vec::with_capacity(self.producers.count());
-        for log in &logs {
+        for (place, log) in logs.iter().enumerate() {
             let state = log.state.borrow();
-            ages.extend(state.producers.describe().map(|one| one.last_timestamp));
+            let times = state.producers.describe().map(|one| one.last_timestamp);
+            let mut times: Vec<_> = times.collect();
+            times.sort_unstable();
+            // A recovery gives many the same time: then the last ones of each log stay.
+            let ranked = times.into_iter().rev().enumerate();
+            ages.extend(ranked.map(|(later_count, at_ms)| (at_ms, Reverse(later_count), place)));
         }
         ages.sort_unstable();
-        let youngest_to_go = surplus.checked_sub(1).and_then(|last| ages.get(last));
-        let Some(limit) = youngest_to_go.copied() else {
-            return;
-        };
-        let mut left = surplus;
         self.producers.note_forgotten(surplus, self.clock.now());
-        for log in &logs {
-            let producers = &mut log.state.borrow_mut().producers;
-            while left > 0 && producers.oldest_append_ms().is_some_and(|age| age <= limit) {
-                producers.evict_oldest();
-                self.producers.remove(1);
-                left -= 1;
-            }
+        let oldest = ages.into_iter().take(surplus);
+        for log in oldest.filter_map(|(.., place)| logs.get(place)) {
+            log.state.borrow_mut().producers.evict_oldest();
+            self.producers.remove(1);
         }
     }
 

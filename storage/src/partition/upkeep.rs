@@ -75,16 +75,28 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         offset: i64,
         bytes_max: u32,
     ) -> Result<Option<ScrubStep>, ChangeError> {
+        let step = self.verify_step(offset, bytes_max).await;
+        if let Err(ChangeError::Corrupt(damage)) = &step {
+            self.shared.halt_log(&self.log, damage.clone());
+        }
+        step
+    }
+
+    /// As [`PartitionLog::scrub_step`], but the log goes on whatever is found.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn verify_step(
+        &self,
+        offset: i64,
+        bytes_max: u32,
+    ) -> Result<Option<ScrubStep>, ChangeError> {
         if let Ok(step) = self.try_scrub_step(offset, bytes_max).await {
             return Ok(step);
         }
         // What was cut, removed or compacted while it was read is no damage: once more, at rest.
         let _turn = self.log.gate.enter().await;
-        let step = self.try_scrub_step(offset, bytes_max).await;
-        if let Err(SegmentError::Corrupt(damage)) = &step {
-            self.shared.halt_log(&self.log, damage.clone());
-        }
-        Ok(step?)
+        Ok(self.try_scrub_step(offset, bytes_max).await?)
     }
 
     async fn try_scrub_step(

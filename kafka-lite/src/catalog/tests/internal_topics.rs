@@ -100,6 +100,19 @@ fn what_clients_may_write_does_not_bind_the_broker_itself() {
     assert_eq!(bytes_max("orders", "100"), 100);
     assert_eq!(bytes_max(OFFSETS_TOPIC, "100"), 8 << 20);
     assert_eq!(bytes_max(OFFSETS_TOPIC, "9000000"), 9_000_000);
+    for (key, value) in [
+        ("log.cleaner.min.compaction.lag.ms", "604800000"),
+        ("log.cleaner.min.cleanable.ratio", "1"),
+        ("log.message.timestamp.before.max.ms", "0"),
+        ("log.message.timestamp.after.max.ms", "0"),
+    ] {
+        let settings = ConfigMap::from([(key.into(), value.into())]);
+        let is_bound = |name| {
+            let topic = view.topic(name).unwrap();
+            view.topic_config(topic, 1, &settings) != view.topic_config(topic, 1, &ConfigMap::new())
+        };
+        assert!(is_bound("orders") && !is_bound(OFFSETS_TOPIC), "{key}");
+    }
 }
 
 #[test]

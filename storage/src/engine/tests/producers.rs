@@ -377,6 +377,28 @@ fn the_bound_holds_over_all_logs_and_the_oldest_go() {
 }
 
 #[test]
+fn after_a_crash_at_the_bound_the_last_producers_of_each_log_are_known() {
+    let disk = MemoryDisk::new();
+    let options = || Options {
+        producers_maximum: 16,
+        ..small_ring()
+    };
+    let mut harness = Harness::open(&disk, options());
+    for log in new_logs(&harness) {
+        for id in (0..20).rev() {
+            append(&log, produced(id, 0, 10));
+        }
+    }
+    harness.settle();
+    disk.lose_power();
+    let harness = Harness::open(&disk, options());
+    for number in 1..=LOGS {
+        let log = harness.engine.log(key(number)).unwrap();
+        assert_eq!(check(&log, &produced(0, 0, 10)), duplicate_of(38));
+    }
+}
+
+#[test]
 fn what_a_checkpoint_knew_of_a_batch_that_was_lost_does_not_come_back() {
     let disk = MemoryDisk::new();
     let mut harness = Harness::open(&disk, small_ring());
