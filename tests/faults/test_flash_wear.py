@@ -9,7 +9,9 @@ from mirror import wait_for
 
 PARTITIONS = 400
 
-# Append buffers hold 12 MB at most, so that after the second round of 10 MB the first is in segments.
+# Write-back takes the oldest logs first and leaves 9.3 MB at most, so that 10 MB of the second topic
+# put all of the first into segments, unless the ring has its records written again as new ones.
+TOPICS = ["sensors", "later"]
 RECORD_BYTES = 25_000
 
 
@@ -25,16 +27,16 @@ def test_new_partitions_share_the_transactions_of_the_file_system(start_broker, 
     disk = loop_disk(megabytes=1024)
     broker = start_broker(data=disk.mount / "data", flags=["--memory", "130M"])
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
-    for created in admin.create_topics([NewTopic("sensors", PARTITIONS, 1)]).values():
+    for created in admin.create_topics([NewTopic(topic, PARTITIONS, 1) for topic in TOPICS]).values():
         created.result(30)
     producer = Producer({"bootstrap.servers": broker.bootstrap, "acks": "all"})
     before = transactions(disk.mount)
-    for _ in range(2):
+    for topic in TOPICS:
         for partition in range(PARTITIONS):
-            producer.produce("sensors", os.urandom(RECORD_BYTES), partition=partition)
+            producer.produce(topic, os.urandom(RECORD_BYTES), partition=partition)
         assert producer.flush(60) == 0
     wait_for(lambda: len(list(disk.mount.glob("data/logs/sensors-*/*.log"))) == PARTITIONS)
     added = transactions(disk.mount) - before
-    print(f"{added} transactions for {PARTITIONS} new partitions")
+    print(f"{added} transactions for {PARTITIONS} new partitions or more")
     assert added < PARTITIONS / 2
     assert broker.stop() == 0

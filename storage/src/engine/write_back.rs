@@ -140,7 +140,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         if self.closing.get() {
             return Ok(());
         }
-        let has_carried = self.carry_forward();
+        let has_carried = self.carry_forward(commit);
         if self.frees_something() {
             self.checkpoint(false).await?;
         }
@@ -226,15 +226,17 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// oldest file becomes free all the same and no acknowledged record is lost. Whether it did.
     ///
     /// Once a sixteenth of the ring was written since the last time, and not before: on a full
-    /// disk the same records would go round the ring without end.
-    fn carry_forward(&self) -> bool {
+    /// disk the same records would go round the ring without end. And only when that file ends with
+    /// commit `tried` or before: what write-back has not come to is the next round's.
+    fn carry_forward(&self, tried: u64) -> bool {
         let oldest = self.journal.with_ring(|ring| {
             let grain_bytes = ring.total_bytes() >> 4;
             let is_used = ring.free_bytes() + grain_bytes <= self.free_after_carry_bytes.get();
             let oldest = ring.oldest_used_last_commit();
             oldest.filter(|_| ring.is_half_used() && is_used)
         });
-        let Some(commit) = oldest.filter(|commit| self.can_carry(*commit)) else {
+        let Some(commit) = oldest.filter(|commit| *commit <= tried && self.can_carry(*commit))
+        else {
             return false;
         };
         for log in self.dirty_logs(commit) {

@@ -1,6 +1,8 @@
 //! The ring stays in motion, whatever becomes of single logs.
 
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
@@ -102,6 +104,31 @@ fn what_a_halted_log_leaves_is_carried_forward_in_a_ring_that_appends_have_fille
     harness.settle();
     harness.advance();
     go_round(&mut harness, &other);
+}
+
+#[test]
+fn a_write_back_that_the_ring_has_overtaken_journals_nothing_again() {
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::open(&disk, small_ring());
+    let [first, quiet, busy] = [1, 2, 3].map(|number| new_log(&harness, number));
+    append(&first, batch(1, 10_000, 1));
+    harness.settle();
+    let shared = Rc::clone(&harness.engine.shared);
+    let mut write_back = pin!(shared.write_back_to(shared.journal.acknowledged()));
+    append(&quiet, batch(1, 10_000, 2));
+    disk.hold_writes(Some(".log"));
+    let mut context = Context::from_waker(Waker::noop());
+    assert!(write_back.as_mut().poll(&mut context).is_pending());
+    while !shared.journal.with_ring(Ring::is_half_used) {
+        append(&busy, batch(1, 10_000, 3));
+        harness.settle();
+    }
+    let entry_bytes = harness.engine.stats().journal.entry_bytes;
+    disk.hold_writes(None);
+    harness.run(write_back).unwrap();
+    harness.settle();
+    assert_eq!(harness.engine.stats().journal.entry_bytes, entry_bytes);
+    assert_eq!(quiet.segments().buffered_bytes, 0);
 }
 
 /// A log of two lives with some closed segments, cut off with its last batch in the journal alone.
