@@ -32,7 +32,7 @@ pub(super) async fn run(shard: Rc<Shard>, interval: Duration) {
         shard,
         interval,
         lot: uuid::Uuid::new_v4().as_fields().0,
-        stretch_count: 0,
+        segment_count: 0,
         silent_until: Duration::ZERO,
     };
     monoio::time::sleep(SCRUB_FIRST_PAUSE.min(interval / 10)).await;
@@ -92,7 +92,7 @@ struct Scrub {
     /// Where passes begin, in 2^-32 of what is stored.
     lot: u32,
     /// Of the last pass that began; each takes a step, however small it is.
-    stretch_count: usize,
+    segment_count: usize,
     /// That all is well is told once in an interval.
     silent_until: Duration,
 }
@@ -101,7 +101,8 @@ impl Scrub {
     /// Reads what is in the segments of every partition once.
     async fn pass(&mut self) {
         let stretches = self.stretches();
-        self.stretch_count = stretches.len();
+        let partitions = self.shard.state().partitions().all();
+        self.segment_count = partitions.iter().map(|one| one.log().segment_count()).sum();
         let (mut bytes, mut is_whole) = (0, true);
         for (partition, offsets) in stretches {
             let read = self.read(&partition, offsets).await;
@@ -151,7 +152,7 @@ impl Scrub {
     /// Waits so that the steps of one pass fill the interval.
     async fn pause(&self) {
         let stored = self.shard.state().engine().stats().segment_bytes;
-        let steps = stored.div_euclid(u64::from(SCRUB_STEP_BYTES)) + self.stretch_count as u64 + 1;
+        let steps = stored.div_euclid(u64::from(SCRUB_STEP_BYTES)) + self.segment_count as u64 + 1;
         let steps = u32::try_from(steps).unwrap_or(u32::MAX);
         let pause = self.interval.checked_div(steps).unwrap_or(SCRUB_PAUSE_MAX);
         monoio::time::sleep(pause.clamp(SCRUB_PAUSE_MIN, SCRUB_PAUSE_MAX)).await;
