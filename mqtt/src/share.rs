@@ -29,6 +29,8 @@ struct Progress<M> {
     held: BTreeMap<i64, M>,
     /// Offsets that somebody else is to get.
     returned: BTreeSet<i64>,
+    /// Whether those can be read; else they wait, and keep nothing else waiting.
+    is_readable: bool,
 }
 
 impl<M: Copy + Eq> ShareGroup<M> {
@@ -125,10 +127,10 @@ impl<M: Copy + Eq> ShareGroup<M> {
     }
 
     /// A message that somebody else is to get, the oldest of its partition. It stays the next one
-    /// until it is given, or said to be gone.
+    /// until it is given, or said to be gone or unreadable.
     #[must_use]
     pub fn returned(&self) -> Option<(PartitionName, i64)> {
-        let partitions = self.partitions.iter();
+        let partitions = self.partitions.iter().filter(|(_, one)| one.is_readable);
         let mut first = partitions.filter_map(|(name, progress)| {
             let offset = progress.returned.first()?;
             Some((*name, *offset))
@@ -140,6 +142,14 @@ impl<M: Copy + Eq> ShareGroup<M> {
     pub fn handle_gone(&mut self, name: PartitionName, offset: i64) {
         if let Some(progress) = self.partitions.get_mut(&name) {
             progress.returned.remove(&offset);
+        }
+    }
+
+    /// Whether what came back of a partition can be read. While it cannot, it is not offered by
+    /// [`ShareGroup::returned`], and the cursor stays at it.
+    pub fn set_readable(&mut self, name: PartitionName, is_readable: bool) {
+        if let Some(progress) = self.partitions.get_mut(&name) {
+            progress.is_readable = is_readable;
         }
     }
 
@@ -182,6 +192,7 @@ impl<M> Progress<M> {
             next,
             held: BTreeMap::new(),
             returned: BTreeSet::new(),
+            is_readable: true,
         }
     }
 
@@ -233,6 +244,20 @@ mod tests {
         group.handle_ready(2);
         assert_eq!(group.give(A, 12), Some(2));
         assert_eq!(group.held_count(), 3);
+    }
+
+    #[test]
+    fn what_came_back_and_cannot_be_read_stays_and_keeps_no_other_partition_waiting() {
+        let mut group = group(&[1, 2]);
+        group.handle_opened(B, 0);
+        for (member, name, offset) in [(1, A, 10), (2, B, 0)] {
+            group.give(name, offset);
+            group.handle_returned(member, name, offset);
+        }
+        group.set_readable(A, false);
+        assert_eq!((group.returned(), cursor(&group, A)), (Some((B, 0)), 10));
+        group.set_readable(A, true);
+        assert_eq!(group.returned(), Some((A, 10)));
     }
 
     #[test]

@@ -61,11 +61,11 @@ def flip_bit(path):
     return int(found[1])
 
 
-def fetch(broker, offset):
+def fetch(broker, offset, topic=TOPIC):
     parts = [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]
     with Wire(broker.bootstrap) as wire:
         answer = wire.ask("Fetch", 7, replica_id=-1, max_bytes=1 << 20, session_epoch=-1,
-                          topics=[{"topic": TOPIC, "partitions": parts}])
+                          topics=[{"topic": topic, "partitions": parts}])
     return answer.responses[0].partitions[0]
 
 

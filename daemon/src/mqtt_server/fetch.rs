@@ -5,8 +5,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
-use storage::{ReadError, join_parts};
-use tracing::error;
+use storage::{LogRead, ReadError, join_parts};
+use tracing::{error, warn};
 
 use super::append::Place;
 use crate::housekeeping;
@@ -131,11 +131,18 @@ async fn read(
     let mut pieces = Vec::new();
     if from < high_watermark {
         let log = partition.log();
-        pieces = match log.read(from, high_watermark, MQTT_FETCH_BYTES, true).await {
-            Ok(pieces) => intact(shard, partition, join_parts(pieces)).await?,
+        pieces = match log
+            .read_on(from, high_watermark, MQTT_FETCH_BYTES, true)
+            .await
+        {
+            Ok(found) => intact(shard, partition, from, found).await?,
             // Retention was faster.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),
-            Err(ReadError::Disk(_) | ReadError::Corrupt(_)) => return Err(Unreadable),
+            Err(ReadError::Disk(_)) => return Err(Unreadable),
+            Err(ReadError::Corrupt(_)) => {
+                find_damage(shard, partition, from).await;
+                return Err(Unreadable);
+            }
         };
     }
     Ok(Fetched {
@@ -145,21 +152,46 @@ async fn read(
     })
 }
 
-/// The pieces if their checksums hold: a subscriber gets none to judge by. Damage on the disk halts
-/// the log. Of sessions and retained messages only the damaged batch is given up.
+/// Makes the damage that a read from `offset` has met known to the next start. It may lie in a
+/// later segment.
+async fn find_damage(shard: &Rc<Shard>, partition: &Rc<Partition>, mut offset: i64) {
+    let mut sound_bytes = 0;
+    while sound_bytes <= MQTT_FETCH_BYTES
+        && let Ok(Some(step)) = housekeeping::examine(shard, partition, offset).await
+    {
+        sound_bytes += step.bytes as usize;
+        offset = step.next_offset;
+    }
+}
+
+/// What was read up to the first batch whose checksum is wrong: a subscriber gets none to judge by.
+/// When that one is next, damage on the disk halts the log; of sessions and retained messages only
+/// the batch is given up, if it can be told where it ends.
 async fn intact(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
-    pieces: Vec<Bytes>,
+    from: i64,
+    mut found: LogRead,
 ) -> Result<Vec<Bytes>, Unreadable> {
-    let is_damaged = |view: &BatchView<'_>| view.check_crc().is_err();
-    let damaged = batches(&pieces).find(is_damaged);
-    match damaged.filter(|_| !is_internal(partition.topic())) {
-        None => Ok(pieces),
-        Some(view) => {
-            let _told = housekeeping::examine(shard, partition, view.header().base_offset).await;
+    found.pieces = join_parts(found.pieces);
+    match found.bytes_before_damage() {
+        None => Ok(found.pieces),
+        Some(0) if is_internal(partition.topic()) => {
+            let checked = partition.log().check_extent(from).await;
+            checked.map_err(|_halted| Unreadable)?;
+            Ok(found.take_front(0, true).pieces)
+        }
+        Some(0) => {
+            if housekeeping::examine(shard, partition, from).await.is_ok() {
+                warn!(
+                    ?partition,
+                    from, "records that are sound on the disk were read wrongly"
+                );
+                partition.log().forget_cached();
+            }
             Err(Unreadable)
         }
+        Some(bytes) => Ok(found.take_front(bytes, false).pieces),
     }
 }
 

@@ -204,11 +204,14 @@ async fn fetch_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Mess
 }
 
 /// The message at an offset; `None` when the log has none there any more.
-pub(super) async fn read_one(shard: &Rc<Shard>, place: Place, offset: i64) -> Option<Read> {
-    let found = read_all(shard, place, offset).await.ok()?;
-    let mut messages = found.messages.iter();
-    let ((_, stored), _) = messages.find(|((at, _), _)| *at == offset)?;
-    Some((offset, Rc::clone(stored)))
+pub(super) async fn read_one(
+    shard: &Rc<Shard>,
+    place: Place,
+    offset: i64,
+) -> Result<Option<Read>, Unreadable> {
+    let found = read_all(shard, place, offset).await?;
+    let mut messages = found.messages.iter().map(|(read, _)| read);
+    Ok(messages.find(|(at, _)| *at == offset).cloned())
 }
 
 fn topic_of(shard: &Rc<Shard>, place: Place) -> Option<Arc<Topic>> {

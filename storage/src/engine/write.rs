@@ -132,7 +132,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         };
         let limit = self.segment_bytes(state) as usize;
         let used = active.end_position() as usize;
-        if used > 0 && used + first_bytes > limit {
+        if used > 0 && used + first_bytes > limit || state.is_active_deleted() {
             return Step::Roll;
         }
         let room = limit.saturating_sub(used).min(self.write_bytes_max());
@@ -200,9 +200,12 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         if segment.end_position() == 0 {
             return Ok(());
         }
-        let end_offset = segment.next_offset();
-        let closed = segment.roll().await?;
-        self.note_synced(log, end_offset, closed.size_bytes);
+        let is_deleted = log.state.borrow().is_active_deleted();
+        let closed = match is_deleted {
+            true => segment.roll_deleted().await?,
+            false => segment.roll().await?,
+        };
+        self.note_synced(log, closed.next_offset, closed.size_bytes);
         let mut state = log.state.borrow_mut();
         state.segments.closed.push(closed);
         state.segments.active = None;

@@ -239,10 +239,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         self.remove_below_start().await
     }
 
-    /// Removes the closed segments below the durable log start. Each stays in the list until its
+    /// Removes the segments below the durable log start. Each stays in the list until its
     /// files are gone: a checkpoint in between tells of it, and what fails is left to a later call.
     async fn remove_below_start(&self) -> Result<(), ChangeError> {
         let _turn = self.log.gate.enter().await;
+        let is_active_deleted = self.log.state.borrow().is_active_deleted();
+        let active_closed = match is_active_deleted {
+            true => self.shared.roll_active(&self.log).await,
+            false => Ok(()),
+        };
         let first = || {
             let state = self.log.state.borrow();
             state.segments.first_below(state.durable_start_offset)
@@ -253,7 +258,14 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             let closed = &mut self.log.state.borrow_mut().segments.closed;
             closed.retain(|listed| listed.base_offset != segment.base_offset);
         }
-        Ok(())
+        // Only now: a full disk needs the others gone whatever became of the active one.
+        Ok(active_closed?)
+    }
+
+    /// How many segments there are, the active one included.
+    pub fn segment_count(&self) -> usize {
+        let segments = &self.log.state.borrow().segments;
+        segments.closed.len() + usize::from(segments.active.is_some())
     }
 
     /// The segments as they are now: what retention and compaction decide from.

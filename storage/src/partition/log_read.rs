@@ -26,7 +26,7 @@ impl LogRead {
     }
 
     /// Bytes before the first batch whose CRC is wrong, if there is one. Parts must be joined.
-    pub(crate) fn bytes_before_damage(&self) -> Option<usize> {
+    pub fn bytes_before_damage(&self) -> Option<usize> {
         let mut bytes = 0;
         for mut rest in self.pieces.iter().map(Bytes::as_ref) {
             while let Ok(Some((batch, behind))) = BatchView::split_first(rest) {

@@ -119,6 +119,27 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
     }
 
+    /// Checks that the batch which holds `offset` claims no offset of the one behind it: for a
+    /// reader that passes over a batch whose CRC is wrong, which covers the last offset.
+    ///
+    /// # Errors
+    /// Those of [`PartitionLog::read`].
+    pub async fn check_extent(&self, offset: i64) -> Result<(), ReadError> {
+        loop {
+            let Place::Segment(readable) = self.place_of(offset)? else {
+                return Ok(());
+            };
+            if let Some(reader) = self.reader(&readable).await? {
+                return self.checked(reader.check_extent(offset).await);
+            }
+        }
+    }
+
+    /// Has the next reads of this log go to the disk: what an earlier one got was wrong.
+    pub fn forget_cached(&self) {
+        self.shared.cache.borrow_mut().remove_log(self.log.slot);
+    }
+
     /// Where the record at `offset` is. Offsets below the end that neither a segment nor the buffer
     /// has are gone: whoever waits for them must be told.
     fn place_of(&self, offset: i64) -> Result<Place<D>, ReadError> {

@@ -13,6 +13,7 @@ use crate::options::LogConfig;
 use crate::partition::append_buffer::AppendBuffer;
 use crate::partition::durable::DurableUpTo;
 use crate::partition::segments::SegmentList;
+use crate::segment::Segment;
 use crate::side_table::SideTable;
 
 /// One log: its fixed names and its state.
@@ -145,6 +146,15 @@ impl<D: Disk> LogState<D> {
     /// Index of the next entry.
     pub(crate) fn next_index(&self) -> u64 {
         u64::try_from(self.log_end_offset).unwrap_or(0) + 1 + self.side.count()
+    }
+
+    /// Whether the active segment has records, and all of them are deleted for good. Not in a log
+    /// that has stopped: its file may hold more than is known of it.
+    pub(crate) fn is_active_deleted(&self) -> bool {
+        let is_deleted = |active: &Segment<D>| {
+            active.end_position() > 0 && active.next_offset() <= self.durable_start_offset
+        };
+        self.failure.is_none() && self.segments.active.as_deref().is_some_and(is_deleted)
     }
 
     /// Index of the last entry whose offset is below `end_offset`, or 0.

@@ -145,6 +145,19 @@ impl<D: Disk> SegmentReader<D> {
         }
     }
 
+    /// Checks that the batch behind the one that holds `offset` begins at or behind its end.
+    pub(crate) async fn check_extent(&self, offset: i64) -> Result<(), SegmentError> {
+        let Some((position, header)) = self.lookup(offset).await? else {
+            return Ok(());
+        };
+        let behind = after(position, &header);
+        let mut window = self.source.window(SEARCH_WINDOW_BYTES);
+        match window.header_at(behind, self.end_position).await? {
+            Some(next) => self.check_offsets(behind, &next, header.next_offset()),
+            None => Ok(()),
+        }
+    }
+
     async fn try_read_batches(&self, wish: BatchWish) -> Result<Option<ReadBatches>, WalkError> {
         if let Some(position) = wish.position {
             return Ok(self.read_exactly(position, wish).await?);

@@ -23,19 +23,40 @@ impl<D: Disk> Segment<D> {
     pub async fn roll(&self) -> Result<ClosedSegment, SegmentError> {
         self.ensure_index().await?;
         let _turn = self.writing.acquire().await;
+        self.end_file().await?;
+        self.index.borrow_mut().note_largest_timestamp();
+        let index = self.index.borrow().clone();
+        write_index_files(self.store.disk(), &self.directory, &index).await?;
+        Ok(self.close())
+    }
+
+    /// Closes a segment whose records are all deleted: without index files, and without reading it,
+    /// so that damage does not keep it from going.
+    ///
+    /// # Errors
+    /// [`SegmentError::Disk`], which poisons the segment.
+    pub(crate) async fn roll_deleted(&self) -> Result<ClosedSegment, SegmentError> {
+        let _turn = self.writing.acquire().await;
+        self.end_file().await?;
+        Ok(self.close())
+    }
+
+    /// Cuts the preallocated rest and syncs.
+    async fn end_file(&self) -> Result<(), SegmentError> {
         self.check_not_poisoned()?;
         if !self.state.borrow().closed {
             self.set_length(self.end_position()).await?;
             self.sync_writes().await?;
         }
-        self.index.borrow_mut().note_largest_timestamp();
-        let index = self.index.borrow().clone();
-        write_index_files(self.store.disk(), &self.directory, &index).await?;
+        Ok(())
+    }
+
+    fn close(&self) -> ClosedSegment {
         let mut state = self.state.borrow_mut();
         state.closed = true;
         state.release_memory();
         drop(state);
-        Ok(self.closed_facts())
+        self.closed_facts()
     }
 
     /// Leaves the files as a closed segment's would be, and the segment active: the preallocated

@@ -15,7 +15,7 @@ use mqtt::session::PartitionName;
 
 use super::super::append::Place;
 use super::super::fetch::{end_offset, wait_for_more, wait_until_retry};
-use super::super::messages::{self, Read};
+use super::super::messages;
 use super::super::sessions::name_of;
 use super::{Group, kept};
 use crate::shard::Shard;
@@ -95,12 +95,9 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>, f
         }
         let is_wanted = |_, stored: &StoredMessage| matches(&group.filter, &stored.message.topic);
         let Ok(read) = messages::read(shard, source.place, next, is_wanted).await else {
-            monoio::select! {
-                is_there = wait_until_retry(shard, source.place) => match is_there {
-                    true => continue,
-                    false => return,
-                },
-                () = group.wait_for_end() => return,
+            match group.wait_until_retry(shard, source.place).await {
+                true => continue,
+                false => return,
             }
         };
         for (offset, stored) in &read.messages {
@@ -174,7 +171,15 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
         if !wait_for_question(group, &group.returned_room, true).await {
             return;
         }
-        let found = find(shard, group, name, offset).await;
+        let place = group.sources.borrow().get(&name).map(|one| one.place);
+        let Some(place) = place else {
+            group.rules.borrow_mut().handle_gone(name, offset);
+            continue;
+        };
+        let Ok(found) = messages::read_one(shard, place, offset).await else {
+            give_returned_later(shard, group, place);
+            continue;
+        };
         let found = found.filter(|(_, one)| one.expiry_left(shard.wall_clock_ms()).is_ok());
         match found {
             // It stays the next one when nobody asks any more.
@@ -186,12 +191,29 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
     }
 }
 
-async fn find(shard: &Rc<Shard>, group: &Group, name: PartitionName, offset: i64) -> Option<Read> {
-    let place = group.sources.borrow().get(&name).map(|one| one.place)?;
-    messages::read_one(shard, place, offset).await
+/// Puts aside what came back of a partition that cannot be read, until it is tried again.
+fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Place) {
+    group.rules.borrow_mut().set_readable(name_of(place), false);
+    let (shard, group) = (Rc::clone(shard), Rc::clone(group));
+    drop(monoio::spawn(async move {
+        if group.wait_until_retry(&shard, place).await {
+            group.rules.borrow_mut().set_readable(name_of(place), true);
+            give_returned(&shard, &group);
+        } else if !group.ended.get() {
+            group.rules.borrow_mut().handle_closed(name_of(place));
+        }
+    }));
 }
 
 impl Group {
+    /// Waits before a partition is read again; false when its topic or the group is gone.
+    async fn wait_until_retry(&self, shard: &Rc<Shard>, place: Place) -> bool {
+        monoio::select! {
+            is_there = wait_until_retry(shard, place) => is_there,
+            () = self.wait_for_end() => false,
+        }
+    }
+
     async fn wait_for_end(&self) {
         while !self.ended.get() {
             self.end.wait().await;

@@ -1,12 +1,15 @@
 //! Damaged segments under an open log: a read gives records or an error, never nothing.
 
+use kafka_lite::record_batch::field;
+
 use crate::engine::tests::segments::small_ring;
-use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, start_term};
+use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all, start_term};
 use crate::testing::MemoryDisk;
 use crate::testing::batches::headers;
 use crate::{AppendError, LogConfig, ReadError};
 
 const FIRST_LOG: &str = "logs/topic1-0~01010101/00000000000000000000.log";
+const ACTIVE_LOG: &str = "logs/topic1-0~01010101/00000000000000000016.log";
 
 /// A log with two closed segments of four batches and a clean stop behind it.
 fn written() -> MemoryDisk {
@@ -70,6 +73,71 @@ fn a_read_of_a_batch_with_a_wrong_base_offset_is_an_error_and_halts_the_log() {
         // What is good is still read.
         assert!(harness.run(log.read(8, end, 1, true)).is_ok());
     }
+}
+
+#[test]
+fn a_batch_that_claims_offsets_of_the_next_one_halts_the_log_when_asked() {
+    let disk = written();
+    let mut bytes = disk.content(FIRST_LOG).unwrap();
+    let at = headers(&bytes)[1].0 as usize + field::LAST_OFFSET_DELTA.end - 1;
+    bytes[at] ^= 2;
+    disk.set_content(FIRST_LOG, &bytes);
+    let (mut harness, log) = opened(&disk);
+    for sound in [0, 8, 17] {
+        harness.run(log.check_extent(sound)).unwrap();
+    }
+    let checked = harness.run(log.check_extent(2));
+    assert!(matches!(checked, Err(ReadError::Corrupt(_))), "{checked:?}");
+    assert!(matches!(log.failure(), Some(AppendError::Halted(_))));
+}
+
+/// Changes a byte in the header of the only batch of the active segment.
+fn with_damaged_last_header(at: usize) -> MemoryDisk {
+    let disk = written();
+    let mut bytes = disk.content(ACTIVE_LOG).unwrap();
+    bytes[at] ^= 1;
+    disk.set_content(ACTIVE_LOG, &bytes);
+    disk
+}
+
+fn assert_serves(harness: &mut Harness, log: &TestLog) {
+    append(log, batch(1, 70_000, 9));
+    harness.settle();
+    let read = read_all(harness, log, 18);
+    assert_eq!((headers(&read).len(), log.failure()), (1, None));
+}
+
+#[test]
+fn a_log_whose_last_header_is_damaged_serves_again_when_all_of_it_is_deleted() {
+    let places = [5, field::MAGIC.start, field::LAST_OFFSET_DELTA.start + 2];
+    for (at, is_cut_off) in places.into_iter().flat_map(|at| [(at, false), (at, true)]) {
+        let disk = with_damaged_last_header(at);
+        let (mut harness, mut log) = opened(&disk);
+        harness.run(log.set_log_start_offset(17)).unwrap();
+        assert!(disk.content(ACTIVE_LOG).is_some());
+        harness.run(log.set_log_start_offset(18)).unwrap();
+        if is_cut_off {
+            disk.lose_power();
+            (harness, log) = opened(&disk);
+        }
+        assert_eq!(disk.content(ACTIVE_LOG), None);
+        assert_serves(&mut harness, &log);
+    }
+}
+
+#[test]
+fn nothing_is_appended_to_a_damaged_segment_that_was_deleted_while_its_log_was_halted() {
+    let disk = with_damaged_last_header(field::MAGIC.start);
+    let (mut harness, log) = opened(&disk);
+    assert!(harness.run(log.read(16, 18, 1, true)).is_err());
+    harness.run(log.set_log_start_offset(18)).unwrap();
+    disk.lose_power();
+    let (mut harness, log) = opened(&disk);
+    assert_serves(&mut harness, &log);
+    disk.lose_power();
+    let (mut harness, log) = opened(&disk);
+    let read = read_all(&mut harness, &log, 18);
+    assert_eq!((headers(&read).len(), log.failure()), (1, None));
 }
 
 #[test]
