@@ -110,7 +110,7 @@ pub const READ_COPY_BYTES: usize = 4 * 1024;
 pub const READ_OWNED_BYTES_MAX: usize = 64 * 1024;
 
 /// Bytes of one write while a ring file is filled with zeros; bounds the delay of a commit behind
-/// it. Beside small appends it is [`PART_BYTES_BESIDE_SMALL`].
+/// it.
 pub const ZERO_CHUNK_BYTES: u32 = 1024 * 1024;
 
 /// Logs whose segments are looked at together at start; each has one scan window.

@@ -198,13 +198,6 @@ impl<F: Clone> Ring<F> {
             .map(|file| (file.file.clone(), file.zeroed_end, file.bytes, file.index))
     }
 
-    /// Whether commits can take half a file or more without waiting for zeros.
-    pub(crate) fn has_zeros_ahead(&self) -> bool {
-        let missing = |file: &RingFile<F>| file.bytes.saturating_sub(file.zeroed_end);
-        let missing_bytes: u64 = self.files.iter().map(missing).sum();
-        self.free_bytes() >= missing_bytes + (self.shape.file_bytes >> 1)
-    }
-
     /// Notes that file `index` is zeroed up to `end`.
     pub(crate) fn set_zeroed(&mut self, index: u32, end: u64) {
         if let Some(file) = self.files.iter_mut().find(|file| file.index == index) {
@@ -299,11 +292,8 @@ mod tests {
         fresh.zeroed_end = 1024;
         let mut ring = Ring::new(vec![fresh], (0, 0), 1, shape(1));
         assert!(ring.place((1, 0), 2048).is_none());
-        assert!(!ring.has_zeros_ahead());
         ring.set_zeroed(0, 2048);
-        assert!(ring.has_zeros_ahead());
         assert!(ring.place((1, 0), 2048).is_some());
-        assert!(!ring.has_zeros_ahead());
         assert_eq!(ring.free_bytes(), 2048);
     }
 

@@ -57,7 +57,6 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             return Ok(false);
         }
         if let Some((file, from, end, index)) = self.with_ring(Ring::wants_zeros) {
-            let end = end.min(from + self.zero_piece_bytes());
             let to = zero_piece(&self.disk, &file, from, end).await?;
             self.state.borrow_mut().ring.set_zeroed(index, to);
             self.ring_changed.notify();
@@ -70,15 +69,6 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             return Ok(true);
         }
         Ok(false)
-    }
-
-    /// A commit waits for the piece that is under way: small ones while somebody is served, unless
-    /// commits would soon wait for the zeros themselves.
-    fn zero_piece_bytes(&self) -> u64 {
-        match self.serves_small_appends() && self.with_ring(Ring::has_zeros_ahead) {
-            true => limits::PART_BYTES_BESIDE_SMALL as u64,
-            false => u64::from(limits::ZERO_CHUNK_BYTES),
-        }
     }
 }
 
