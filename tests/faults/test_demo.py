@@ -148,3 +148,15 @@ def test_a_terminal_shows_one_table_in_place(demo):
     for picture in pictures[1:]:
         assert picture.count("RECORDS-IN") == 1
     assert "the link is cut" in pictures[-1] and "each once and in order" in pictures[-1]
+
+
+def test_the_link_comes_back_although_the_last_third_was_slept_through(demo):
+    process = demo("--seconds", "6")
+    assert any("the link is cut" in line for line in process.stdout)
+    process.send_signal(signal.SIGSTOP)
+    # The fault itself: the cut comes after two seconds, so this lasts beyond the end.
+    time.sleep(4.5)
+    process.send_signal(signal.SIGCONT)
+    shown, complaints = process.communicate(timeout=120)
+    assert process.returncode == 0, complaints
+    assert "the link is back" in shown

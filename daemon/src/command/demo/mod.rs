@@ -168,6 +168,11 @@ impl Stage {
     fn drain(&mut self, screen: &mut Screen, interrupt: &Interrupt) -> Result<(), CommandError> {
         self.sensors.stop()?;
         screen.note(self.started.elapsed(), "the sensors have stopped")?;
+        // A busy machine may have slept through the last third.
+        if screen.is_cut() {
+            self.relay.set_cut(false);
+            screen.set_cut(self.started.elapsed(), false)?;
+        }
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         let mut next_row = Instant::now();
         loop {
