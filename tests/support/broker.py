@@ -1,0 +1,148 @@
+"""A broker process on free loopback ports."""
+
+import http.client
+import json
+import signal
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from broker_process import free_port, wait_until_ready
+
+from .command import binary, environment, run_sluice
+from .metrics import Metrics
+from .waiting import PATIENCE_SECONDS
+
+HOST = "127.0.0.1"
+
+
+class Broker:
+    """A broker with its configuration, log and data in `directory`.
+
+    `settings` are configuration keys and `tables` is TOML text such as a [[mirror]]; both may be
+    changed between starts. Ports and data survive a restart. `with` starts the broker and kills
+    it at the end.
+    """
+
+    def __init__(
+        self, directory: Path, settings: Mapping[str, object] | None = None, tables: str = ""
+    ) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self.data_dir = directory / "data"
+        self.config_file = directory / "sluice.toml"
+        self.log_file = directory / "sluice.log"
+        self.kafka_port, self.mqtt_port, self.admin_port = free_port(), free_port(), free_port()
+        self.bootstrap = f"{HOST}:{self.kafka_port}"
+        self.admin_address = f"{HOST}:{self.admin_port}"
+        self.settings: dict[str, object] = {
+            "data.dir": str(self.data_dir),
+            "kafka.listen": self.bootstrap,
+            "mqtt.listen": f"{HOST}:{self.mqtt_port}",
+            "admin.listen": self.admin_address,
+            "memory": "130M",
+            "shards": 1,
+            "threads.pin": False,
+            "group.initial.rebalance.delay.ms": 0,
+            **(settings or {}),
+        }
+        self.tables = tables
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> "Broker":
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def write_config(self) -> Path:
+        """Writes the configuration file and returns its path."""
+        # Quoted, because TOML does not allow the bare keys `memory` and `memory.lock` together.
+        lines = [
+            f'"{key}" = {json.dumps(value, ensure_ascii=False)}\n'
+            for key, value in self.settings.items()
+        ]
+        self.config_file.write_text("".join(lines) + self.tables, encoding="utf-8")
+        return self.config_file
+
+    def try_start(self, *flags: str, variables: Mapping[str, str] | None = None) -> int | None:
+        """Returns None once the broker serves Kafka requests, or the exit code if it ends first."""
+        if self.process is not None and self.process.poll() is None:
+            raise AssertionError("the broker is already running")
+        with self.log_file.open("ab") as log:
+            self.process = subprocess.Popen(
+                [binary(), "start", "--config", self.write_config(), *flags],
+                env=environment(variables),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+        if wait_until_ready(HOST, self.kafka_port, self.process, PATIENCE_SECONDS):
+            return None
+        if self.process.poll() is None:
+            self.kill()
+            raise TimeoutError(f"the broker did not become ready:\n{self.log()}")
+        return self.process.returncode
+
+    def start(self, *flags: str, variables: Mapping[str, str] | None = None) -> None:
+        """Starts the broker and waits until it serves Kafka requests."""
+        code = self.try_start(*flags, variables=variables)
+        if code is not None:
+            raise AssertionError(f"the broker exited with code {code}:\n{self.log()}")
+
+    def send_signal(self, number: signal.Signals) -> int:
+        """Sends a signal that ends the broker and returns the exit code."""
+        if self.process is None:
+            raise AssertionError("the broker was never started")
+        self.process.send_signal(number)
+        return self.process.wait(PATIENCE_SECONDS)
+
+    def stop(self) -> None:
+        """Stops the broker with SIGTERM; it must exit with code 0."""
+        code = self.send_signal(signal.SIGTERM)
+        if code != 0:
+            raise AssertionError(f"the broker exited with code {code}:\n{self.log()}")
+
+    def kill(self) -> None:
+        """Ends the broker with SIGKILL if it is running."""
+        if self.process is not None:
+            self.send_signal(signal.SIGKILL)
+
+    def log(self) -> str:
+        """Standard output and standard error of all starts."""
+        return self.log_file.read_text(encoding="utf-8", errors="replace")
+
+    def admin(self, method: str, path: str, body: bytes | None = None) -> tuple[int, str]:
+        """Sends a request to the admin listener and returns the status and the body."""
+        connection = http.client.HTTPConnection(HOST, self.admin_port, timeout=PATIENCE_SECONDS)
+        try:
+            connection.request(method, path, body)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+        finally:
+            connection.close()
+
+    def admin_json(self, path: str) -> Any:
+        """The JSON body of a GET request that must succeed."""
+        return json.loads(self._get(path))
+
+    def metrics(self) -> Metrics:
+        """Scrapes /metrics."""
+        return Metrics(self._get("/metrics"))
+
+    def client_variables(self) -> dict[str, str]:
+        """The variables that point the client commands at this broker."""
+        return {"SLUICE_BROKERS": self.bootstrap, "SLUICE_ADMIN": self.admin_address}
+
+    def cli(
+        self, *arguments: object, stdin: str = "", check: bool = True
+    ) -> subprocess.CompletedProcess[str]:
+        """Runs a client command, such as `topic list`, against this broker."""
+        return run_sluice(*arguments, stdin=stdin, variables=self.client_variables(), check=check)
+
+    def _get(self, path: str) -> str:
+        status, body = self.admin("GET", path)
+        if status != 200:
+            raise AssertionError(f"GET {path}: status {status}: {body}")
+        return body
