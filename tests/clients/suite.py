@@ -7,6 +7,10 @@ import time
 import pytest
 
 _numbers = itertools.count()
+# Upper bounds on time hold only when the long suite runs one test at a time. Otherwise they are not
+# checked, and a wait for a condition gets this multiple of its deadline.
+TIMED = bool(os.environ.get("TEST_TIMING"))
+PATIENCE = 1 if TIMED else 4
 
 
 @pytest.fixture(scope="session")
@@ -24,6 +28,7 @@ def fresh(word):
 
 def eventually(look, seconds=15, what="the condition"):
     """Calls look until it gives something true, and returns that; fails at the deadline."""
+    seconds *= PATIENCE
     deadline = time.monotonic() + seconds
     while True:
         found = look()

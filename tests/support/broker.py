@@ -55,6 +55,9 @@ class Broker:
 
     def __exit__(self, *_: object) -> None:
         self.kill()
+        # Only the release build aborts at a panic; in other builds one thread may die unnoticed.
+        if "panicked at" in self.log():
+            raise AssertionError(f"the broker panicked:\n{self.log()}")
 
     def write_config(self) -> Path:
         """Writes the configuration file and returns its path."""

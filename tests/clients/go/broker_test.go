@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-const deadline = 30 * time.Second
+const deadline = 120 * time.Second
 
 var (
 	bootstrap = os.Getenv("BOOTSTRAP")

@@ -9,7 +9,7 @@ from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 sys.path[:0] = [str(folder) for folder in pathlib.Path(__file__).resolve().parents[1:3]]
 
-from suite import bootstrap, eventually, fresh  # noqa: E402, F401
+from suite import PATIENCE, TIMED, bootstrap, eventually, fresh  # noqa: E402, F401
 
 
 @pytest.fixture(scope="session")

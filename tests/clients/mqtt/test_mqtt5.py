@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from conftest import fresh
+from conftest import TIMED, fresh
 from mqtt5_client import Client5, connect5_packet, properties
 from mqtt_client import CONNACK, PUBACK, PUBCOMP, PUBREC, Client, packet, string
 
@@ -139,7 +139,8 @@ def test_a_delayed_will_waits_and_a_client_that_comes_back_is_spared(port):
     # The end of the session does not wait for the delay.
     begun = time.monotonic()
     Client5(port, fresh("c"), will=will).close()
-    assert watcher.message().payload == b"gone" and time.monotonic() - begun < 1.5
+    assert watcher.message().payload == b"gone"
+    assert not TIMED or time.monotonic() - begun < 1.5
     watcher.disconnect()
 
 

@@ -24,7 +24,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, NewTopic
-from conftest import eventually, fresh
+from conftest import PATIENCE, TIMED, eventually, fresh
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -111,7 +111,7 @@ def produce(producer, topic, records):
     return delivered
 
 
-def consume(consumer, count, seconds=15):
+def consume(consumer, count, seconds=15 * PATIENCE):
     """The next count messages; an error event other than end of partition fails the test."""
     messages = []
     deadline = time.monotonic() + seconds
@@ -364,14 +364,16 @@ def test_idle_consumer_waits_in_long_polls_and_wakes_at_once(
     while time.monotonic() < start + 3:
         assert consumer.poll(0.1) is None
     count = fetches_sent(statistics) - start_count
-    assert 3 <= count <= 9, f"{count} fetches in 3 s of nothing to read, 500 ms each"
+    seconds = time.monotonic() - start
+    assert count <= 3 * seconds, f"{count} fetches in {seconds:.1f} s without records, 500 ms each"
+    assert not TIMED or count >= 3, f"{count} fetches in 3 s without records, 500 ms each"
     delays = []
     for _ in range(20):
         sent = time.monotonic()
         produce(producer, topic, [{"value": b"wake"}])
         consume(consumer, 1)
         delays.append(time.monotonic() - sent)
-    assert sorted(delays)[10] < 0.1, f"median {sorted(delays)[10]:.3f} s"
+    assert not TIMED or sorted(delays)[10] < 0.1, f"median {sorted(delays)[10]:.3f} s"
 
 
 def test_fetch_min_bytes_holds_the_answer_until_enough_or_too_late(
@@ -390,8 +392,8 @@ def test_fetch_min_bytes_holds_the_answer_until_enough_or_too_late(
     sent = time.monotonic()
     produce(producer, topic, [{"value": os.urandom(120_000)}])
     consume(consumer, 1)
-    assert time.monotonic() - sent < 0.7, "enough bytes end the wait"
-    assert 0.2 < small_delay < 3, "too few bytes are held until the wait is over"
+    assert not TIMED or time.monotonic() - sent < 0.7, "enough bytes end the wait"
+    assert not TIMED or 0.2 < small_delay < 3, "too few bytes are held until the wait is over"
 
 
 # --- groups --------------------------------------------------------------------------------------
@@ -485,7 +487,8 @@ def test_partitions_of_a_crashed_member_move_after_its_session(
         killed = time.monotonic()
         process.send_signal(signal.SIGKILL)
         settle([first], 4, seconds=15)
-        assert 3 < time.monotonic() - killed < 12
+        assert time.monotonic() - killed > 3
+        assert not TIMED or time.monotonic() - killed < 12
 
 
 def test_static_member_returns_without_a_rebalance(new_topic, new_consumer):

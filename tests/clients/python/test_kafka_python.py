@@ -11,7 +11,7 @@ import uuid
 
 import kafka.errors as errors
 import pytest
-from conftest import eventually, fresh
+from conftest import PATIENCE, TIMED, eventually, fresh
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import AlterConfigOp, ConfigResource, MemberToRemove
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
@@ -78,7 +78,7 @@ def produce(producer, topic, records):
     return [future.get(10) for future in futures]
 
 
-def consume(consumer, count, seconds=15):
+def consume(consumer, count, seconds=15 * PATIENCE):
     records = []
     deadline = time.monotonic() + seconds
     while len(records) < count:
@@ -205,7 +205,7 @@ def test_idle_consumer_is_woken_at_once(new_topic, new_producer, new_consumer):
         produce(producer, topic, [{"value": b"wake"}])
         consume(consumer, 1)
         delays.append(time.monotonic() - sent)
-    assert sorted(delays)[5] < 0.2, f"median {sorted(delays)[5]:.3f} s"
+    assert not TIMED or sorted(delays)[5] < 0.2, f"median {sorted(delays)[5]:.3f} s"
 
 
 # --- groups --------------------------------------------------------------------------------------
@@ -338,7 +338,8 @@ def test_partitions_of_a_crashed_member_move_after_its_session(bootstrap, new_to
         killed = time.monotonic()
         process.send_signal(signal.SIGKILL)
         settle([first], 4, seconds=15)
-        assert 3 < time.monotonic() - killed < 12
+        assert time.monotonic() - killed > 3
+        assert not TIMED or time.monotonic() - killed < 12
 
 
 def test_static_member_returns_to_its_partitions(admin, new_topic, join):

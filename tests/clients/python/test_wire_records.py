@@ -8,7 +8,7 @@ import time
 import uuid
 
 import pytest
-from conftest import eventually, fresh
+from conftest import TIMED, eventually, fresh
 from wire import (
     ATTRIBUTES, BASE_OFFSET, CONTROL, LAST_OFFSET_DELTA, MAGIC, MAX_TIMESTAMP, RECORDS_COUNT,
     TRANSACTIONAL, Wire, batch, changed, is_apache_kafka,
@@ -198,7 +198,7 @@ def test_section_8_06_a_fetch_waits_as_long_as_it_may_and_no_longer(wire, new_to
     fetch(wire, [(name, 0, 1)], wait=60_000, min_bytes=0)
     fetch(wire, [(name, 0, 9)], wait=60_000)
     fetch(wire, [], wait=60_000)
-    assert time.monotonic() - started < 20
+    assert not TIMED or time.monotonic() - started < 20
 
 
 def test_section_8_07_answers_come_in_order_with_acks_0_between(bootstrap, wire, new_topic):

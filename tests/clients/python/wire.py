@@ -54,7 +54,7 @@ def framed(api, version, correlation_id=1, **values):
 class Wire:
     """One connection."""
 
-    def __init__(self, bootstrap, seconds=20):
+    def __init__(self, bootstrap, seconds=50):
         host, port = bootstrap.rsplit(":", 1)
         self.socket = socket.create_connection((host, int(port)), timeout=seconds)
         self._correlation_id = 0

@@ -1,11 +1,12 @@
 //! Throws mutated bytes at the fuzz targets; the stand-in for libFuzzer on stable Rust.
 //!
 //! ```text
-//! cargo run -p tests --bin fuzz -- --target NAME|all [--seconds N] [--seed N]
+//! cargo run -p tests --bin fuzz -- --target NAME|all [--seconds N | --inputs N] [--seed N]
 //! cargo run -p tests --bin fuzz -- --target NAME --input FILE
 //! cargo run -p tests --bin fuzz -- --target NAME --write-corpus DIRECTORY
 //! ```
 //!
+//! With `--inputs` a run does not depend on the clock: no input fails for being slow.
 //! `--write-corpus` is for libFuzzer, which starts from files.
 //!
 //! The first failing input stands in `fuzz-failure-NAME` in the temporary directory when the
@@ -23,15 +24,22 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tests::fuzz::mutate::Mutator;
 use tests::fuzz::{TARGETS, Target};
 
-/// An input that takes longer than this is a failure.
+/// With `--seconds`, an input that takes longer than this is a failure.
 const INPUT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The target and input that run now, for the report of a panic.
 static CURRENT: Mutex<(&str, Vec<u8>)> = Mutex::new(("", Vec::new()));
 
+/// How long each target is fuzzed.
+#[derive(Clone, Copy)]
+enum Length {
+    Time(Duration),
+    Inputs(u64),
+}
+
 struct Arguments {
     targets: Vec<Target>,
-    seconds: u64,
+    length: Length,
     seed: u64,
     input: Option<String>,
     corpus_directory: Option<String>,
@@ -77,12 +85,17 @@ fn fuzz(target: &Target, arguments: &Arguments) {
     let started = Instant::now();
     let mut runs = 0_u64;
     let mut slowest = Duration::ZERO;
-    while started.elapsed() < Duration::from_secs(arguments.seconds) {
+    while match arguments.length {
+        Length::Time(time) => started.elapsed() < time,
+        Length::Inputs(count) => runs < count,
+    } {
         let input = mutator.mutate();
         let begun = Instant::now();
         run(target, input);
         slowest = slowest.max(begun.elapsed());
-        assert!(slowest < INPUT_TIME_MAX, "{slowest:?} for one input");
+        if let Length::Time(_) = arguments.length {
+            assert!(slowest < INPUT_TIME_MAX, "{slowest:?} for one input");
+        }
         runs += 1;
     }
     say(&format!(
@@ -135,7 +148,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         .unwrap_or_default();
     let mut arguments = Arguments {
         targets: Vec::new(),
-        seconds: 20,
+        length: Length::Time(Duration::from_secs(20)),
         seed: u64::from(clock.subsec_nanos()),
         input: None,
         corpus_directory: None,
@@ -154,7 +167,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
                 let wanted = |target: &&Target| value == "all" || value == target.name;
                 arguments.targets.extend(TARGETS.iter().filter(wanted));
             }
-            "--seconds" => arguments.seconds = number()?,
+            "--seconds" => arguments.length = Length::Time(Duration::from_secs(number()?)),
+            "--inputs" => arguments.length = Length::Inputs(number()?),
             "--seed" => arguments.seed = number()?,
             "--input" => arguments.input = Some(value),
             "--write-corpus" => arguments.corpus_directory = Some(value),

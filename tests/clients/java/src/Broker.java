@@ -73,7 +73,7 @@ final class Broker implements AutoCloseable {
     String topic(int partitions, String... configs) throws Exception {
         String name = fresh("java");
         NewTopic topic = new NewTopic(name, partitions, (short) 1).configs(pairs(configs));
-        admin.createTopics(List.of(topic)).all().get(15, TimeUnit.SECONDS);
+        admin.createTopics(List.of(topic)).all().get(15L * Suite.PATIENCE, TimeUnit.SECONDS);
         awaitTopic(name);
         return name;
     }
@@ -93,7 +93,7 @@ final class Broker implements AutoCloseable {
 
     /** Deletes a topic and makes it again under the same name. */
     void makeAgain(String name, int partitions) throws Exception {
-        admin.deleteTopics(List.of(name)).all().get(15, TimeUnit.SECONDS);
+        admin.deleteTopics(List.of(name)).all().get(15L * Suite.PATIENCE, TimeUnit.SECONDS);
         eventually("topic made again", () -> {
             try {
                 admin.createTopics(List.of(new NewTopic(name, partitions, (short) 1))).all().get();
@@ -151,7 +151,7 @@ final class Broker implements AutoCloseable {
         producer.flush();
         List<RecordMetadata> results = new ArrayList<>();
         for (Future<RecordMetadata> result : sent) {
-            results.add(result.get(15, TimeUnit.SECONDS));
+            results.add(result.get(15L * Suite.PATIENCE, TimeUnit.SECONDS));
         }
         return results;
     }
@@ -201,10 +201,10 @@ final class Broker implements AutoCloseable {
     }
 
     static void eventually(String what, int seconds, Callable<Boolean> condition) throws Exception {
-        long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(seconds);
+        long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(seconds) * Suite.PATIENCE;
         while (!condition.call()) {
             if (System.nanoTime() > deadline) {
-                throw new AssertionError(what + ": not within " + seconds + " s");
+                throw new AssertionError(what + ": not within " + seconds * Suite.PATIENCE + " s");
             }
             Thread.sleep(10);
         }

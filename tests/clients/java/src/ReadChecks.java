@@ -141,7 +141,9 @@ final class ReadChecks {
             consumer.poll(Duration.ofMillis(100));
         }
         double fetches = metric(consumer, "fetch-total") - before;
-        Broker.that(fetches >= 3 && fetches <= 9, fetches + " fetches in 3 s, 500 ms each");
+        double seconds = (System.nanoTime() - start) / 1e9;
+        Broker.that((!Suite.TIMED || fetches >= 3) && fetches <= 3 * seconds,
+            fetches + " fetches in " + seconds + " s, 500 ms each");
         Producer<byte[], byte[]> producer = broker.producer("linger.ms", "0");
         long[] delays = new long[20];
         for (int i = 0; i < delays.length; i++) {
@@ -151,7 +153,8 @@ final class ReadChecks {
             delays[i] = System.nanoTime() - sent;
         }
         java.util.Arrays.sort(delays);
-        Broker.that(delays[10] < 150_000_000L, "median delay " + delays[10] / 1_000 + " µs");
+        Broker.that(!Suite.TIMED || delays[10] < 150_000_000L,
+            "median delay " + delays[10] / 1_000 + " µs");
     }
 
     private static void smallFetches(Broker broker) throws Exception {

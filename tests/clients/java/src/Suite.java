@@ -23,7 +23,13 @@ public final class Suite {
         void run(Broker broker) throws Exception;
     }
 
-    private static final long DEADLINE_SECONDS = 60;
+    /** Upper bounds on time are checked only when the long suite runs one test at a time. */
+    static final boolean TIMED = !System.getenv().getOrDefault("TEST_TIMING", "").isEmpty();
+
+    /** A wait for a condition gets this multiple of its deadline. */
+    static final int PATIENCE = TIMED ? 1 : 4;
+
+    private static final long DEADLINE_SECONDS = 60L * PATIENCE;
 
     private final Map<String, Check> checks = new LinkedHashMap<>();
 

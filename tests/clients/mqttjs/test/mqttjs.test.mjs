@@ -30,7 +30,7 @@ function collect(client) {
   const first = (count) => new Promise((resolve, reject) => {
     if (found.length >= count) return resolve(found)
     const late = () => reject(new Error(`${found.length} of ${count} messages`))
-    const timer = setTimeout(late, 15000)
+    const timer = setTimeout(late, 60000)
     waiting.push({ count, resolve: (all) => { clearTimeout(timer); resolve(all) } })
   })
   return { found, first }
