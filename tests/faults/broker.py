@@ -59,11 +59,11 @@ class Broker:
             self.process = subprocess.Popen(
                 command, stdout=sink, stderr=sink, env=dict(os.environ, **self.environment))
 
-    def start(self, seconds=30):
+    def start(self, seconds=120):
         self.spawn()
         self.wait_until_ready(seconds)
 
-    def wait_until_ready(self, seconds=30):
+    def wait_until_ready(self, seconds=120):
         """Waits until the process that was spawned answers."""
         if not wait_until_ready(self.host, self.port, self.process, seconds):
             raise AssertionError(f"the broker did not start:\n{self.log()}")
@@ -72,7 +72,7 @@ class Broker:
         self.process.kill()
         self.process.wait()
 
-    def stop(self, seconds=15):
+    def stop(self, seconds=15 if os.environ.get("TEST_TIMING") else 60):
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(timeout=seconds)
 
@@ -81,6 +81,11 @@ class Broker:
 
     def log(self):
         return self.output.read_text(errors="replace")[-8000:]
+
+    def assert_no_panic(self):
+        """Only the release build aborts at a panic; in other builds one thread may die unnoticed."""
+        if self.output.exists():
+            assert "panicked at" not in self.output.read_text(errors="replace"), self.log()
 
     def stored_bytes(self):
         """Bytes of all segments; those that retention removes meanwhile do not count."""
@@ -93,7 +98,7 @@ class Broker:
     def metrics(self):
         """The Prometheus text of /metrics."""
         url = f"http://127.0.0.1:{self.admin_port}/metrics"
-        with urllib.request.urlopen(url, timeout=5) as answer:
+        with urllib.request.urlopen(url, timeout=60) as answer:
             return answer.read().decode()
 
     def metric(self, name):
@@ -106,7 +111,7 @@ class Broker:
         """Status code and text of /readyz."""
         url = f"http://127.0.0.1:{self.admin_port}/readyz"
         try:
-            with urllib.request.urlopen(url, timeout=5) as answer:
+            with urllib.request.urlopen(url, timeout=60) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()

@@ -1,5 +1,6 @@
 """Fixtures of the fault tests: a place for data, a broker that is always ended, figures at the end."""
 
+import os
 import random
 import sys
 import pathlib
@@ -18,7 +19,8 @@ from mosquitto import Mosquitto, table  # noqa: E402
 @pytest.fixture
 def seeded(request):
     """The randomness of one test; its seed is in the report of a failure."""
-    seed = int(request.config.getoption("--seed") or random.SystemRandom().randrange(1 << 32))
+    chosen = request.config.getoption("--seed") or os.environ.get("TEST_SEED")
+    seed = int(chosen or random.SystemRandom().randrange(1 << 32))
     print(f"seed {seed}")
     return random.Random(seed)
 
@@ -57,6 +59,7 @@ def start_broker(tmp_path):
     end()
     for broker in made:
         print(broker.log())
+        broker.assert_no_panic()
 
 
 @pytest.fixture
@@ -114,6 +117,8 @@ def mirrored(tmp_path):
     for one in made:
         one.end()
         print(one.gateway.log())
+    for one in made:
+        one.gateway.assert_no_panic()
 
 
 @pytest.fixture

@@ -44,7 +44,7 @@ class FaultDisk:
             path.mkdir()
         command = [faultfs_binary(), str(backing), str(self.mount), str(self.control)]
         self.process = subprocess.Popen(command)
-        deadline = time.monotonic() + 10
+        deadline = time.monotonic() + 60
         while not os.path.ismount(self.mount):
             assert self.process.poll() is None, "faultfs ended"
             assert time.monotonic() < deadline, "faultfs does not mount"

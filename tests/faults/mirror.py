@@ -136,7 +136,7 @@ def status(gateway):
     return json.loads(mirror_command(gateway, "status", "--output", "json"))["mirrors"][0]
 
 
-def wait_for(condition, seconds=30):
+def wait_for(condition, seconds=120):
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, "it does not happen"

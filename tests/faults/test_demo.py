@@ -72,6 +72,7 @@ def read_rows(process, until):
     raise AssertionError(f"it ended: {process.stderr.read()}")
 
 
+@pytest.mark.timed
 def test_everything_arrives_once_though_the_link_is_cut(demo):
     process = demo("--seconds", "9", "--rate", "400", "--output", "json")
     output, errors = process.communicate(timeout=120)

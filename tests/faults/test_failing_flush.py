@@ -26,7 +26,7 @@ def watch_the_end(broker, seconds=30):
 
 
 @pytest.mark.parametrize("fault, path", [
-    ("fsync", "journal/"),
+    pytest.param("fsync", "journal/", marks=pytest.mark.default),
     ("fsync", ".log"),
     ("write", "journal/"),
     ("fsync", ""),

@@ -131,6 +131,7 @@ def is_closed(connection, seconds=5):
         return False
 
 
+@pytest.mark.default
 def test_mutated_requests_of_every_version(request, seeded, honest):
     broker, _ = honest
     each = request.config.getoption("--frames") or 300

@@ -5,6 +5,7 @@ import pytest
 from workload import Workload, judge, read_all
 
 
+@pytest.mark.default
 @pytest.mark.parametrize("shards", [1, 2])
 def test_kill_under_load_keeps_every_acknowledged_record_once(
         request, seeded, start_broker, shards):

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import time
 
+import pytest
 from broker import sluice_binary
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -21,6 +22,7 @@ def produce_and_look(broker, printed):
     return b"new\n" in printed.read_bytes()
 
 
+@pytest.mark.default
 def test_a_reader_behind_a_lost_tail_goes_on_at_the_end(start_broker, tmp_path):
     """Goal: nothing is printed again. Method: kill -9 right after records that were not flushed."""
     broker = start_broker()

@@ -84,7 +84,7 @@ def consume(broker, expected):
     assert len(seen) == TOPICS * PARTITIONS and set(seen.values()) == {expected}
 
 
-@pytest.mark.parametrize("ending", ["stop", "kill"])
+@pytest.mark.parametrize("ending", ["stop", pytest.param("kill", marks=pytest.mark.default)])
 def test_ten_thousand_partitions_stay_inside_the_memory_limit(start_broker, ending):
     broker = start_broker(flags=FLAGS)
     admin = create(broker)

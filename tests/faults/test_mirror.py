@@ -17,7 +17,7 @@ from workload import Workload
 AT_THE_KILL = ("hold", "drop", "part", "pass")
 
 
-@pytest.mark.parametrize("kind", ["kafka", "sluice"])
+@pytest.mark.parametrize("kind", ["kafka", pytest.param("sluice", marks=pytest.mark.default)])
 def test_everything_arrives_once_though_the_gateway_dies_between_send_and_acknowledgement(
         mirrored, kind, seeded, request):
     kills = request.config.getoption("--kills") or 100

@@ -11,7 +11,7 @@ from mirror import create_topic, delete_topic, read_messages, status, wait_for
 from workload import PARTITIONS
 
 
-@pytest.mark.parametrize("kind", ["kafka", "sluice"])
+@pytest.mark.parametrize("kind", ["kafka", pytest.param("sluice", marks=pytest.mark.default)])
 def test_every_command_arrives_once_though_the_gateway_dies(mirrored, kind, seeded, request):
     kills = request.config.getoption("--kills") or 20
     pair = mirrored(kind, **KEYS)

@@ -2,6 +2,7 @@
 
 import time
 
+import pytest
 from mirror import create_topic, judge_mirror, log_starts, wait_for, wait_until_mirrored
 from workload import PARTITIONS, Workload
 
@@ -19,6 +20,7 @@ def watch_starts(gateway, until):
         time.sleep(0.3)
 
 
+@pytest.mark.timed
 def test_what_was_mirrored_stays_for_its_time_and_then_goes(mirrored):
     pair = mirrored("sluice", relay=True, flags=SMALL,
                     **{"keep.after.mirrored.ms": KEEP_SECONDS * 1000})

@@ -47,6 +47,7 @@ def produce(broker, topic, value):
     assert producer.flush(20) == 0 and not failed, failed
 
 
+@pytest.mark.timed
 def test_lookups_without_an_answer_keep_neither_records_nor_the_stop_waiting(
         start_broker, tmp_path, silent_server):
     server, prefix = silent_server

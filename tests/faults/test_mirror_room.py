@@ -45,6 +45,7 @@ def produce_once(gateway, value):
     return told[0], time.monotonic() - since
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("shape", list(SHAPES))
 def test_appends_go_on_when_the_budget_is_used_up_and_what_goes_is_announced(mirrored, shape):
     flags, sizes = SHAPES[shape]
@@ -79,6 +80,7 @@ def test_appends_go_on_when_the_budget_is_used_up_and_what_goes_is_announced(mir
     assert mirrored_to["lag_bytes"] == 0
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("kind", ["kafka", "sluice"])
 def test_appends_are_refused_when_the_budget_is_used_up_and_everything_arrives(mirrored, kind):
     pair = mirrored(kind, relay=True, flags=BUDGET, **{"when.full": "reject"})

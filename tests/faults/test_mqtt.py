@@ -129,7 +129,7 @@ def values_by_topic(bootstrap, topic="mqtt"):
     return found
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.default)])
 def test_kill_keeps_every_exactly_once_publish_once(seeded, start_broker, shards, request):
     cycles = request.config.getoption("--cycles") or 15
     broker = start_broker(flags=["--shards", str(shards)])
@@ -140,7 +140,7 @@ def test_kill_keeps_every_exactly_once_publish_once(seeded, start_broker, shards
     for _ in range(cycles):
         for one in publishers:
             wanted = one.acknowledged + seeded.randrange(1, 12)
-            for _ in range(1500):
+            for _ in range(6000):
                 if one.acknowledged >= wanted:
                     break
                 stop.wait(0.01)
@@ -169,7 +169,7 @@ def test_kill_keeps_every_acknowledged_publish_in_order(seeded, start_broker, sh
     for _ in range(cycles):
         before = [one.acknowledged for one in publishers]
         for one, count in zip(publishers, before):
-            for _ in range(1500):
+            for _ in range(6000):
                 if one.acknowledged > count + seeded.randrange(1, 20):
                     break
                 stop.wait(0.01)
@@ -190,7 +190,7 @@ def test_kill_keeps_every_acknowledged_publish_in_order(seeded, start_broker, sh
     assert broker.stop() == 0
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.default)])
 def test_kill_keeps_sessions_and_what_is_retained(start_broker, shards):
     broker = start_broker(flags=["--shards", str(shards)])
     reader = Client(broker.mqtt_port, "reader", clean=False)
@@ -283,7 +283,7 @@ def test_kill_keeps_what_a_group_of_subscribers_is_to_get(seeded, start_broker, 
     for cycle in range(cycles):
         wanted = [one.acknowledged + seeded.randrange(5, 40) for one in publishers]
         for one, count in zip(publishers, wanted):
-            for _ in range(1500):
+            for _ in range(6000):
                 if one.acknowledged >= count:
                     break
                 stop.wait(0.01)

@@ -93,6 +93,7 @@ def test_a_changed_file_holds_at_once_and_a_broken_one_never(start_broker, passw
     assert "passwords: line 1: the password is not hashed" in broker.log()
 
 
+@pytest.mark.timed
 def test_guessing_does_not_keep_others_waiting(start_broker, passwords):
     """Hashes of guesses run beside the shard: who is connected is served meanwhile."""
     slow = subprocess.run(

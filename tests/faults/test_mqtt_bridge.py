@@ -295,6 +295,7 @@ def test_a_wrong_password_is_told_in_status_and_log(tmp_path, make_mosquitto, br
     assert broker.stop() == 0
 
 
+@pytest.mark.timed
 def test_a_broker_that_cannot_be_reached_disturbs_neither_start_nor_stop(bridged):
     port = free_port()
     began = time.monotonic()

@@ -2,6 +2,7 @@
 
 import threading
 
+import pytest
 from test_mqtt import ExactPublisher, Publisher, values_by_key
 
 
@@ -22,6 +23,7 @@ def cut_power_under(publishers, broker, disk, seeded, cycles):
         broker.start()
 
 
+@pytest.mark.default
 def test_power_cuts_keep_qos_1_at_least_once_and_qos_2_exactly_once(
         request, seeded, start_broker, loop_disk):
     cycles = request.config.getoption("--cycles") or 10

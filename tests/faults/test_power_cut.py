@@ -8,6 +8,7 @@ import pytest
 from workload import Workload, judge, read_all
 
 
+@pytest.mark.default
 def test_power_cut_under_load_keeps_every_acknowledged_record_once(
         request, seeded, start_broker, loop_disk):
     cycles = request.config.getoption("--cycles") or 30
@@ -41,6 +42,7 @@ def flags_of_journal(broker):
                 yield next(int(line.split()[1], 8) for line in lines if line.startswith("flags:"))
 
 
+@pytest.mark.default
 @pytest.mark.parametrize("has_journal, expected", [(True, os.O_DSYNC), (False, os.O_SYNC)])
 def test_the_flush_follows_the_journal_of_the_file_system(
         start_broker, loop_disk, has_journal, expected):

@@ -69,6 +69,7 @@ def fetch(broker, offset, topic=TOPIC):
     return answer.responses[0].partitions[0]
 
 
+@pytest.mark.default
 def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
     broker = start_broker(flags=FLAGS)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})

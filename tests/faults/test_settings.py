@@ -120,6 +120,7 @@ def test_clients_hear_the_settings_that_are_in_force(start_broker):
     assert {name: told[name].value for name in expected} == expected
 
 
+@pytest.mark.default
 def test_a_relaxed_flush_of_the_broker_does_not_reach_its_own_topics(start_broker):
     broker = start_broker(flags=("--shards", "1"))
     admin = AdminClient(client(broker))

@@ -130,6 +130,7 @@ def values(broker, topic, partition):
     return found
 
 
+@pytest.mark.default
 def test_records_whose_journal_is_gone_are_one_line_and_code_2(start_broker, tmp_path):
     broker = start_broker(flags=["--shards", "2"])
     producer = Producer({"bootstrap.servers": broker.bootstrap})

@@ -96,6 +96,7 @@ def take_all_memory(broker):
         yield wires
 
 
+@pytest.mark.timed
 def test_a_client_that_reads_nothing_keeps_metadata_of_nobody_and_fetches_for_a_while(start_broker):
     broker = start_filled(start_broker)
     began = time.monotonic()
@@ -115,6 +116,7 @@ def test_a_client_that_reads_nothing_keeps_metadata_of_nobody_and_fetches_for_a_
     assert broker.stop() == 0
 
 
+@pytest.mark.timed
 def test_a_client_that_reads_nothing_is_closed_also_when_nobody_waits(start_broker):
     broker = start_filled(start_broker)
     with ask_and_read_nothing(broker, UNCROWDED_FETCHES):

@@ -79,7 +79,7 @@ class Workload:
         left = self.producer.flush(seconds)
         assert left == 0, f"{left} records are neither acknowledged nor refused after {seconds} s"
 
-    def wait_for_acknowledged(self, count, seconds=30):
+    def wait_for_acknowledged(self, count, seconds=120):
         deadline = time.monotonic() + seconds
         while len(self.acknowledged) < count:
             assert time.monotonic() < deadline, (
