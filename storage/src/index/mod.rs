@@ -3,7 +3,7 @@
 //! What it is        two sorted lists with one entry about every 4 KiB of log, the same in memory,
 //!                   in the files and for active and closed segments; entries are Kafka's.
 //! What it is not    exact: a lookup gives the place from which to walk the batch headers forward.
-//! Layout            docs/formats/index.md.
+//! Layout            docs/formats/segment-index.md.
 //! Invariants        1. entries strictly rise in offset and position (time: timestamp, and offset
 //!                   never falls).
 //!                   2. a time entry's offset is that of an indexed or later batch.

@@ -6,7 +6,7 @@
 //!                   second has the first.
 //!                   2. what the files do not cover is walked, so the result covers the log to its
 //!                   end.
-//! Source            docs/formats/index.md.
+//! Source            docs/formats/segment-index.md.
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, OpenMode, Resize};

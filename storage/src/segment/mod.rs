@@ -4,7 +4,7 @@
 //!                   of the owner.
 //! What it is not    a log: which segment holds an offset, and what is not yet in any segment, the
 //!                   partition log knows.
-//! Layout            docs/formats/segment.md, docs/formats/index.md.
+//! Layout            docs/formats/segment.md, docs/formats/segment-index.md.
 //! Invariants        1. bytes before `end_position` are whole batches with rising offsets. 2.
 //!                   `durable_position <= end_position`.
 //!                   3. after a failed sync nothing is ever written or synced again through this
