@@ -1,0 +1,104 @@
+//! The reference tables of the manual, generated from the code.
+//!
+//! Each table lies between two marker comments in its page. A test fails when the page differs;
+//! with `UPDATE_DOCS=1` it rewrites the table instead.
+
+use std::fs;
+
+use kafka_lite::api::ApiKey;
+
+use crate::{metrics, read, root};
+
+const COMMAND: &str = "UPDATE_DOCS=1 cargo test -p tests --test documents";
+
+/// Headings of the metrics page with their name prefixes. The longest matching prefix wins.
+const METRIC_SECTIONS: [(&str, &[&str]); 6] = [
+    ("Broker", &["sluice_"]),
+    ("Memory", &["sluice_memory_", "sluice_resident_"]),
+    (
+        "Disk and storage",
+        &["sluice_disk_", "sluice_journal_", "sluice_storage_"],
+    ),
+    ("MQTT", &["sluice_mqtt_"]),
+    ("Mirror", &["sluice_mirror_"]),
+    ("Downlink", &["sluice_mirror_downlink_"]),
+];
+
+fn keep_current(page: &str, name: &str, lines: &[String]) {
+    let begin = format!("<!-- begin generated: {name} -->\n");
+    let end = format!("<!-- end generated: {name} -->\n");
+    let text = read(page);
+    let (before, rest) = text.split_once(&begin).expect(&begin);
+    let (found, after) = rest.split_once(&end).expect(&end);
+    let wanted = format!("\n{}\n\n", lines.join("\n").trim());
+    if found == wanted {
+        return;
+    }
+    let difference = wanted
+        .lines()
+        .zip(found.lines())
+        .find(|(left, right)| left != right);
+    assert!(
+        std::env::var_os("UPDATE_DOCS").is_some(),
+        "{page} is out of date; run `{COMMAND}`\nfirst difference (code, page): {difference:?}"
+    );
+    // The other tests read this page meanwhile, so replace it atomically.
+    let temporary = root().join(format!("{page}.new"));
+    fs::write(&temporary, format!("{before}{begin}{wanted}{end}{after}")).expect(page);
+    fs::rename(temporary, root().join(page)).expect(page);
+}
+
+fn row(cells: &[&str]) -> String {
+    let cells: Vec<String> = cells.iter().map(|cell| cell.replace('|', "\\|")).collect();
+    format!("| {} |", cells.join(" | "))
+}
+
+fn header(titles: &[&str]) -> [String; 2] {
+    [row(titles), format!("|{}", "---|".repeat(titles.len()))]
+}
+
+#[test]
+fn the_table_of_kafka_apis_is_current() {
+    let mut lines = header(&["Key", "API", "Versions"]).to_vec();
+    for key in ApiKey::ALL {
+        let api = key.table();
+        let range = if api.first_accepted == api.last {
+            api.last.to_string()
+        } else {
+            format!("{}–{}", api.first_accepted, api.last)
+        };
+        let versions = if api.first_advertised == api.first_accepted {
+            range
+        } else {
+            format!("{range} (advertised from {})", api.first_advertised)
+        };
+        lines.push(row(&[&key.code().to_string(), key.name(), &versions]));
+    }
+    keep_current("docs/compatibility.md", "apis", &lines);
+}
+
+fn section_of(metric: &str) -> Option<&'static str> {
+    METRIC_SECTIONS
+        .iter()
+        .flat_map(|(title, prefixes)| prefixes.iter().map(move |prefix| (*title, *prefix)))
+        .filter(|(_, prefix)| metric.starts_with(prefix))
+        .max_by_key(|(_, prefix)| prefix.len())
+        .map(|(title, _)| title)
+}
+
+#[test]
+fn the_list_of_metrics_is_current() {
+    let all = metrics::declared();
+    let mut lines = Vec::new();
+    for (title, _) in METRIC_SECTIONS {
+        lines.push(format!("\n## {title}\n"));
+        lines.extend(header(&["Metric", "Type", "Meaning"]));
+        for (name, metric) in &all {
+            if section_of(name) == Some(title) {
+                let kind = metric.kind.to_lowercase();
+                lines.push(row(&[&format!("`{name}`"), &kind, &metric.help]));
+            }
+        }
+    }
+    keep_current("docs/metrics.md", "metrics", &lines);
+}
