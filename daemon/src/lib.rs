@@ -8,18 +8,19 @@
 //! Reading order     `main.rs`, then [`command::start`], [`shard`], [`connection`], [`handlers`],
 //!                   [`io`].
 
-pub mod admin;
+mod acceptor;
+mod admin;
 pub mod client;
 pub mod command;
 pub mod config;
-pub mod connection;
+pub mod config_check;
 mod controller;
 pub mod data_directory;
-mod group_service;
-pub mod handlers;
+pub mod frame_pool;
 mod health;
 mod housekeeping;
 pub mod io;
+mod kafka_server;
 pub mod limits;
 pub mod log;
 pub mod metrics;
@@ -30,6 +31,8 @@ mod own_append;
 mod partition;
 pub mod shard;
 mod shard_state;
+mod shard_thread;
+pub mod start;
 mod storage_metrics;
 pub mod sys;
 

@@ -14,37 +14,39 @@ use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{LaneStatus, LinkState, MirrorStatus};
 use serde_json::{Value, json};
 
-use super::{Control, NoAnswer};
+use super::Admin;
 use crate::mirror_service::metrics::{lag_records, lag_seconds, last_success_seconds};
-use crate::mirror_service::{MirrorReport, write_paused};
+use crate::mirror_service::{MirrorReport, MirrorService, write_paused};
+use crate::shard::control::{Control, NoAnswer};
 
 /// What one shard says of a mirror.
 type Part = (MirrorReport, i64);
 
 /// Everything about all mirrors.
-pub(super) async fn status(State(control): State<Arc<Control>>) -> Response {
-    match collect(&control).await {
+pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
+    match collect(&admin.control).await {
         Ok(mirrors) => axum_json(&json!({ "mirrors": mirrors })),
         Err(no_answer) => failed(&no_answer),
     }
 }
 
 /// Stops a mirror.
-pub(super) async fn pause(control: State<Arc<Control>>, name: Path<String>) -> Response {
-    set_paused(control, name, true).await
+pub(super) async fn pause(admin: State<Arc<Admin>>, name: Path<String>) -> Response {
+    set_paused(admin, name, true).await
 }
 
 /// Lets a mirror go on.
-pub(super) async fn resume(control: State<Arc<Control>>, name: Path<String>) -> Response {
-    set_paused(control, name, false).await
+pub(super) async fn resume(admin: State<Arc<Admin>>, name: Path<String>) -> Response {
+    set_paused(admin, name, false).await
 }
 
 async fn set_paused(
-    State(control): State<Arc<Control>>,
+    State(admin): State<Arc<Admin>>,
     Path(name): Path<String>,
     is_paused: bool,
 ) -> Response {
     let to_write = name.clone();
+    let control = &admin.control;
     let written = control.ask_later(0, move |shard, answer| {
         let shard = Rc::clone(shard);
         drop(monoio::spawn(async move {
@@ -73,7 +75,9 @@ async fn set_paused(
     for shard in control.shards() {
         let name = name.clone();
         let told = control.ask(shard, move |shard| {
-            shard.state().mirrors().set_paused(&name, is_paused)
+            shard
+                .service::<MirrorService>()
+                .set_paused(&name, is_paused)
         });
         if let Err(no_answer) = told.await {
             return failed(&no_answer);
@@ -88,7 +92,7 @@ async fn collect(control: &Control) -> Result<Vec<Value>, NoAnswer> {
     for shard in control.shards() {
         let parts = control
             .ask(shard, |shard| {
-                let mirrors = shard.state().mirrors();
+                let mirrors = shard.service::<MirrorService>();
                 (
                     mirrors.reports(),
                     mirrors.downlink_status(),

@@ -11,19 +11,21 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use super::Admin;
 use super::mirrors::{axum_json, failed};
-use super::{Control, NoAnswer};
 use crate::limits::{MQTT_STATUS_CLIENTS_MAX, MQTT_STATUS_SHARES_MAX};
 use crate::mqtt_bridge::BridgeStatus;
+use crate::mqtt_server::MqttService;
 use crate::mqtt_server::metrics::Totals;
 use crate::mqtt_server::shares::ShareStatus;
 use crate::mqtt_server::status::{ClientStatus, MqttStatus};
 use crate::shard::ShardId;
+use crate::shard::control::{Control, NoAnswer};
 
 /// Everything about the listener.
-pub(super) async fn status(State(control): State<Arc<Control>>) -> Response {
-    match collect(&control).await {
-        Ok(parts) => axum_json(&status_json(parts, &control)),
+pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
+    match collect(&admin.control).await {
+        Ok(parts) => axum_json(&status_json(parts, &admin)),
         Err(no_answer) => failed(&no_answer),
     }
 }
@@ -35,7 +37,9 @@ async fn collect(control: &Control) -> Result<Vec<(ShardId, MqttStatus)>, NoAnsw
     for shard in control.shards() {
         let part = control
             .ask(shard, move |shard| {
-                shard.state().mqtt().status(shard, clients, shares)
+                shard
+                    .service::<MqttService>()
+                    .status(shard, clients, shares)
             })
             .await?;
         clients -= part.clients.len().min(clients);
@@ -45,7 +49,7 @@ async fn collect(control: &Control) -> Result<Vec<(ShardId, MqttStatus)>, NoAnsw
     Ok(parts)
 }
 
-fn status_json(parts: Vec<(ShardId, MqttStatus)>, control: &Control) -> Value {
+fn status_json(parts: Vec<(ShardId, MqttStatus)>, admin: &Admin) -> Value {
     let all = || parts.iter().map(|(_, part)| part);
     let total = |of: fn(&Totals) -> u64| -> u64 { all().map(|part| of(&part.totals)).sum() };
     let sum = |of: fn(&MqttStatus) -> usize| -> usize { all().map(of).sum() };
@@ -72,7 +76,7 @@ fn status_json(parts: Vec<(ShardId, MqttStatus)>, control: &Control) -> Value {
     let shares = all().flat_map(|part| part.shares.iter().map(share_json));
     let shares: Vec<Value> = shares.collect();
     let shares_left_out = sum(|part| part.share_count).saturating_sub(shares.len());
-    let bridges = control.bridges().iter();
+    let bridges = admin.bridges.iter();
     let bridges: Vec<Value> = bridges.map(|one| bridge_json(&one.status())).collect();
     json!({
         "connections": connections,

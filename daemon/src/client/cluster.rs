@@ -15,10 +15,10 @@ use kafka_lite::api::metadata::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 
-use super::address::Address;
 use super::connection::Connection;
 use super::error::{ClientError, check};
 use super::limits::{CREATION_TIMEOUT, REQUEST_TIMEOUT, SEARCH_PAUSE, SEARCH_TIMEOUT};
+use crate::config::address::Address;
 
 /// Last version of FindCoordinator that asks for one key.
 const FIND_COORDINATOR_VERSION: i16 = 3;

@@ -19,9 +19,9 @@ use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::decode_response_header;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::address::Address;
 use super::error::{ClientError, check, system_words};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
+use crate::config::address::Address;
 
 /// The name that we give ourselves.
 const CLIENT_ID: &str = "sluice";
@@ -360,12 +360,11 @@ fn read_exact(stream: &mut TcpStream, buffer: &mut [u8], deadline: Instant) -> i
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::io::Write;
+    use std::net::{TcpListener, TcpStream};
     use std::time::{Duration, Instant};
 
     use super::{Address, Connection, read_exact};
-    use std::io::Write;
-    use std::net::TcpStream;
 
     #[test]
     fn a_closed_port_is_named_with_what_to_do() {

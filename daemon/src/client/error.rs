@@ -11,7 +11,7 @@ use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::error_code::ErrorCode;
 use thiserror::Error;
 
-use super::address::Address;
+use crate::config::address::Address;
 
 /// Why an operation did not succeed.
 #[derive(Debug, Error)]

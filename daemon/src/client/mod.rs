@@ -11,7 +11,6 @@
 //! Reading order     [`Cluster`], [`Connection`], then [`offsets`], [`fetch`], [`produce`],
 //!                   [`member`].
 
-pub mod address;
 pub mod cluster;
 pub mod committed;
 pub mod connection;
@@ -24,7 +23,7 @@ pub mod offsets;
 pub use kafka_lite::partitioner;
 pub mod produce;
 
-pub use address::Address;
+pub use crate::config::address::Address;
 pub use cluster::{Broker, Cluster, Partition, Topic};
 pub use connection::{Answer, Connection};
 pub use error::ClientError;

@@ -8,7 +8,6 @@
 mod admin_client;
 pub mod client;
 pub mod cluster;
-pub mod config_check;
 pub mod consume;
 pub mod demo;
 mod escape;
@@ -20,7 +19,6 @@ mod output;
 pub mod produce;
 mod progress;
 mod secret;
-pub mod start;
 mod time;
 pub mod topic;
 

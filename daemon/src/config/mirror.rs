@@ -417,7 +417,7 @@ pub(crate) fn name(value: &str) -> Result<String, Option<String>> {
 }
 
 fn address(value: &str) -> Result<Address, Option<String>> {
-    let parsed: crate::client::Address = value.parse().map_err(Some)?;
+    let parsed: super::address::Address = value.parse().map_err(Some)?;
     Ok(Address {
         host: parsed.host,
         port: parsed.port,

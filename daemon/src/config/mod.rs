@@ -6,6 +6,7 @@
 //!                   against them.
 //! Reading order     [`keys`], then [`load`] and [`environment`], then [`check`] and [`memory`].
 
+pub mod address;
 pub mod check;
 pub mod downlink;
 pub mod environment;
@@ -16,6 +17,8 @@ pub mod memory;
 pub mod mirror;
 pub mod mqtt_bridge;
 pub mod passwords;
+pub mod plan;
+pub(crate) mod security;
 mod tables;
 pub mod tls_files;
 

@@ -11,6 +11,7 @@
 
 mod compaction;
 mod cursors;
+mod holds;
 mod retention;
 mod room;
 mod scrub;
@@ -70,7 +71,7 @@ impl Bounds {
         Self {
             log_start_offset: partition.log().log_start_offset(),
             high_watermark: partition.high_watermark(),
-            hold_from: shard.state().mirrors().hold_from(shard, partition),
+            hold_from: holds::hold_from(shard, partition),
         }
     }
 }

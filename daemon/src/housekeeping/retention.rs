@@ -26,6 +26,7 @@ use storage::segment::{ClosedSegment, FileKind, file_path};
 use storage::{ChangeError, DiskError, LogKey, SegmentFacts, join_parts};
 use tracing::{error, info, warn};
 
+use super::holds;
 use super::{Bounds, is_kept_whole, is_sound, log_facts, wall_clock};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
@@ -271,9 +272,8 @@ impl Keeper {
         for _ in 0..2 {
             let segments = self.dated_segments(partition, &rules, rolled).await;
             rolled = segments.active;
-            let mirrors = self.shard.state().mirrors();
             let facts = LogFacts {
-                hold_from: mirrors.keep_from(&self.shard, partition),
+                hold_from: holds::keep_from(&self.shard, partition),
                 ..log_facts(Bounds::of(&self.shard, partition), &segments)
             };
             let plan = plan_retention(&facts, &rules, wall_clock(&self.shard));

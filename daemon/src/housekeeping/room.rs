@@ -19,10 +19,10 @@ use storage::room::{BudgetLog, BudgetPlan, Unmirrored, plan_room};
 use storage::{ChangeError, SegmentFacts};
 use tracing::warn;
 
+use super::holds;
 use super::{Bounds, is_kept_whole, is_sound, log_facts};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{HOUSEKEEPING_INTERVAL, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL};
-use crate::mirror_service::MirrorService;
 use crate::partition::Partition;
 use crate::shard::notify::Notify;
 use crate::shard::{CallAnswer, Shard, ShardId};
@@ -311,7 +311,7 @@ fn candidates(shard: &Rc<Shard>) -> Vec<Candidate> {
         delete: partition.config().cleanup_policy.is_delete
             && !is_kept_whole(partition)
             && is_sound(partition),
-        unmirrored: MirrorService::unmirrored(shard, partition),
+        unmirrored: holds::when_full(shard, partition),
     };
     partitions.iter().map(candidate).collect()
 }
@@ -343,7 +343,7 @@ async fn remove(
     gone: &mut Gone,
 ) -> Result<(), ChangeError> {
     if let Some(start) = removal.log_start_offset {
-        let hold_from = shard.state().mirrors().hold_from(shard, partition);
+        let hold_from = holds::hold_from(shard, partition);
         let before = partition.log().log_start_offset();
         let unmirrored = start.saturating_sub(hold_from.unwrap_or(start).max(before));
         let count = |offsets: i64| u64::try_from(offsets).unwrap_or(0);

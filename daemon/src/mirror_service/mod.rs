@@ -13,7 +13,6 @@ mod downlink;
 mod lookup;
 pub(crate) mod metrics;
 mod runner;
-pub(crate) mod security;
 pub(crate) mod state;
 mod stream;
 
@@ -21,7 +20,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use kafka_lite::catalog::{MIRROR_TOPIC, is_internal};
+use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
     Cursor, Downlink, Found, LaneKey, Marks, Mirror, MirrorStatus, Options, Progress, Site,
@@ -34,14 +33,15 @@ use self::connection::Host;
 use self::downlink::DownlinkRunner;
 use self::lookup::Lookups;
 use self::runner::Runner;
-use self::security::Security;
-use self::state::StateRecord;
+use self::state::{MirrorState, StateRecord};
 use crate::config::downlink::topics_of;
 use crate::config::mirror::MirrorConfig;
+use crate::config::security::Security;
 use crate::controller;
 use crate::limits::MIRROR_STATE_RETRY;
 use crate::partition::Partition;
 use crate::shard::notify::Notify;
+use crate::shard::service::{Loading, RetentionHold, Service};
 use crate::shard::{Shard, ShardId};
 
 /// Value of a control record of a paused mirror, and of one that runs.
@@ -72,11 +72,76 @@ pub(crate) struct MirrorService {
     /// Bytes of the month by mirror, as this shard had written them down.
     usages: RefCell<BTreeMap<String, Usage>>,
     catalog_changed: Notify,
+    /// The progress of all mirrors, on the shard that owns its partition.
+    state: MirrorState,
+}
+
+impl Service for MirrorService {
+    fn start(&self, shard: &Rc<Shard>) {
+        drop(monoio::spawn(Self::run(Rc::clone(shard))));
+    }
+
+    fn handle_partition_opened(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+    ) -> Option<Loading> {
+        if &**partition.topic() == MIRROR_TOPIC {
+            drop(monoio::spawn(MirrorState::load(
+                Rc::clone(shard),
+                Rc::clone(partition),
+            )));
+        }
+        None
+    }
+
+    /// A downlink creates its topic again once it sees that the partitions are gone.
+    fn handle_topic_deleted(&self, _shard: &Rc<Shard>, _topic: &Topic) {
+        self.catalog_changed.notify();
+    }
+
+    fn handle_catalog_changed(&self) {
+        self.catalog_changed.notify();
+    }
+
+    fn retention_hold(&self) -> Option<&dyn RetentionHold> {
+        Some(self)
+    }
+}
+
+impl RetentionHold for MirrorService {
+    fn hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
+        self.first_held(shard, partition, Runner::hold_from)
+    }
+
+    /// What was mirrored stays for a while.
+    fn keep_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
+        self.first_held(shard, partition, Runner::keep_from)
+    }
+
+    fn when_full(&self, shard: &Shard, partition: &Partition) -> Unmirrored {
+        let configs = shard.config().mirrors.iter();
+        let mut brought = configs.clone().flat_map(|config| &config.brought);
+        if brought.any(|topics| topics.centre_of(partition.topic()).is_some()) {
+            // The last records that came are the downlink's cursor.
+            return Unmirrored::Stays;
+        }
+        let wanted = configs.filter_map(|config| {
+            let priority = config.priority_of(partition.topic())?;
+            Some(config.drops_oldest.then_some(priority))
+        });
+        // One that keeps them decides for all, and so does the one to which they matter most.
+        let all: Option<Vec<u8>> = wanted.collect();
+        match all.map(|all| all.into_iter().min().unwrap_or(u8::MAX)) {
+            Some(priority) => Unmirrored::Goes { priority },
+            None => Unmirrored::Stays,
+        }
+    }
 }
 
 impl MirrorService {
     /// Starts the mirrors, then follows the catalog, for ever.
-    pub(crate) async fn run(shard: Rc<Shard>) {
+    async fn run(shard: Rc<Shard>) {
         if shard.config().mirrors.is_empty() {
             return;
         }
@@ -84,7 +149,7 @@ impl MirrorService {
             Ok(lookups) => lookups,
             Err(error) => return error!(%error, "no mirror starts"),
         };
-        let service = Rc::clone(shard.state().mirrors());
+        let service = Rc::clone(shard.service::<Self>());
         let records = load(&shard).await;
         let paused = service.take_records(shard.id(), &records);
         for config in &shard.config().mirrors {
@@ -307,22 +372,6 @@ impl MirrorService {
         taken
     }
 
-    /// The catalog has changed: there may be new partitions.
-    pub(crate) fn handle_catalog(&self) {
-        self.catalog_changed.notify();
-    }
-
-    /// First offset of a partition that must stay for a mirror.
-    pub(crate) fn hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
-        self.first_held(shard, partition, Runner::hold_from)
-    }
-
-    /// First offset of a partition that retention must leave for a mirror: what was mirrored stays
-    /// for a while.
-    pub(crate) fn keep_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
-        self.first_held(shard, partition, Runner::keep_from)
-    }
-
     fn first_held(
         &self,
         shard: &Shard,
@@ -356,26 +405,6 @@ impl MirrorService {
         let downlinks = self.downlinks.borrow();
         let held = downlinks.iter().filter_map(|one| one.hold_from(key)).min();
         Some(held.unwrap_or_else(|| partition.log().log_start_offset()))
-    }
-
-    /// What becomes of unmirrored records of a partition when nothing else is left to make room.
-    pub(crate) fn unmirrored(shard: &Shard, partition: &Partition) -> Unmirrored {
-        let configs = shard.config().mirrors.iter();
-        let mut brought = configs.clone().flat_map(|config| &config.brought);
-        if brought.any(|topics| topics.centre_of(partition.topic()).is_some()) {
-            // The last records that came are the downlink's cursor.
-            return Unmirrored::Stays;
-        }
-        let wanted = configs.filter_map(|config| {
-            let priority = config.priority_of(partition.topic())?;
-            Some(config.drops_oldest.then_some(priority))
-        });
-        // One that keeps them decides for all, and so does the one to which they matter most.
-        let all: Option<Vec<u8>> = wanted.collect();
-        match all.map(|all| all.into_iter().min().unwrap_or(u8::MAX)) {
-            Some(priority) => Unmirrored::Goes { priority },
-            None => Unmirrored::Stays,
-        }
     }
 
     /// What there is to say of every mirror of this shard.
@@ -460,7 +489,7 @@ async fn load(shard: &Rc<Shard>) -> Vec<StateRecord> {
             .call_with(owner, |there, answer| {
                 let there = Rc::clone(there);
                 drop(monoio::spawn(async move {
-                    let records = there.state().mirror_state().snapshot().await;
+                    let records = there.service::<MirrorService>().state.snapshot().await;
                     answer.send(&there, records);
                 }));
             })
@@ -475,7 +504,7 @@ async fn cursor_of(shard: &Rc<Shard>, key: &StateKey) -> Option<Cursor> {
     let owner = controller::place(shard, catalog.topic(MIRROR_TOPIC)?, 0)?;
     let key = key.encode();
     let value = shard.call_with(owner, move |there, answer| {
-        answer.send(there, there.state().mirror_state().value(&key));
+        answer.send(there, there.service::<MirrorService>().state.value(&key));
     });
     let cursor = Cursor::decode(&value.await?);
     let cursor = cursor.inspect_err(|error| warn!(%error, "a cursor of a downlink cannot be read"));
@@ -490,7 +519,7 @@ async fn keep_found(shard: &Rc<Shard>, key: Vec<u8>, found: Found) -> Option<Vec
     let first = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            let state = there.state().mirror_state();
+            let state = &there.service::<MirrorService>().state;
             let first = state.keep_found(&there, key, &found).await;
             answer.send(&there, first);
         }));

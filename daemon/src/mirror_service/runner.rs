@@ -25,6 +25,7 @@ use super::lookup::Lookups;
 use crate::config::mirror::MirrorConfig;
 use crate::controller;
 use crate::limits::{MIRROR_WATCH_PAUSE, WALL_CLOCK_PLAUSIBLE_MS};
+use crate::mirror_service::MirrorService;
 use crate::own_append;
 use crate::partition::{Partition, ReadSignal};
 use crate::shard::Shard;
@@ -388,7 +389,7 @@ pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>)
         .call_with(owner, move |there, answer| {
             let there = Rc::clone(there);
             drop(monoio::spawn(async move {
-                let state = there.state().mirror_state();
+                let state = &there.service::<MirrorService>().state;
                 let is_durable = state.write(&there, key, value).await;
                 answer.send(&there, is_durable);
             }));

@@ -13,6 +13,7 @@ use storage::join_parts;
 use tracing::warn;
 
 use crate::limits::MIRROR_STATE_READ_BYTES;
+use crate::mirror_service::MirrorService;
 use crate::own_append;
 use crate::partition::Partition;
 use crate::shard::Shard;
@@ -33,7 +34,7 @@ pub(crate) struct MirrorState {
 impl MirrorState {
     /// Takes the partition over: replays it, then answers.
     pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
-        let state = shard.state().mirror_state();
+        let state = &shard.service::<MirrorService>().state;
         if let Err(reason) = state.replay(&partition).await {
             warn!(
                 reason,

@@ -19,8 +19,8 @@ use rumqttc::{
 };
 
 use crate::config::mqtt_bridge::BridgeConfig;
+use crate::config::security::{read_password, tls};
 use crate::limits::MQTT_BRIDGE_CONNECT_SECONDS;
-use crate::mirror_service::security::{read_password, tls};
 
 /// An event of the client.
 #[derive(Debug)]

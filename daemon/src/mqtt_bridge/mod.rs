@@ -25,12 +25,12 @@ use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 use self::client::Received;
-use crate::admin::Control;
 use crate::config::Config;
 use crate::config::mqtt_bridge::BridgeConfig;
 use crate::health::trouble;
-use crate::mqtt_server::bridged;
+use crate::mqtt_server::{MqttService, bridged};
 use crate::shard::ShardId;
+use crate::shard::control::Control;
 
 /// Why a bridge to this gateway itself is given up.
 const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT listener: what it \
@@ -88,9 +88,9 @@ pub(crate) fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>
 }
 
 /// Starts the bridges; they end when what is returned is dropped.
-pub(crate) fn start(control: &Arc<Control>) -> JoinSet<()> {
+pub(crate) fn start(bridges: &[Arc<BridgeTask>], control: &Arc<Control>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    for bridge in control.bridges() {
+    for bridge in bridges {
         tasks.spawn(Arc::clone(bridge).run(Arc::clone(control)));
     }
     tasks
@@ -166,7 +166,7 @@ impl BridgeTask {
         for shard in control.shards() {
             let client_id = Arc::clone(&self.client_id);
             let is_here = control.ask(shard, move |shard| {
-                let mqtt = shard.state().mqtt();
+                let mqtt = shard.service::<MqttService>();
                 mqtt.has_accepted(shard, &client_id, dialled.elapsed())
             });
             if is_here.await == Ok(true) {

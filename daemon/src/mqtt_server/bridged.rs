@@ -22,6 +22,7 @@ use super::publish::{OwnRecord, place_of};
 use super::topics::{self, Found};
 use crate::health;
 use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
+use crate::mqtt_server::MqttService;
 use crate::partition::AppendResult;
 use crate::shard::Shard;
 use crate::shard::promise::promise;
@@ -130,7 +131,7 @@ async fn finish(
         };
         let is_stored = outcome.is_ok();
         if let (true, Some(message)) = (is_stored, messages.get(*number)) {
-            let metrics = &shard.state().mqtt().metrics;
+            let metrics = &shard.service::<MqttService>().metrics;
             metrics.count_publish(message.qos, target.rule);
         }
         if let Some(known) = outcomes.get_mut(*number) {

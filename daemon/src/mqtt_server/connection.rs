@@ -27,12 +27,12 @@ use super::registry::Holder;
 use super::sender::Sender;
 use super::timers::SLOW_PACKET_MS;
 use super::{exact, now_ms, open, subscribe};
-use crate::connection::ConnectionId;
 use crate::limits::{EOF_GRACE, MQTT_READ_AHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
-use crate::shard::Shard;
+use crate::mqtt_server::MqttService;
 use crate::shard::memory_budget::Reservation;
 use crate::shard::notify::{Notify, Step};
 use crate::shard::promise::Promise;
+use crate::shard::{ConnectionId, Shard};
 
 /// One connection; its tasks and its unfinished publishes share it.
 pub(super) struct MqttConnection {
@@ -107,7 +107,7 @@ impl MqttConnection {
         (peer, framing): (SocketAddr, Framing),
         sender: Sender,
     ) -> Rc<Self> {
-        let service = shard.state().mqtt();
+        let service = shard.service::<MqttService>();
         let (options, origins) = (service.options, service.origins.clone());
         Rc::new(Self {
             id,
@@ -243,7 +243,7 @@ impl MqttConnection {
         self.needed_bytes.set(0);
         loop {
             self.carry_out(shard, &mut batch);
-            let is_stopping = shard.state().mqtt().stopping.get();
+            let is_stopping = shard.service::<MqttService>().stopping.get();
             if self.waits.get() || self.is_closed() || is_stopping {
                 break;
             }
@@ -438,7 +438,7 @@ impl MqttConnection {
                 core.handle_published(*token, outcome);
             }
         }
-        if shard.state().mqtt().stopping.get() {
+        if shard.service::<MqttService>().stopping.get() {
             self.end_when_idle(shard);
         } else {
             self.resume(shard);
@@ -526,7 +526,7 @@ impl MqttConnection {
     pub(super) fn watch_timeout(&self, shard: &Rc<Shard>) {
         let due_ms = self.core.borrow().poll_timeout();
         if let Some(due_ms) = due_ms.into_iter().chain(self.packet_due_ms()).min() {
-            shard.state().mqtt().timers.set(due_ms, self.id);
+            shard.service::<MqttService>().timers.set(due_ms, self.id);
         }
     }
 

@@ -22,6 +22,7 @@ use super::registry::owner_of;
 use super::retained;
 use super::sessions::{self, name_of};
 use super::turn::Turn;
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 
 /// Appends the message exactly once; the connection hears of it.
@@ -95,7 +96,7 @@ async fn run(
     if let Some((message, mut turn)) = retaining {
         turn.come().await;
         if !outcome.is_error() && retained::retain(shard, message).await.is_err() {
-            shard.state().mqtt().metrics.count_refused();
+            shard.service::<MqttService>().metrics.count_refused();
         }
     }
     outcome

@@ -11,6 +11,7 @@ use tracing::{error, warn};
 use super::append::Place;
 use crate::housekeeping;
 use crate::limits::{MQTT_FETCH_BYTES, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
+use crate::mqtt_server::MqttService;
 use crate::partition::{Partition, ReadSignal};
 use crate::shard::Shard;
 
@@ -71,18 +72,19 @@ pub(super) async fn wait_for_more(
             () = end => false,
         };
     }
-    let next_wait = &shard.state().mqtt().next_wait;
+    let next_wait = &shard.service::<MqttService>().next_wait;
     let waiter = (shard.id(), next_wait.replace(next_wait.get() + 1));
     let waited = shard.call_with(place.shard, move |there, answer| {
-        let signal = there.state().mqtt().remote_waits.begin(waiter);
+        let signal = there.service::<MqttService>().remote_waits.begin(waiter);
         watch(there, place, offset, &signal);
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            let waits = &there.state().mqtt().remote_waits;
+            let waits = &there.service::<MqttService>().remote_waits;
             answer.send(&there, waits.finish(waiter, signal, MQTT_FETCH_WAIT).await);
         }));
     });
-    let cancel = move |there: &Rc<Shard>| there.state().mqtt().remote_waits.cancel(waiter);
+    let cancel =
+        move |there: &Rc<Shard>| there.service::<MqttService>().remote_waits.cancel(waiter);
     monoio::select! {
         _is_raised = waited => return true,
         () = end => shard.send(place.shard, cancel),

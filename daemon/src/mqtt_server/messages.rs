@@ -25,6 +25,7 @@ use crate::controller;
 use crate::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_FETCH_BYTES, MQTT_HELD_BYTES_MAX, MQTT_SHARED_READS_MAX,
 };
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 use crate::shard::memory_budget::Reservation;
 use crate::shard::notify::Notify;
@@ -128,7 +129,7 @@ pub(super) async fn read(
 }
 
 async fn read_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Messages>, Unreadable> {
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     let known = service.reads.find(place, from);
     if let Some(read) = known {
         return read.wait().await;
@@ -174,7 +175,7 @@ async fn fetch_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Mess
     let memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 1).await;
     let fetched = fetch(shard, place, from).await?;
-    let service = shard.state().mqtt();
+    let service = shard.service::<MqttService>();
     let outgoing = topic_of(shard, place);
     let outgoing = outgoing
         .as_ref()
@@ -233,7 +234,7 @@ pub(super) fn places<'a>(
     topic: &Arc<Topic>,
     mut filters: impl Iterator<Item = &'a str>,
 ) -> Vec<(Place, PartitionName)> {
-    let service = shard.state().mqtt();
+    let service = shard.service::<MqttService>();
     let may_feed = |filter: &str| {
         service.mapping.may_feed(&topic.name, filter)
             || service.outgoing.may_feed(&topic.name, filter)

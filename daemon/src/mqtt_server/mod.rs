@@ -44,11 +44,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_lite::catalog::{Topic, TopicId};
+use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic, TopicId};
 use mqtt::connection::ConnectionOptions;
 use mqtt::mapping::{Mapping, Outgoing};
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
+use storage::disk::Clock as _;
 
 use self::connection::MqttConnection;
 use self::deliver::Deliveries;
@@ -61,11 +62,10 @@ use self::sessions::Sessions;
 use self::shares::Shares;
 use self::timers::Timers;
 use crate::config::Config;
-use crate::connection::ConnectionId;
 use crate::limits::{MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX};
-use crate::partition::RemoteWaits;
-use crate::shard::Shard;
-use storage::disk::Clock as _;
+use crate::partition::{Partition, RemoteWaits};
+use crate::shard::service::{Loading, Service};
+use crate::shard::{ConnectionId, Shard};
 
 pub(crate) use self::reader::{Framing, serve};
 
@@ -128,18 +128,6 @@ impl MqttService {
             metrics: MqttMetrics::new(config.mqtt_rules.rules().len()),
             stopping: Cell::new(false),
         })
-    }
-
-    /// Starts what runs for all connections.
-    pub(crate) fn start(self: &Rc<Self>, shard: &Rc<Shard>) {
-        if !shard.config().serves_mqtt() {
-            return;
-        }
-        self.login.start(shard);
-        drop(monoio::spawn(timers::run(Rc::clone(shard))));
-        drop(monoio::spawn(expire_sessions(Rc::clone(shard))));
-        let service = Rc::clone(self);
-        shard.register_collector(move |collector| service.metrics.collect(collector, &service));
     }
 
     /// No packet is taken any more; what was taken is still acknowledged.
@@ -215,18 +203,52 @@ impl MqttService {
     }
 }
 
+impl Service for MqttService {
+    /// Starts what runs for all connections.
+    fn start(&self, shard: &Rc<Shard>) {
+        if !shard.config().serves_mqtt() {
+            return;
+        }
+        self.login.start(shard);
+        drop(monoio::spawn(timers::run(Rc::clone(shard))));
+        drop(monoio::spawn(expire_sessions(Rc::clone(shard))));
+        let service = Rc::clone(shard.service::<Self>());
+        shard.register_collector(move |collector| service.metrics.collect(collector, &service));
+    }
+
+    fn handle_partition_opened(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+    ) -> Option<Loading> {
+        match &**partition.topic() {
+            MQTT_SESSIONS_TOPIC => {
+                drop(monoio::spawn(sessions::load(
+                    Rc::clone(shard),
+                    Rc::clone(partition),
+                )));
+                None
+            }
+            MQTT_RETAINED_TOPIC => Some(Box::pin(retained::load(
+                Rc::clone(shard),
+                Rc::clone(partition),
+            ))),
+            _ => None,
+        }
+    }
+
+    fn handle_topic_created(&self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
+        deliver::handle_topic_created(shard, topic);
+        shares::handle_topic_created(shard, topic);
+    }
+}
+
 /// Forgets sessions whose time is over, for ever.
 async fn expire_sessions(shard: Rc<Shard>) {
     loop {
         monoio::time::sleep(MQTT_EXPIRY_INTERVAL).await;
         sessions::expire(&shard).await;
     }
-}
-
-/// Follows a topic that was made.
-pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
-    deliver::handle_topic_created(shard, topic);
-    shares::handle_topic_created(shard, topic);
 }
 
 /// Time of the shard's clock in ms.

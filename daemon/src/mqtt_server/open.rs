@@ -20,6 +20,7 @@ use super::member;
 use super::publish::publish_alone;
 use super::registry::{self, owner_of};
 use super::sessions::{self, Resumed};
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 
 /// A session that was opened.
@@ -63,7 +64,7 @@ async fn open(
     connection: &MqttConnection,
     connect: &Connect,
 ) -> Result<Opened, ReasonCode> {
-    let service = shard.state().mqtt();
+    let service = shard.service::<MqttService>();
     if let Err(reason) = service.login.check(connection, connect).await {
         // Who left before the check was not refused.
         if reason != ReasonCode::Unspecified {
@@ -151,7 +152,9 @@ pub(super) async fn has_room(shard: &Rc<Shard>, connection: &MqttConnection) -> 
         return true;
     }
     let owner = owner_of(shard, &connection.client_id());
-    let have_room = shard.call(owner, |there| there.state().mqtt().sessions.have_room());
+    let have_room = shard.call(owner, |there| {
+        there.service::<MqttService>().sessions.have_room()
+    });
     have_room.await
 }
 
@@ -250,7 +253,7 @@ async fn publish_will(shard: &Rc<Shard>, client_id: &Arc<str>, will: Will, expir
     shard.send(owner, move |there| {
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            let service = Rc::clone(there.state().mqtt());
+            let service = Rc::clone(there.service::<MqttService>());
             let number = service.next_will.get();
             service.next_will.set(number + 1);
             let entry = (number, message);
@@ -276,8 +279,7 @@ async fn publish_will(shard: &Rc<Shard>, client_id: &Arc<str>, will: Will, expir
 /// The client is back: a will that waits is dropped, or published at once when its session ends.
 fn settle_will(shard: &Rc<Shard>, client_id: &Arc<str>, is_clean: bool) {
     let waiting = shard
-        .state()
-        .mqtt()
+        .service::<MqttService>()
         .delayed_wills
         .borrow_mut()
         .remove(client_id);

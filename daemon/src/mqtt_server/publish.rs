@@ -29,6 +29,7 @@ use super::retaining::Retaining;
 use super::topics::{self, Found};
 use super::turn::Turn;
 use crate::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES, READ_BUFFER_BYTES};
+use crate::mqtt_server::MqttService;
 use crate::partition::{AppendFault, AppendResult};
 use crate::shard::Shard;
 use crate::shard::memory_budget::Reservation;
@@ -106,7 +107,7 @@ impl PublishBatch {
                 return Taken::Yes;
             }
         };
-        let metrics = &shard.state().mqtt().metrics;
+        let metrics = &shard.service::<MqttService>().metrics;
         let Some(memory) = self.reserve(shard, connection, message, token.is_some()) else {
             if token.is_some() {
                 return Taken::MustWait(output);
@@ -216,7 +217,7 @@ impl PublishBatch {
         connection: &Rc<MqttConnection>,
         token: Option<PublishToken>,
     ) {
-        shard.state().mqtt().metrics.count_refused();
+        shard.service::<MqttService>().metrics.count_refused();
         if let Some(token) = token {
             connection.handle_published(shard, &[token], ReasonCode::QuotaExceeded);
         }
@@ -237,7 +238,7 @@ fn find_place(
     message: &Message,
     client_id: &str,
 ) -> (Found, Target) {
-    let mapping = &shard.state().mqtt().mapping;
+    let mapping = &shard.service::<MqttService>().mapping;
     let mut target = mapping.target(&message.topic, client_id);
     let mut found = topics::find(shard, &target.topic, target.key.as_bytes());
     if found == Found::Refused || connection.falls_back.replace(false) {
@@ -261,7 +262,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
     let finish = move |outcome: ReasonCode| {
         drop(memory);
         if outcome.is_error() {
-            home.state().mqtt().metrics.count_refused();
+            home.service::<MqttService>().metrics.count_refused();
         }
         if !tokens.is_empty() {
             connection.handle_published(&home, &tokens, outcome);
@@ -313,7 +314,7 @@ pub(super) async fn publish_alone(
     let Ok((place, target)) = place_of(shard, client_id, message).await else {
         return ReasonCode::QuotaExceeded;
     };
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     service.metrics.count_publish(message.qos, target.rule);
     let record = OwnRecord::new(shard, place, message, &target, client_id);
     let retained = retaining(shard, message, client_id);
@@ -333,8 +334,7 @@ pub(super) async fn place_of(
     message: &Message,
 ) -> Result<(Place, Target), ErrorCode> {
     let mut target = shard
-        .state()
-        .mqtt()
+        .service::<MqttService>()
         .mapping
         .target(&message.topic, client_id);
     let mut refused = ErrorCode::InvalidTopicException;

@@ -17,9 +17,9 @@ use monoio::net::TcpStream;
 use super::connection::MqttConnection;
 use super::open;
 use super::sender::Sender;
-use crate::connection::ConnectionId;
 use crate::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
-use crate::shard::Shard;
+use crate::mqtt_server::MqttService;
+use crate::shard::{ConnectionId, Shard};
 
 /// What stands between the bytes of a socket and those of MQTT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: TcpStream, id: ConnectionId,
     };
     let descriptor = stream.as_raw_fd();
     let (half, write_half) = stream.into_split();
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     let connection = MqttConnection::new(
         &shard,
         id,

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use mqtt::reason::ReasonCode;
 
-use crate::connection::ConnectionId;
-use crate::shard::{CallAnswer, Shard, ShardId};
+use crate::mqtt_server::MqttService;
+use crate::shard::{CallAnswer, ConnectionId, Shard, ShardId};
 
 /// A connection, wherever it lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,7 @@ pub(super) fn acquire(
     answer: CallAnswer<()>,
 ) {
     let earlier = {
-        let mut registry = shard.state().mqtt().registry.borrow_mut();
+        let mut registry = shard.service::<MqttService>().registry.borrow_mut();
         match registry.clients.get_mut(&client_id) {
             Some(client) => {
                 client.waiting.push_back((holder, answer));
@@ -70,7 +70,7 @@ pub(super) fn acquire(
 
 fn send_away(shard: &Rc<Shard>, holder: Holder) {
     shard.send(holder.shard, move |there| {
-        if let Some(connection) = there.state().mqtt().connection(holder.connection) {
+        if let Some(connection) = there.service::<MqttService>().connection(holder.connection) {
             connection.end(there, ReasonCode::SessionTakenOver);
         }
     });
@@ -80,7 +80,7 @@ fn send_away(shard: &Rc<Shard>, holder: Holder) {
 /// waits behind it.
 pub(super) fn release(shard: &Rc<Shard>, client_id: &Arc<str>, holder: Holder) {
     let next = {
-        let mut registry = shard.state().mqtt().registry.borrow_mut();
+        let mut registry = shard.service::<MqttService>().registry.borrow_mut();
         let Some(client) = registry.clients.get_mut(client_id) else {
             return;
         };

@@ -27,6 +27,7 @@ use super::retaining::{self, Retaining};
 use super::sessions::ensure_topic;
 use crate::controller;
 use crate::limits::{MQTT_MESSAGE_OVERHEAD_BYTES, MQTT_RETAINED_BYTES_MAX};
+use crate::mqtt_server::MqttService;
 use crate::partition::Partition;
 use crate::shard::{CallAnswer, Shard};
 
@@ -160,7 +161,7 @@ pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
             );
             return;
         };
-        let retained = &shard.state().mqtt().retained;
+        let retained = &shard.service::<MqttService>().retained;
         let next = for_each_record(fetched.pieces, offset, |record| {
             let topic = record.key.and_then(|key| std::str::from_utf8(key).ok());
             if let Some(topic) = topic {
@@ -224,7 +225,9 @@ fn append_here(
             let topic = Arc::clone(&message.message.topic);
             let kept = (!deletes).then_some(message);
             let now_ms = home.wall_clock_ms();
-            home.state().mqtt().retained.set(&topic, kept, now_ms);
+            home.service::<MqttService>()
+                .retained
+                .set(&topic, kept, now_ms);
         }
         answer.send(&home, result);
     });
@@ -261,7 +264,7 @@ async fn ask<T: Default + Send + 'static>(
         return T::default();
     };
     let answer = shard.call(place.shard, move |there| {
-        question(&there.state().mqtt().retained)
+        question(&there.service::<MqttService>().retained)
     });
     answer.await
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use mqtt::filter::matches;
 use mqtt::record::StoredMessage;
 
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 use crate::shard::notify::Notify;
 
@@ -36,7 +37,7 @@ pub(super) struct Retaining {
 impl Retaining {
     /// Announces a message; before it is appended to the log of its topic.
     pub(super) fn begin(shard: &Shard, message: StoredMessage) -> Self {
-        let under_way = Rc::clone(&shard.state().mqtt().retaining);
+        let under_way = Rc::clone(&shard.service::<MqttService>().retaining);
         let number = under_way.next.get();
         under_way.next.set(number + 1);
         let topic = Arc::clone(&message.message.topic);
@@ -80,7 +81,7 @@ pub(super) async fn wait_until_settled(shard: &Rc<Shard>, filter: &Arc<str>) {
         let filter = Arc::clone(filter);
         let settled = shard.call_with(target, move |there, answer| {
             let there = Rc::clone(there);
-            let under_way = Rc::clone(&there.state().mqtt().retaining);
+            let under_way = Rc::clone(&there.service::<MqttService>().retaining);
             drop(monoio::spawn(async move {
                 under_way.settled(&filter).await;
                 answer.send(&there, ());

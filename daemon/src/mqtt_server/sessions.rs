@@ -29,6 +29,7 @@ use super::registry::owner_of;
 use super::shares;
 use crate::controller;
 use crate::limits::{MQTT_SESSION_BYTES_MAX, MQTT_SESSIONS_MAX};
+use crate::mqtt_server::MqttService;
 use crate::partition::Partition;
 use crate::shard::promise::promise;
 use crate::shard::{Shard, ShardId};
@@ -237,7 +238,7 @@ pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
 }
 
 fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
-    let sessions = &shard.state().mqtt().sessions;
+    let sessions = &shard.service::<MqttService>().sessions;
     for (key, value) in pairs {
         match SessionKey::decode(key) {
             Ok(SessionKey::Group(name)) => shares::receive(shard, &name, value.as_deref()),
@@ -249,7 +250,7 @@ fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
 
 /// Everything that the log holds was received.
 fn finish_loading(shard: &Rc<Shard>) {
-    let sessions = &shard.state().mqtt().sessions;
+    let sessions = &shard.service::<MqttService>().sessions;
     let members: Vec<_> = {
         let clients = sessions.clients.borrow();
         let groups = clients.iter().flat_map(|(client_id, client)| {
@@ -272,7 +273,7 @@ fn groups_of(session: &Session) -> impl Iterator<Item = Arc<str>> {
 /// Returns when what was kept is known on this shard.
 pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) {
     if exist(shard) {
-        let service = Rc::clone(shard.state().mqtt());
+        let service = Rc::clone(shard.service::<MqttService>());
         service.sessions.wait_until_loaded().await;
     }
 }
@@ -286,7 +287,7 @@ pub(super) async fn open(
     clean_start: bool,
     expiry_seconds: u32,
 ) -> Result<Resumed, ErrorCode> {
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     let sessions = &service.sessions;
     sessions.wait_until_loaded().await;
     let now_ms = shard.wall_clock_ms();
@@ -330,7 +331,7 @@ pub(super) async fn open(
 
 /// Forgets a client, durably.
 pub(super) async fn discard(shard: &Rc<Shard>, client_id: &Arc<str>) -> Result<(), ErrorCode> {
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     let client = service.sessions.clients.borrow_mut().remove(client_id);
     let Some(mut client) = client else {
         return Ok(());
@@ -354,7 +355,7 @@ pub(super) async fn discard(shard: &Rc<Shard>, client_id: &Arc<str>) -> Result<(
 
 /// Finds out which intents of a client have their record.
 async fn settle(shard: &Rc<Shard>, client_id: &Arc<str>) -> Result<(), ErrorCode> {
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     for (packet_id, intent) in service.sessions.unsettled(client_id) {
         if is_delivered(shard, &intent).await? {
             let mut clients = service.sessions.clients.borrow_mut();
@@ -408,7 +409,7 @@ pub(super) async fn intend(
 ) -> Result<(), ErrorCode> {
     let key = SessionKey::Intent(client_id.to_string(), packet_id);
     {
-        let service = shard.state().mqtt();
+        let service = shard.service::<MqttService>();
         let mut clients = service.sessions.clients.borrow_mut();
         let client = clients.entry(Arc::clone(client_id)).or_default();
         client.intents.insert(packet_id, KnownIntent::Stored);
@@ -433,7 +434,7 @@ pub(super) async fn release(
 }
 
 fn forget_intent(shard: &Rc<Shard>, client_id: &Arc<str>, packet_id: u16) {
-    let service = shard.state().mqtt();
+    let service = shard.service::<MqttService>();
     let mut clients = service.sessions.clients.borrow_mut();
     if let Some(client) = clients.get_mut(client_id) {
         client.intents.remove(&packet_id);
@@ -449,7 +450,7 @@ pub(super) async fn save(
     let key = SessionKey::Session(client_id.to_string());
     let value = session.encode();
     {
-        let sessions = &shard.state().mqtt().sessions;
+        let sessions = &shard.service::<MqttService>().sessions;
         let mut clients = sessions.clients.borrow_mut();
         let client = clients.entry(Arc::clone(client_id)).or_default();
         sessions.put(client, Some(session));
@@ -460,7 +461,7 @@ pub(super) async fn save(
 /// Forgets sessions whose time is over.
 pub(super) async fn expire(shard: &Rc<Shard>) {
     let now_ms = shard.wall_clock_ms();
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     if !service.sessions.loaded.get() {
         return;
     }

@@ -17,6 +17,7 @@ use mqtt::session::{Session, Subscription};
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
 use super::{member, open, owed};
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 
 /// Takes the filters of a SUBSCRIBE; SUBACK leaves, then what is retained.
@@ -29,7 +30,7 @@ pub(super) async fn subscribe(
         return;
     }
     let deliveries = connection.deliveries();
-    let service = shard.state().mqtt();
+    let service = shard.service::<MqttService>();
     let count_max = match open::has_room(shard, connection).await {
         true => service.subscriptions_max(&deliveries, subscribe.filters.len()),
         false => 0,

@@ -11,9 +11,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::now_ms;
-use crate::connection::ConnectionId;
-use crate::shard::Shard;
+use crate::mqtt_server::MqttService;
 use crate::shard::notify::Notify;
+use crate::shard::{ConnectionId, Shard};
 
 /// Time in ms that a large packet may take while its memory is kept.
 pub(super) const SLOW_PACKET_MS: u64 = 30_000;
@@ -62,7 +62,7 @@ impl Timers {
 
 /// Looks at connections when they are due, for ever; sleeps while there are none.
 pub(super) async fn run(shard: Rc<Shard>) {
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     loop {
         while let Some(id) = service.timers.take_due(now_ms(&shard)) {
             if let Some(connection) = service.connection(id) {

@@ -5,14 +5,15 @@ use std::sync::atomic::Ordering;
 
 use kafka_lite::catalog::{NewTopic, Planner, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::partitioner::partition_of;
 use kafka_lite::primitive::Uuid;
 use mqtt::mapping::CATCH_ALL_TOPIC;
 use tracing::warn;
 
 use super::append::Place;
-use crate::client::partitioner::partition_of;
 use crate::controller;
 use crate::limits::MQTT_READY_TOPICS_MAX;
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 use crate::shard_state::partitions_max;
 
@@ -40,8 +41,7 @@ pub(super) fn find(shard: &Rc<Shard>, name: &str, key: &[u8]) -> Found {
     };
     // The catalog knows a topic before all of its partitions take records.
     let is_ready = shard
-        .state()
-        .mqtt()
+        .service::<MqttService>()
         .ready_topics
         .borrow()
         .contains(&topic.topic_id);
@@ -89,7 +89,7 @@ fn has_room(shard: &Rc<Shard>) -> bool {
 pub(super) async fn make(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
     create(shard, name.clone()).await?;
     if let Some(topic) = shard.catalog().topic(&name) {
-        let mut ready = shard.state().mqtt().ready_topics.borrow_mut();
+        let mut ready = shard.service::<MqttService>().ready_topics.borrow_mut();
         if ready.len() >= MQTT_READY_TOPICS_MAX {
             ready.clear();
         }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kafka_lite::catalog::Catalog;
-use kafka_lite::group;
 use kafka_lite::topic_config::ConfigMap;
 use storage::Options;
 
@@ -32,27 +31,5 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         producer_expiration: Duration::from_millis(u64::try_from(expiration_ms).unwrap_or(0)),
         store_nothing: config.storage_discard,
         ..sizes
-    }
-}
-
-/// The options of the group coordinator.
-pub(crate) fn group_options(shard: &Shard, static_configs: &ConfigMap) -> group::Options {
-    let catalog = Catalog::new();
-    let layers = catalog.view().layers(shard.node_id(), static_configs);
-    let number = |name: &str| layers.broker_number(name);
-    let count = |name: &str| usize::try_from(number(name)).unwrap_or(usize::MAX);
-    let time_ms = |name: &str| u64::try_from(number(name)).unwrap_or(0);
-    let int = |name: &str| i32::try_from(number(name)).unwrap_or(i32::MAX);
-    let base = group::Options::default();
-    group::Options {
-        initial_rebalance_delay_ms: time_ms("group.initial.rebalance.delay.ms"),
-        session_timeout_min_ms: int("group.min.session.timeout.ms"),
-        session_timeout_max_ms: int("group.max.session.timeout.ms"),
-        group_size_max: count("group.max.size").min(base.group_size_max),
-        offset_metadata_length_max: count("offset.metadata.max.bytes"),
-        offsets_retention_ms: number("offsets.retention.minutes").saturating_mul(60_000),
-        offsets_retention_check_interval_ms: time_ms("offsets.retention.check.interval.ms"),
-        memory_bytes_max: usize::try_from(shard.budgets().plan.groups_bytes).unwrap_or(usize::MAX),
-        ..base
     }
 }

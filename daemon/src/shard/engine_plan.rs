@@ -9,7 +9,7 @@
 
 use storage::Options;
 
-use super::budgets::ShardPlan;
+use crate::config::plan::ShardPlan;
 use crate::limits::SMALL_MEMORY_BYTES;
 
 /// Least bytes of one file of a journal's ring.
@@ -119,7 +119,7 @@ fn memory_length(bytes: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::{EngineFacts, engine_sizes};
-    use crate::shard::budgets::ShardPlan;
+    use crate::config::plan::ShardPlan;
 
     const GATEWAY: EngineFacts = EngineFacts {
         shard: 0,

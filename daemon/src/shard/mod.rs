@@ -8,10 +8,10 @@
 //!                      a queue that the next message goes behind.
 //!                   3. that queue is short: while one exists, no connection of this shard takes a
 //!                      new request.
-//! Reading order     [`Shard`], then [`run`](mod@run), [`mail`], [`acceptor`].
+//! Reading order     [`Shard`], then [`service`], [`control`].
 
-pub mod acceptor;
 pub mod budgets;
+pub mod control;
 pub(crate) mod core_options;
 pub mod engine_plan;
 pub mod failure;
@@ -21,20 +21,19 @@ pub mod notify;
 mod pace;
 mod pressure;
 pub mod promise;
-pub mod run;
+pub mod service;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use self::acceptor::{AddressCounts, Protocol};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::topic_config::ConfigMap;
-use storage::disk::Clock;
 use storage::disk_budget::DiskUse;
 
 use self::budgets::ShardBudgets;
@@ -43,14 +42,13 @@ use self::mail::{MailSender, Mailbox, TooManySenders};
 use self::notify::Notify;
 use self::pressure::Pressure;
 use self::promise::{Fulfil, Promise, promise};
+use self::service::{Service, Services};
 use crate::config::{Config, HostPort};
-use crate::connection::{Connection, ConnectionId};
 use crate::controller::Controller;
 use crate::data_directory::Identity;
 use crate::io::clock::ShardClock;
 use crate::io::disk::FileDisk;
 use crate::io::helper_thread::{Completion, Helper};
-use crate::limits::UNSUPPORTED_TOLD_INTERVAL;
 use crate::metrics::shard_metrics::ShardMetrics;
 use crate::metrics::{Collector, Family, Kind, Sample};
 use crate::shard_state::ShardState;
@@ -58,6 +56,23 @@ use crate::sys::socket;
 
 /// Number of a shard, from 0.
 pub type ShardId = u16;
+
+/// Number of a connection, unique on its shard.
+pub type ConnectionId = u64;
+
+/// Open connections per client address; kept only where that number is limited.
+pub type AddressCounts = Mutex<BTreeMap<IpAddr, u32>>;
+
+/// What is spoken on a listening socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// The Kafka API.
+    Kafka,
+    /// MQTT.
+    Mqtt,
+    /// MQTT in WebSocket frames; counted with MQTT.
+    MqttWebSocket,
+}
 
 /// What one thread sends to a shard: run it there.
 pub type Message = Box<dyn FnOnce(&Rc<Shard>) + Send>;
@@ -107,7 +122,6 @@ pub struct Shard {
     pressure: Pressure,
     congested: Cell<usize>,
     congestion_ended: Notify,
-    connections: RefCell<BTreeMap<ConnectionId, Rc<Connection>>>,
     next_connection_id: Cell<ConnectionId>,
     metrics: ShardMetrics,
     budgets: ShardBudgets,
@@ -115,11 +129,11 @@ pub struct Shard {
     disk: FileDisk,
     clock: ShardClock,
     state: OnceCell<ShardState>,
+    services: OnceCell<Services>,
     collectors: RefCell<Vec<CollectorFunction>>,
     stopping: Cell<bool>,
     stop_begun: Notify,
     listeners: RefCell<Vec<RawFd>>,
-    unsupported_told_at: Cell<Option<Duration>>,
 }
 
 /// The way to one other shard.
@@ -137,11 +151,17 @@ pub struct CallAnswer<T> {
 
 /// What a shard is made of.
 pub(crate) struct ShardParts {
+    /// Number of the shard.
     pub(crate) id: ShardId,
+    /// What all shards share.
     pub(crate) process: Arc<Process>,
+    /// Its memory budgets.
     pub(crate) budgets: ShardBudgets,
+    /// Its threads for blocking system calls.
     pub(crate) helper: Helper,
+    /// Its access to the data directory.
     pub(crate) disk: FileDisk,
+    /// Its monotonic clock.
     pub(crate) clock: ShardClock,
 }
 
@@ -155,6 +175,7 @@ impl std::fmt::Debug for Shard {
 }
 
 impl Shard {
+    /// A shard without state and services; see [`Shard::install`].
     pub(crate) fn new(parts: ShardParts) -> Rc<Self> {
         let shards = parts.process.mailboxes.len();
         Rc::new(Self {
@@ -164,7 +185,6 @@ impl Shard {
             pressure: Pressure::default(),
             congested: Cell::new(0),
             congestion_ended: Notify::default(),
-            connections: RefCell::default(),
             next_connection_id: Cell::new(0),
             metrics: ShardMetrics::default(),
             budgets: parts.budgets,
@@ -172,11 +192,11 @@ impl Shard {
             disk: parts.disk,
             clock: parts.clock,
             state: OnceCell::new(),
+            services: OnceCell::new(),
             collectors: RefCell::default(),
             stopping: Cell::new(false),
             stop_begun: Notify::default(),
             listeners: RefCell::default(),
-            unsupported_told_at: Cell::new(None),
         })
     }
 
@@ -315,6 +335,26 @@ impl Shard {
         self.state.get().expect("the shard is open")
     }
 
+    /// The service of that type.
+    ///
+    /// # Panics
+    /// If it was not registered with [`Shard::install`].
+    #[expect(
+        clippy::expect_used,
+        reason = "every service is registered before the shard runs"
+    )]
+    pub(crate) fn service<S: Service>(&self) -> &Rc<S> {
+        self.services
+            .get()
+            .and_then(Services::get)
+            .expect("the service is registered")
+    }
+
+    /// All services, in the order of their registration.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &dyn Service> {
+        self.services.get().into_iter().flat_map(Services::all)
+    }
+
     /// Id of this node.
     pub fn node_id(&self) -> i32 {
         i32::try_from(self.process.config.node_id).unwrap_or(i32::MAX)
@@ -357,45 +397,23 @@ impl Shard {
         self.stop_begun.notify();
     }
 
-    pub(crate) fn set_state(&self, state: ShardState) {
-        let already = self.state.set(state);
-        assert!(already.is_ok(), "a shard is opened once");
+    /// Gives the shard its state, which is not open yet, and its services.
+    ///
+    /// # Panics
+    /// When called a second time.
+    pub(crate) fn install(&self, services: Services) {
+        let is_first = self.state.set(ShardState::new(self)).is_ok();
+        assert!(
+            is_first && self.services.set(services).is_ok(),
+            "a shard is installed once"
+        );
     }
 
-    /// Whether the log may have another line about a request that is not served; counts as told.
-    pub(crate) fn may_tell_unsupported_request(&self) -> bool {
-        let now = self.clock.now();
-        let told_at = self.unsupported_told_at.get();
-        let is_due = told_at.is_none_or(|at| now.saturating_sub(at) >= UNSUPPORTED_TOLD_INTERVAL);
-        if is_due {
-            self.unsupported_told_at.set(Some(now));
-        }
-        is_due
-    }
-
+    /// An id that no other connection of this shard has had.
     pub(crate) fn next_connection_id(&self) -> ConnectionId {
         let id = self.next_connection_id.get();
         self.next_connection_id.set(id + 1);
         id
-    }
-
-    pub(crate) fn add_connection(&self, connection: &Rc<Connection>) {
-        self.metrics.count_connection_opened();
-        self.connections
-            .borrow_mut()
-            .insert(connection.id(), Rc::clone(connection));
-        if self.stopping.get() {
-            connection.close("the broker stops");
-        }
-    }
-
-    pub(crate) fn remove_connection(&self, connection: &Connection) {
-        self.metrics.count_connection_closed();
-        self.connections.borrow_mut().remove(&connection.id());
-    }
-
-    pub(crate) fn connections(&self) -> Vec<Rc<Connection>> {
-        self.connections.borrow().values().cloned().collect()
     }
 
     /// No connection is accepted any more, and long polls end.
@@ -408,11 +426,12 @@ impl Shard {
     }
 
     /// Remembers a listening socket as long as its task owns it.
-    fn add_listener(&self, descriptor: RawFd) {
+    pub(crate) fn add_listener(&self, descriptor: RawFd) {
         self.listeners.borrow_mut().push(descriptor);
     }
 
-    fn remove_listener(&self, descriptor: RawFd) {
+    /// Forgets a listening socket before its task closes it.
+    pub(crate) fn remove_listener(&self, descriptor: RawFd) {
         let mut listeners = self.listeners.borrow_mut();
         listeners.retain(|other| *other != descriptor);
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use storage::disk::Clock;
 
 use super::Shard;
-use crate::connection::free_kept_frames;
+use crate::frame_pool::free_kept_frames;
 use crate::limits::{
     IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
 };

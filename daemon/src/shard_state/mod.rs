@@ -1,4 +1,4 @@
-//! What the rooms behind the Kafka API keep on one shard: log engine, partitions, groups, catalog.
+//! What all services of one shard build on: log engine, partitions, catalog.
 //!
 //! What it is        the order in which they open and close.
 //! Invariant         a shard's catalog never goes back.
@@ -11,39 +11,25 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
-use kafka_lite::fetch_session::{FetchSessionOptions, FetchSessions};
 use kafka_lite::topic_config::ConfigMap;
 use storage::{Engine, OpenError};
 use tracing::warn;
 
 use crate::config::HostPort;
 use crate::controller::{CONTROLLER_SHARD, Controller, PlanContext};
-use crate::group_service::GroupService;
-use crate::handlers::{PendingProduces, ReadAhead};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
-use crate::mirror_service::MirrorService;
-use crate::mirror_service::state::MirrorState;
-use crate::mqtt_server::MqttService;
 use crate::partition::set::PartitionSet;
 use crate::partition::{LogEngine, RemoteWaits};
 use crate::shard::Shard;
-use crate::shard::core_options::{engine_options, group_options};
+use crate::shard::core_options::engine_options;
 use crate::shard::notify::Step;
-use crate::shard::run::NotOpened;
 use crate::storage_metrics;
 
-/// The rooms of one shard.
+/// The logs and the catalog of one shard.
 pub(crate) struct ShardState {
     partitions: Rc<PartitionSet>,
-    groups: Rc<GroupService>,
-    mqtt: Rc<MqttService>,
-    mirrors: Rc<MirrorService>,
-    mirror_state: MirrorState,
-    fetch_sessions: RefCell<FetchSessions>,
-    read_ahead: Rc<ReadAhead>,
     remote_waits: RemoteWaits,
-    pending_produces: Rc<PendingProduces>,
     room_orders: RoomOrders,
     engine: OnceCell<LogEngine>,
     controller: OnceCell<Rc<Controller>>,
@@ -62,37 +48,31 @@ impl std::fmt::Debug for ShardState {
     }
 }
 
-/// A number from 0 to `bound` (exclusive).
-fn random_below(bound: i32) -> i32 {
-    let [a, b, c, d, ..] = uuid::Uuid::new_v4().into_bytes();
-    i32::from_be_bytes([a & 0x7f, b, c, d]) % bound.max(1)
+/// Why a shard does not open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NotOpened {
+    /// A sentence for the operator.
+    pub line: String,
+    /// Starting it again does not help.
+    pub is_final: bool,
+}
+
+impl From<String> for NotOpened {
+    fn from(line: String) -> Self {
+        Self {
+            line,
+            is_final: false,
+        }
+    }
 }
 
 impl ShardState {
-    /// Rooms that are not open yet.
+    /// State that is not open yet.
     pub(crate) fn new(shard: &Shard) -> Self {
         let static_configs = Arc::new(shard.config().broker_configs.clone());
-        let id_step = i32::from(shard.shard_count());
-        let steps = (i32::MAX - id_step).div_euclid(id_step);
-        let sessions = FetchSessionOptions::default();
-        let fitting = shard.budgets().plan.fetch_session_partitions_max();
-        let sessions = FetchSessionOptions {
-            // After a restart, a session of before must not be taken for another client's.
-            first_id: i32::from(shard.id()) + 1 + random_below(steps) * id_step,
-            id_step,
-            partitions_max: sessions.partitions_max.min(fitting),
-            ..sessions
-        };
         Self {
             partitions: PartitionSet::new(shard),
-            groups: GroupService::new(group_options(shard, &static_configs)),
-            mqtt: MqttService::new(shard.config()),
-            mirrors: Rc::default(),
-            mirror_state: MirrorState::default(),
-            fetch_sessions: RefCell::new(FetchSessions::new(sessions)),
-            read_ahead: ReadAhead::new(&shard.budgets().responses),
             remote_waits: RemoteWaits::default(),
-            pending_produces: Rc::default(),
             room_orders: RoomOrders::default(),
             engine: OnceCell::new(),
             controller: OnceCell::new(),
@@ -140,13 +120,10 @@ impl ShardState {
         state.settle_orphans(shard).await;
         housekeeping::look_at_known_damage(shard).await;
         state.opening.take();
-        drop(monoio::spawn(
-            Rc::clone(&state.groups).run_timers(Rc::clone(shard)),
-        ));
-        state.mqtt.start(shard);
-        drop(monoio::spawn(MirrorService::run(Rc::clone(shard))));
         storage_metrics::register(shard, state.engine());
-        state.read_ahead.register(shard);
+        for service in shard.services() {
+            service.start(shard);
+        }
         if !shard.config().storage_discard {
             housekeeping::start(shard);
         }
@@ -233,44 +210,9 @@ impl ShardState {
         &self.partitions
     }
 
-    /// The groups of this shard.
-    pub(crate) fn groups(&self) -> &Rc<GroupService> {
-        &self.groups
-    }
-
-    /// The MQTT clients of this shard.
-    pub(crate) fn mqtt(&self) -> &Rc<MqttService> {
-        &self.mqtt
-    }
-
-    /// The mirrors of this shard.
-    pub(crate) fn mirrors(&self) -> &Rc<MirrorService> {
-        &self.mirrors
-    }
-
-    /// The progress of mirrors, on the shard that owns its partition.
-    pub(crate) fn mirror_state(&self) -> &MirrorState {
-        &self.mirror_state
-    }
-
     /// What other shards want of the one that makes room.
     pub(crate) fn room_orders(&self) -> &RoomOrders {
         &self.room_orders
-    }
-
-    /// The Produce requests of this shard's connections that wait.
-    pub(crate) fn pending_produces(&self) -> &Rc<PendingProduces> {
-        &self.pending_produces
-    }
-
-    /// The fetch sessions of this shard's connections.
-    pub(crate) fn fetch_sessions(&self) -> &RefCell<FetchSessions> {
-        &self.fetch_sessions
-    }
-
-    /// What is read from this shard's partitions before consumers ask for it.
-    pub(crate) fn read_ahead(&self) -> &Rc<ReadAhead> {
-        &self.read_ahead
     }
 
     /// What fetches of other shards wait for on this one.

@@ -9,10 +9,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_lite::catalog::{
-    Applied, Catalog, CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
-    OFFSETS_TOPIC, Topic,
-};
+use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::DecompressLimits;
 use kafka_lite::topic_config::{ConfigMap, TopicConfig};
@@ -23,8 +20,6 @@ use tracing::{info, warn};
 
 use super::ShardState;
 use crate::controller::{self, CONTROLLER_SHARD};
-use crate::mirror_service::state::MirrorState;
-use crate::mqtt_server;
 use crate::partition::{Log, Partition, PartitionParts, log_config, sole_voter};
 use crate::shard::Shard;
 
@@ -127,22 +122,10 @@ impl ShardState {
     /// Reads what the broker itself keeps in a topic; what can be waited for later goes on by
     /// itself.
     async fn load_internal(&self, shard: &Rc<Shard>, partition: &Rc<Partition>) {
-        let (home, partition) = (Rc::clone(shard), Rc::clone(partition));
-        match &*Arc::clone(partition.topic()) {
-            OFFSETS_TOPIC => {
-                let groups = Rc::clone(&self.groups);
-                drop(monoio::spawn(groups.load(home, partition)));
+        for service in shard.services() {
+            if let Some(loading) = service.handle_partition_opened(shard, partition) {
+                loading.await;
             }
-            MIRROR_TOPIC => {
-                drop(monoio::spawn(MirrorState::load(home, partition)));
-            }
-            MQTT_SESSIONS_TOPIC => {
-                drop(monoio::spawn(mqtt_server::sessions::load(home, partition)));
-            }
-            MQTT_RETAINED_TOPIC => {
-                mqtt_server::retained::load(home, partition).await;
-            }
-            _ => {}
         }
     }
 
@@ -225,10 +208,12 @@ impl ShardState {
                 }
             }
         }
-        for (topic, _) in created(applied) {
-            mqtt_server::handle_topic_created(shard, topic);
+        for service in shard.services() {
+            for (topic, _) in created(applied) {
+                service.handle_topic_created(shard, topic);
+            }
+            service.handle_catalog_changed();
         }
-        self.mirrors.handle_catalog();
     }
 
     /// Closes what a change deletes, when no shard's catalog has it any more.
@@ -236,8 +221,6 @@ impl ShardState {
         for change in applied {
             if let Applied::TopicDeleted(topic) = change {
                 self.close_topic(shard, topic);
-                // A downlink makes its topic anew: it has to see that the partitions are gone.
-                self.mirrors.handle_catalog();
             }
         }
     }
@@ -248,15 +231,17 @@ impl ShardState {
             let Some(partition) = self.partitions.remove(Uuid(topic.topic_id), index) else {
                 continue;
             };
-            if topic.name.as_ref() == OFFSETS_TOPIC {
-                self.groups.unload(shard, index);
+            for service in shard.services() {
+                service.handle_partition_closed(shard, &partition);
             }
             let (shard, key) = (Rc::clone(shard), partition.log().key());
             drop(monoio::spawn(
                 async move { shard.state().delete_log(key).await },
             ));
         }
-        self.groups.handle_topic_deleted(shard, &topic.name);
+        for service in shard.services() {
+            service.handle_topic_deleted(shard, topic);
+        }
     }
 
     fn reconfigure(&self, shard: &Shard, topic: &Topic) {

@@ -30,6 +30,7 @@ use super::owed::{Owed, RETAINED};
 use super::sessions::name_of;
 use super::{now_ms, open};
 use crate::limits::{MQTT_BEGINS_MAX, MQTT_CURSOR_SAVE_MS};
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 use crate::shard::memory_budget::MemoryBudget;
 use crate::shard::notify::Notify;
@@ -355,7 +356,7 @@ pub(super) fn send(
         deliveries.handle_acknowledged(shard, delivery.packet_id);
         return;
     }
-    shard.state().mqtt().metrics.count_delivered();
+    shard.service::<MqttService>().metrics.count_delivered();
     connection.flush(shard);
 }
 

@@ -15,14 +15,14 @@ use mqtt::session::PartitionName;
 use tracing::warn;
 
 use super::{Deliveries, Source, deliver, save_now_and_then};
+use crate::config::plan::MQTT_SOURCE_BYTES;
 use crate::limits::MQTT_OWN_SOURCES_MAX;
 use crate::mqtt_server::append::Place;
 use crate::mqtt_server::connection::MqttConnection;
 use crate::mqtt_server::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
-use crate::mqtt_server::messages;
 use crate::mqtt_server::sessions::name_of;
+use crate::mqtt_server::{MqttService, messages};
 use crate::shard::Shard;
-use crate::shard::budgets::MQTT_SOURCE_BYTES;
 use crate::shard::notify::Notify;
 
 /// Whether there is memory for the partitions that a further filter would have read.
@@ -44,7 +44,7 @@ pub(in crate::mqtt_server) fn has_room_for(
 
 /// A topic was made: subscribers whose messages it may hold read it from its beginning.
 pub(in crate::mqtt_server) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
-    for connection in shard.state().mqtt().connections() {
+    for connection in shard.service::<MqttService>().connections() {
         let Some(deliveries) = connection.deliveries_if_any() else {
             continue;
         };

@@ -15,11 +15,12 @@ use super::super::registry::owner_of;
 use super::super::{now_ms, sessions};
 use super::{Group, Member};
 use crate::limits::MQTT_CURSOR_SAVE_MS;
+use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
 
 /// Takes a group that was kept.
 pub(in crate::mqtt_server) fn receive(shard: &Rc<Shard>, name: &str, value: Option<&[u8]>) {
-    let shares = &shard.state().mqtt().shares;
+    let shares = &shard.service::<MqttService>().shares;
     shares.groups.borrow_mut().remove(name);
     let Some(value) = value else { return };
     let kept = match KeptGroup::decode(value) {
@@ -36,7 +37,7 @@ pub(in crate::mqtt_server) fn settle_loaded(shard: &Rc<Shard>, members: &[(Arc<s
     for (name, client_id) in members {
         let (name, client_id) = (Arc::clone(name), Arc::clone(client_id));
         shard.send(owner_of(shard, &name), move |there| {
-            let Some(group) = there.state().mqtt().shares.group(&name) else {
+            let Some(group) = there.service::<MqttService>().shares.group(&name) else {
                 return;
             };
             let mut members = group.members.borrow_mut();
@@ -48,7 +49,7 @@ pub(in crate::mqtt_server) fn settle_loaded(shard: &Rc<Shard>, members: &[(Arc<s
     }
     for owner in 0..shard.shard_count() {
         shard.send(owner, |there| {
-            let shares = &there.state().mqtt().shares;
+            let shares = &there.service::<MqttService>().shares;
             shares.settled_shards.set(shares.settled_shards.get() + 1);
         });
     }
@@ -56,7 +57,7 @@ pub(in crate::mqtt_server) fn settle_loaded(shard: &Rc<Shard>, members: &[(Arc<s
 
 /// Deletes groups that lost their last member in a crash.
 pub(in crate::mqtt_server) async fn sweep(shard: &Rc<Shard>) {
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     if service.shares.settled_shards.get() < shard.shard_count() {
         return;
     }
@@ -87,7 +88,7 @@ pub(in crate::mqtt_server) async fn forget(
 }
 
 async fn forget_here(shard: &Rc<Shard>, name: &str, client_id: &Arc<str>) {
-    let Some(group) = shard.state().mqtt().shares.group(name) else {
+    let Some(group) = shard.service::<MqttService>().shares.group(name) else {
         return;
     };
     {
@@ -122,7 +123,7 @@ pub(super) async fn settle(shard: &Rc<Shard>, group: &Rc<Group>) {
 }
 
 fn end(shard: &Rc<Shard>, group: &Rc<Group>) {
-    let mut groups = shard.state().mqtt().shares.groups.borrow_mut();
+    let mut groups = shard.service::<MqttService>().shares.groups.borrow_mut();
     if groups
         .get(&group.name)
         .is_some_and(|known| Rc::ptr_eq(known, group))

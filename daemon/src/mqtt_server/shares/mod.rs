@@ -27,6 +27,8 @@ use mqtt::record::StoredMessage;
 use mqtt::session::{Group as KeptGroup, PartitionName};
 use mqtt::share::ShareGroup;
 
+use crate::mqtt_server::MqttService;
+
 pub(super) use self::kept::{forget, receive, settle_loaded, sweep};
 use self::reading::Source;
 use super::registry::Holder;
@@ -249,7 +251,7 @@ impl Group {
 /// Errors: there are too many groups, or the group cannot be kept.
 pub(super) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), ReasonCode> {
     sessions::wait_until_loaded(shard).await;
-    let service = Rc::clone(shard.state().mqtt());
+    let service = Rc::clone(shard.service::<MqttService>());
     let group = service.shares.enter(&joining.group, None);
     let group = group.ok_or(ReasonCode::QuotaExceeded)?;
     let was_idle = !group.has_connections();
@@ -275,7 +277,7 @@ pub(super) fn take(
     holder: Holder,
     answer: CallAnswer<Option<Given>>,
 ) {
-    let group = shard.state().mqtt().shares.group(group);
+    let group = shard.service::<MqttService>().shares.group(group);
     let is_member = |group: &Rc<Group>| {
         let members = group.members.borrow();
         members.values().any(|one| one.holder == Some(holder))
@@ -296,7 +298,7 @@ pub(super) fn acknowledge(
     holder: Holder,
     (name, offset): (PartitionName, i64),
 ) {
-    let Some(group) = shard.state().mqtt().shares.group(group) else {
+    let Some(group) = shard.service::<MqttService>().shares.group(group) else {
         return;
     };
     let is_news = group
@@ -315,7 +317,7 @@ pub(super) fn give_back(
     holder: Holder,
     (name, offset): (PartitionName, i64),
 ) {
-    let Some(group) = shard.state().mqtt().shares.group(group) else {
+    let Some(group) = shard.service::<MqttService>().shares.group(group) else {
         return;
     };
     group
@@ -328,7 +330,7 @@ pub(super) fn give_back(
 /// A member unsubscribes, or its connection has ended (`is_lost`): then others get what it had. Who
 /// is away and has a session stays a member.
 pub(super) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
-    let Some(group) = shard.state().mqtt().shares.group(&leaving.group) else {
+    let Some(group) = shard.service::<MqttService>().shares.group(&leaving.group) else {
         return;
     };
     group.turn_away(shard, leaving.holder);
@@ -357,7 +359,7 @@ pub(super) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
 
 /// A topic was made: groups whose messages it may hold read it from its beginning.
 pub(super) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
-    for group in shard.state().mqtt().shares.all() {
+    for group in shard.service::<MqttService>().shares.all() {
         reading::open_new(shard, &group, topic);
     }
 }

@@ -1,0 +1,246 @@
+//! The life of a shard's thread: runtime, opening, serving, stopping.
+//!
+//! Invariants        1. the runtime is never dropped: with I/O in flight that would hand freed
+//!                      memory to the kernel. After stopping, the thread waits for the process to
+//!                      end.
+//!                   2. the inbox never yields by waking itself; it reads its bell, which lets the
+//!                      runtime handle everything else.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use monoio::io::AsyncReadRent;
+use storage::disk::Clock;
+use tracing::{debug, warn};
+
+use crate::config::plan::ShardPlan;
+use crate::frame_pool::{free_kept_frames, limit_kept_frames};
+use crate::io::clock::ShardClock;
+use crate::io::disk::{FileDisk, FileDriver};
+use crate::io::helper_thread::{Completion, Helper};
+use crate::io::probe::Abilities;
+use crate::kafka_server::KafkaService;
+use crate::kafka_server::group_service::GroupService;
+use crate::limits::{
+    HELPER_THREADS_EPOLL, HELPER_THREADS_RING, IDLE_SWEEP_INTERVAL, RING_ENTRIES_LARGE,
+    RING_ENTRIES_SMALL, SHARD_STACK_BYTES, SMALL_MEMORY_BYTES, STOP_DRAIN_TIMEOUT,
+};
+use crate::mirror_service::MirrorService;
+use crate::mqtt_server::MqttService;
+use crate::shard::budgets::ShardBudgets;
+use crate::shard::mail::MailReceiver;
+use crate::shard::service::Services;
+use crate::shard::{Message, Process, Shard, ShardId, ShardParts};
+use crate::shard_state::{NotOpened, ShardState};
+use crate::sys::{memory, process};
+
+/// What a shard's thread needs at start.
+#[derive(Debug)]
+pub(crate) struct ShardStart {
+    /// Number of the shard.
+    pub id: ShardId,
+    /// What all shards share.
+    pub process: Arc<Process>,
+    /// The receiving end of its mailbox.
+    pub receiver: MailReceiver<Message>,
+    /// The bell's end to read from.
+    pub bell: UnixStream,
+    /// The processor to stay on, if any.
+    pub processor: Option<usize>,
+    /// Memory limit of the whole process in bytes.
+    pub process_memory_bytes: u64,
+    /// The data directory.
+    pub data_directory: PathBuf,
+    /// What its file system can do.
+    pub abilities: Abilities,
+    /// When the process started; the clocks of all shards count from here.
+    pub started: Instant,
+    /// Gets one answer: whether the shard is open, and which way it reaches files.
+    pub opened: Sender<Result<FileDriver, NotOpened>>,
+}
+
+/// Starts the thread of a shard.
+///
+/// # Errors
+/// What the system says.
+pub(crate) fn start(start: ShardStart) -> io::Result<()> {
+    thread::Builder::new()
+        .name(format!("shard-{}", start.id))
+        .stack_size(SHARD_STACK_BYTES)
+        .spawn(move || run_thread(start))
+        .map(drop)
+}
+
+fn run_thread(start: ShardStart) {
+    if let Some(processor) = start.processor
+        && let Err(error) = process::pin_thread(processor)
+    {
+        warn!(shard = start.id, processor, %error, "the thread is not pinned");
+    }
+    let entries = if start.process_memory_bytes <= SMALL_MEMORY_BYTES {
+        RING_ENTRIES_SMALL
+    } else {
+        RING_ENTRIES_LARGE
+    };
+    let runtime = monoio::RuntimeBuilder::<monoio::FusionDriver>::new()
+        .with_entries(entries)
+        .enable_timer()
+        .build();
+    match runtime {
+        Ok(mut runtime) => runtime.block_on(run_shard(start)),
+        Err(error) => report(
+            &start.opened,
+            Err(format!("the shard's runtime: {error}").into()),
+        ),
+    }
+}
+
+async fn run_shard(start: ShardStart) {
+    let opened = start.opened.clone();
+    match open(start).await {
+        Ok(shard) => {
+            monoio::spawn(sweep_idle_connections(Rc::clone(&shard)));
+            report(&opened, Ok(shard.disk().driver()));
+        }
+        Err(error) => report(&opened, Err(error)),
+    }
+    // The process ends while this thread waits; see invariant 1.
+    std::future::pending().await
+}
+
+async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
+    let legacy = monoio::utils::is_legacy();
+    let (driver, helper_threads) = if legacy {
+        (FileDriver::Thread, HELPER_THREADS_EPOLL)
+    } else {
+        (FileDriver::Ring, HELPER_THREADS_RING)
+    };
+    let bell = start
+        .bell
+        .set_nonblocking(legacy)
+        .and_then(|()| monoio::net::UnixStream::from_std(start.bell))
+        .map_err(|error| format!("the bell of shard {}: {error}", start.id))?;
+    let name = format!("shard-{}", start.id);
+    let mailbox = start.receiver.mailbox();
+    let helper = Helper::new(name, helper_threads, &mailbox, |completion: Completion| {
+        let message: Message = Box::new(move |_shard| completion());
+        message
+    })
+    .map_err(|error| error.to_string())?;
+    let shards = u16::try_from(start.process.mailboxes.len()).unwrap_or(u16::MAX);
+    let has_mirrors = !start.process.config.mirrors.is_empty();
+    let plan = ShardPlan::new(start.process_memory_bytes, shards, has_mirrors);
+    let cache_bytes = usize::try_from(plan.batch_cache_bytes).unwrap_or(usize::MAX);
+    limit_kept_frames(plan.kept_buffer_bytes());
+    storage::limit_kept_buffers(plan.kept_buffer_bytes(), cache_bytes);
+    let disk = FileDisk::new(
+        start.data_directory,
+        driver,
+        start.abilities,
+        helper.clone(),
+    );
+    let shard = Shard::new(ShardParts {
+        id: start.id,
+        process: start.process,
+        budgets: ShardBudgets::new(plan),
+        helper,
+        disk,
+        clock: ShardClock::new(start.started),
+    });
+    shard.install(services(&shard));
+    monoio::spawn(run_inbox(Rc::clone(&shard), start.receiver, bell));
+    ShardState::open(&shard).await?;
+    Ok(shard)
+}
+
+/// The features of the broker, in the order in which their hooks are called.
+fn services(shard: &Shard) -> Services {
+    Services::default()
+        .with(KafkaService::new(shard))
+        .with(GroupService::new(shard))
+        .with(MqttService::new(shard.config()))
+        .with(Rc::new(MirrorService::default()))
+}
+
+/// Handles messages of other threads, for ever.
+async fn run_inbox(
+    shard: Rc<Shard>,
+    mut receiver: MailReceiver<Message>,
+    mut bell: monoio::net::UnixStream,
+) {
+    let mut rung = vec![0; 64];
+    loop {
+        receiver.drain(|message| {
+            shard.metrics().count_message();
+            message(&shard);
+        });
+        if receiver.take_space_freed() {
+            shard.send_waiting();
+        }
+        receiver.prepare_sleep();
+        let result;
+        (result, rung) = bell.read(rung).await;
+        shard.metrics().count_bell();
+        if let Err(error) = result {
+            // Without its bell a shard would never wake again.
+            warn!(shard = shard.id(), %error, "the bell of the shard fails");
+            process::end_now(1);
+        }
+    }
+}
+
+/// Closes connections that were silent for too long, and gives memory back when all is quiet.
+async fn sweep_idle_connections(shard: Rc<Shard>) {
+    let idle_max = Duration::from_millis(shard.config().connections_max_idle_ms);
+    loop {
+        monoio::time::sleep(IDLE_SWEEP_INTERVAL).await;
+        let mut busy = false;
+        for connection in shard.service::<KafkaService>().connections() {
+            let idle = connection.last_active().elapsed();
+            busy |= idle < IDLE_SWEEP_INTERVAL;
+            if !idle_max.is_zero() && idle > idle_max && connection.in_flight() == 0 {
+                connection.close("idle for longer than connections.max.idle.ms");
+            }
+        }
+        shard
+            .service::<KafkaService>()
+            .drop_old_read_ahead(shard.clock().now());
+        if !busy && (free_kept_frames() | storage::free_kept_buffers()) {
+            memory::give_back_freed_memory();
+            memory::give_back_code();
+        }
+    }
+}
+
+/// Stops a shard: connections end after their last answers, then the rooms are closed.
+pub(crate) async fn stop(shard: Rc<Shard>) {
+    shard.begin_stop();
+    for connection in shard.service::<KafkaService>().connections() {
+        connection.stop_reading();
+    }
+    let mqtt = Rc::clone(shard.service::<MqttService>());
+    mqtt.begin_stop(&shard);
+    let deadline = Instant::now() + STOP_DRAIN_TIMEOUT;
+    while (!shard.service::<KafkaService>().connections().is_empty() || !mqtt.is_empty())
+        && Instant::now() < deadline
+    {
+        monoio::time::sleep(Duration::from_millis(5)).await;
+    }
+    mqtt.close_all(&shard);
+    for connection in shard.service::<KafkaService>().connections() {
+        connection.close("the broker stops");
+    }
+    shard.state().close().await;
+    debug!(shard = shard.id(), "stopped");
+}
+
+fn report(opened: &Sender<Result<FileDriver, NotOpened>>, result: Result<FileDriver, NotOpened>) {
+    // The receiver is gone only when the start has failed elsewhere and the process is ending.
+    let _gone: Result<(), _> = opened.send(result);
+}
