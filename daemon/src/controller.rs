@@ -23,13 +23,13 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerIds;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 use kafka_lite::topic_config::ConfigMap;
+use runtime::notify::Notify;
 use storage::{LogConfig, LogKey, join_parts};
 use tracing::info;
 
 use crate::limits::CONTROLLER_READ_BYTES;
 use crate::own_append;
 use crate::partition::{LogEngine, Partition};
-use crate::shard::notify::Notify;
 use crate::shard::{Shard, ShardId};
 
 /// The shard that the controller lives on.

@@ -5,9 +5,9 @@
 
 use std::rc::Rc;
 
+use runtime::metrics::{Collector, Family, Kind};
 use storage::disk::Shortage;
 
-use crate::metrics::{Collector, Family, Kind};
 use crate::shard::Shard;
 
 /// A sentence for the operator if the shard cannot take records now.

@@ -15,15 +15,11 @@ pub mod command;
 pub mod config;
 pub mod config_check;
 mod controller;
-pub mod data_directory;
-pub mod frame_pool;
 mod health;
 mod housekeeping;
-pub mod io;
 mod kafka_server;
 pub mod limits;
 pub mod log;
-pub mod metrics;
 mod mirror_service;
 mod mqtt_bridge;
 mod mqtt_server;
@@ -34,11 +30,12 @@ mod shard_state;
 mod shard_thread;
 pub mod start;
 mod storage_metrics;
-pub mod sys;
 
 #[cfg(test)]
 mod test_batch;
 #[cfg(test)]
+#[path = "../runtime/src/test_directory.rs"]
 mod test_directory;
 #[cfg(test)]
+#[path = "../runtime/src/test_waker.rs"]
 mod test_waker;

@@ -5,29 +5,15 @@
 
 use std::time::Duration;
 
-/// Slots of the ring between two threads. A full ring makes the sender keep the message and stop
-/// reading requests.
-pub const MAIL_RING_SLOTS: usize = 128;
-
-/// Threads that may send to one shard: every shard, its own helpers, the one that hashes passwords,
-/// those that look names up, the control thread. Beyond it the start fails.
-pub const MAIL_SENDERS_MAX: usize = 256;
-
 /// Shards of one process; leaves room for the other senders of [`MAIL_SENDERS_MAX`]. More are
 /// refused at start.
 pub const SHARDS_MAX: u16 = 250;
-
-/// Jobs of one shard that wait for or run on helper threads. Beyond it the caller waits.
-pub const HELPER_JOBS_MAX: usize = 64;
 
 /// Helper threads of a shard whose files go through io_uring: only for what the ring does not have.
 pub const HELPER_THREADS_RING: usize = 2;
 
 /// Helper threads of a shard on epoll, where all file I/O goes through them.
 pub const HELPER_THREADS_EPOLL: usize = 4;
-
-/// Stack of a helper thread in bytes, virtual; only touched pages count.
-pub const HELPER_STACK_BYTES: usize = 128 * 1024;
 
 /// Stack of a shard thread in bytes, virtual; only touched pages count.
 pub const SHARD_STACK_BYTES: usize = 2 * 1024 * 1024;
@@ -84,9 +70,6 @@ pub const SEND_SLICES_MAX: usize = 64;
 /// tight. The rest is for what was let in already.
 pub const PRESSURE_PERCENT: u64 = 70;
 
-/// Bytes of a tight budget that may be in use at least: a batch of the default size.
-pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
-
 /// Least bytes for the reads of MQTT subscribers: twice what is kept for others, which does not
 /// come back by itself.
 pub const MQTT_READS_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;
@@ -96,9 +79,6 @@ pub const PRESSURE_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Least time after which a busy shard with tight budgets gives free memory back again.
 pub const PRESSURE_RELIEF_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Frame buffers in bytes that a shard keeps for reuse at most. More are freed.
-pub const FRAME_POOL_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Pause after `accept` failed for lack of descriptors or memory.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -112,10 +92,6 @@ pub const SHARD_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between the stop signal and the end of the process at the latest. Systemd and tests wait 10
 /// s.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// Time after a stop signal in which others mean the same: a supervisor may signal a process and
-/// its group. A later one ends the process at once.
-pub const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
 /// Time that a large request may take to arrive while others wait for the memory that is kept for
 /// it. Beyond it its connection is closed; without anybody waiting it may take as long as it likes.
@@ -153,8 +129,7 @@ pub const CLIENT_ID_TOLD_CHARS: usize = 64;
 /// Time that open connections get to receive their last answers after the stop signal.
 pub const STOP_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-const _: () = assert!(SHARDS_MAX as usize + 4 <= MAIL_SENDERS_MAX);
-const _: () = assert!(MAIL_RING_SLOTS.is_power_of_two());
+const _: () = assert!(SHARDS_MAX as usize + 4 <= runtime::limits::MAIL_SENDERS_MAX);
 const _: () = assert!(STOP_DRAIN_TIMEOUT.as_secs() < STOP_TIMEOUT.as_secs());
 const _: () = assert!(READ_BUFFER_IDLE_BYTES <= READ_BUFFER_BYTES);
 const _: () = assert!(ANSWER_LOOKS_MAX_CROWDED < ANSWER_LOOKS_MAX);
@@ -294,12 +269,6 @@ pub const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Longest time for an administrative request, whatever the client asks for.
 pub const ADMIN_TIMEOUT_MAX: Duration = Duration::from_secs(300);
-
-/// How long a start waits for writes that a killed process left in its ring; then it fails.
-pub const EARLIER_WRITERS_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Pause between two looks whether those writes are over.
-pub const EARLIER_WRITERS_PAUSE: Duration = Duration::from_millis(2);
 
 /// How long a start waits for a port that is in use: a killed process's ring holds it for a moment.
 pub const PORT_WAIT: Duration = Duration::from_millis(1500);

@@ -8,11 +8,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
+use runtime::notify::Notify;
 
 use crate::partition::{
     AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Partition,
 };
-use crate::shard::notify::Notify;
 
 /// Produce version that the broker's own batches count as.
 const API_VERSION: i16 = 9;

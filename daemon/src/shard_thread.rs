@@ -16,15 +16,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use monoio::io::AsyncReadRent;
+use runtime::frame_pool::{free_kept_frames, limit_kept_frames};
+use runtime::io::clock::ShardClock;
+use runtime::io::disk::{FileDisk, FileDriver};
+use runtime::io::helper_thread::{Completion, Helper};
+use runtime::io::probe::Abilities;
+use runtime::mail::MailReceiver;
+use runtime::sys::{memory, process};
 use storage::disk::Clock;
 use tracing::{debug, warn};
 
 use crate::config::plan::ShardPlan;
-use crate::frame_pool::{free_kept_frames, limit_kept_frames};
-use crate::io::clock::ShardClock;
-use crate::io::disk::{FileDisk, FileDriver};
-use crate::io::helper_thread::{Completion, Helper};
-use crate::io::probe::Abilities;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::group_service::GroupService;
 use crate::limits::{
@@ -34,11 +36,9 @@ use crate::limits::{
 use crate::mirror_service::MirrorService;
 use crate::mqtt_server::MqttService;
 use crate::shard::budgets::ShardBudgets;
-use crate::shard::mail::MailReceiver;
 use crate::shard::service::Services;
 use crate::shard::{Message, Process, Shard, ShardId, ShardParts};
 use crate::shard_state::{NotOpened, ShardState};
-use crate::sys::{memory, process};
 
 /// What a shard's thread needs at start.
 #[derive(Debug)]

@@ -4,7 +4,8 @@
 
 use std::rc::Rc;
 
-use crate::metrics::{Collector, Family, Kind};
+use runtime::metrics::{Collector, Family, Kind};
+
 use crate::partition::LogEngine;
 use crate::shard::Shard;
 

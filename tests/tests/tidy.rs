@@ -14,15 +14,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 6] = [
+const ARROWS: [(&str, &[&str]); 7] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
     ("mirror", &["kafka-lite"]),
     ("mqtt", &["kafka-lite"]),
+    ("daemon-runtime", &["kafka-lite", "storage"]),
     (
         "daemon",
-        &["kafka-lite", "mirror", "mqtt", "replication", "storage"],
+        &[
+            "daemon-runtime",
+            "kafka-lite",
+            "mirror",
+            "mqtt",
+            "replication",
+            "storage",
+        ],
     ),
 ];
 
@@ -250,7 +258,7 @@ fn only_the_daemon_knows_the_runtime() {
 fn unsafe_code_is_in_one_room() {
     let mut faults = Vec::new();
     for path in rust_files() {
-        if path.starts_with("daemon/src/sys") || path.starts_with("tests/") {
+        if path.starts_with("daemon/runtime/src/sys") || path.starts_with("tests/") {
             continue;
         }
         for (number, line) in read(&path).lines().enumerate() {
@@ -263,7 +271,7 @@ fn unsafe_code_is_in_one_room() {
             }
         }
     }
-    check("unsafe outside daemon/src/sys", &faults);
+    check("unsafe outside daemon/runtime/src/sys", &faults);
 }
 
 #[test]

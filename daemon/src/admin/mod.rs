@@ -21,15 +21,15 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use runtime::io::disk::FileDriver;
+use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
+use runtime::sys::memory::ResidentMemory;
 use tracing::{error, warn};
 
 use self::listener::AdminListener;
 use crate::health;
-use crate::io::disk::FileDriver;
-use crate::metrics::{Collector, Family, Kind, Sample, prometheus};
 use crate::mqtt_bridge::BridgeTask;
 use crate::shard::control::Control;
-use crate::sys::memory::ResidentMemory;
 
 /// What the admin routes work with.
 pub(crate) struct Admin {
@@ -128,7 +128,7 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
 
 #[cfg(feature = "count-allocations")]
 fn add_allocations(collector: &mut Collector) {
-    let (count, bytes) = crate::sys::counting_allocator::counted();
+    let (count, bytes) = runtime::sys::counting_allocator::counted();
     collector.number(&ALLOCATIONS, &[], count);
     collector.number(&ALLOCATED, &[], bytes);
 }

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use runtime::limits::SAME_SIGNAL;
+use runtime::sys::process::{StopSignals, end_now};
 use rustix::event::{PollFd, PollFlags, poll};
-
-use crate::limits::SAME_SIGNAL;
-use crate::sys::process::{StopSignals, end_now};
 
 /// Time that a command has to end after that.
 const END_TIMEOUT: Duration = Duration::from_secs(3);

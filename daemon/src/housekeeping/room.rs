@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use runtime::notify::Notify;
 use storage::cache::LogSlot;
 use storage::disk::Clock;
 use storage::disk_budget::RoomWanted;
@@ -24,7 +25,6 @@ use super::{Bounds, is_kept_whole, is_sound, log_facts};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{HOUSEKEEPING_INTERVAL, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL};
 use crate::partition::Partition;
-use crate::shard::notify::Notify;
 use crate::shard::{CallAnswer, Shard, ShardId};
 
 /// Plans in a row: what is closed by one goes with the next.

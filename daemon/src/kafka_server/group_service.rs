@@ -21,6 +21,7 @@ use kafka_lite::group::{
 };
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
+use runtime::notify::Notify;
 use storage::disk::Clock;
 use storage::{ReadError, join_parts};
 use tracing::{error, warn};
@@ -29,7 +30,6 @@ use crate::limits::{GROUP_FULL_TOLD_INTERVAL, GROUP_LOAD_PAUSE, GROUP_LOAD_READ_
 use crate::own_append;
 use crate::partition::{AppendFault, AppendObserver, AppendResult, Partition};
 use crate::shard::Shard;
-use crate::shard::notify::Notify;
 use crate::shard::service::{Loading, Service};
 
 type Continuation = Box<dyn FnOnce(Reply)>;

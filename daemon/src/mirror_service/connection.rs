@@ -20,6 +20,9 @@ use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
 use mirror::{Address, ConnectionId};
 use monoio::net::TcpStream;
+use runtime::memory_budget::{MemoryBudget, Reservation};
+use runtime::notify::Notify;
+use runtime::sys::socket;
 use rustls::ClientConfig;
 use storage::disk::Clock;
 
@@ -31,9 +34,6 @@ use crate::limits::{
     MIRROR_SMALL_RESPONSE_BYTES,
 };
 use crate::shard::Shard;
-use crate::shard::memory_budget::{MemoryBudget, Reservation};
-use crate::shard::notify::Notify;
-use crate::sys::socket;
 
 /// How an alert of TLS begins: what a listener with TLS says to who speaks without.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];

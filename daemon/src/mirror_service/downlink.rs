@@ -17,6 +17,8 @@ use mirror::{
     ConnectionId, Cursor, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Now, Output,
     SourceKey,
 };
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
 use rustls::ClientConfig;
 use storage::disk::Clock;
 use storage::join_parts;
@@ -32,8 +34,6 @@ use crate::limits::MIRROR_STATE_READ_BYTES;
 use crate::own_append;
 use crate::partition::Partition;
 use crate::shard::Shard;
-use crate::shard::memory_budget::Reservation;
-use crate::shard::notify::Notify;
 
 /// The downlink of one mirror of this shard.
 pub(crate) struct DownlinkRunner {

@@ -4,9 +4,9 @@ use std::rc::Rc;
 
 use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{LaneStatus, MirrorStatus};
+use runtime::metrics::{Collector, Family, Kind};
 
 use super::{MirrorReport, MirrorService};
-use crate::metrics::{Collector, Family, Kind};
 use crate::shard::Shard;
 
 /// Shows the mirrors of a shard.

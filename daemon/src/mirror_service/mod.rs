@@ -26,6 +26,7 @@ use mirror::{
     Cursor, Downlink, Found, LaneKey, Marks, Mirror, MirrorStatus, Options, Progress, Site,
     SourceKey, SourceStart, StateKey, Usage, incarnation_of,
 };
+use runtime::notify::Notify;
 use storage::room::Unmirrored;
 use tracing::{error, warn};
 
@@ -40,7 +41,6 @@ use crate::config::security::Security;
 use crate::controller;
 use crate::limits::MIRROR_STATE_RETRY;
 use crate::partition::Partition;
-use crate::shard::notify::Notify;
 use crate::shard::service::{Loading, RetentionHold, Service};
 use crate::shard::{Shard, ShardId};
 

@@ -14,6 +14,8 @@ use kafka_lite::catalog::MIRROR_TOPIC;
 use mirror::{
     ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey, SourceStart,
 };
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
 use rustls::ClientConfig;
 use storage::disk::Clock;
 use storage::join_parts;
@@ -29,8 +31,6 @@ use crate::mirror_service::MirrorService;
 use crate::own_append;
 use crate::partition::{Partition, ReadSignal};
 use crate::shard::Shard;
-use crate::shard::memory_budget::Reservation;
-use crate::shard::notify::Notify;
 
 /// One mirror of this shard.
 pub(crate) struct Runner {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 use mirror::{Found, ProgressTable};
+use runtime::notify::Notify;
 use storage::join_parts;
 use tracing::warn;
 
@@ -17,7 +18,6 @@ use crate::mirror_service::MirrorService;
 use crate::own_append;
 use crate::partition::Partition;
 use crate::shard::Shard;
-use crate::shard::notify::Notify;
 
 /// Key and value of a state record.
 pub(crate) type StateRecord = (Vec<u8>, Vec<u8>);

@@ -15,10 +15,9 @@ use bytes::Bytes;
 use monoio::buf::SliceMut;
 use monoio::io::{AsyncReadRent, AsyncWriteRentExt, OwnedReadHalf, OwnedWriteHalf, Splitable};
 use monoio::net::TcpStream;
+use runtime::notify::Notify;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-
-use crate::shard::notify::Notify;
 
 /// Bytes read from the socket at once: one TLS record and a little.
 const RAW_BYTES: usize = 18 << 10;

@@ -1,7 +1,8 @@
 //! What bridges count, for `/metrics`.
 
+use runtime::metrics::{Collector, Family, Kind};
+
 use super::BridgeTask;
-use crate::metrics::{Collector, Family, Kind};
 
 impl BridgeTask {
     /// Adds the numbers of this bridge.

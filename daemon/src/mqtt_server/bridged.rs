@@ -16,6 +16,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::mapping::Target;
 use mqtt::message::Message;
+use runtime::promise::promise;
 
 use super::append::{Place, append};
 use super::publish::{OwnRecord, place_of};
@@ -25,7 +26,6 @@ use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 use crate::mqtt_server::MqttService;
 use crate::partition::AppendResult;
 use crate::shard::Shard;
-use crate::shard::promise::promise;
 
 /// Of each message whether it is committed, or why not.
 pub(crate) type Outcomes = Vec<Result<(), String>>;

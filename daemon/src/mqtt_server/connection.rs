@@ -18,6 +18,9 @@ use mqtt::packet::{Connect, Will};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::websocket::WebSocket;
+use runtime::memory_budget::Reservation;
+use runtime::notify::{Notify, Step};
+use runtime::promise::Promise;
 use tracing::debug;
 
 use super::deliver::Deliveries;
@@ -29,9 +32,6 @@ use super::timers::SLOW_PACKET_MS;
 use super::{exact, now_ms, open, subscribe};
 use crate::limits::{EOF_GRACE, MQTT_READ_AHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
 use crate::mqtt_server::MqttService;
-use crate::shard::memory_budget::Reservation;
-use crate::shard::notify::{Notify, Step};
-use crate::shard::promise::Promise;
 use crate::shard::{ConnectionId, Shard};
 
 /// One connection; its tasks and its unfinished publishes share it.

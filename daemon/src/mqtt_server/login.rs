@@ -15,15 +15,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use mqtt::packet::Connect;
 use mqtt::password::{Passwords, Verifier};
 use mqtt::reason::ReasonCode;
+use runtime::io::helper_thread::Helper;
+use runtime::memory_budget::MemoryBudget;
 use tracing::{info, warn};
 
 use super::connection::MqttConnection;
 use crate::config::Config;
 use crate::config::passwords::{self, Stamp};
-use crate::io::helper_thread::Helper;
 use crate::limits::MQTT_LOGINS_AT_ONCE;
 use crate::shard::Shard;
-use crate::shard::memory_budget::MemoryBudget;
 
 /// The check of one shard.
 #[derive(Debug)]

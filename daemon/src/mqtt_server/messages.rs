@@ -17,6 +17,8 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Record;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
 
 use super::append::Place;
 use super::fetch::{Unreadable, fetch, for_each_record};
@@ -27,8 +29,6 @@ use crate::limits::{
 };
 use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
-use crate::shard::memory_budget::Reservation;
-use crate::shard::notify::Notify;
 
 /// A message and its offset.
 pub(super) type Read = (i64, Rc<StoredMessage>);

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 
 use mqtt::message::Qos;
+use runtime::metrics::{Collector, Family, Kind};
 
 use super::MqttService;
-use crate::metrics::{Collector, Family, Kind};
 
 /// Counters of one shard.
 #[derive(Debug, Default)]

@@ -19,6 +19,8 @@ use mqtt::mapping::Target;
 use mqtt::message::Message;
 use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
+use runtime::memory_budget::Reservation;
+use runtime::promise::promise;
 use tracing::{debug, warn};
 
 use super::append::{Place, append};
@@ -32,8 +34,6 @@ use crate::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES, READ_BUFF
 use crate::mqtt_server::MqttService;
 use crate::partition::{AppendFault, AppendResult};
 use crate::shard::Shard;
-use crate::shard::memory_budget::Reservation;
-use crate::shard::promise::promise;
 
 /// Whether a publish was taken.
 pub(super) enum Taken {

@@ -21,6 +21,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::record::DELIVERY;
 use mqtt::session::{Intent, PartitionName, Session, SessionKey};
+use runtime::promise::promise;
 use tracing::{info, warn};
 
 use super::append::{Place, append};
@@ -31,7 +32,6 @@ use crate::controller;
 use crate::limits::{MQTT_SESSION_BYTES_MAX, MQTT_SESSIONS_MAX};
 use crate::mqtt_server::MqttService;
 use crate::partition::Partition;
-use crate::shard::promise::promise;
 use crate::shard::{Shard, ShardId};
 
 /// A key with its value; `None` is a tombstone.
@@ -41,7 +41,7 @@ type Pair = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Default)]
 pub(super) struct Sessions {
     loaded: Cell<bool>,
-    loading_ended: crate::shard::notify::Notify,
+    loading_ended: runtime::notify::Notify,
     clients: RefCell<BTreeMap<Arc<str>, Client>>,
     /// Memory that the lists of the sessions take.
     list_bytes: Cell<usize>,

@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use runtime::notify::Notify;
+
 use super::now_ms;
 use crate::mqtt_server::MqttService;
-use crate::shard::notify::Notify;
 use crate::shard::{ConnectionId, Shard};
 
 /// Time in ms that a large packet may take while its memory is kept.

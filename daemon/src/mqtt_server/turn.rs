@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use crate::shard::promise::{Fulfil, Promise, promise};
+use runtime::promise::{Fulfil, Promise, promise};
 
 /// The place of a task behind the one before it; whoever is behind it goes on when this is gone.
 pub(super) struct Turn {

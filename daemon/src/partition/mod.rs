@@ -34,9 +34,9 @@ pub(crate) use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSi
 use self::queue::WaitingAppend;
 pub(crate) use self::recovered::{log_config, sole_voter};
 pub(crate) use self::remote_waits::RemoteWaits;
-use crate::io::clock::ShardClock;
-use crate::io::disk::FileDisk;
-use crate::shard::memory_budget::MemoryBudget;
+use runtime::io::clock::ShardClock;
+use runtime::io::disk::FileDisk;
+use runtime::memory_budget::MemoryBudget;
 
 /// The log engine of this process.
 pub(crate) type LogEngine = storage::Engine<FileDisk, ShardClock>;

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::ProduceFault;
+use runtime::notify::Notify;
 use storage::AppendError;
 
 use super::append::AppendedBatch;
-use crate::shard::notify::Notify;
 
 /// Why an append was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,11 +9,12 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use runtime::memory_budget::Reservation;
+
 use super::Partition;
 use super::append::{AppendRequest, Author};
 use super::observe::{AppendFault, AppendObserver};
 use crate::limits::MQTT_ROOM_PATIENCE;
-use crate::shard::memory_budget::Reservation;
 
 /// An append and who hears of it.
 pub(super) struct QueuedAppend {

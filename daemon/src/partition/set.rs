@@ -9,12 +9,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_lite::primitive::Uuid;
+use runtime::io::clock::ShardClock;
 use storage::disk::Clock;
 use storage::{AppendError, LogEvents};
 use tracing::error;
 
 use super::Partition;
-use crate::io::clock::ShardClock;
 use crate::shard::{Process, Shard, ShardId};
 
 /// Topic id and partition number.

@@ -2,14 +2,15 @@
 
 use std::rc::Rc;
 
-use super::memory_budget::{MemoryBudget, Reservation};
+use runtime::memory_budget::{MemoryBudget, Reservation};
+use runtime::metrics::{Collector, Family, Kind};
+
 use super::pace::Pace;
 use crate::config::plan::ShardPlan;
 use crate::limits::{
     ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_READS_BYTES_MIN, MQTT_RECORDS_PER_TURN,
     REQUESTS_AT_DISK_MAX,
 };
-use crate::metrics::{Collector, Family, Kind};
 
 /// Part of the requests' budget that is kept for small ones: an eighth.
 const SMALL_REQUESTS_SHIFT: u32 = 3;

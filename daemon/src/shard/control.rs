@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use runtime::mail::{MailSender, TooManySenders};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use super::mail::{MailSender, TooManySenders};
 use super::{Message, Process, Shard, ShardId};
 use crate::limits::SHARD_ANSWER_TIMEOUT;
 

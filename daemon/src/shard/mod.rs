@@ -15,12 +15,8 @@ pub mod control;
 pub(crate) mod core_options;
 pub mod engine_plan;
 pub mod failure;
-pub mod mail;
-pub mod memory_budget;
-pub mod notify;
 mod pace;
 mod pressure;
-pub mod promise;
 pub mod service;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -34,25 +30,25 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::topic_config::ConfigMap;
+use runtime::data_directory::Identity;
+use runtime::io::clock::ShardClock;
+use runtime::io::disk::FileDisk;
+use runtime::io::helper_thread::{Completion, Helper};
+use runtime::mail::{MailSender, Mailbox, TooManySenders};
+use runtime::metrics::shard_metrics::ShardMetrics;
+use runtime::metrics::{Collector, Family, Kind, Sample};
+use runtime::notify::Notify;
+use runtime::promise::{Fulfil, Promise, promise};
+use runtime::sys::socket;
 use storage::disk_budget::DiskUse;
 
 use self::budgets::ShardBudgets;
 use self::failure::Failure;
-use self::mail::{MailSender, Mailbox, TooManySenders};
-use self::notify::Notify;
 use self::pressure::Pressure;
-use self::promise::{Fulfil, Promise, promise};
 use self::service::{Service, Services};
 use crate::config::{Config, HostPort};
 use crate::controller::Controller;
-use crate::data_directory::Identity;
-use crate::io::clock::ShardClock;
-use crate::io::disk::FileDisk;
-use crate::io::helper_thread::{Completion, Helper};
-use crate::metrics::shard_metrics::ShardMetrics;
-use crate::metrics::{Collector, Family, Kind, Sample};
 use crate::shard_state::ShardState;
-use crate::sys::socket;
 
 /// Number of a shard, from 0.
 pub type ShardId = u16;

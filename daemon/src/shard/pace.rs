@@ -8,8 +8,9 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use runtime::memory_budget::MemoryBudget;
+
 use super::Shard;
-use super::memory_budget::MemoryBudget;
 
 /// The queue for one kind of work, which has its own unit.
 #[derive(Debug)]

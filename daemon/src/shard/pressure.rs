@@ -10,14 +10,14 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use runtime::frame_pool::free_kept_frames;
+use runtime::sys::memory::{self, ResidentMemory};
 use storage::disk::Clock;
 
 use super::Shard;
-use crate::frame_pool::free_kept_frames;
 use crate::limits::{
     IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
 };
-use crate::sys::memory::{self, ResidentMemory};
 
 /// The looks of one shard.
 #[derive(Debug, Default)]

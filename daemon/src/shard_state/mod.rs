@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
 use kafka_lite::topic_config::ConfigMap;
+use runtime::notify::Step;
 use storage::{Engine, OpenError};
 use tracing::warn;
 
@@ -23,7 +24,6 @@ use crate::partition::set::PartitionSet;
 use crate::partition::{LogEngine, RemoteWaits};
 use crate::shard::Shard;
 use crate::shard::core_options::engine_options;
-use crate::shard::notify::Step;
 use crate::storage_metrics;
 
 /// The logs and the catalog of one shard.

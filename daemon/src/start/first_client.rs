@@ -9,11 +9,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use runtime::sys::memory;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tracing::debug;
-
-use crate::sys::memory;
 
 /// After this time what the rooms do first, such as opening topics of their own, is done.
 const FIRST_WORK: Duration = Duration::from_millis(300);

@@ -19,6 +19,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use runtime::io::disk::FileDriver;
+use runtime::limits::SAME_SIGNAL;
+use runtime::mail::{MailReceiver, mailbox};
+use runtime::sys::memory as system_memory;
+use runtime::sys::process::{self, StopSignals};
 use storage::disk_budget::DiskUse;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Runtime;
@@ -34,17 +39,13 @@ use crate::command::complain;
 use crate::config::load::Flags;
 use crate::config::plan::ShardPlan;
 use crate::config::{Config, HostPort, machine_name};
-use crate::io::disk::FileDriver;
-use crate::limits::{FAILURE_LINGER, SAME_SIGNAL, START_SIGNAL_PAUSE, STOP_TIMEOUT};
+use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
 use crate::mqtt_bridge;
 use crate::shard::control::Control;
 use crate::shard::failure::Failure;
-use crate::shard::mail::{MailReceiver, mailbox};
 use crate::shard::{Message, Process, Protocol, ShardId};
 use crate::shard_state::NotOpened;
 use crate::shard_thread::{self, ShardStart};
-use crate::sys::memory as system_memory;
-use crate::sys::process::{self, StopSignals};
 
 /// Arenas of the allocator with little memory: one, so that freed memory is found again by all.
 const ARENAS: i32 = 1;

@@ -9,6 +9,11 @@ use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
+use runtime::data_directory::{DataDirectory, is_of_the_disk};
+use runtime::io::device::Device;
+use runtime::io::probe::{self, Abilities};
+use runtime::sys::memory as system_memory;
+use runtime::sys::process::{self, StopSignals};
 use rustix::fs::statvfs;
 use tracing::{info, warn};
 
@@ -18,13 +23,8 @@ use crate::config::downlink::idle_patterns;
 use crate::config::load::{self, Flags};
 use crate::config::{Config, HostPort, environment, memory};
 use crate::config_check::check_named_files;
-use crate::data_directory::{DataDirectory, is_of_the_disk};
-use crate::io::device::Device;
-use crate::io::probe::{self, Abilities};
 use crate::limits::{DISK_BYTES_MIN, PORT_PAUSE, PORT_WAIT};
 use crate::log;
-use crate::sys::memory as system_memory;
-use crate::sys::process::{self, StopSignals};
 
 /// Sizes that follow from configuration and machine.
 pub(super) struct Sizes {

@@ -13,9 +13,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use runtime::sys::process::end_with_parent;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::sys::process::end_with_parent;
 
 /// Time for a broker to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,8 +6,8 @@
 //! Source            design §3 "Memory"; Redpanda reserves the same way before it reads.
 
 use kafka_lite::api::{ApiKey, Request};
+use runtime::frame_pool::buffer_bytes;
 
-use crate::frame_pool::buffer_bytes;
 use crate::limits::{REQUEST_ELEMENT_BYTES, REQUEST_OVERHEAD_BYTES, UNCOUNTED_FRAME_BYTES};
 
 /// End of the API key in a frame, length prefix included (exclusive).

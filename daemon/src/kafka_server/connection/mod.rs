@@ -28,13 +28,13 @@ use std::time::{Duration, Instant};
 
 use kafka_lite::api::ApiKey;
 use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
+use runtime::sys::socket;
 use tracing::debug;
 
 use crate::limits::REQUESTS_IN_FLIGHT_MAX;
 use crate::shard::ConnectionId;
-use crate::shard::memory_budget::Reservation;
-use crate::shard::notify::Notify;
-use crate::sys::socket;
 use stall::Stall;
 
 pub(crate) use reader::serve;
@@ -336,8 +336,9 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::Ordering;
 
+    use runtime::memory_budget::MemoryBudget;
+
     use super::*;
-    use crate::shard::memory_budget::MemoryBudget;
     use crate::test_waker::Counted;
 
     #[test]

@@ -11,6 +11,7 @@
 use std::rc::Rc;
 
 use kafka_lite::api::ApiKey;
+use runtime::sys::socket::{self, PeerEnd};
 use tracing::warn;
 
 use super::Connection;
@@ -18,7 +19,6 @@ use super::crowding::{Crowding, give_way};
 use crate::kafka_server::KafkaService;
 use crate::limits::{ANSWER_LOOK_INTERVAL, ANSWER_LOOKS_MAX, ANSWER_LOOKS_MAX_CROWDED, EOF_GRACE};
 use crate::shard::Shard;
-use crate::sys::socket::{self, PeerEnd};
 
 /// A write that waits for its socket.
 #[derive(Clone, Copy, Debug, Default)]

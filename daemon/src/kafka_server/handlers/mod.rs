@@ -80,12 +80,12 @@ use bytes::Bytes;
 use kafka_lite::api::{self, ApiKey, ListedResult, RequestMessage, ResponseMessage};
 use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::primitive::EncodedFrame;
+use runtime::memory_budget::Reservation;
 use tracing::{debug, error, warn};
 
 use crate::kafka_server::connection::Connection;
 use crate::kafka_server::may_log_unsupported_request;
 use crate::shard::Shard;
-use crate::shard::memory_budget::Reservation;
 
 pub(crate) use fetch::ReadAhead;
 pub(crate) use produce::{PendingProduces, expire_produces};

@@ -22,6 +22,8 @@ use mqtt::message::Qos;
 use mqtt::outbound::Outbound;
 use mqtt::record::StoredMessage;
 use mqtt::session::{Begin, Cursor, PartitionName, Session, Subscription, subscriptions_before};
+use runtime::memory_budget::MemoryBudget;
+use runtime::notify::Notify;
 
 use super::append::Place;
 use super::connection::MqttConnection;
@@ -32,8 +34,6 @@ use super::{now_ms, open};
 use crate::limits::{MQTT_BEGINS_MAX, MQTT_CURSOR_SAVE_MS};
 use crate::mqtt_server::MqttService;
 use crate::shard::Shard;
-use crate::shard::memory_budget::MemoryBudget;
-use crate::shard::notify::Notify;
 
 /// What a connection with subscriptions keeps.
 pub(super) struct Deliveries {

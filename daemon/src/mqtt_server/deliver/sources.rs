@@ -12,6 +12,7 @@ use kafka_lite::catalog::Topic;
 use mqtt::reason::ReasonCode;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use runtime::notify::Notify;
 use tracing::warn;
 
 use super::{Deliveries, Source, deliver, save_now_and_then};
@@ -23,7 +24,6 @@ use crate::mqtt_server::fetch::{Unreadable, end_offset, wait_for_more, wait_unti
 use crate::mqtt_server::sessions::name_of;
 use crate::mqtt_server::{MqttService, messages};
 use crate::shard::Shard;
-use crate::shard::notify::Notify;
 
 /// Whether there is memory for the partitions that a further filter would have read.
 pub(in crate::mqtt_server) fn has_room_for(

@@ -30,11 +30,12 @@ use mqtt::share::ShareGroup;
 use crate::mqtt_server::MqttService;
 
 pub(super) use self::kept::{forget, receive, settle_loaded, sweep};
+use runtime::notify::Notify;
+
 use self::reading::Source;
 use super::registry::Holder;
 use super::sessions;
 use crate::limits::MQTT_GROUPS_MAX;
-use crate::shard::notify::Notify;
 use crate::shard::{CallAnswer, Shard};
 
 /// The groups of one owner shard, by filter.

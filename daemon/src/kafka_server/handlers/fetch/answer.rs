@@ -6,12 +6,12 @@ use kafka_lite::api::fetch::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_session::{FetchPartition, PartitionAnswer, TopicKey};
 use kafka_lite::primitive::{RecordData, Uuid};
+use runtime::memory_budget::Reservation;
 
 use super::Fetch;
 use super::read::PartitionRead;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::handlers::Reply;
-use crate::shard::memory_budget::Reservation;
 
 /// A whole answer that is an error.
 pub(super) fn refuse(reply: Reply, error_code: ErrorCode) {

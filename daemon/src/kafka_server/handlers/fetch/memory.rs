@@ -7,12 +7,13 @@
 //!                      memory: the fetch waits for it then (KIP-74).
 //!                   2. who waits for the memory of an answer holds none.
 
+use runtime::memory_budget::Reservation;
+
 use super::Fetch;
 use super::read::PartitionRead;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::connection::Connection;
 use crate::limits::{FIRST_BATCH_BYTES, SMALL_FETCH_BYTES};
-use crate::shard::memory_budget::Reservation;
 
 /// What the partitions gave, and its memory.
 type Found = (Vec<PartitionRead>, Reservation);

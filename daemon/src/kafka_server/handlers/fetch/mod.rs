@@ -30,6 +30,7 @@ use kafka_lite::fetch_session::{
     FetchContext, FetchPartition, ForgottenPartition, SessionRequest, TopicKey,
 };
 use kafka_lite::primitive::Uuid;
+use runtime::memory_budget::Reservation;
 use storage::disk::Clock;
 
 use self::read::{PartitionRead, ReadLimits, ReadOrder};
@@ -42,7 +43,6 @@ use crate::limits::{
     FETCH_RESPONSE_BYTES_MAX, FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED,
 };
 use crate::partition::ReadSignal;
-use crate::shard::memory_budget::Reservation;
 use crate::shard::{Shard, ShardId};
 
 /// Isolation level of a client that reads only what is committed.

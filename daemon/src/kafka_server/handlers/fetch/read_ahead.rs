@@ -14,6 +14,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::primitive::Uuid;
+use runtime::memory_budget::{MemoryBudget, Reservation};
+use runtime::metrics::{Family, Kind};
+use runtime::notify::Notify;
 use storage::disk::Clock;
 use storage::{LogRead, ReadError};
 
@@ -23,11 +26,8 @@ use crate::kafka_server::KafkaService;
 use crate::limits::{
     FETCH_RESPONSE_BYTES_MAX, READ_AHEAD_BYTES_MIN, READ_AHEAD_KEPT, READ_AHEAD_PAUSES,
 };
-use crate::metrics::{Family, Kind};
 use crate::partition::Partition;
 use crate::shard::Shard;
-use crate::shard::memory_budget::{MemoryBudget, Reservation};
-use crate::shard::notify::Notify;
 
 static READS: Family = Family {
     name: "sluice_fetch_read_ahead_total",

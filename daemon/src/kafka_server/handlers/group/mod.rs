@@ -59,7 +59,7 @@ fn submit<T: Send + 'static>(
         Ok(owner) => owner,
         Err(error) => return answer(reply, Err(error)),
     };
-    let (told, token) = crate::shard::promise::promise();
+    let (told, token) = runtime::promise::promise();
     let mut told = Some(told);
     let caller = shard.id();
     let result = shard.call_with(owner, move |remote, answered| {

@@ -45,7 +45,7 @@ impl PoolKind for Frames {
 }
 
 /// Bytes of the buffer that [`take`] gives for a frame.
-pub(crate) fn buffer_bytes(frame_bytes: usize) -> usize {
+pub fn buffer_bytes(frame_bytes: usize) -> usize {
     match frame_bytes < Frames::KEPT_BYTES_MIN {
         true => frame_bytes,
         false => Frames::fresh_bytes(frame_bytes),
@@ -53,17 +53,17 @@ pub(crate) fn buffer_bytes(frame_bytes: usize) -> usize {
 }
 
 /// An empty buffer with at least this capacity.
-pub(crate) fn take(capacity: usize) -> Vec<u8> {
+pub fn take(capacity: usize) -> Vec<u8> {
     buffer_pool::take::<Frames>(capacity)
 }
 
 /// Makes a shared frame of a filled buffer.
-pub(crate) fn freeze(buffer: Vec<u8>) -> Bytes {
+pub fn freeze(buffer: Vec<u8>) -> Bytes {
     buffer_pool::freeze::<Frames>(buffer)
 }
 
 /// Has this thread keep at most so many bytes of frame buffers.
-pub(crate) fn limit_kept_frames(bytes: usize) {
+pub fn limit_kept_frames(bytes: usize) {
     buffer_pool::limit_kept::<Frames>(bytes);
 }
 

@@ -12,7 +12,7 @@ use super::blocking::Flush;
 use super::disk::{FileDisk, FileDriver};
 use super::helper_thread::{Completion, Helper};
 use super::probe::{Abilities, probe};
-use crate::shard::mail::mailbox;
+use crate::mail::mailbox;
 use crate::test_directory::TestDirectory;
 
 const PLAIN: OpenMode = OpenMode {

@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use super::name_changes::{NameChange, make_durable};
 use crate::limits::{HELPER_JOBS_MAX, HELPER_STACK_BYTES, MAIL_RING_SLOTS};
-use crate::shard::mail::{MailSender, Mailbox, TooManySenders};
-use crate::shard::notify::Notify;
-use crate::shard::promise::promise;
+use crate::mail::{MailSender, Mailbox, TooManySenders};
+use crate::notify::Notify;
+use crate::promise::promise;
 
 const _: () = assert!(HELPER_JOBS_MAX < MAIL_RING_SLOTS);
 

@@ -1,0 +1,21 @@
+//! The operating system as the broker uses it: files, helper threads, sockets, memory, and the
+//! primitives with which tasks wait and threads talk.
+//!
+//! This is the lowest layer of the daemon. It knows no configuration, shard or feature, and
+//! [`sys`] holds the only unsafe code of the workspace.
+
+pub mod data_directory;
+pub mod frame_pool;
+pub mod io;
+pub mod limits;
+pub mod mail;
+pub mod memory_budget;
+pub mod metrics;
+pub mod notify;
+pub mod promise;
+pub mod sys;
+
+#[cfg(test)]
+mod test_directory;
+#[cfg(test)]
+mod test_waker;

@@ -1,0 +1,34 @@
+//! Bounds of threads, rings and buffers: unit, reason, and what happens when one is reached.
+
+use std::time::Duration;
+
+/// Slots of the ring between two threads. A full ring makes the sender keep the message and stop
+/// reading requests.
+pub const MAIL_RING_SLOTS: usize = 128;
+
+/// Threads that may send to one shard: every shard, its own helpers, the one that hashes passwords,
+/// those that look names up, the control thread. Beyond it the start fails.
+pub const MAIL_SENDERS_MAX: usize = 256;
+
+/// Jobs of one shard that wait for or run on helper threads. Beyond it the caller waits.
+pub const HELPER_JOBS_MAX: usize = 64;
+
+/// Stack of a helper thread in bytes, virtual; only touched pages count.
+pub const HELPER_STACK_BYTES: usize = 128 * 1024;
+
+/// Bytes of a tight budget that may be in use at least: a batch of the default size.
+pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Frame buffers in bytes that a shard keeps for reuse at most. More are freed.
+pub const FRAME_POOL_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Time after a stop signal in which others mean the same: a supervisor may signal a process and
+/// its group. A later one ends the process at once.
+pub const SAME_SIGNAL: Duration = Duration::from_millis(500);
+
+/// How long a start waits for writes that a killed process left in its ring; then it fails.
+pub const EARLIER_WRITERS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Pause between two looks whether those writes are over.
+pub const EARLIER_WRITERS_PAUSE: Duration = Duration::from_millis(2);
+const _: () = assert!(MAIL_RING_SLOTS.is_power_of_two());
