@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use config::downlink::idle_patterns;
+use config::load::check_file;
+use config::security::Security;
+use config::{Config, passwords};
+
 use crate::command::{EXIT_USAGE, complain, show};
-use crate::config::downlink::idle_patterns;
-use crate::config::load::check_file;
-use crate::config::security::Security;
-use crate::config::{Config, passwords};
 use crate::mqtt_bridge;
 
 /// Checks the file; exit code 2 and one line when it cannot be used.

@@ -12,7 +12,6 @@ mod acceptor;
 mod admin;
 pub mod client;
 pub mod command;
-pub mod config;
 pub mod config_check;
 mod controller;
 mod health;
@@ -33,9 +32,6 @@ mod storage_metrics;
 
 #[cfg(test)]
 mod test_batch;
-#[cfg(test)]
-#[path = "../runtime/src/test_directory.rs"]
-mod test_directory;
 #[cfg(test)]
 #[path = "../runtime/src/test_waker.rs"]
 mod test_waker;

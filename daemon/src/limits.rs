@@ -5,10 +5,6 @@
 
 use std::time::Duration;
 
-/// Shards of one process; leaves room for the other senders of [`MAIL_SENDERS_MAX`]. More are
-/// refused at start.
-pub const SHARDS_MAX: u16 = 250;
-
 /// Helper threads of a shard whose files go through io_uring: only for what the ring does not have.
 pub const HELPER_THREADS_RING: usize = 2;
 
@@ -24,16 +20,6 @@ pub const RING_ENTRIES_SMALL: u32 = 256;
 
 /// Entries of a shard's submission ring otherwise (about 100 KiB).
 pub const RING_ENTRIES_LARGE: u32 = 1024;
-
-/// Memory limit of the process in bytes up to which everything is sized for a gateway.
-pub const SMALL_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
-
-/// Least memory limit in bytes that is accepted; less is refused at start.
-pub const MEMORY_BYTES_MIN: u64 = 48 * 1024 * 1024;
-
-/// Largest memory limit in bytes that is accepted, 64 TiB: more than machines have, and percentages
-/// of it are computed without overflow.
-pub const MEMORY_BYTES_MAX: u64 = 1 << 46;
 
 /// Smallest disk in bytes that a data directory is opened on: a journal, a reserve and a few
 /// segments. Less is refused at start.
@@ -129,15 +115,9 @@ pub const CLIENT_ID_TOLD_CHARS: usize = 64;
 /// Time that open connections get to receive their last answers after the stop signal.
 pub const STOP_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-const _: () = assert!(SHARDS_MAX as usize + 4 <= runtime::limits::MAIL_SENDERS_MAX);
 const _: () = assert!(STOP_DRAIN_TIMEOUT.as_secs() < STOP_TIMEOUT.as_secs());
 const _: () = assert!(READ_BUFFER_IDLE_BYTES <= READ_BUFFER_BYTES);
 const _: () = assert!(ANSWER_LOOKS_MAX_CROWDED < ANSWER_LOOKS_MAX);
-
-/// Elements that all arrays of one request may have, for each partition that the node has room for:
-/// every topic with its partition, or with seven configs. An element of a few bytes takes up to 450
-/// until it is answered. Beyond it: the connection is closed, and the log says so.
-pub const REQUEST_ELEMENTS_PER_PARTITION: u64 = 8;
 
 /// Answers without records up to this size, in bytes, are built without asking for memory: a
 /// connection has two of them at most, and nobody's metadata shall wait for clients that do not
@@ -154,10 +134,6 @@ pub const SMALL_FETCH_BYTES: u64 = 32 * 1024;
 /// Time after which a fetch that has found enough reads no further partition: thousands of them,
 /// one after the other, would keep its memory from others for minutes.
 pub const FETCH_READ_TIME_MAX: Duration = Duration::from_millis(500);
-
-/// Bytes of records in one answer to a fetch, whatever the client asks for; the first batch comes
-/// whole. Clients ask again for the rest.
-pub const FETCH_RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes that the first batch of a read is taken to have until it is known: the default of
 /// `max.message.bytes`. A fetch that has no memory to keep what it finds reads it again later.
@@ -230,9 +206,6 @@ pub const MIRROR_SEGMENT_TIMEOUT: Duration = Duration::from_secs(45);
 /// answered ends the connection when it was silent for [`MIRROR_SEGMENT_TIMEOUT`].
 pub const MIRROR_PROBE_PAUSES: (Duration, Duration) =
     (Duration::from_secs(30), Duration::from_secs(5));
-
-/// Bytes of a file with a password or a private key of a mirror. A longer one is refused.
-pub const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Answers of the centre up to this size are read without asking the budget of mirrors: the
 /// connections of a mirror are few.
@@ -395,9 +368,6 @@ pub const MQTT_LOGINS_AT_ONCE: u64 = 2;
 /// Topics that a shard remembers to take records of MQTT clients, 16 bytes each. Beyond it all are
 /// forgotten, and each costs one question to the controller again.
 pub const MQTT_READY_TOPICS_MAX: usize = 10_000;
-
-/// Bytes of the file with MQTT passwords. A larger one is refused.
-pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Partitions that are read for each MQTT subscriber whatever the others have. Further ones come
 /// out of a budget.

@@ -4,9 +4,8 @@
 
 use std::io;
 
+use config::{Config, LogFormat};
 use tracing_subscriber::EnvFilter;
-
-use crate::config::{Config, LogFormat};
 
 /// Starts logging for the whole process; a second call changes nothing.
 pub fn start(config: &Config) {

@@ -15,6 +15,8 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use config::limits::SMALL_MEMORY_BYTES;
+use config::plan::ShardPlan;
 use monoio::io::AsyncReadRent;
 use runtime::frame_pool::{free_kept_frames, limit_kept_frames};
 use runtime::io::clock::ShardClock;
@@ -26,12 +28,11 @@ use runtime::sys::{memory, process};
 use storage::disk::Clock;
 use tracing::{debug, warn};
 
-use crate::config::plan::ShardPlan;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::group_service::GroupService;
 use crate::limits::{
     HELPER_THREADS_EPOLL, HELPER_THREADS_RING, IDLE_SWEEP_INTERVAL, RING_ENTRIES_LARGE,
-    RING_ENTRIES_SMALL, SHARD_STACK_BYTES, SMALL_MEMORY_BYTES, STOP_DRAIN_TIMEOUT,
+    RING_ENTRIES_SMALL, SHARD_STACK_BYTES, STOP_DRAIN_TIMEOUT,
 };
 use crate::mirror_service::MirrorService;
 use crate::mqtt_server::MqttService;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 7] = [
+const ARROWS: [(&str, &[&str]); 8] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -22,8 +22,13 @@ const ARROWS: [(&str, &[&str]); 7] = [
     ("mqtt", &["kafka-lite"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
     (
+        "daemon-config",
+        &["daemon-runtime", "kafka-lite", "mirror", "mqtt"],
+    ),
+    (
         "daemon",
         &[
+            "daemon-config",
             "daemon-runtime",
             "kafka-lite",
             "mirror",

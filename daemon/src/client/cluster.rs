@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use config::address::Address;
 use kafka_lite::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_lite::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
@@ -18,7 +19,6 @@ use kafka_lite::primitive::Uuid;
 use super::connection::Connection;
 use super::error::{ClientError, check};
 use super::limits::{CREATION_TIMEOUT, REQUEST_TIMEOUT, SEARCH_PAUSE, SEARCH_TIMEOUT};
-use crate::config::address::Address;
 
 /// Last version of FindCoordinator that asks for one key.
 const FIND_COORDINATOR_VERSION: i16 = 3;

@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
+use config::address::Address;
 use kafka_lite::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_lite::api::{
     ApiKey, ApiTable, RequestMessage, ResponseMessage, decode_body, encode_request,
@@ -21,7 +22,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::error::{ClientError, check, system_words};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
-use crate::config::address::Address;
 
 /// The name that we give ourselves.
 const CLIENT_ID: &str = "sluice";

@@ -5,13 +5,12 @@
 
 use std::io;
 
+use config::address::Address;
 use kafka_lite::api::ApiKey;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::error_code::ErrorCode;
 use thiserror::Error;
-
-use crate::config::address::Address;
 
 /// Why an operation did not succeed.
 #[derive(Debug, Error)]

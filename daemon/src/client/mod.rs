@@ -23,7 +23,7 @@ pub mod offsets;
 pub use kafka_lite::partitioner;
 pub mod produce;
 
-pub use crate::config::address::Address;
 pub use cluster::{Broker, Cluster, Partition, Topic};
+pub use config::address::Address;
 pub use connection::{Answer, Connection};
 pub use error::ClientError;

@@ -1,12 +1,12 @@
 //! `sluice mirror`
 
 use clap::{Args, Subcommand};
+use config::mirror::name;
 use serde_json::Value;
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
-use crate::config::mirror::name;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -29,11 +29,11 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, FromArgMatches, Subcommand};
+use config::environment::CLIENT_VARIABLES;
+use config::keys::{self, Key};
+use config::load::Flags;
 
 use self::client::ClientCommand;
-use crate::config::environment::CLIENT_VARIABLES;
-use crate::config::keys::{self, Key};
-use crate::config::load::Flags;
 
 /// Exit code of a wrong call, configuration or data directory.
 pub const EXIT_USAGE: u8 = 2;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::mirror::MirrorConfig;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
 use mirror::{Address, ConnectionId};
@@ -28,7 +29,6 @@ use storage::disk::Clock;
 
 use super::lookup::Lookups;
 use super::stream::{self, Reader, Tls, Writer};
-use crate::config::mirror::MirrorConfig;
 use crate::limits::{
     MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_PROBE_PAUSES, MIRROR_SEGMENT_TIMEOUT,
     MIRROR_SMALL_RESPONSE_BYTES,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::mirror::MirrorConfig;
 use kafka_lite::error_code::ErrorCode;
 use mirror::downlink::{DownlinkStatus, InletStart, LocalRead};
 use mirror::{
@@ -28,7 +29,6 @@ use super::connection::{Host, Links};
 use super::lookup::Lookups;
 use super::runner::{Runner, append_to, now, write_state};
 use super::{keep_found, source_key};
-use crate::config::mirror::MirrorConfig;
 use crate::controller;
 use crate::limits::MIRROR_STATE_READ_BYTES;
 use crate::own_append;

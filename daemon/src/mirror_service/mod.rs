@@ -20,6 +20,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use config::downlink::topics_of;
+use config::mirror::MirrorConfig;
+use config::security::Security;
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
@@ -35,9 +38,6 @@ use self::downlink::DownlinkRunner;
 use self::lookup::Lookups;
 use self::runner::Runner;
 use self::state::{MirrorState, StateRecord};
-use crate::config::downlink::topics_of;
-use crate::config::mirror::MirrorConfig;
-use crate::config::security::Security;
 use crate::controller;
 use crate::limits::MIRROR_STATE_RETRY;
 use crate::partition::Partition;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::mirror::MirrorConfig;
 use kafka_lite::catalog::MIRROR_TOPIC;
 use mirror::{
     ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey, SourceStart,
@@ -24,7 +25,6 @@ use tracing::{info, warn};
 use super::MirrorReport;
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
-use crate::config::mirror::MirrorConfig;
 use crate::controller;
 use crate::limits::{MIRROR_WATCH_PAUSE, WALL_CLOCK_PLAUSIBLE_MS};
 use crate::mirror_service::MirrorService;

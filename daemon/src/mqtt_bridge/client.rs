@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::mqtt_bridge::BridgeConfig;
+use config::security::{read_password, tls};
 use mqtt::bridge::BridgeFilter;
 use mqtt::message::{Message, Qos};
 use rumqttc::{
@@ -18,8 +20,6 @@ use rumqttc::{
     TlsConfiguration, Transport,
 };
 
-use crate::config::mqtt_bridge::BridgeConfig;
-use crate::config::security::{read_password, tls};
 use crate::limits::MQTT_BRIDGE_CONNECT_SECONDS;
 
 /// An event of the client.

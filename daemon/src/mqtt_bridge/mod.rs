@@ -17,6 +17,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use config::Config;
+use config::mqtt_bridge::BridgeConfig;
 use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeState};
 use mqtt::limits::BRIDGE_RETRY_MS;
 use rumqttc::{AsyncClient, ConnectionError, Event, EventLoop, MqttOptions};
@@ -25,8 +27,6 @@ use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 use self::client::Received;
-use crate::config::Config;
-use crate::config::mqtt_bridge::BridgeConfig;
 use crate::health::trouble;
 use crate::mqtt_server::{MqttService, bridged};
 use crate::shard::ShardId;

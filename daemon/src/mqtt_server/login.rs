@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use config::Config;
+use config::passwords::{self, Stamp};
 use mqtt::packet::Connect;
 use mqtt::password::{Passwords, Verifier};
 use mqtt::reason::ReasonCode;
@@ -20,8 +22,6 @@ use runtime::memory_budget::MemoryBudget;
 use tracing::{info, warn};
 
 use super::connection::MqttConnection;
-use crate::config::Config;
-use crate::config::passwords::{self, Stamp};
 use crate::limits::MQTT_LOGINS_AT_ONCE;
 use crate::shard::Shard;
 

@@ -44,6 +44,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use config::Config;
 use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic, TopicId};
 use mqtt::connection::ConnectionOptions;
 use mqtt::mapping::{Mapping, Outgoing};
@@ -61,7 +62,6 @@ use self::retained::Retained;
 use self::sessions::Sessions;
 use self::shares::Shares;
 use self::timers::Timers;
-use crate::config::Config;
 use crate::limits::{MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX};
 use crate::partition::{Partition, RemoteWaits};
 use crate::shard::service::{Loading, Service};

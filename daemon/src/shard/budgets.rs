@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
+use config::plan::ShardPlan;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::metrics::{Collector, Family, Kind};
 
 use super::pace::Pace;
-use crate::config::plan::ShardPlan;
 use crate::limits::{
     ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_READS_BYTES_MIN, MQTT_RECORDS_PER_TURN,
     REQUESTS_AT_DISK_MAX,

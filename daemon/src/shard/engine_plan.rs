@@ -7,10 +7,9 @@
 //!                   [`RING_FILE_BYTES_MIN`] per file.
 //! Source            design §3 "Memory", §4 "Journal".
 
+use config::limits::SMALL_MEMORY_BYTES;
+use config::plan::ShardPlan;
 use storage::Options;
-
-use crate::config::plan::ShardPlan;
-use crate::limits::SMALL_MEMORY_BYTES;
 
 /// Least bytes of one file of a journal's ring.
 const RING_FILE_BYTES_MIN: u64 = 256 * 1024;
@@ -118,8 +117,9 @@ fn memory_length(bytes: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use config::plan::ShardPlan;
+
     use super::{EngineFacts, engine_sizes};
-    use crate::config::plan::ShardPlan;
 
     const GATEWAY: EngineFacts = EngineFacts {
         shard: 0,

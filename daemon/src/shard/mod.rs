@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use config::{Config, HostPort};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::topic_config::ConfigMap;
 use runtime::data_directory::Identity;
@@ -46,7 +47,6 @@ use self::budgets::ShardBudgets;
 use self::failure::Failure;
 use self::pressure::Pressure;
 use self::service::{Service, Services};
-use crate::config::{Config, HostPort};
 use crate::controller::Controller;
 use crate::shard_state::ShardState;
 

@@ -10,13 +10,13 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use config::HostPort;
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
 use kafka_lite::topic_config::ConfigMap;
 use runtime::notify::Step;
 use storage::{Engine, OpenError};
 use tracing::warn;
 
-use crate::config::HostPort;
 use crate::controller::{CONTROLLER_SHARD, Controller, PlanContext};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};

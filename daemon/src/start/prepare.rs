@@ -9,6 +9,10 @@ use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
+use config::check::check_memory;
+use config::downlink::idle_patterns;
+use config::load::{self, Flags};
+use config::{Config, HostPort, environment, memory};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::probe::{self, Abilities};
@@ -18,10 +22,6 @@ use rustix::fs::statvfs;
 use tracing::{info, warn};
 
 use super::not_started::{NotStarted, failure, refused, usage};
-use crate::config::check::check_memory;
-use crate::config::downlink::idle_patterns;
-use crate::config::load::{self, Flags};
-use crate::config::{Config, HostPort, environment, memory};
 use crate::config_check::check_named_files;
 use crate::limits::{DISK_BYTES_MIN, PORT_PAUSE, PORT_WAIT};
 use crate::log;

@@ -91,8 +91,9 @@ impl Connection {
 mod tests {
     use std::task::{Context, Waker};
 
+    use config::plan::ShardPlan;
+
     use super::Crowding;
-    use crate::config::plan::ShardPlan;
     use crate::shard::budgets::ShardBudgets;
 
     #[test]

@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
 use mqtt::reason::ReasonCode;
 use mqtt::record::StoredMessage;
@@ -16,7 +17,6 @@ use runtime::notify::Notify;
 use tracing::warn;
 
 use super::{Deliveries, Source, deliver, save_now_and_then};
-use crate::config::plan::MQTT_SOURCE_BYTES;
 use crate::limits::MQTT_OWN_SOURCES_MAX;
 use crate::mqtt_server::append::Place;
 use crate::mqtt_server::connection::MqttConnection;

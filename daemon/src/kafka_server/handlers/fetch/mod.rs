@@ -24,6 +24,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use config::limits::FETCH_RESPONSE_BYTES_MAX;
+use config::plan::FETCH_SESSION_PARTITION_BYTES;
 use kafka_lite::api::fetch::FetchRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_session::{
@@ -35,13 +37,10 @@ use storage::disk::Clock;
 
 use self::read::{PartitionRead, ReadLimits, ReadOrder};
 use super::{Reply, RequestContext};
-use crate::config::plan::FETCH_SESSION_PARTITION_BYTES;
 use crate::controller;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::connection::Connection;
-use crate::limits::{
-    FETCH_RESPONSE_BYTES_MAX, FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED,
-};
+use crate::limits::{FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED};
 use crate::partition::ReadSignal;
 use crate::shard::{Shard, ShardId};
 

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use config::limits::FETCH_RESPONSE_BYTES_MAX;
 use kafka_lite::primitive::Uuid;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::metrics::{Family, Kind};
@@ -23,9 +24,7 @@ use storage::{LogRead, ReadError};
 use super::forecast::Progress;
 use super::read::ReadOrder;
 use crate::kafka_server::KafkaService;
-use crate::limits::{
-    FETCH_RESPONSE_BYTES_MAX, READ_AHEAD_BYTES_MIN, READ_AHEAD_KEPT, READ_AHEAD_PAUSES,
-};
+use crate::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_KEPT, READ_AHEAD_PAUSES};
 use crate::partition::Partition;
 use crate::shard::Shard;
 

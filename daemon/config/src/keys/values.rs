@@ -1,7 +1,8 @@
 //! Parsers of values: each says what it expects, for the operator.
 
-use super::super::HostPort;
 use std::net::IpAddr;
+
+use super::super::HostPort;
 
 /// Reads a size in bytes: `130M` and `130MB` are 130,000,000; `130MiB` is 136,314,880.
 ///
@@ -62,7 +63,7 @@ pub(super) fn boolean(text: &str) -> Result<bool, String> {
 }
 
 /// A host or an address, an IPv6 one in brackets, and a port.
-pub(in crate::config) fn host_port(text: &str) -> Result<HostPort, String> {
+pub(crate) fn host_port(text: &str) -> Result<HostPort, String> {
     let expected = || format!("HOST:PORT is expected, not `{text}`");
     let (host, port) = text.rsplit_once(':').ok_or_else(expected)?;
     let inner = host

@@ -408,8 +408,11 @@ fn boolean(value: &str) -> Result<bool, Option<String>> {
     value.parse().map_err(|_| expected("true or false", value))
 }
 
-/// Reads the name of a mirror or a bridge; the error says what is expected.
-pub(crate) fn name(value: &str) -> Result<String, Option<String>> {
+/// Reads the name of a mirror or a bridge.
+///
+/// # Errors
+/// What a name is expected to look like.
+pub fn name(value: &str) -> Result<String, Option<String>> {
     let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let fits = !value.is_empty() && value.len() <= 100 && value.chars().all(is_legal);
     let refused = || expected("a name of letters, digits, `.`, `_` and `-`", value);

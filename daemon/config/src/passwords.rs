@@ -59,10 +59,12 @@ pub fn read(path: &Path) -> Result<(Passwords, Stamp), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{read, stamp};
-    use crate::test_directory::TestDirectory;
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
+
+    use crate::test_directory::TestDirectory;
+
+    use super::{read, stamp};
 
     #[test]
     fn a_file_is_read_for_its_owner_alone_and_its_changes_are_seen() {

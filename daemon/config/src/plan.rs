@@ -264,7 +264,7 @@ pub const MQTT_SOURCE_BYTES: u64 = 2_500;
 
 #[cfg(test)]
 mod tests {
-    use crate::config::plan::ShardPlan;
+    use crate::plan::ShardPlan;
 
     #[test]
     fn a_gateway_has_room_for_a_default_frame_and_five_hundred_connections() {

@@ -12,15 +12,20 @@ pub mod downlink;
 pub mod environment;
 mod in_force;
 pub mod keys;
+pub mod limits;
 pub mod load;
 pub mod memory;
 pub mod mirror;
 pub mod mqtt_bridge;
 pub mod passwords;
 pub mod plan;
-pub(crate) mod security;
+pub mod security;
 mod tables;
 pub mod tls_files;
+
+#[cfg(test)]
+#[path = "../../runtime/src/test_directory.rs"]
+mod test_directory;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -186,7 +191,7 @@ impl fmt::Display for HostPort {
 }
 
 /// The name of this machine: what stands for a name that the operator did not choose.
-pub(crate) fn machine_name() -> String {
+pub fn machine_name() -> String {
     let machine = rustix::system::uname();
     machine.nodename().to_string_lossy().into_owned()
 }

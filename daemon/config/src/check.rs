@@ -7,7 +7,7 @@ use kafka_lite::limits::PARTITIONS_PER_TOPIC_MAX;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 
 use super::{Config, HostPort};
-use crate::config::plan::ShardPlan;
+use crate::plan::ShardPlan;
 
 /// A value that does not fit another one.
 #[derive(Clone, Debug, PartialEq, Eq)]

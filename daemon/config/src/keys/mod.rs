@@ -108,10 +108,11 @@ fn edit_distance(left: &str, right: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::values::{host_port, reachable};
     use super::{all, edit_distance, most_similar, size};
-    use crate::config::Config;
-    use std::collections::BTreeSet;
+    use crate::Config;
 
     #[test]
     fn every_default_is_accepted_and_every_flag_and_variable_is_its_own() {

@@ -259,10 +259,12 @@ pub(super) fn line_of(text: &str, span: &Range<usize>) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{Flags, check_file, default_files, load};
-    use crate::config::Config;
-    use crate::test_directory::TestDirectory;
     use std::path::PathBuf;
+
+    use crate::test_directory::TestDirectory;
+
+    use super::{Flags, check_file, default_files, load};
+    use crate::Config;
 
     fn check(text: &str, expected: &str) {
         let directory = TestDirectory::new("config");

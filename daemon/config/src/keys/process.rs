@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::Key;
 use super::values::{boolean, number, set, size, unless};
-use crate::config::LogFormat;
+use crate::LogFormat;
 use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, SHARDS_MAX};
 
 /// In the order of the help.

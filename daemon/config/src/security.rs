@@ -17,24 +17,25 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::config::mirror::MirrorConfig;
-use crate::config::tls_files::TlsFiles;
 use crate::limits::SECRET_FILE_BYTES_MAX;
+use crate::mirror::MirrorConfig;
+use crate::tls_files::TlsFiles;
 
 /// What the files say.
 #[derive(Debug, Default)]
-pub(crate) struct Security {
+pub struct Security {
     /// Who this gateway is, with SASL.
-    pub(crate) login: Option<Login>,
+    pub login: Option<Login>,
     /// With TLS.
-    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub tls: Option<Arc<ClientConfig>>,
 }
 
 impl Security {
     /// Reads the files of a mirror.
     ///
-    /// Errors: one line that names the key and the file.
-    pub(crate) fn load(config: &MirrorConfig) -> Result<Self, String> {
+    /// # Errors
+    /// One line that names the key and the file.
+    pub fn load(config: &MirrorConfig) -> Result<Self, String> {
         let protocol = config.security_protocol;
         Ok(Self {
             login: match protocol.has_sasl() {
@@ -66,8 +67,9 @@ fn login(config: &MirrorConfig) -> Result<Login, String> {
 
 /// Reads the files of a connection with TLS.
 ///
-/// Errors: one line that names the key and the file.
-pub(crate) fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
+/// # Errors
+/// One line that names the key and the file.
+pub fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -122,8 +124,9 @@ fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// Reads a password from a file of its own; a line end behind it does not count.
 ///
-/// Errors: what is wrong with the file.
-pub(crate) fn read_password(file: &Path) -> Result<String, String> {
+/// # Errors
+/// What is wrong with the file.
+pub fn read_password(file: &Path) -> Result<String, String> {
     let bytes = read_secret(file)?;
     let text = String::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
     // An editor ends the line.
@@ -162,11 +165,13 @@ fn random_bytes() -> std::io::Result<[u8; 32]> {
 
 #[cfg(test)]
 mod tests {
-    use super::Security;
-    use crate::config::mirror::MirrorConfig;
-    use crate::test_directory::TestDirectory;
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
+
+    use crate::test_directory::TestDirectory;
+
+    use super::Security;
+    use crate::mirror::MirrorConfig;
 
     fn config(rows: &[(&str, &str)]) -> MirrorConfig {
         let mut config = MirrorConfig::default();

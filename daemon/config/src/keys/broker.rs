@@ -3,7 +3,7 @@
 use kafka_lite::topic_config::broker_config;
 
 use super::Key;
-use crate::config::Config;
+use crate::Config;
 
 /// A broker config of Kafka: its name is the key, its check is Kafka's.
 macro_rules! broker_key {

@@ -282,11 +282,12 @@ fn filter(value: &str) -> Result<BridgeFilter, Option<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BridgeConfig, KEYS, check_bridges};
-    use crate::config::Config;
-    use crate::config::keys::host_port;
-    use crate::config::tables::Table as _;
     use mqtt::message::Qos;
+
+    use super::{BridgeConfig, KEYS, check_bridges};
+    use crate::Config;
+    use crate::keys::host_port;
+    use crate::tables::Table as _;
 
     fn with(rows: &[(&str, &str)]) -> Result<BridgeConfig, String> {
         let mut config = BridgeConfig::default();

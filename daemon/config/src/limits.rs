@@ -1,0 +1,32 @@
+//! Bounds that the configuration is checked against: unit, reason, and what happens at each.
+
+/// Shards of one process; leaves room for the other senders of [`MAIL_SENDERS_MAX`]. More are
+/// refused at start.
+pub const SHARDS_MAX: u16 = 250;
+
+/// Memory limit of the process in bytes up to which everything is sized for a gateway.
+pub const SMALL_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
+
+/// Least memory limit in bytes that is accepted; less is refused at start.
+pub const MEMORY_BYTES_MIN: u64 = 48 * 1024 * 1024;
+
+/// Largest memory limit in bytes that is accepted, 64 TiB: more than machines have, and percentages
+/// of it are computed without overflow.
+pub const MEMORY_BYTES_MAX: u64 = 1 << 46;
+
+/// Elements that all arrays of one request may have, for each partition that the node has room for:
+/// every topic with its partition, or with seven configs. An element of a few bytes takes up to 450
+/// until it is answered. Beyond it: the connection is closed, and the log says so.
+pub const REQUEST_ELEMENTS_PER_PARTITION: u64 = 8;
+
+/// Bytes of records in one answer to a fetch, whatever the client asks for; the first batch comes
+/// whole. Clients ask again for the rest.
+pub const FETCH_RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Bytes of a file with a password or a private key of a mirror. A longer one is refused.
+pub const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Bytes of the file with MQTT passwords. A larger one is refused.
+pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+const _: () = assert!(SHARDS_MAX as usize + 4 <= runtime::limits::MAIL_SENDERS_MAX);
