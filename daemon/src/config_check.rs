@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use cli::command::{EXIT_USAGE, complain, show};
 use config::downlink::idle_patterns;
 use config::load::check_file;
 use config::security::Security;
 use config::{Config, passwords};
 
-use crate::command::{EXIT_USAGE, complain, show};
 use crate::mqtt_bridge;
 
 /// Checks the file; exit code 2 and one line when it cannot be used.

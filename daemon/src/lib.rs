@@ -10,8 +10,6 @@
 
 mod acceptor;
 mod admin;
-pub mod client;
-pub mod command;
 pub mod config_check;
 mod controller;
 mod health;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use daemon::command::{self, Command};
+use cli::command::{self, Command};
 
 fn main() -> ExitCode {
     match command::parse(std::env::args_os()) {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 8] = [
+const ARROWS: [(&str, &[&str]); 9] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -26,8 +26,19 @@ const ARROWS: [(&str, &[&str]); 8] = [
         &["daemon-runtime", "kafka-lite", "mirror", "mqtt"],
     ),
     (
+        "daemon-cli",
+        &[
+            "daemon-config",
+            "daemon-runtime",
+            "kafka-lite",
+            "mirror",
+            "mqtt",
+        ],
+    ),
+    (
         "daemon",
         &[
+            "daemon-cli",
             "daemon-config",
             "daemon-runtime",
             "kafka-lite",

@@ -2,12 +2,12 @@
 
 use std::net::{SocketAddr, TcpListener};
 
+use cli::command::show;
 use config::Config;
 use runtime::io::disk::FileDriver;
 use tracing::{info, warn};
 
 use super::prepare::{Listeners, Sizes};
-use crate::command::show;
 
 /// Says on standard output where the broker listens and what to try.
 pub(super) fn announce(

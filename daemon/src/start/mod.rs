@@ -19,6 +19,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use cli::command::complain;
 use config::load::Flags;
 use config::plan::ShardPlan;
 use config::{Config, HostPort, machine_name};
@@ -38,7 +39,6 @@ use self::prepare::{Listeners, Prepared, end_if_told, prepare};
 use crate::acceptor;
 use crate::admin;
 use crate::admin::Admin;
-use crate::command::complain;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
 use crate::mqtt_bridge;
 use crate::shard::control::Control;

@@ -1,7 +1,8 @@
 //! Why a broker does not start: one line, and the exit code that tells a supervisor whether another
 //! start may help.
 
-use crate::command::EXIT_USAGE;
+use cli::command::EXIT_USAGE;
+
 use crate::shard::control::NoAnswer;
 
 /// Why the broker did not start: one line, and the exit code.

@@ -119,12 +119,12 @@ fn one_line(text: &str) -> String {
 }
 
 /// One line on standard error.
-pub(crate) fn complain(line: impl std::fmt::Display) {
+pub fn complain(line: impl std::fmt::Display) {
     let _gone: io::Result<()> = writeln!(io::stderr(), "sluice: {line}");
 }
 
 /// Text on standard output.
-pub(crate) fn show(text: impl std::fmt::Display) {
+pub fn show(text: impl std::fmt::Display) {
     let mut output = io::stdout().lock();
     let _gone: io::Result<()> = write!(output, "{text}").and_then(|()| output.flush());
 }
