@@ -15,13 +15,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use monoio::net::TcpStream;
+use node::shard::{AddressCounts, Process, Protocol, Shard, ShardId};
 use runtime::sys::socket;
 use tracing::{debug, warn};
 
 use crate::kafka_server::connection;
 use crate::limits::ACCEPT_PAUSE;
 use crate::mqtt_server::{self, Framing};
-use crate::shard::{AddressCounts, Process, Protocol, Shard, ShardId};
 
 /// The place of one connection in all counts; gives it back when dropped.
 #[derive(Debug)]

@@ -1,32 +1,22 @@
-//! The daemon: the only crate with sockets, files, threads, clocks and the command line.
+//! The broker's front ends (Kafka, MQTT, mirrors, admin HTTP) and the process that runs them.
 //!
-//! What it is        adapters between the world and the cores, and the process `sluice` around
-//!                   them.
+//! What it is        adapters between sockets and the cores, on top of the crate `node`.
 //! What it is not    a place for rules: a decision found here moves to the crate that owns it.
 //! Invariants        1. one thread per shard; what crosses between threads is a message.
-//!                   2. `unsafe` only in `sys`.
-//! Reading order     `main.rs`, then [`command::start`], [`shard`], [`connection`], [`handlers`],
-//!                   [`io`].
+//!                   2. no front end imports another.
+//! Reading order     `main.rs`, then [`start`], [`shard_thread`], [`kafka_server`].
 
 mod acceptor;
 mod admin;
 pub mod config_check;
-mod controller;
-mod health;
-mod housekeeping;
 mod kafka_server;
-pub mod limits;
-pub mod log;
+mod limits;
+mod log;
 mod mirror_service;
 mod mqtt_bridge;
 mod mqtt_server;
-mod own_append;
-mod partition;
-pub mod shard;
-mod shard_state;
 mod shard_thread;
 pub mod start;
-mod storage_metrics;
 
 #[cfg(test)]
 mod test_batch;

@@ -18,6 +18,11 @@ use std::time::{Duration, Instant};
 use config::limits::SMALL_MEMORY_BYTES;
 use config::plan::ShardPlan;
 use monoio::io::AsyncReadRent;
+use node::limits::IDLE_SWEEP_INTERVAL;
+use node::shard::budgets::ShardBudgets;
+use node::shard::service::Services;
+use node::shard::{Message, Process, Shard, ShardId, ShardParts};
+use node::shard_state::{NotOpened, ShardState};
 use runtime::frame_pool::{free_kept_frames, limit_kept_frames};
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::{FileDisk, FileDriver};
@@ -31,15 +36,11 @@ use tracing::{debug, warn};
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::group_service::GroupService;
 use crate::limits::{
-    HELPER_THREADS_EPOLL, HELPER_THREADS_RING, IDLE_SWEEP_INTERVAL, RING_ENTRIES_LARGE,
-    RING_ENTRIES_SMALL, SHARD_STACK_BYTES, STOP_DRAIN_TIMEOUT,
+    HELPER_THREADS_EPOLL, HELPER_THREADS_RING, RING_ENTRIES_LARGE, RING_ENTRIES_SMALL,
+    SHARD_STACK_BYTES, STOP_DRAIN_TIMEOUT,
 };
 use crate::mirror_service::MirrorService;
 use crate::mqtt_server::MqttService;
-use crate::shard::budgets::ShardBudgets;
-use crate::shard::service::Services;
-use crate::shard::{Message, Process, Shard, ShardId, ShardParts};
-use crate::shard_state::{NotOpened, ShardState};
 
 /// What a shard's thread needs at start.
 #[derive(Debug)]

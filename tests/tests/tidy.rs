@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 9] = [
+const ARROWS: [(&str, &[&str]); 10] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -36,8 +36,19 @@ const ARROWS: [(&str, &[&str]); 9] = [
         ],
     ),
     (
+        "daemon-node",
+        &[
+            "daemon-config",
+            "daemon-runtime",
+            "kafka-lite",
+            "replication",
+            "storage",
+        ],
+    ),
+    (
         "daemon",
         &[
+            "daemon-node",
             "daemon-cli",
             "daemon-config",
             "daemon-runtime",

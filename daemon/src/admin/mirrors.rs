@@ -12,12 +12,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{LaneStatus, LinkState, MirrorStatus};
+use node::shard::control::{Control, NoAnswer};
 use serde_json::{Value, json};
 
 use super::Admin;
 use crate::mirror_service::metrics::{lag_records, lag_seconds, last_success_seconds};
 use crate::mirror_service::{MirrorReport, MirrorService, write_paused};
-use crate::shard::control::{Control, NoAnswer};
 
 /// What one shard says of a mirror.
 type Part = (MirrorReport, i64);

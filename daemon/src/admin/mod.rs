@@ -21,15 +21,15 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use node::health;
+use node::shard::control::Control;
 use runtime::io::disk::FileDriver;
 use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
 use runtime::sys::memory::ResidentMemory;
 use tracing::{error, warn};
 
 use self::listener::AdminListener;
-use crate::health;
 use crate::mqtt_bridge::BridgeTask;
-use crate::shard::control::Control;
 
 /// What the admin routes work with.
 pub(crate) struct Admin {

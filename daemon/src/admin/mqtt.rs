@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
+use node::shard::ShardId;
+use node::shard::control::{Control, NoAnswer};
 use serde_json::{Value, json};
 
 use super::Admin;
@@ -19,8 +21,6 @@ use crate::mqtt_server::MqttService;
 use crate::mqtt_server::metrics::Totals;
 use crate::mqtt_server::shares::ShareStatus;
 use crate::mqtt_server::status::{ClientStatus, MqttStatus};
-use crate::shard::ShardId;
-use crate::shard::control::{Control, NoAnswer};
 
 /// Everything about the listener.
 pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {

@@ -21,16 +21,18 @@ use kafka_lite::group::{
 };
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
+use node::own_append;
+use node::partition::{AppendFault, AppendObserver, AppendResult, Partition};
+use node::shard::Shard;
+use node::shard::service::{Loading, Service};
 use runtime::notify::Notify;
 use storage::disk::Clock;
 use storage::{ReadError, join_parts};
 use tracing::{error, warn};
 
-use crate::limits::{GROUP_FULL_TOLD_INTERVAL, GROUP_LOAD_PAUSE, GROUP_LOAD_READ_BYTES};
-use crate::own_append;
-use crate::partition::{AppendFault, AppendObserver, AppendResult, Partition};
-use crate::shard::Shard;
-use crate::shard::service::{Loading, Service};
+use crate::kafka_server::limits::{
+    GROUP_FULL_TOLD_INTERVAL, GROUP_LOAD_PAUSE, GROUP_LOAD_READ_BYTES,
+};
 
 type Continuation = Box<dyn FnOnce(Reply)>;
 

@@ -5,6 +5,7 @@
 pub(crate) mod connection;
 pub(crate) mod group_service;
 mod handlers;
+pub(crate) mod limits;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,13 +13,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::fetch_session::{FetchSessionOptions, FetchSessions};
+use node::shard::service::Service;
+use node::shard::{ConnectionId, Shard};
 use storage::disk::Clock;
 
 use self::connection::{Connection, end_stalled_connections};
 use self::handlers::{PendingProduces, ReadAhead, expire_produces};
-use crate::limits::UNSUPPORTED_TOLD_INTERVAL;
-use crate::shard::service::Service;
-use crate::shard::{ConnectionId, Shard};
+use crate::kafka_server::limits::UNSUPPORTED_TOLD_INTERVAL;
 
 /// What the Kafka API keeps on one shard, apart from groups.
 pub(crate) struct KafkaService {

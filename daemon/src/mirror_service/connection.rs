@@ -21,6 +21,7 @@ use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
 use mirror::{Address, ConnectionId};
 use monoio::net::TcpStream;
+use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
 use runtime::sys::socket;
@@ -29,11 +30,10 @@ use storage::disk::Clock;
 
 use super::lookup::Lookups;
 use super::stream::{self, Reader, Tls, Writer};
-use crate::limits::{
+use crate::mirror_service::limits::{
     MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_PROBE_PAUSES, MIRROR_SEGMENT_TIMEOUT,
     MIRROR_SMALL_RESPONSE_BYTES,
 };
-use crate::shard::Shard;
 
 /// How an alert of TLS begins: what a listener with TLS says to who speaks without.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];

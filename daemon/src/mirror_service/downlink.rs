@@ -18,6 +18,10 @@ use mirror::{
     ConnectionId, Cursor, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Now, Output,
     SourceKey,
 };
+use node::controller;
+use node::own_append;
+use node::partition::Partition;
+use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use rustls::ClientConfig;
@@ -29,11 +33,7 @@ use super::connection::{Host, Links};
 use super::lookup::Lookups;
 use super::runner::{Runner, append_to, now, write_state};
 use super::{keep_found, source_key};
-use crate::controller;
-use crate::limits::MIRROR_STATE_READ_BYTES;
-use crate::own_append;
-use crate::partition::Partition;
-use crate::shard::Shard;
+use crate::mirror_service::limits::MIRROR_STATE_READ_BYTES;
 
 /// The downlink of one mirror of this shard.
 pub(crate) struct DownlinkRunner {

@@ -12,12 +12,12 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 
 use mirror::Address;
+use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
 use runtime::mail::TooManySenders;
 use runtime::notify::Notify;
 
-use crate::limits::MIRROR_LOOKUP_THREADS;
-use crate::shard::Shard;
+use crate::mirror_service::limits::MIRROR_LOOKUP_THREADS;
 
 /// Addresses in the order in which they are to be tried, or the words of the system.
 type Found = Result<Vec<SocketAddr>, String>;

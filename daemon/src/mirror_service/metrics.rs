@@ -4,10 +4,10 @@ use std::rc::Rc;
 
 use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{LaneStatus, MirrorStatus};
+use node::shard::Shard;
 use runtime::metrics::{Collector, Family, Kind};
 
 use super::{MirrorReport, MirrorService};
-use crate::shard::Shard;
 
 /// Shows the mirrors of a shard.
 pub(super) fn register(shard: &Rc<Shard>, service: &Rc<MirrorService>) {

@@ -10,6 +10,7 @@
 
 mod connection;
 mod downlink;
+pub(crate) mod limits;
 mod lookup;
 pub(crate) mod metrics;
 mod runner;
@@ -29,6 +30,10 @@ use mirror::{
     Cursor, Downlink, Found, LaneKey, Marks, Mirror, MirrorStatus, Options, Progress, Site,
     SourceKey, SourceStart, StateKey, Usage, incarnation_of,
 };
+use node::controller;
+use node::partition::Partition;
+use node::shard::service::{Loading, RetentionHold, Service};
+use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
 use storage::room::Unmirrored;
 use tracing::{error, warn};
@@ -38,11 +43,7 @@ use self::downlink::DownlinkRunner;
 use self::lookup::Lookups;
 use self::runner::Runner;
 use self::state::{MirrorState, StateRecord};
-use crate::controller;
-use crate::limits::MIRROR_STATE_RETRY;
-use crate::partition::Partition;
-use crate::shard::service::{Loading, RetentionHold, Service};
-use crate::shard::{Shard, ShardId};
+use crate::mirror_service::limits::MIRROR_STATE_RETRY;
 
 /// Value of a control record of a paused mirror, and of one that runs.
 const PAUSED: u8 = 1;

@@ -15,6 +15,11 @@ use kafka_lite::catalog::MIRROR_TOPIC;
 use mirror::{
     ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey, SourceStart,
 };
+use node::controller;
+use node::limits::WALL_CLOCK_PLAUSIBLE_MS;
+use node::own_append;
+use node::partition::{Partition, ReadSignal};
+use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use rustls::ClientConfig;
@@ -25,12 +30,8 @@ use tracing::{info, warn};
 use super::MirrorReport;
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
-use crate::controller;
-use crate::limits::{MIRROR_WATCH_PAUSE, WALL_CLOCK_PLAUSIBLE_MS};
 use crate::mirror_service::MirrorService;
-use crate::own_append;
-use crate::partition::{Partition, ReadSignal};
-use crate::shard::Shard;
+use crate::mirror_service::limits::MIRROR_WATCH_PAUSE;
 
 /// One mirror of this shard.
 pub(crate) struct Runner {

@@ -9,15 +9,15 @@ use std::rc::Rc;
 
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 use mirror::{Found, ProgressTable};
+use node::own_append;
+use node::partition::Partition;
+use node::shard::Shard;
 use runtime::notify::Notify;
 use storage::join_parts;
 use tracing::warn;
 
-use crate::limits::MIRROR_STATE_READ_BYTES;
 use crate::mirror_service::MirrorService;
-use crate::own_append;
-use crate::partition::Partition;
-use crate::shard::Shard;
+use crate::mirror_service::limits::MIRROR_STATE_READ_BYTES;
 
 /// Key and value of a state record.
 pub(crate) type StateRecord = (Vec<u8>, Vec<u8>);

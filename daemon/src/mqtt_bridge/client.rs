@@ -20,7 +20,7 @@ use rumqttc::{
     TlsConfiguration, Transport,
 };
 
-use crate::limits::MQTT_BRIDGE_CONNECT_SECONDS;
+use crate::mqtt_server::limits::MQTT_BRIDGE_CONNECT_SECONDS;
 
 /// An event of the client.
 #[derive(Debug)]

@@ -21,16 +21,16 @@ use config::Config;
 use config::mqtt_bridge::BridgeConfig;
 use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeState};
 use mqtt::limits::BRIDGE_RETRY_MS;
+use node::health::trouble;
+use node::shard::ShardId;
+use node::shard::control::Control;
 use rumqttc::{AsyncClient, ConnectionError, Event, EventLoop, MqttOptions};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 use self::client::Received;
-use crate::health::trouble;
 use crate::mqtt_server::{MqttService, bridged};
-use crate::shard::ShardId;
-use crate::shard::control::Control;
 
 /// Why a bridge to this gateway itself is given up.
 const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT listener: what it \

@@ -7,10 +7,9 @@ use bytes::Bytes;
 use kafka_lite::catalog::is_bookkeeping;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-
-use crate::own_append;
-use crate::partition::{AppendFault, AppendObserver, AppendResult, Author};
-use crate::shard::{CallAnswer, Shard, ShardId};
+use node::own_append;
+use node::partition::{AppendFault, AppendObserver, AppendResult, Author};
+use node::shard::{CallAnswer, Shard, ShardId};
 
 /// Where a partition lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

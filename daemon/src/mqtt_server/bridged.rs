@@ -16,16 +16,16 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::mapping::Target;
 use mqtt::message::Message;
+use node::health;
+use node::partition::AppendResult;
+use node::shard::Shard;
 use runtime::promise::promise;
 
 use super::append::{Place, append};
 use super::publish::{OwnRecord, place_of};
 use super::topics::{self, Found};
-use crate::health;
-use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 use crate::mqtt_server::MqttService;
-use crate::partition::AppendResult;
-use crate::shard::Shard;
+use crate::mqtt_server::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 
 /// Of each message whether it is committed, or why not.
 pub(crate) type Outcomes = Vec<Result<(), String>>;

@@ -18,6 +18,7 @@ use mqtt::packet::{Connect, Will};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::websocket::WebSocket;
+use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::promise::Promise;
@@ -30,9 +31,9 @@ use super::registry::Holder;
 use super::sender::Sender;
 use super::timers::SLOW_PACKET_MS;
 use super::{exact, now_ms, open, subscribe};
-use crate::limits::{EOF_GRACE, MQTT_READ_AHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
+use crate::limits::{EOF_GRACE, REQUEST_OVERHEAD_BYTES};
 use crate::mqtt_server::MqttService;
-use crate::shard::{ConnectionId, Shard};
+use crate::mqtt_server::limits::MQTT_READ_AHEAD_BYTES;
 
 /// One connection; its tasks and its unfinished publishes share it.
 pub(super) struct MqttConnection {

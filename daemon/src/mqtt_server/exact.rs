@@ -14,6 +14,7 @@ use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use mqtt::record::DELIVERY;
 use mqtt::session::Intent;
+use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::fetch::end_offset;
@@ -23,7 +24,6 @@ use super::retained;
 use super::sessions::{self, name_of};
 use super::turn::Turn;
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
 
 /// Appends the message exactly once; the connection hears of it.
 pub(super) fn start(

@@ -5,15 +5,16 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use node::housekeeping;
+use node::limits::MQTT_FETCH_BYTES;
+use node::partition::{Partition, ReadSignal};
+use node::shard::Shard;
 use storage::{LogRead, ReadError, join_parts};
 use tracing::{error, warn};
 
 use super::append::Place;
-use crate::housekeeping;
-use crate::limits::{MQTT_FETCH_BYTES, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 use crate::mqtt_server::MqttService;
-use crate::partition::{Partition, ReadSignal};
-use crate::shard::Shard;
+use crate::mqtt_server::limits::{MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 
 /// What a partition gave.
 #[derive(Clone, Debug)]

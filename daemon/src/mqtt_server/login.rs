@@ -17,13 +17,13 @@ use config::passwords::{self, Stamp};
 use mqtt::packet::Connect;
 use mqtt::password::{Passwords, Verifier};
 use mqtt::reason::ReasonCode;
+use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
 use runtime::memory_budget::MemoryBudget;
 use tracing::{info, warn};
 
 use super::connection::MqttConnection;
-use crate::limits::MQTT_LOGINS_AT_ONCE;
-use crate::shard::Shard;
+use crate::mqtt_server::limits::MQTT_LOGINS_AT_ONCE;
 
 /// The check of one shard.
 #[derive(Debug)]

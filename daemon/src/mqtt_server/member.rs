@@ -18,13 +18,13 @@ use mqtt::encode::Delivery;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::session::PartitionName;
+use node::shard::Shard;
 use runtime::notify::Notify;
 
 use super::connection::MqttConnection;
 use super::deliver::{Deliveries, send, wait_for_room};
 use super::registry::{Holder, owner_of};
 use super::shares::{self, Given, Joining};
-use crate::shard::Shard;
 
 /// The name under which messages of groups are in flight: no partition's.
 pub(super) const SHARED: PartitionName = PartitionName {

@@ -17,18 +17,17 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Record;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use node::controller;
+use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
+use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 
 use super::append::Place;
 use super::fetch::{Unreadable, fetch, for_each_record};
 use super::sessions::name_of;
-use crate::controller;
-use crate::limits::{
-    MQTT_DECODED_BYTES_MAX, MQTT_FETCH_BYTES, MQTT_HELD_BYTES_MAX, MQTT_SHARED_READS_MAX,
-};
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
+use crate::mqtt_server::limits::{MQTT_DECODED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
 
 /// A message and its offset.
 pub(super) type Read = (i64, Rc<StoredMessage>);

@@ -18,6 +18,7 @@ mod connection;
 mod deliver;
 mod exact;
 mod fetch;
+pub(crate) mod limits;
 mod login;
 mod member;
 mod messages;
@@ -50,6 +51,9 @@ use mqtt::connection::ConnectionOptions;
 use mqtt::mapping::{Mapping, Outgoing};
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
+use node::partition::{Partition, RemoteWaits};
+use node::shard::service::{Loading, Service};
+use node::shard::{ConnectionId, Shard};
 use storage::disk::Clock as _;
 
 use self::connection::MqttConnection;
@@ -62,10 +66,9 @@ use self::retained::Retained;
 use self::sessions::Sessions;
 use self::shares::Shares;
 use self::timers::Timers;
-use crate::limits::{MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX};
-use crate::partition::{Partition, RemoteWaits};
-use crate::shard::service::{Loading, Service};
-use crate::shard::{ConnectionId, Shard};
+use crate::mqtt_server::limits::{
+    MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX,
+};
 
 pub(crate) use self::reader::{Framing, serve};
 

@@ -13,6 +13,7 @@ use mqtt::message::Message;
 use mqtt::packet::{Connect, Will};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
+use node::shard::Shard;
 use tracing::debug;
 
 use super::connection::MqttConnection;
@@ -21,7 +22,6 @@ use super::publish::publish_alone;
 use super::registry::{self, owner_of};
 use super::sessions::{self, Resumed};
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
 
 /// A session that was opened.
 pub(super) struct Opened {

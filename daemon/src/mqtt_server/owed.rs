@@ -21,13 +21,13 @@ use mqtt::filter::matches;
 use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
 use mqtt::session::{PartitionName, Subscription};
+use node::shard::Shard;
 use runtime::notify::Notify;
 
 use super::connection::MqttConnection;
 use super::deliver::{Deliveries, send, wait_for_room};
 use super::retained::{self, Missing};
-use crate::limits::MQTT_RETAINED_AT_ONCE;
-use crate::shard::Shard;
+use crate::mqtt_server::limits::MQTT_RETAINED_AT_ONCE;
 
 /// The name under which retained messages are in flight: no partition's.
 pub(super) const RETAINED: PartitionName = PartitionName {

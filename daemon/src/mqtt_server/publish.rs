@@ -19,6 +19,8 @@ use mqtt::mapping::Target;
 use mqtt::message::Message;
 use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
+use node::partition::{AppendFault, AppendResult};
+use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::promise::promise;
 use tracing::{debug, warn};
@@ -30,10 +32,9 @@ use super::retained;
 use super::retaining::Retaining;
 use super::topics::{self, Found};
 use super::turn::Turn;
-use crate::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES, READ_BUFFER_BYTES};
+use crate::limits::READ_BUFFER_BYTES;
 use crate::mqtt_server::MqttService;
-use crate::partition::{AppendFault, AppendResult};
-use crate::shard::Shard;
+use crate::mqtt_server::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES};
 
 /// Whether a publish was taken.
 pub(super) enum Taken {

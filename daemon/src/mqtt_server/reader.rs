@@ -13,13 +13,13 @@ use std::rc::Rc;
 
 use monoio::io::{AsyncReadRent, OwnedReadHalf, Splitable};
 use monoio::net::TcpStream;
+use node::shard::{ConnectionId, Shard};
 
 use super::connection::MqttConnection;
 use super::open;
 use super::sender::Sender;
-use crate::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
 use crate::mqtt_server::MqttService;
-use crate::shard::{ConnectionId, Shard};
+use crate::mqtt_server::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
 
 /// What stands between the bytes of a socket and those of MQTT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::reason::ReasonCode;
+use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
 
 use crate::mqtt_server::MqttService;
-use crate::shard::{CallAnswer, ConnectionId, Shard, ShardId};
 
 /// A connection, wherever it lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

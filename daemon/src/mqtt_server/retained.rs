@@ -19,17 +19,17 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
 use mqtt::filter::matches;
 use mqtt::record::{Headers, StoredMessage};
+use node::controller;
+use node::partition::Partition;
+use node::shard::{CallAnswer, Shard};
 use tracing::warn;
 
 use super::append::{Place, append};
 use super::fetch::{fetch, for_each_record};
 use super::retaining::{self, Retaining};
 use super::sessions::ensure_topic;
-use crate::controller;
-use crate::limits::{MQTT_MESSAGE_OVERHEAD_BYTES, MQTT_RETAINED_BYTES_MAX};
 use crate::mqtt_server::MqttService;
-use crate::partition::Partition;
-use crate::shard::{CallAnswer, Shard};
+use crate::mqtt_server::limits::{MQTT_MESSAGE_OVERHEAD_BYTES, MQTT_RETAINED_BYTES_MAX};
 
 /// Retained messages by topic.
 #[derive(Default)]

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use mqtt::filter::matches;
 use mqtt::record::StoredMessage;
+use node::shard::Shard;
 use runtime::notify::Notify;
 
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
 
 /// What the connections of one shard retain at the moment; bounded by the publishes in flight.
 #[derive(Default)]

@@ -13,11 +13,11 @@ use std::rc::Rc;
 
 use monoio::io::{AsyncWriteRent, OwnedWriteHalf};
 use monoio::net::TcpStream;
+use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::sys::socket;
 
-use crate::limits::MQTT_SEND_BYTES_MAX;
-use crate::shard::Shard;
+use crate::mqtt_server::limits::MQTT_SEND_BYTES_MAX;
 
 /// Bytes on their way to one client.
 pub(super) struct Sender {

@@ -21,6 +21,9 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::record::DELIVERY;
 use mqtt::session::{Intent, PartitionName, Session, SessionKey};
+use node::controller;
+use node::partition::Partition;
+use node::shard::{Shard, ShardId};
 use runtime::promise::promise;
 use tracing::{info, warn};
 
@@ -28,11 +31,8 @@ use super::append::{Place, append};
 use super::fetch::{fetch, for_each_record};
 use super::registry::owner_of;
 use super::shares;
-use crate::controller;
-use crate::limits::{MQTT_SESSION_BYTES_MAX, MQTT_SESSIONS_MAX};
 use crate::mqtt_server::MqttService;
-use crate::partition::Partition;
-use crate::shard::{Shard, ShardId};
+use crate::mqtt_server::limits::{MQTT_SESSION_BYTES_MAX, MQTT_SESSIONS_MAX};
 
 /// A key with its value; `None` is a tombstone.
 type Pair = (Vec<u8>, Option<Vec<u8>>);

@@ -5,12 +5,12 @@
 use std::rc::Rc;
 
 use mqtt::mapping::Rule;
+use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::metrics::Totals;
 use super::shares::ShareStatus;
 use super::{MqttService, now_ms};
-use crate::shard::Shard;
 
 /// One shard's part.
 #[derive(Clone, Debug, Default)]

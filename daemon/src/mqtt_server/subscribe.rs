@@ -13,12 +13,12 @@ use mqtt::message::Qos;
 use mqtt::packet::{FilterRequest, RetainHandling, Subscribe, Unsubscribe};
 use mqtt::reason::ReasonCode;
 use mqtt::session::{Session, Subscription};
+use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
 use super::{member, open, owed};
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
 
 /// Takes the filters of a SUBSCRIBE; SUBACK leaves, then what is retained.
 pub(super) async fn subscribe(

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use node::shard::{ConnectionId, Shard};
 use runtime::notify::Notify;
 
 use super::now_ms;
 use crate::mqtt_server::MqttService;
-use crate::shard::{ConnectionId, Shard};
 
 /// Time in ms that a large packet may take while its memory is kept.
 pub(super) const SLOW_PACKET_MS: u64 = 30_000;

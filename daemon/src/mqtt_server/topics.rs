@@ -8,14 +8,14 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::primitive::Uuid;
 use mqtt::mapping::CATCH_ALL_TOPIC;
+use node::controller;
+use node::shard::Shard;
+use node::shard_state::partitions_max;
 use tracing::warn;
 
 use super::append::Place;
-use crate::controller;
-use crate::limits::MQTT_READY_TOPICS_MAX;
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
-use crate::shard_state::partitions_max;
+use crate::mqtt_server::limits::MQTT_READY_TOPICS_MAX;
 
 /// What is known of the topic of a message.
 #[derive(Debug, PartialEq, Eq)]

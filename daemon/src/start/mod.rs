@@ -23,6 +23,10 @@ use cli::command::complain;
 use config::load::Flags;
 use config::plan::ShardPlan;
 use config::{Config, HostPort, machine_name};
+use node::shard::control::Control;
+use node::shard::failure::Failure;
+use node::shard::{Message, Process, Protocol, ShardId};
+use node::shard_state::NotOpened;
 use runtime::io::disk::FileDriver;
 use runtime::limits::SAME_SIGNAL;
 use runtime::mail::{MailReceiver, mailbox};
@@ -41,10 +45,6 @@ use crate::admin;
 use crate::admin::Admin;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
 use crate::mqtt_bridge;
-use crate::shard::control::Control;
-use crate::shard::failure::Failure;
-use crate::shard::{Message, Process, Protocol, ShardId};
-use crate::shard_state::NotOpened;
 use crate::shard_thread::{self, ShardStart};
 
 /// Arenas of the allocator with little memory: one, so that freed memory is found again by all.

@@ -2,8 +2,7 @@
 //! start may help.
 
 use cli::command::EXIT_USAGE;
-
-use crate::shard::control::NoAnswer;
+use node::shard::control::NoAnswer;
 
 /// Why the broker did not start: one line, and the exit code.
 #[derive(Debug)]

@@ -8,7 +8,8 @@
 use kafka_lite::api::{ApiKey, Request};
 use runtime::frame_pool::buffer_bytes;
 
-use crate::limits::{REQUEST_ELEMENT_BYTES, REQUEST_OVERHEAD_BYTES, UNCOUNTED_FRAME_BYTES};
+use crate::kafka_server::limits::{REQUEST_ELEMENT_BYTES, UNCOUNTED_FRAME_BYTES};
+use crate::limits::REQUEST_OVERHEAD_BYTES;
 
 /// End of the API key in a frame, length prefix included (exclusive).
 pub(super) const KEY_END: usize = 6;

@@ -9,11 +9,11 @@
 use std::rc::Rc;
 
 use kafka_lite::api::ApiKey;
+use node::shard::budgets::ShardBudgets;
 use tracing::warn;
 
 use super::{Connection, queue_length};
-use crate::limits::{ANSWER_LOOKS_MAX_CROWDED, JOINING_BYTES_MAX_CROWDED};
-use crate::shard::budgets::ShardBudgets;
+use crate::kafka_server::limits::{ANSWER_LOOKS_MAX_CROWDED, JOINING_BYTES_MAX_CROWDED};
 
 /// What the looks at the budgets of requests have seen.
 #[derive(Debug, Default)]
@@ -92,9 +92,9 @@ mod tests {
     use std::task::{Context, Waker};
 
     use config::plan::ShardPlan;
+    use node::shard::budgets::ShardBudgets;
 
     use super::Crowding;
-    use crate::shard::budgets::ShardBudgets;
 
     #[test]
     fn only_who_waits_from_one_look_to_the_next_makes_a_crowd() {

@@ -28,13 +28,13 @@ use std::time::{Duration, Instant};
 
 use kafka_lite::api::ApiKey;
 use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
+use node::shard::ConnectionId;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::sys::socket;
 use tracing::debug;
 
-use crate::limits::REQUESTS_IN_FLIGHT_MAX;
-use crate::shard::ConnectionId;
+use crate::kafka_server::limits::REQUESTS_IN_FLIGHT_MAX;
 use stall::Stall;
 
 pub(crate) use reader::serve;

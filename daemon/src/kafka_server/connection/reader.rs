@@ -22,6 +22,7 @@ use kafka_lite::header::{RequestHeader, Support};
 use monoio::buf::IoBufMut;
 use monoio::io::{AsyncReadRent, OwnedReadHalf, Splitable};
 use monoio::net::TcpStream;
+use node::shard::{ConnectionId, Shard};
 use runtime::frame_pool;
 use runtime::memory_budget::Reservation;
 use tracing::{debug, warn};
@@ -29,11 +30,9 @@ use tracing::{debug, warn};
 use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
 use super::{Connection, writer};
 use crate::kafka_server::handlers::{self, Reply, RequestContext};
+use crate::kafka_server::limits::{CLIENT_ID_TOLD_CHARS, READ_BUFFER_IDLE_BYTES, SLOW_FRAME_TIME};
 use crate::kafka_server::{KafkaService, may_log_unsupported_request};
-use crate::limits::{
-    CLIENT_ID_TOLD_CHARS, EOF_GRACE, READ_BUFFER_BYTES, READ_BUFFER_IDLE_BYTES, SLOW_FRAME_TIME,
-};
-use crate::shard::{ConnectionId, Shard};
+use crate::limits::{EOF_GRACE, READ_BUFFER_BYTES};
 
 /// Why a connection is no longer read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

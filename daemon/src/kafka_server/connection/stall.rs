@@ -11,14 +11,17 @@
 use std::rc::Rc;
 
 use kafka_lite::api::ApiKey;
+use node::shard::Shard;
 use runtime::sys::socket::{self, PeerEnd};
 use tracing::warn;
 
 use super::Connection;
 use super::crowding::{Crowding, give_way};
 use crate::kafka_server::KafkaService;
-use crate::limits::{ANSWER_LOOK_INTERVAL, ANSWER_LOOKS_MAX, ANSWER_LOOKS_MAX_CROWDED, EOF_GRACE};
-use crate::shard::Shard;
+use crate::kafka_server::limits::{
+    ANSWER_LOOK_INTERVAL, ANSWER_LOOKS_MAX, ANSWER_LOOKS_MAX_CROWDED,
+};
+use crate::limits::EOF_GRACE;
 
 /// A write that waits for its socket.
 #[derive(Clone, Copy, Debug, Default)]

@@ -16,12 +16,12 @@ use std::rc::Rc;
 use bytes::{Buf, Bytes};
 use monoio::io::{AsyncWriteRent, OwnedWriteHalf};
 use monoio::net::TcpStream;
+use node::shard::Shard;
 use runtime::sys::socket;
 
 use super::stall::Stall;
 use super::{Answer, AnswerSlot, Connection};
-use crate::limits::{READ_AHEAD_BYTES_MIN, SEND_SLICES_MAX};
-use crate::shard::Shard;
+use crate::kafka_server::limits::{READ_AHEAD_BYTES_MIN, SEND_SLICES_MAX};
 
 /// Answers that are being sent.
 #[derive(Default)]

@@ -11,10 +11,10 @@ use kafka_lite::api::create_acls::{AclCreationResult, CreateAclsRequest, CreateA
 use kafka_lite::api::delete_acls::{DeleteAclsFilterResult, DeleteAclsRequest, DeleteAclsResponse};
 use kafka_lite::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Kafka's own words: scripts look for them.
 const NO_AUTHORIZER: &str = "No Authorizer is configured on the broker";

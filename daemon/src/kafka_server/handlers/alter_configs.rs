@@ -15,11 +15,11 @@ use kafka_lite::api::incremental_alter_configs::{
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, Planner};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
+use node::controller::{self, PlanContext};
+use node::shard::Shard;
 
 use super::config_resource::{ResourceType, broker_of};
 use super::{Reply, RequestContext};
-use crate::controller::{self, PlanContext};
-use crate::shard::Shard;
 
 /// One resource of a request, free of its frame.
 #[derive(Clone, Debug)]
@@ -296,9 +296,9 @@ mod tests {
     use kafka_lite::catalog::Catalog;
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::topic_config::ConfigMap;
+    use node::controller::PlanContext;
 
     use super::{Config, Others, Wanted, plan};
-    use crate::controller::PlanContext;
     use crate::kafka_server::handlers::test_catalog::create_topic;
 
     fn wanted(kind: i8, name: &str, configs: &[(&str, i8, Option<&str>)]) -> Wanted {

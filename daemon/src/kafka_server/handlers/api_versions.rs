@@ -9,9 +9,9 @@ use kafka_lite::api::api_versions::{
     encode_unsupported_version,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Answers what the broker speaks.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {

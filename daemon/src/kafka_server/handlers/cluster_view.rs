@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use kafka_lite::catalog::{PartitionAssignment, Topic};
 use kafka_lite::primitive::Uuid;
+use node::controller;
+use node::shard::{Shard, ShardId};
 
 use super::Reply;
-use crate::controller;
-use crate::limits::SMALL_ANSWER_BYTES;
-use crate::shard::{Shard, ShardId};
+use crate::kafka_server::limits::SMALL_ANSWER_BYTES;
 
 /// All operations on a topic (bits of `AclOperation`): read, write, create, delete, alter,
 /// describe, describe configs, alter configs.

@@ -8,9 +8,9 @@ use kafka_lite::api::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Answers ConsumerGroupHeartbeat.
 pub(super) fn handle(shard: &Shard, request: &RequestContext, reply: Reply) {

@@ -11,11 +11,11 @@ use kafka_lite::api::create_partitions::{
 };
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewPartitions, Planner};
 use kafka_lite::error_code::ErrorCode;
+use node::controller::{self, PlanContext};
+use node::shard::Shard;
 
 use super::deadline::within;
 use super::{Reply, RequestContext, each_name_once};
-use crate::controller::{self, PlanContext};
-use crate::shard::Shard;
 
 /// What a client wants, free of its frame.
 #[derive(Clone, Debug)]

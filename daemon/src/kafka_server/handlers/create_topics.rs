@@ -13,13 +13,13 @@ use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewTopic, Planner, Top
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, DescribedConfig};
+use node::controller::{self, PlanContext};
+use node::shard::Shard;
 
 use super::cluster_view::make_room;
 use super::config_resource::CONFIGS_ANSWER_BYTES;
 use super::deadline::within;
 use super::{Reply, RequestContext, each_name_once};
-use crate::controller::{self, PlanContext};
-use crate::shard::Shard;
 
 /// A topic that a client wants, free of its frame.
 #[derive(Clone, Debug)]
@@ -226,9 +226,9 @@ mod tests {
     use kafka_lite::catalog::{Catalog, Command, NodeRegistration};
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::topic_config::ConfigMap;
+    use node::controller::PlanContext;
 
     use super::{Wanted, plan};
-    use crate::controller::PlanContext;
 
     fn one_node() -> (Catalog, PlanContext) {
         let mut catalog = Catalog::new();

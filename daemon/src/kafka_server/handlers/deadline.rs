@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kafka_lite::error_code::ErrorCode;
 
-use crate::limits::{ADMIN_TIMEOUT_DEFAULT, ADMIN_TIMEOUT_MAX};
+use crate::kafka_server::limits::{ADMIN_TIMEOUT_DEFAULT, ADMIN_TIMEOUT_MAX};
 
 /// Waits for `work` as long as the client says; what has begun goes on when the time is over.
 ///
@@ -36,7 +36,7 @@ mod tests {
     use std::time::Duration;
 
     use super::limit;
-    use crate::limits::{ADMIN_TIMEOUT_DEFAULT, ADMIN_TIMEOUT_MAX};
+    use crate::kafka_server::limits::{ADMIN_TIMEOUT_DEFAULT, ADMIN_TIMEOUT_MAX};
 
     #[test]
     fn the_client_chooses_within_bounds() {

@@ -11,12 +11,12 @@ use kafka_lite::api::delete_records::{
 };
 use kafka_lite::catalog::is_internal;
 use kafka_lite::error_code::ErrorCode;
+use node::partition::Partition;
+use node::shard::Shard;
 use tracing::warn;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
 use super::{Reply, RequestContext};
-use crate::partition::Partition;
-use crate::shard::Shard;
 
 /// Stands for the high watermark in the request.
 const HIGH_WATERMARK: i64 = -1;

@@ -11,11 +11,11 @@ use kafka_lite::api::delete_topics::{
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, Planner, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::{Text, Uuid};
+use node::controller::{self, PlanContext};
+use node::shard::Shard;
 
 use super::deadline::within;
 use super::{Reply, RequestContext};
-use crate::controller::{self, PlanContext};
-use crate::shard::Shard;
 
 /// A topic that is to go, as the client says it.
 #[derive(Clone, Debug)]
@@ -213,9 +213,9 @@ mod tests {
     use kafka_lite::catalog::Catalog;
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::topic_config::ConfigMap;
+    use node::controller::PlanContext;
 
     use super::{Wanted, plan};
-    use crate::controller::PlanContext;
     use crate::kafka_server::handlers::test_catalog::with_topics;
 
     fn named(name: &str) -> Wanted {

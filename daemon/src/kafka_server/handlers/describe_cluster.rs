@@ -9,10 +9,10 @@ use kafka_lite::api::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 
 use super::cluster_view::{Broker, CLUSTER_OPERATIONS, brokers};
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Endpoint types of the request.
 const BROKERS: i8 = 1;

@@ -12,11 +12,11 @@ use kafka_lite::api::describe_configs::{
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, ConfigSynonym, DescribedConfig};
+use node::shard::Shard;
 
 use super::cluster_view::make_room;
 use super::config_resource::{CONFIGS_ANSWER_BYTES, ResourceType, broker_of};
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Answers DescribeConfigs.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {

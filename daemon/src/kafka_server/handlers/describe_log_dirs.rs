@@ -11,10 +11,10 @@ use kafka_lite::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
+use node::shard::Shard;
 
 use super::cluster_view::{answer_bytes, make_room};
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Partitions that are asked for, by topic; `None` is all.
 type Wanted = Option<BTreeMap<String, BTreeSet<i32>>>;

@@ -12,12 +12,12 @@ use kafka_lite::api::describe_producers::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerDescription;
+use node::partition::Partition;
+use node::shard::Shard;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
-use crate::partition::Partition;
-use crate::shard::Shard;
 
 /// Answers DescribeProducers.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {

@@ -16,12 +16,12 @@ use kafka_lite::api::describe_topic_partitions::{
 use kafka_lite::catalog::{CatalogSnapshot, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use node::shard::Shard;
 
 use super::cluster_view::{Broker, TOPIC_OPERATIONS, brokers, leader_epochs, replica_nodes};
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
-use crate::limits::DESCRIBED_PARTITIONS_MAX;
-use crate::shard::Shard;
+use crate::kafka_server::limits::DESCRIBED_PARTITIONS_MAX;
 
 /// A topic of the answer: its name, and what it is if it exists.
 struct Entry {

@@ -11,10 +11,10 @@ use kafka_lite::api::elect_leaders::{
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Election types of the request: preferred, unclean.
 const ELECTION_TYPES: [i8; 2] = [0, 1];

@@ -11,12 +11,12 @@ use std::rc::Rc;
 
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use node::controller;
+use node::partition::Partition;
+use node::shard::{Shard, ShardId};
 
 use super::deadline::within;
-use crate::controller;
-use crate::limits::PARTITION_QUESTIONS_AT_ONCE;
-use crate::partition::Partition;
-use crate::shard::{Shard, ShardId};
+use crate::kafka_server::limits::PARTITION_QUESTIONS_AT_ONCE;
 
 /// Where a partition lives.
 #[derive(Clone, Copy, Debug)]

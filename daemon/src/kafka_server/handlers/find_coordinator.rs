@@ -11,12 +11,12 @@ use kafka_lite::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::controller;
+use node::shard::Shard;
 
 use super::cluster_view::{Broker, this_broker};
 use super::{Reply, RequestContext, measured};
-use crate::controller;
-use crate::limits::COORDINATOR_TIMEOUT;
-use crate::shard::Shard;
+use crate::kafka_server::limits::COORDINATOR_TIMEOUT;
 
 /// Key types of the request.
 const GROUP: i8 = 0;

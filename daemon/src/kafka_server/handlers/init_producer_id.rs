@@ -9,10 +9,10 @@ use std::rc::Rc;
 
 use kafka_lite::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_lite::error_code::ErrorCode;
+use node::controller;
+use node::shard::Shard;
 
 use super::{Reply, RequestContext};
-use crate::controller;
-use crate::shard::Shard;
 
 /// Answers InitProducerId.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {

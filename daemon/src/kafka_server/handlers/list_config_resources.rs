@@ -9,11 +9,11 @@ use kafka_lite::api::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 
 use super::cluster_view::{answer_bytes, brokers, make_room};
 use super::config_resource::ResourceType;
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Answers ListConfigResources.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {

@@ -16,12 +16,12 @@ use kafka_lite::api::list_offsets::{
     ListOffsetsTopicResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::partition::Partition;
+use node::shard::Shard;
 use storage::ReadError;
 
 use super::fan_out::{ByTopic, Question, ask_partitions, find};
 use super::{Reply, RequestContext};
-use crate::partition::Partition;
-use crate::shard::Shard;
 
 /// What a timestamp asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

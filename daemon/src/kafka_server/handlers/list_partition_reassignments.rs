@@ -6,9 +6,9 @@
 use kafka_lite::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
+use node::shard::Shard;
 
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Answers ListPartitionReassignments.
 pub(super) fn handle(shard: &Shard, request: &RequestContext, reply: Reply) {

@@ -10,10 +10,10 @@ use std::rc::Rc;
 
 use kafka_lite::error::DecodeError;
 use kafka_lite::primitive::EncodedFrame;
+use node::shard::Shard;
 
 use super::{Encoded, Reply, RequestContext};
-use crate::limits::SMALL_ANSWER_BYTES;
-use crate::shard::Shard;
+use crate::kafka_server::limits::SMALL_ANSWER_BYTES;
 
 /// The answer, unless the request cannot be decoded.
 pub(super) type Built = Result<Encoded, DecodeError>;

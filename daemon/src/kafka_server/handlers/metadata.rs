@@ -20,14 +20,14 @@ use kafka_lite::catalog::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use node::controller;
+use node::shard::Shard;
 
 use super::cluster_view::{
     Broker, CLUSTER_OPERATIONS, TOPIC_OPERATIONS, answer_bytes, brokers, leader_epochs, make_room,
     replica_nodes,
 };
 use super::{Reply, RequestContext};
-use crate::controller;
-use crate::shard::Shard;
 
 /// A request, free of its frame.
 #[derive(Debug, PartialEq, Eq)]

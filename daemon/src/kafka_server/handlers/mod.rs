@@ -10,7 +10,7 @@
 //!
 //! 1. **Enqueue**, inside [`handle_request`], synchronous. Whatever must keep the order of arrival
 //!    happens here: decode, check, append to a local partition's log, or send one message per
-//!    target shard ([`crate::shard::Shard::send`], [`crate::shard::Shard::call`] evaluated before
+//!    target shard ([`node::shard::Shard::send`], [`node::shard::Shard::call`] evaluated before
 //!    the first await). Messages of one shard to another keep their order too, so that two produce
 //!    requests of one connection meet a remote partition in order.
 //! 2. **Answer**, at any later time: [`Reply`] is an owned value that travels into a task
@@ -80,12 +80,12 @@ use bytes::Bytes;
 use kafka_lite::api::{self, ApiKey, ListedResult, RequestMessage, ResponseMessage};
 use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::primitive::EncodedFrame;
+use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use tracing::{debug, error, warn};
 
 use crate::kafka_server::connection::Connection;
 use crate::kafka_server::may_log_unsupported_request;
-use crate::shard::Shard;
 
 pub(crate) use fetch::ReadAhead;
 pub(crate) use produce::{PendingProduces, expire_produces};

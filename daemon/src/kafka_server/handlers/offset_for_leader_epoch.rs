@@ -9,11 +9,11 @@ use kafka_lite::api::offset_for_leader_epoch::{
     OffsetForLeaderTopicResult,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::partition::Partition;
+use node::shard::Shard;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
 use super::{Reply, RequestContext};
-use crate::partition::Partition;
-use crate::shard::Shard;
 
 /// What is asked of one partition.
 #[derive(Clone, Copy, Debug)]

@@ -9,10 +9,10 @@
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 use tracing::debug;
 
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// Answers SaslHandshake.
 pub(super) fn handshake(shard: &Shard, request: &RequestContext, reply: Reply) {

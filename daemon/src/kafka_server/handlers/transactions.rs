@@ -11,10 +11,10 @@ use kafka_lite::api::describe_transactions::{
 };
 use kafka_lite::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
 
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
-use crate::shard::Shard;
 
 /// The states that a transaction of Kafka can have.
 const STATES: [&str; 8] = [

@@ -22,6 +22,7 @@ use mqtt::message::Qos;
 use mqtt::outbound::Outbound;
 use mqtt::record::StoredMessage;
 use mqtt::session::{Begin, Cursor, PartitionName, Session, Subscription, subscriptions_before};
+use node::shard::Shard;
 use runtime::memory_budget::MemoryBudget;
 use runtime::notify::Notify;
 
@@ -31,9 +32,8 @@ use super::member::{Memberships, SHARED};
 use super::owed::{Owed, RETAINED};
 use super::sessions::name_of;
 use super::{now_ms, open};
-use crate::limits::{MQTT_BEGINS_MAX, MQTT_CURSOR_SAVE_MS};
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
+use crate::mqtt_server::limits::{MQTT_BEGINS_MAX, MQTT_CURSOR_SAVE_MS};
 
 /// What a connection with subscriptions keeps.
 pub(super) struct Deliveries {

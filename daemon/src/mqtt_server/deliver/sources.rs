@@ -13,17 +13,17 @@ use kafka_lite::catalog::Topic;
 use mqtt::reason::ReasonCode;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use node::shard::Shard;
 use runtime::notify::Notify;
 use tracing::warn;
 
 use super::{Deliveries, Source, deliver, save_now_and_then};
-use crate::limits::MQTT_OWN_SOURCES_MAX;
 use crate::mqtt_server::append::Place;
 use crate::mqtt_server::connection::MqttConnection;
 use crate::mqtt_server::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
+use crate::mqtt_server::limits::MQTT_OWN_SOURCES_MAX;
 use crate::mqtt_server::sessions::name_of;
 use crate::mqtt_server::{MqttService, messages};
-use crate::shard::Shard;
 
 /// Whether there is memory for the partitions that a further filter would have read.
 pub(in crate::mqtt_server) fn has_room_for(

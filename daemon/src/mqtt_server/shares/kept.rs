@@ -9,14 +9,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::session::{Group as KeptGroup, SessionKey};
+use node::shard::Shard;
 use tracing::warn;
 
 use super::super::registry::owner_of;
 use super::super::{now_ms, sessions};
 use super::{Group, Member};
-use crate::limits::MQTT_CURSOR_SAVE_MS;
 use crate::mqtt_server::MqttService;
-use crate::shard::Shard;
+use crate::mqtt_server::limits::MQTT_CURSOR_SAVE_MS;
 
 /// Takes a group that was kept.
 pub(in crate::mqtt_server) fn receive(shard: &Rc<Shard>, name: &str, value: Option<&[u8]>) {

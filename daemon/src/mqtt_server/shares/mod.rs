@@ -30,13 +30,13 @@ use mqtt::share::ShareGroup;
 use crate::mqtt_server::MqttService;
 
 pub(super) use self::kept::{forget, receive, settle_loaded, sweep};
+use node::shard::{CallAnswer, Shard};
 use runtime::notify::Notify;
 
 use self::reading::Source;
 use super::registry::Holder;
 use super::sessions;
-use crate::limits::MQTT_GROUPS_MAX;
-use crate::shard::{CallAnswer, Shard};
+use crate::mqtt_server::limits::MQTT_GROUPS_MAX;
 
 /// The groups of one owner shard, by filter.
 #[derive(Default)]

@@ -12,6 +12,7 @@ use mqtt::filter::matches;
 use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use node::shard::Shard;
 use runtime::notify::Notify;
 
 use super::super::append::Place;
@@ -19,7 +20,6 @@ use super::super::fetch::{end_offset, wait_for_more, wait_until_retry};
 use super::super::messages;
 use super::super::sessions::name_of;
 use super::{Group, kept};
-use crate::shard::Shard;
 
 /// A partition that is read for a group.
 pub(super) struct Source {

@@ -7,13 +7,14 @@
 //!                      memory: the fetch waits for it then (KIP-74).
 //!                   2. who waits for the memory of an answer holds none.
 
+use node::limits::FIRST_BATCH_BYTES;
 use runtime::memory_budget::Reservation;
 
 use super::Fetch;
 use super::read::PartitionRead;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::connection::Connection;
-use crate::limits::{FIRST_BATCH_BYTES, SMALL_FETCH_BYTES};
+use crate::kafka_server::limits::SMALL_FETCH_BYTES;
 
 /// What the partitions gave, and its memory.
 type Found = (Vec<PartitionRead>, Reservation);

@@ -32,17 +32,17 @@ use kafka_lite::fetch_session::{
     FetchContext, FetchPartition, ForgottenPartition, SessionRequest, TopicKey,
 };
 use kafka_lite::primitive::Uuid;
+use node::controller;
+use node::partition::ReadSignal;
+use node::shard::{Shard, ShardId};
 use runtime::memory_budget::Reservation;
 use storage::disk::Clock;
 
 use self::read::{PartitionRead, ReadLimits, ReadOrder};
 use super::{Reply, RequestContext};
-use crate::controller;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::connection::Connection;
-use crate::limits::{FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED};
-use crate::partition::ReadSignal;
-use crate::shard::{Shard, ShardId};
+use crate::kafka_server::limits::{FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED};
 
 /// Isolation level of a client that reads only what is committed.
 const READ_COMMITTED: i8 = 1;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use node::partition::{Partition, ReadSignal};
+use node::shard::{Shard, ShardId};
 use storage::ReadError;
 use storage::disk::Clock;
 
 use super::forecast::Progress;
 use super::read_ahead::{self, ReadBounds};
-use crate::limits::FETCH_READ_TIME_MAX;
-use crate::partition::{Partition, ReadSignal};
-use crate::shard::{Shard, ShardId};
+use crate::kafka_server::limits::FETCH_READ_TIME_MAX;
 
 /// What to read from one partition.
 #[derive(Clone, Debug)]

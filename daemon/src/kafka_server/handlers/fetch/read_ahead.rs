@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use config::limits::FETCH_RESPONSE_BYTES_MAX;
 use kafka_lite::primitive::Uuid;
+use node::partition::Partition;
+use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::metrics::{Family, Kind};
 use runtime::notify::Notify;
@@ -24,9 +26,7 @@ use storage::{LogRead, ReadError};
 use super::forecast::Progress;
 use super::read::ReadOrder;
 use crate::kafka_server::KafkaService;
-use crate::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_KEPT, READ_AHEAD_PAUSES};
-use crate::partition::Partition;
-use crate::shard::Shard;
+use crate::kafka_server::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_KEPT, READ_AHEAD_PAUSES};
 
 static READS: Family = Family {
     name: "sluice_fetch_read_ahead_total",

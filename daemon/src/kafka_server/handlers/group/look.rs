@@ -13,10 +13,10 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{
     Coordinator, GroupDescription, GroupError, ListedGroup, MemberDescription,
 };
+use node::shard::{Shard, ShardId};
 
 use super::{Reply, RequestContext, code_of, gather, owner_of};
 use crate::kafka_server::handlers::measured::{self, Built};
-use crate::shard::{Shard, ShardId};
 
 /// All operations on a group: read, delete, describe, describe and alter its configs (bits of
 /// `AclOperation`).

@@ -12,9 +12,9 @@ use kafka_lite::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{self, GroupError, LeavingMember, Protocol};
 use kafka_lite::primitive::Text;
+use node::shard::Shard;
 
 use super::{Reply, RequestContext, client_host, code_of, submit};
-use crate::shard::Shard;
 
 fn owned(text: &Text<'_>) -> String {
     text.as_ref().to_owned()

@@ -25,9 +25,10 @@ pub(super) use self::look::{describe_groups, list_groups};
 pub(super) use self::membership::{heartbeat, join_group, leave_group, sync_group};
 pub(super) use self::offset_fetch::offset_fetch;
 pub(super) use self::offsets::{delete_groups, offset_commit, offset_delete};
+use node::controller;
+use node::shard::{Shard, ShardId};
+
 use super::{Reply, RequestContext};
-use crate::controller;
-use crate::shard::{Shard, ShardId};
 
 /// The shard that serves a group; NOT_COORDINATOR until `__consumer_offsets` exists.
 fn owner_of(shard: &Rc<Shard>, group_id: &str) -> Result<ShardId, GroupError> {

@@ -15,11 +15,11 @@ use kafka_lite::api::offset_fetch::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{CommittedOffset, Coordinator, GroupError};
 use kafka_lite::primitive::Uuid;
+use node::shard::{Shard, ShardId};
 
 use super::{Reply, RequestContext, gather, owner_of};
 use crate::kafka_server::handlers::Encoded;
 use crate::kafka_server::handlers::measured::{self, Built};
-use crate::shard::{Shard, ShardId};
 
 /// What one group is asked for; `None` is everything.
 #[derive(Clone)]

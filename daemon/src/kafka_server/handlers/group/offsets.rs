@@ -19,11 +19,11 @@ use kafka_lite::api::offset_delete::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{self, CommitPartition, CommitTopic, GroupError, OffsetsReply};
 use kafka_lite::primitive::Uuid;
+use node::shard::{Shard, ShardId};
 use runtime::promise::Promise;
 
 use super::{Reply, RequestContext, code_of, owner_of, submit};
 use crate::kafka_server::group_service::GroupService;
-use crate::shard::{Shard, ShardId};
 
 /// The answer to one topic of a commit, in the order of the request; codes are filled in later.
 struct CommitAnswer {

@@ -23,11 +23,12 @@ use storage::disk::Clock;
 
 use self::outcomes::Outcomes;
 pub(crate) use self::pending::{PendingProduces, expire_produces};
+use node::controller;
+use node::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult, Author};
+use node::shard::{CallAnswer, Shard, ShardId};
+
 use super::{Reply, RequestContext};
-use crate::controller;
 use crate::kafka_server::KafkaService;
-use crate::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult, Author};
-use crate::shard::{CallAnswer, Shard, ShardId};
 
 /// Where one batch goes.
 struct Target {

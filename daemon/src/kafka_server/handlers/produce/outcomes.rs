@@ -10,11 +10,11 @@ use kafka_lite::api::produce::{
     ProduceResponse, TopicProduceResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use node::partition::{AppendObserver, AppendResult};
 
 use super::pending::Expire;
 use crate::kafka_server::handlers::Reply;
-use crate::limits::PRODUCE_ANSWER_KEPT_PARTITIONS;
-use crate::partition::{AppendObserver, AppendResult};
+use crate::kafka_server::limits::PRODUCE_ANSWER_KEPT_PARTITIONS;
 
 /// Serves one request after the other.
 #[derive(Debug, Default)]

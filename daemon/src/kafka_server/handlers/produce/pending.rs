@@ -14,13 +14,13 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use node::shard::Shard;
 use runtime::notify::Notify;
 use storage::disk::Clock;
 
 use super::outcomes::Outcomes;
 use crate::kafka_server::KafkaService;
-use crate::limits::PRODUCE_TIMEOUT_STEP;
-use crate::shard::Shard;
+use crate::kafka_server::limits::PRODUCE_TIMEOUT_STEP;
 
 /// What waits for a limited time.
 pub(crate) trait Expire {

@@ -17,7 +17,8 @@ mod room;
 mod scrub;
 
 pub(crate) use room::RoomOrders;
-pub(crate) use scrub::{examine, look_at_known_damage};
+pub use scrub::examine;
+pub(crate) use scrub::look_at_known_damage;
 
 use std::rc::Rc;
 
@@ -30,7 +31,7 @@ use crate::partition::Partition;
 use crate::shard::Shard;
 
 /// Starts the tasks of a shard that is open.
-pub(crate) fn start(shard: &Rc<Shard>) {
+pub fn start(shard: &Rc<Shard>) {
     drop(monoio::spawn(retention::run(Rc::clone(shard))));
     drop(monoio::spawn(compaction::run(Rc::clone(shard))));
     drop(monoio::spawn(room::run(Rc::clone(shard))));

@@ -14,7 +14,7 @@ use super::Shard;
 
 /// The queue for one kind of work, which has its own unit.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub struct Pace {
     /// Who has this is the first in the queue.
     first: Rc<MemoryBudget>,
     /// What was let through since the others had their turn.
@@ -33,7 +33,7 @@ impl Pace {
     }
 
     /// Waits until so much may be done, in one piece. Waits for no client.
-    pub(crate) async fn admit(&self, shard: &Shard, work: u64) {
+    pub async fn admit(&self, shard: &Shard, work: u64) {
         let _first = self.first.reserve(1).await;
         if self.work.get() >= self.work_per_turn {
             shard.yield_now().await;

@@ -14,7 +14,7 @@ mod observe;
 mod queue;
 mod recovered;
 mod remote_waits;
-pub(crate) mod set;
+pub mod set;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -29,11 +29,11 @@ use kafka_lite::topic_config::TopicConfig;
 use replication::{LogIndex, Raft, SideEntryKind, Term};
 use storage::{AppendError, ChangeError, Entry, SideKind};
 
-pub(crate) use self::append::{AppendRequest, AppendedBatch, Author};
-pub(crate) use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal};
+pub use self::append::{AppendRequest, AppendedBatch, Author};
+pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal};
 use self::queue::WaitingAppend;
 pub(crate) use self::recovered::{log_config, sole_voter};
-pub(crate) use self::remote_waits::RemoteWaits;
+pub use self::remote_waits::RemoteWaits;
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
 use runtime::memory_budget::MemoryBudget;
@@ -44,7 +44,7 @@ pub(crate) type LogEngine = storage::Engine<FileDisk, ShardClock>;
 pub(crate) type Log = storage::PartitionLog<FileDisk, ShardClock>;
 
 /// One partition; lives on its owner shard.
-pub(crate) struct Partition {
+pub struct Partition {
     topic: Arc<str>,
     topic_id: Uuid,
     index: i32,
@@ -79,13 +79,13 @@ struct CommitWaiter {
 
 /// What a partition is made of.
 pub(crate) struct PartitionParts {
-    pub(crate) topic: Arc<str>,
-    pub(crate) topic_id: Uuid,
-    pub(crate) index: i32,
+    pub topic: Arc<str>,
+    pub topic_id: Uuid,
+    pub index: i32,
     pub(crate) engine: LogEngine,
-    pub(crate) log: Log,
+    pub log: Log,
     pub(crate) raft: Raft,
-    pub(crate) config: Arc<TopicConfig>,
+    pub config: Arc<TopicConfig>,
     /// Of the shard: for what waits for room.
     pub(crate) waiting_appends: Rc<MemoryBudget>,
     pub(crate) decompress_limits: DecompressLimits,
@@ -158,7 +158,7 @@ impl Partition {
     }
 
     /// Everything up to `last_index` is on stable storage.
-    pub(crate) fn handle_persisted(&self, now: Duration, last_index: u64, term: u32) {
+    pub fn handle_persisted(&self, now: Duration, last_index: u64, term: u32) {
         let (index, term) = (LogIndex(last_index), Term(u64::from(term)));
         self.raft.borrow_mut().handle_persisted(now, index, term);
         self.drive();
@@ -235,7 +235,7 @@ impl Partition {
 
     /// Tells `signal` whenever there is something new to read or the start of the log has moved,
     /// until it is dropped.
-    pub(crate) fn watch(&self, signal: &Rc<ReadSignal>) {
+    pub fn watch(&self, signal: &Rc<ReadSignal>) {
         let mut readers = self.readers.borrow_mut();
         if readers.len() == readers.capacity() {
             readers.retain(|reader| reader.strong_count() > 0);
@@ -246,8 +246,9 @@ impl Partition {
     /// Moves the start of the log to `offset` (inclusive) and tells those who read: what they wait
     /// for may be gone. An offset at or below the present start changes nothing.
     ///
-    /// Errors: the new start could not be made durable; see [`Log::set_log_start_offset`].
-    pub(crate) async fn set_log_start_offset(&self, offset: i64) -> Result<(), ChangeError> {
+    /// # Errors
+    /// The new start could not be made durable; see [`Log::set_log_start_offset`].
+    pub async fn set_log_start_offset(&self, offset: i64) -> Result<(), ChangeError> {
         let result = self.log.set_log_start_offset(offset).await;
         self.wake_readers();
         result
@@ -261,42 +262,42 @@ impl Partition {
     }
 
     /// Topic name.
-    pub(crate) fn topic(&self) -> &Arc<str> {
+    pub fn topic(&self) -> &Arc<str> {
         &self.topic
     }
 
     /// Topic id (KIP-516).
-    pub(crate) fn topic_id(&self) -> Uuid {
+    pub fn topic_id(&self) -> Uuid {
         self.topic_id
     }
 
     /// Partition number.
-    pub(crate) fn index(&self) -> i32 {
+    pub fn index(&self) -> i32 {
         self.index
     }
 
     /// The log.
-    pub(crate) fn log(&self) -> &Log {
+    pub fn log(&self) -> &Log {
         &self.log
     }
 
     /// First offset that is not known to be committed (exclusive end).
-    pub(crate) fn high_watermark(&self) -> i64 {
+    pub fn high_watermark(&self) -> i64 {
         self.high_watermark.get().max(self.log.log_start_offset())
     }
 
     /// First offset that this process has given to a record, or will.
-    pub(crate) fn own_offset(&self) -> i64 {
+    pub fn own_offset(&self) -> i64 {
         self.own_offset
     }
 
     /// The leader epoch: Raft's term.
-    pub(crate) fn leader_epoch(&self) -> i32 {
+    pub fn leader_epoch(&self) -> i32 {
         i32::try_from(self.raft.borrow().term().0).unwrap_or(i32::MAX)
     }
 
     /// Waits until this replica leads and has committed an entry of its term, or never will.
-    pub(crate) async fn wait_until_ready(&self) {
+    pub async fn wait_until_ready(&self) {
         while !self.is_ready() && self.failure().is_none() && !self.is_deleted() {
             let signal = ReadSignal::new();
             self.watch(&signal);
@@ -305,12 +306,12 @@ impl Partition {
     }
 
     /// Whether this replica leads and has committed an entry of its term.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.raft.borrow().is_ready_leader() && !self.deleted.get()
     }
 
     /// The topic's configuration.
-    pub(crate) fn config(&self) -> Arc<TopicConfig> {
+    pub fn config(&self) -> Arc<TopicConfig> {
         Arc::clone(&self.config.borrow())
     }
 
@@ -321,7 +322,7 @@ impl Partition {
     }
 
     /// Why the partition accepts nothing, if so.
-    pub(crate) fn failure(&self) -> Option<AppendError> {
+    pub fn failure(&self) -> Option<AppendError> {
         self.failure.borrow().clone().or_else(|| self.log.failure())
     }
 
@@ -331,12 +332,15 @@ impl Partition {
     }
 
     /// Whether the topic was deleted.
-    pub(crate) fn is_deleted(&self) -> bool {
+    pub fn is_deleted(&self) -> bool {
         self.deleted.get()
     }
 
     /// Checks the leader epoch that a client believes in (KIP-320).
-    pub(crate) fn check_leader_epoch(&self, believed: Option<i32>) -> Result<(), ErrorCode> {
+    ///
+    /// # Errors
+    /// FENCED_LEADER_EPOCH for an older epoch, UNKNOWN_LEADER_EPOCH for a newer one.
+    pub fn check_leader_epoch(&self, believed: Option<i32>) -> Result<(), ErrorCode> {
         match believed {
             None => Ok(()),
             Some(epoch) if epoch < self.leader_epoch() => Err(ErrorCode::FencedLeaderEpoch),

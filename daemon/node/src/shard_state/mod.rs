@@ -27,7 +27,7 @@ use crate::shard::core_options::engine_options;
 use crate::storage_metrics;
 
 /// The logs and the catalog of one shard.
-pub(crate) struct ShardState {
+pub struct ShardState {
     partitions: Rc<PartitionSet>,
     remote_waits: RemoteWaits,
     room_orders: RoomOrders,
@@ -50,7 +50,7 @@ impl std::fmt::Debug for ShardState {
 
 /// Why a shard does not open.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NotOpened {
+pub struct NotOpened {
     /// A sentence for the operator.
     pub line: String,
     /// Starting it again does not help.
@@ -68,7 +68,7 @@ impl From<String> for NotOpened {
 
 impl ShardState {
     /// State that is not open yet.
-    pub(crate) fn new(shard: &Shard) -> Self {
+    pub fn new(shard: &Shard) -> Self {
         let static_configs = Arc::new(shard.config().broker_configs.clone());
         Self {
             partitions: PartitionSet::new(shard),
@@ -88,7 +88,10 @@ impl ShardState {
     ///
     /// # Errors
     /// What the operator is told; the start fails with it.
-    pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(), NotOpened> {
+    ///
+    /// # Panics
+    /// When called a second time.
+    pub async fn open(shard: &Rc<Shard>) -> Result<(), NotOpened> {
         let state = shard.state();
         state.lay_out(shard).await?;
         let events = Rc::clone(&state.partitions) as Rc<dyn storage::LogEvents>;
@@ -184,7 +187,7 @@ impl ShardState {
     }
 
     /// Writes everything back and marks the logs clean, after the last connection is gone.
-    pub(crate) async fn close(&self) {
+    pub async fn close(&self) {
         let Some(engine) = self.engine.get() else {
             return;
         };
@@ -206,7 +209,7 @@ impl ShardState {
     }
 
     /// The partitions of this shard.
-    pub(crate) fn partitions(&self) -> &PartitionSet {
+    pub fn partitions(&self) -> &PartitionSet {
         &self.partitions
     }
 
@@ -216,7 +219,7 @@ impl ShardState {
     }
 
     /// What fetches of other shards wait for on this one.
-    pub(crate) fn remote_waits(&self) -> &RemoteWaits {
+    pub fn remote_waits(&self) -> &RemoteWaits {
         &self.remote_waits
     }
 
@@ -226,7 +229,7 @@ impl ShardState {
     }
 
     /// Broker configs of the process's configuration.
-    pub(crate) fn static_configs(&self) -> &Arc<ConfigMap> {
+    pub fn static_configs(&self) -> &Arc<ConfigMap> {
         &self.static_configs
     }
 
@@ -238,13 +241,13 @@ impl ShardState {
         clippy::expect_used,
         reason = "connections are accepted after every shard is open"
     )]
-    pub(crate) fn catalog(&self) -> Arc<CatalogSnapshot> {
+    pub fn catalog(&self) -> Arc<CatalogSnapshot> {
         self.catalog.borrow().clone().expect("the catalog is there")
     }
 }
 
 /// Partitions that the node's memory allows.
-pub(crate) fn partitions_max(shard: &Shard) -> usize {
+pub fn partitions_max(shard: &Shard) -> usize {
     let fitting = shard.budgets().plan.partitions_max();
     let all = fitting.saturating_mul(u64::from(shard.shard_count()));
     usize::try_from(all).unwrap_or(usize::MAX)

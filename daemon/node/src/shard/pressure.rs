@@ -30,14 +30,14 @@ pub(super) struct Pressure {
 impl Shard {
     /// Looks at the memory of the process if this shard has much under way; called for each
     /// request.
-    pub(crate) fn watch_memory(&self) {
+    pub fn watch_memory(&self) {
         if self.budgets.is_busy() && self.clock.now() >= self.pressure.next_look.get() {
             self.look_at_memory();
         }
     }
 
     /// Tightens or loosens the budgets by what the process holds now.
-    pub(crate) fn look_at_memory(&self) {
+    pub fn look_at_memory(&self) {
         let (pressure, now) = (&self.pressure, self.clock.now());
         pressure.next_look.set(now + PRESSURE_LOOK_INTERVAL);
         let mark_bytes = self.process.memory_bytes.div_euclid(100) * PRESSURE_PERCENT;

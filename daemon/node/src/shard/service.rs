@@ -16,10 +16,10 @@ use super::Shard;
 use crate::partition::Partition;
 
 /// Loading that must finish before the shard continues to open or to apply a catalog change.
-pub(crate) type Loading = Pin<Box<dyn Future<Output = ()>>>;
+pub type Loading = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The state of one feature on one shard. Every hook does nothing by default.
-pub(crate) trait Service: 'static {
+pub trait Service: 'static {
     /// All partitions of the shard are open: spawn tasks and register metrics.
     fn start(&self, _shard: &Rc<Shard>) {}
 
@@ -51,7 +51,7 @@ pub(crate) trait Service: 'static {
 }
 
 /// Keeps records from deletion until a service has processed them.
-pub(crate) trait RetentionHold {
+pub trait RetentionHold {
     /// First offset that the service has not processed; `None` if it does not read the partition.
     fn hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64>;
 
@@ -64,7 +64,7 @@ pub(crate) trait RetentionHold {
 
 /// The services of one shard.
 #[derive(Default)]
-pub(crate) struct Services(Vec<Registered>);
+pub struct Services(Vec<Registered>);
 
 struct Registered {
     type_id: TypeId,
@@ -76,7 +76,7 @@ struct Registered {
 impl Services {
     /// Adds a service after those that are registered.
     #[must_use]
-    pub(crate) fn with<S: Service>(mut self, service: Rc<S>) -> Self {
+    pub fn with<S: Service>(mut self, service: Rc<S>) -> Self {
         self.0.push(Registered {
             type_id: TypeId::of::<S>(),
             typed: Box::new(Rc::clone(&service)),

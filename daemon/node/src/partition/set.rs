@@ -21,7 +21,7 @@ use crate::shard::{Process, Shard, ShardId};
 type Name = ([u8; 16], i32);
 
 /// The partitions of one shard.
-pub(crate) struct PartitionSet {
+pub struct PartitionSet {
     clock: ShardClock,
     process: Arc<Process>,
     shard: ShardId,
@@ -60,12 +60,12 @@ impl PartitionSet {
     }
 
     /// The partition of that topic and number.
-    pub(crate) fn get(&self, topic_id: Uuid, index: i32) -> Option<Rc<Partition>> {
+    pub fn get(&self, topic_id: Uuid, index: i32) -> Option<Rc<Partition>> {
         self.by_name.borrow().get(&(topic_id.0, index)).cloned()
     }
 
     /// All partitions, in the order of topic id and number.
-    pub(crate) fn all(&self) -> Vec<Rc<Partition>> {
+    pub fn all(&self) -> Vec<Rc<Partition>> {
         self.by_name.borrow().values().cloned().collect()
     }
 

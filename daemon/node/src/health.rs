@@ -11,7 +11,7 @@ use storage::disk::Shortage;
 use crate::shard::Shard;
 
 /// A sentence for the operator if the shard cannot take records now.
-pub(crate) fn trouble(shard: &Shard) -> Option<String> {
+pub fn trouble(shard: &Shard) -> Option<String> {
     if let Some(reason) = shard.process().failure.reason() {
         return Some(reason.to_owned());
     }
@@ -29,7 +29,7 @@ pub(crate) fn trouble(shard: &Shard) -> Option<String> {
 }
 
 /// Shows the shard's troubles in `/metrics`; called once, when the engine is open.
-pub(crate) fn register(shard: &Rc<Shard>) {
+pub fn register(shard: &Rc<Shard>) {
     let weak = Rc::downgrade(shard);
     shard.register_collector(move |collector: &mut Collector| {
         let Some(shard) = weak.upgrade() else { return };

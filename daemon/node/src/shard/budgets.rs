@@ -43,9 +43,9 @@ pub struct ShardBudgets {
     /// logs must not wait for slow ones that catch up.
     pub small_fetches: Rc<MemoryBudget>,
     /// The building of large answers without records, by their bytes.
-    pub(crate) large_answers: Pace,
+    pub large_answers: Pace,
     /// Deliveries to MQTT subscribers, by records.
-    pub(crate) deliveries: Pace,
+    pub deliveries: Pace,
     /// Answers, not bytes, that are built before their size is known. Used up: the next waits.
     pub answers_in_building: Rc<MemoryBudget>,
     /// What reads under way may find beyond what they asked for. Used up: the next read waits, for

@@ -18,7 +18,7 @@ use crate::partition::{
 const API_VERSION: i16 = 9;
 
 /// The request to append a batch of the broker's own.
-pub(crate) fn request(batch: impl Into<Bytes>, now_ms: i64) -> AppendRequest {
+pub fn request(batch: impl Into<Bytes>, now_ms: i64) -> AppendRequest {
     AppendRequest {
         batch: batch.into(),
         api_version: API_VERSION,
@@ -29,8 +29,9 @@ pub(crate) fn request(batch: impl Into<Bytes>, now_ms: i64) -> AppendRequest {
 
 /// Appends a batch and waits until it is committed; returns where it stands.
 ///
-/// Errors: why the log did not take it.
-pub(crate) async fn append(
+/// # Errors
+/// Why the log did not take it.
+pub async fn append(
     partition: &Rc<Partition>,
     batch: impl Into<Bytes>,
     now_ms: i64,

@@ -40,13 +40,13 @@ const METADATA_TOPIC_ID: TopicId = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
 
 /// What a plan may know beside the catalog.
 #[derive(Clone, Debug)]
-pub(crate) struct PlanContext {
+pub struct PlanContext {
     /// This node.
-    pub(crate) node_id: i32,
+    pub node_id: i32,
     /// Broker configs of the process's configuration.
-    pub(crate) static_configs: Arc<ConfigMap>,
+    pub static_configs: Arc<ConfigMap>,
     /// Partitions that the memory allows; more are refused. The broker's own topics do not ask.
-    pub(crate) partitions_max: usize,
+    pub partitions_max: usize,
 }
 
 type Done = Box<dyn FnOnce(Result<(), ErrorCode>)>;
@@ -81,8 +81,9 @@ pub(crate) struct Controller {
 /// them. Who drops the future does not know whether the change is made: one that has begun is
 /// finished, one that has not gives way to the next that comes.
 ///
-/// Errors: the code of a controller that cannot write its log; a retry may succeed.
-pub(crate) fn change<T, P>(
+/// # Errors
+/// The code of a controller that cannot write its log; a retry may succeed.
+pub fn change<T, P>(
     shard: &Rc<Shard>,
     plan: P,
 ) -> impl Future<Output = Result<T, ErrorCode>> + use<T, P>
@@ -113,13 +114,13 @@ where
 }
 
 /// The shard of this node that owns a partition; `None` if it does not exist or lives elsewhere.
-pub(crate) fn place(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
+pub fn place(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
     // A node that runs fewer shards than when the partition was created maps it to one that it has.
     home(shard, topic, partition)?.checked_rem(shard.shard_count())
 }
 
 /// The shard that owned the partition when it was created; there may be fewer now.
-pub(crate) fn home(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
+pub fn home(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
     let assignment = topic.partition(partition)?;
     let mut replicas = assignment.replicas.iter();
     let own = replicas.find(|replica| replica.node_id == shard.node_id())?;
@@ -127,14 +128,14 @@ pub(crate) fn home(shard: &Shard, topic: &Topic, partition: i32) -> Option<Shard
 }
 
 /// Creates `__consumer_offsets` when it does not exist yet.
-pub(crate) fn ensure_offsets_topic(
+pub fn ensure_offsets_topic(
     shard: &Rc<Shard>,
 ) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
     ensure_internal_topic(shard, OFFSETS_TOPIC)
 }
 
 /// Creates a topic of the broker itself when it does not exist yet.
-pub(crate) fn ensure_internal_topic(
+pub fn ensure_internal_topic(
     shard: &Rc<Shard>,
     name: &'static str,
 ) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
@@ -145,7 +146,10 @@ pub(crate) fn ensure_internal_topic(
 
 /// Makes sure that a topic exists and has at least so many partitions; returns how many it has. A
 /// new one takes batches of up to `message_bytes`.
-pub(crate) async fn ensure_partitions(
+///
+/// # Errors
+/// Why the controller refused or failed to store the change.
+pub async fn ensure_partitions(
     shard: &Rc<Shard>,
     name: String,
     partitions: i32,
@@ -231,7 +235,10 @@ where
 }
 
 /// An id that no producer ever had.
-pub(crate) async fn next_producer_id(shard: &Rc<Shard>) -> Result<i64, ErrorCode> {
+///
+/// # Errors
+/// Why the controller failed to reserve a new block of ids.
+pub async fn next_producer_id(shard: &Rc<Shard>) -> Result<i64, ErrorCode> {
     loop {
         let taken = shard
             .call(CONTROLLER_SHARD, |zero| {

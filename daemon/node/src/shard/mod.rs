@@ -15,7 +15,7 @@ pub mod control;
 pub(crate) mod core_options;
 pub mod engine_plan;
 pub mod failure;
-mod pace;
+pub mod pace;
 mod pressure;
 pub mod service;
 
@@ -146,19 +146,19 @@ pub struct CallAnswer<T> {
 }
 
 /// What a shard is made of.
-pub(crate) struct ShardParts {
+pub struct ShardParts {
     /// Number of the shard.
-    pub(crate) id: ShardId,
+    pub id: ShardId,
     /// What all shards share.
-    pub(crate) process: Arc<Process>,
+    pub process: Arc<Process>,
     /// Its memory budgets.
-    pub(crate) budgets: ShardBudgets,
+    pub budgets: ShardBudgets,
     /// Its threads for blocking system calls.
-    pub(crate) helper: Helper,
+    pub helper: Helper,
     /// Its access to the data directory.
-    pub(crate) disk: FileDisk,
+    pub disk: FileDisk,
     /// Its monotonic clock.
-    pub(crate) clock: ShardClock,
+    pub clock: ShardClock,
 }
 
 impl std::fmt::Debug for Shard {
@@ -172,7 +172,7 @@ impl std::fmt::Debug for Shard {
 
 impl Shard {
     /// A shard without state and services; see [`Shard::install`].
-    pub(crate) fn new(parts: ShardParts) -> Rc<Self> {
+    pub fn new(parts: ShardParts) -> Rc<Self> {
         let shards = parts.process.mailboxes.len();
         Rc::new(Self {
             id: parts.id,
@@ -308,11 +308,10 @@ impl Shard {
 
     /// Further helper threads, for calls that must not keep those of the disk; none is started
     /// before there is a job.
-    pub(crate) fn new_helper(
-        &self,
-        purpose: &str,
-        threads_max: usize,
-    ) -> Result<Helper, TooManySenders> {
+    ///
+    /// # Errors
+    /// The shard has no ring left for another sender.
+    pub fn new_helper(&self, purpose: &str, threads_max: usize) -> Result<Helper, TooManySenders> {
         let mailbox = self.process.mailboxes.get(usize::from(self.id));
         let name = format!("shard-{}-{purpose}", self.id);
         let wrap = |completion: Completion| -> Message { Box::new(move |_shard| completion()) };
@@ -327,7 +326,7 @@ impl Shard {
         clippy::expect_used,
         reason = "connections are accepted only after every shard is open"
     )]
-    pub(crate) fn state(&self) -> &ShardState {
+    pub fn state(&self) -> &ShardState {
         self.state.get().expect("the shard is open")
     }
 
@@ -339,7 +338,7 @@ impl Shard {
         clippy::expect_used,
         reason = "every service is registered before the shard runs"
     )]
-    pub(crate) fn service<S: Service>(&self) -> &Rc<S> {
+    pub fn service<S: Service>(&self) -> &Rc<S> {
         self.services
             .get()
             .and_then(Services::get)
@@ -347,7 +346,7 @@ impl Shard {
     }
 
     /// All services, in the order of their registration.
-    pub(crate) fn services(&self) -> impl Iterator<Item = &dyn Service> {
+    pub fn services(&self) -> impl Iterator<Item = &dyn Service> {
         self.services.get().into_iter().flat_map(Services::all)
     }
 
@@ -365,7 +364,7 @@ impl Shard {
     }
 
     /// The catalog as this shard knows it.
-    pub(crate) fn catalog(&self) -> Arc<CatalogSnapshot> {
+    pub fn catalog(&self) -> Arc<CatalogSnapshot> {
         self.state().catalog()
     }
 
@@ -375,7 +374,7 @@ impl Shard {
     }
 
     /// Broker configs of the process's configuration.
-    pub(crate) fn static_configs(&self) -> &Arc<ConfigMap> {
+    pub fn static_configs(&self) -> &Arc<ConfigMap> {
         self.state().static_configs()
     }
 
@@ -397,7 +396,7 @@ impl Shard {
     ///
     /// # Panics
     /// When called a second time.
-    pub(crate) fn install(&self, services: Services) {
+    pub fn install(&self, services: Services) {
         let is_first = self.state.set(ShardState::new(self)).is_ok();
         assert!(
             is_first && self.services.set(services).is_ok(),
@@ -406,14 +405,14 @@ impl Shard {
     }
 
     /// An id that no other connection of this shard has had.
-    pub(crate) fn next_connection_id(&self) -> ConnectionId {
+    pub fn next_connection_id(&self) -> ConnectionId {
         let id = self.next_connection_id.get();
         self.next_connection_id.set(id + 1);
         id
     }
 
     /// No connection is accepted any more, and long polls end.
-    pub(crate) fn begin_stop(&self) {
+    pub fn begin_stop(&self) {
         self.stopping.set(true);
         self.stop_begun.notify();
         for descriptor in self.listeners.borrow().iter() {
@@ -422,18 +421,18 @@ impl Shard {
     }
 
     /// Remembers a listening socket as long as its task owns it.
-    pub(crate) fn add_listener(&self, descriptor: RawFd) {
+    pub fn add_listener(&self, descriptor: RawFd) {
         self.listeners.borrow_mut().push(descriptor);
     }
 
     /// Forgets a listening socket before its task closes it.
-    pub(crate) fn remove_listener(&self, descriptor: RawFd) {
+    pub fn remove_listener(&self, descriptor: RawFd) {
         let mut listeners = self.listeners.borrow_mut();
         listeners.retain(|other| *other != descriptor);
     }
 
     /// All numbers of this shard.
-    pub(crate) fn samples(&self) -> Vec<Sample> {
+    pub fn samples(&self) -> Vec<Sample> {
         let mut collector = Collector::new(Some(self.id));
         self.metrics.collect(&mut collector);
         self.budgets.collect(&mut collector);
@@ -452,7 +451,7 @@ impl Shard {
     }
 
     /// Sends what waited for room in full rings.
-    pub(crate) fn send_waiting(&self) {
+    pub fn send_waiting(&self) {
         if self.congested.get() == 0 {
             return;
         }

@@ -63,7 +63,10 @@ pub(crate) async fn look_at_known_damage(shard: &Rc<Shard>) {
 
 /// Takes one step from `offset`. What is wrong is told, and damage noted for the next start. The
 /// broker's own logs do not halt: it works from memory, and each start reads them whole.
-pub(crate) async fn examine(
+///
+/// # Errors
+/// The log could not be read, or is closed.
+pub async fn examine(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
     offset: i64,

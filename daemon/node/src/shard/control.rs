@@ -35,7 +35,7 @@ impl Control {
     ///
     /// # Errors
     /// [`TooManySenders`].
-    pub(crate) fn new(process: &Process) -> Result<Self, TooManySenders> {
+    pub fn new(process: &Process) -> Result<Self, TooManySenders> {
         let senders = process
             .mailboxes
             .iter()

@@ -23,20 +23,20 @@ use super::{CommitWaiter, Partition, storage_term};
 
 /// A batch to append.
 #[derive(Clone, Debug)]
-pub(crate) struct AppendRequest {
+pub struct AppendRequest {
     /// Exactly one record batch, as it came.
-    pub(crate) batch: Bytes,
+    pub batch: Bytes,
     /// Version of the Produce request.
-    pub(crate) api_version: i16,
+    pub api_version: i16,
     /// The broker's wall clock, ms since 1970.
-    pub(crate) now_ms: i64,
+    pub now_ms: i64,
     /// Who wrote it.
-    pub(crate) author: Author,
+    pub author: Author,
 }
 
 /// Who wrote a batch: that says how long it waits for room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Author {
+pub enum Author {
     /// A Kafka client: it is told when its time is over and sends the batch again, which waits as
     /// long as there is memory for it.
     Producer,
@@ -49,13 +49,13 @@ pub(crate) enum Author {
 
 /// Where a batch stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AppendedBatch {
+pub struct AppendedBatch {
     /// Offset of its first record.
-    pub(crate) base_offset: i64,
+    pub base_offset: i64,
     /// The broker's time, ms, where the topic asks for it.
-    pub(crate) log_append_time_ms: Option<i64>,
+    pub log_append_time_ms: Option<i64>,
     /// First offset that is still served.
-    pub(crate) log_start_offset: i64,
+    pub log_start_offset: i64,
 }
 
 /// What is to be done with a checked batch.
@@ -67,7 +67,7 @@ enum Checked {
 
 impl Partition {
     /// Appends a batch; `observer` hears at `place` what became of it, now or later.
-    pub(crate) fn append(
+    pub fn append(
         self: &Rc<Self>,
         request: AppendRequest,
         observer: Rc<dyn AppendObserver>,

@@ -17,11 +17,11 @@ pub(crate) type Waiter = (ShardId, u64);
 
 /// The waits on one shard.
 #[derive(Default)]
-pub(crate) struct RemoteWaits(RefCell<BTreeMap<Waiter, Rc<ReadSignal>>>);
+pub struct RemoteWaits(RefCell<BTreeMap<Waiter, Rc<ReadSignal>>>);
 
 impl RemoteWaits {
     /// Begins a wait, and ends the one before. Partitions are to raise the signal.
-    pub(crate) fn begin(&self, waiter: Waiter) -> Rc<ReadSignal> {
+    pub fn begin(&self, waiter: Waiter) -> Rc<ReadSignal> {
         self.cancel(waiter);
         let signal = ReadSignal::new();
         self.0.borrow_mut().insert(waiter, Rc::clone(&signal));
@@ -29,7 +29,7 @@ impl RemoteWaits {
     }
 
     /// Ends the wait of a reader, if it has one.
-    pub(crate) fn cancel(&self, waiter: Waiter) {
+    pub fn cancel(&self, waiter: Waiter) {
         let signal = self.0.borrow_mut().remove(&waiter);
         if let Some(signal) = signal {
             signal.signal();
@@ -37,12 +37,7 @@ impl RemoteWaits {
     }
 
     /// Waits until the signal of a wait is raised, or `left` is over; returns whether it is.
-    pub(crate) async fn finish(
-        &self,
-        waiter: Waiter,
-        signal: Rc<ReadSignal>,
-        left: Duration,
-    ) -> bool {
+    pub async fn finish(&self, waiter: Waiter, signal: Rc<ReadSignal>, left: Duration) -> bool {
         let is_raised = monoio::time::timeout(left, signal.raised()).await.is_ok();
         self.end(waiter, &signal);
         is_raised

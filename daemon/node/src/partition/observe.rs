@@ -12,27 +12,27 @@ use super::append::AppendedBatch;
 
 /// Why an append was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AppendFault {
+pub struct AppendFault {
     /// Kafka's code.
-    pub(crate) error: ErrorCode,
+    pub error: ErrorCode,
     /// A sentence for the client; `None` where the code says all.
-    pub(crate) message: Option<String>,
+    pub message: Option<String>,
     /// Number of a record in the batch and what is wrong with it (Produce 8 and later).
-    pub(crate) record_errors: Vec<(i32, String)>,
+    pub record_errors: Vec<(i32, String)>,
 }
 
 /// Outcome of an append.
-pub(crate) type AppendResult = Result<AppendedBatch, AppendFault>;
+pub type AppendResult = Result<AppendedBatch, AppendFault>;
 
 /// Hears the outcomes of the appends of one request, each exactly once.
-pub(crate) trait AppendObserver {
+pub trait AppendObserver {
     /// The append at `place` of the request is committed, or refused.
     fn handle_append(&self, place: usize, result: AppendResult);
 }
 
 impl AppendFault {
     /// A fault whose code says all.
-    pub(crate) fn code(error: ErrorCode) -> Self {
+    pub fn code(error: ErrorCode) -> Self {
         Self {
             error,
             message: None,
@@ -85,30 +85,30 @@ impl AppendFault {
 
 /// Wakes one fetch that waits for records of any of its partitions.
 #[derive(Debug, Default)]
-pub(crate) struct ReadSignal {
+pub struct ReadSignal {
     raised: Cell<bool>,
     notify: Notify,
 }
 
 impl ReadSignal {
     /// A signal that is not raised.
-    pub(crate) fn new() -> Rc<Self> {
+    pub fn new() -> Rc<Self> {
         Rc::default()
     }
 
     /// Raises the signal; once raised it stays so.
-    pub(crate) fn signal(&self) {
+    pub fn signal(&self) {
         self.raised.set(true);
         self.notify.notify();
     }
 
     /// Whether there is news.
-    pub(crate) fn is_raised(&self) -> bool {
+    pub fn is_raised(&self) -> bool {
         self.raised.get()
     }
 
     /// Waits until the signal is raised.
-    pub(crate) async fn raised(&self) {
+    pub async fn raised(&self) {
         while !self.raised.get() {
             self.notify.wait().await;
         }

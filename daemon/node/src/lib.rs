@@ -1,0 +1,17 @@
+//! One node of the broker without its front ends: shards, partitions, the catalog's controller and
+//! housekeeping.
+//!
+//! Features (the Kafka API, MQTT, mirrors) attach to a shard as a [`shard::service::Service`]. This
+//! crate names none of them.
+//!
+//! Reading order     [`shard`], [`shard_state`], [`partition`], [`controller`].
+
+pub mod controller;
+pub mod health;
+pub mod housekeeping;
+pub mod limits;
+pub mod own_append;
+pub mod partition;
+pub mod shard;
+pub mod shard_state;
+mod storage_metrics;

@@ -1,0 +1,95 @@
+//! Bounds of shards, partitions and housekeeping: unit, reason, and what happens at each.
+
+use std::time::Duration;
+
+/// Resident memory in per cent of the limit from which on the budgets of requests and answers are
+/// tight. The rest is for what was let in already.
+pub const PRESSURE_PERCENT: u64 = 70;
+
+/// Least bytes for the reads of MQTT subscribers: twice what is kept for others, which does not
+/// come back by itself.
+pub const MQTT_READS_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;
+
+/// Time between two looks of a busy shard at the resident memory.
+pub const PRESSURE_LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Least time after which a busy shard with tight budgets gives free memory back again.
+pub const PRESSURE_RELIEF_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often idle connections are looked for.
+pub const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Time a shard has to answer the control thread before the broker counts as not healthy.
+pub const SHARD_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Bytes of larger answers without records that a shard builds before its other work has a turn.
+pub const ANSWER_BYTES_PER_TURN: u64 = 64 * 1024;
+
+/// Bytes that the first batch of a read is taken to have until it is known: the default of
+/// `max.message.bytes`. A fetch that has no memory to keep what it finds reads it again later.
+pub const FIRST_BATCH_BYTES: u64 = 1_048_588;
+
+/// Requests of a shard that search logs or delete records at the same time. Further ones wait.
+pub const REQUESTS_AT_DISK_MAX: u64 = 8;
+
+/// Bytes that the controller reads at a time when it replays its log.
+pub const CONTROLLER_READ_BYTES: usize = 256 * 1024;
+
+/// How often housekeeping looks for logs that have changed, and measures the disk.
+pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time from a start with records to the first check of retention, at most: Kafka's
+/// `log.initial.task.delay.ms`. A device may never run for a whole interval.
+pub const RETENTION_FIRST_CHECK_DELAY: Duration = Duration::from_secs(30);
+
+/// [`HOUSEKEEPING_INTERVAL`] while the disk is full: what waits shall go on soon.
+pub const HOUSEKEEPING_INTERVAL_FULL: Duration = Duration::from_secs(1);
+
+/// Pause after an attempt to make room in which nothing could go.
+pub const ROOM_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Least time between two lines that say that records went for lack of room.
+pub const ROOM_TOLD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A log to which nothing was appended for so long gives its preallocated space back.
+pub const SETTLE_AFTER: Duration = Duration::from_secs(600);
+
+/// How often housekeeping asks whether a compacted log is due for a round.
+pub const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Pause of a log after a failed round of compaction.
+pub const COMPACTION_RETRY_PAUSE: Duration = Duration::from_secs(600);
+
+/// Bytes per second that compaction reads and writes: a fraction of what an SD card does.
+pub const COMPACTION_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
+
+/// Bytes that one step of the scrub reads.
+pub const SCRUB_STEP_BYTES: u32 = 256 * 1024;
+
+/// Time from a start to the first step of the scrub, at most.
+pub const SCRUB_FIRST_PAUSE: Duration = Duration::from_secs(60);
+
+/// Shortest pause between two steps of the scrub, however much there is to read.
+pub const SCRUB_PAUSE_MIN: Duration = Duration::from_millis(20);
+
+/// Longest pause between two steps of the scrub: what is stored later is found in time.
+pub const SCRUB_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// A wall clock before this time (2024-01-01, ms since 1970) was never set: nothing goes by time.
+pub const WALL_CLOCK_PLAUSIBLE_MS: i64 = 1_704_067_200_000;
+
+/// Time that messages of MQTT clients wait for room on a full disk: more than it takes to remove
+/// the oldest records for them. Then they are refused.
+pub const MQTT_ROOM_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Records that the subscribers of a shard go through before its other work has a turn: about a
+/// millisecond. What one of them has read is not divided.
+pub const MQTT_RECORDS_PER_TURN: u64 = 256;
+
+/// Bytes read at once for an MQTT subscriber from one partition; the first batch comes whole. The
+/// rest is read when these are sent.
+pub const MQTT_FETCH_BYTES: usize = 64 * 1024;
+
+/// Reads of one shard that are kept as messages for other subscribers which stand at the same
+/// offset, each [`MQTT_FETCH_BYTES`] of the budget `mqtt_reads`. The oldest one is dropped.
+pub const MQTT_SHARED_READS_MAX: usize = 4;

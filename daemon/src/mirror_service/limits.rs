@@ -1,0 +1,37 @@
+//! Bounds of the mirrors: unit, reason, and what happens when one is reached.
+
+use std::time::Duration;
+
+/// Bytes that are read at a time when the progress of mirrors is loaded.
+pub(crate) const MIRROR_STATE_READ_BYTES: usize = 256 * 1024;
+
+/// Pause before the topic with the progress of mirrors is looked for again.
+pub(crate) const MIRROR_STATE_RETRY: Duration = Duration::from_secs(1);
+
+/// Names of brokers that a shard's mirrors look up at the same time, each on a thread: without an
+/// answer that takes tens of seconds. Further ones wait.
+pub(crate) const MIRROR_LOOKUP_THREADS: usize = 4;
+
+/// Time for one address of the centre to accept a connection; then the next one is tried.
+pub(crate) const MIRROR_DIAL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Time in which the centre must acknowledge what was sent on a connection, in TCP's sense; then
+/// the system ends it. A link that swallows everything is found by this.
+pub(crate) const MIRROR_SEGMENT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Silence of a centre that owes an answer, beyond the time that it may hold it back, after which
+/// TCP asks whether it is still there, and the time between two such questions. What is not
+/// answered ends the connection when it was silent for [`MIRROR_SEGMENT_TIMEOUT`].
+pub(crate) const MIRROR_PROBE_PAUSES: (Duration, Duration) =
+    (Duration::from_secs(30), Duration::from_secs(5));
+
+/// Answers of the centre up to this size are read without asking the budget of mirrors: the
+/// connections of a mirror are few.
+pub(crate) const MIRROR_SMALL_RESPONSE_BYTES: usize = 16 * 1024;
+
+/// Time after which a mirror hears what has come of an answer that is not whole yet. Far below the
+/// time that it waits for a sign of life, and long enough that no quick link is slowed down.
+pub(crate) const MIRROR_ARRIVING_PAUSE: Duration = Duration::from_secs(10);
+
+/// Pause of a mirror between two looks at a partition that grows: many commits are one look.
+pub(crate) const MIRROR_WATCH_PAUSE: Duration = Duration::from_millis(10);
