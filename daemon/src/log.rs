@@ -8,7 +8,7 @@ use config::{Config, LogFormat};
 use tracing_subscriber::EnvFilter;
 
 /// Starts logging for the whole process; a second call changes nothing.
-pub fn start(config: &Config) {
+pub(crate) fn start(config: &Config) {
     let filter = EnvFilter::try_new(&config.log_level).unwrap_or_default();
     // A line that cannot be written (the reader of the pipe is gone, the disk of the log is full)
     // is lost; complaining about it on the same standard error would end the process.

@@ -27,8 +27,8 @@ use runtime::notify::Notify;
 use storage::{LogConfig, LogKey, join_parts};
 use tracing::info;
 
+use crate::append::{Location, append_and_wait};
 use crate::limits::CONTROLLER_READ_BYTES;
-use crate::own_append;
 use crate::partition::{LogEngine, Partition};
 use crate::shard::{Shard, ShardId};
 
@@ -437,7 +437,7 @@ impl Controller {
         let batch = builder
             .finish()
             .map_err(|_| ErrorCode::RecordListTooLarge)?;
-        let appended = own_append::append(&self.partition, batch, now_ms);
+        let appended = append_and_wait(shard, Location::of(shard, &self.partition), batch);
         appended.await.map(drop)
     }
 

@@ -4,13 +4,13 @@
 //! Features (the Kafka API, MQTT, mirrors) attach to a shard as a [`shard::service::Service`]. This
 //! crate names none of them.
 //!
-//! Reading order     [`shard`], [`shard_state`], [`partition`], [`controller`].
+//! Reading order     [`shard`], [`shard_state`], [`append`], [`partition`], [`controller`].
 
+pub mod append;
 pub mod controller;
 pub mod health;
 pub mod housekeeping;
 pub mod limits;
-pub mod own_append;
 pub mod partition;
 pub mod shard;
 pub mod shard_state;

@@ -21,8 +21,8 @@ use kafka_lite::group::{
 };
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
-use node::own_append;
-use node::partition::{AppendFault, AppendObserver, AppendResult, Partition};
+use node::append::{Location, append};
+use node::partition::{AppendFault, Author, Partition};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service};
 use runtime::notify::Notify;
@@ -151,11 +151,12 @@ impl GroupService {
     }
 
     fn append(self: &Rc<Self>, shard: &Rc<Shard>, id: AppendId, index: i32, records: &[Record]) {
-        let observer = Rc::new(OwnAppend {
-            service: Rc::clone(self),
-            shard: Rc::clone(shard),
-            id,
-        });
+        let (service, home) = (Rc::clone(self), Rc::clone(shard));
+        let finish = move |result: Result<(), AppendError>| {
+            service.input(&home, |coordinator, now| {
+                coordinator.handle_persisted(now, id, result);
+            });
+        };
         let now_ms = shard.wall_clock_ms();
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let fits = records.iter().try_for_each(|record| {
@@ -165,10 +166,13 @@ impl GroupService {
         let partition = self.partition(shard, index);
         match (batch, partition) {
             (Ok(batch), Some(partition)) => {
-                partition.append(own_append::request(batch, now_ms), observer, 0);
+                let location = Location::of(shard, &partition);
+                append(shard, location, Author::Broker, batch, move |result| {
+                    finish(result.map(drop).map_err(|fault| append_error(&fault)));
+                });
             }
-            (Err(_), _) => observer.finish(Err(AppendError::TooLarge)),
-            (_, None) => observer.finish(Err(AppendError::NotLeader)),
+            (Err(_), _) => finish(Err(AppendError::TooLarge)),
+            (_, None) => finish(Err(AppendError::NotLeader)),
         }
     }
 
@@ -325,27 +329,6 @@ fn check_log(partition: &Partition) -> Result<(), LoadFault> {
         Some(storage::AppendError::Closed) => Err(LoadFault::Closed),
         Some(failure) => Err(LoadFault::Unreadable(failure.to_string())),
         None => Ok(()),
-    }
-}
-
-/// One append of the coordinator.
-struct OwnAppend {
-    service: Rc<GroupService>,
-    shard: Rc<Shard>,
-    id: AppendId,
-}
-
-impl OwnAppend {
-    fn finish(&self, result: Result<(), AppendError>) {
-        self.service.input(&self.shard, |coordinator, now| {
-            coordinator.handle_persisted(now, self.id, result);
-        });
-    }
-}
-
-impl AppendObserver for OwnAppend {
-    fn handle_append(&self, _place: usize, result: AppendResult) {
-        self.finish(result.map(drop).map_err(|fault| append_error(&fault)));
     }
 }
 

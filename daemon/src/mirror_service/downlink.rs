@@ -18,8 +18,8 @@ use mirror::{
     ConnectionId, Cursor, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Now, Output,
     SourceKey,
 };
+use node::append::{Location, append_and_wait};
 use node::controller;
-use node::own_append;
 use node::partition::Partition;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
@@ -353,12 +353,12 @@ async fn read_committed(partition: &Partition, first_offset: i64) -> Result<Loca
 
 /// Appends a batch; returns the offset behind it.
 async fn append_to_log(
-    shard: &Shard,
+    shard: &Rc<Shard>,
     partition: &Rc<Partition>,
     batch: Bytes,
 ) -> Result<i64, ErrorCode> {
     let header = kafka_lite::record_batch::BatchHeader::decode(&batch);
     let count = header.map_or(0, |header| i64::from(header.records_count));
-    let appended = own_append::append(partition, batch, shard.wall_clock_ms()).await?;
+    let appended = append_and_wait(shard, Location::of(shard, partition), batch).await?;
     Ok(appended.base_offset.saturating_add(count))
 }

@@ -15,9 +15,9 @@ use kafka_lite::catalog::MIRROR_TOPIC;
 use mirror::{
     ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey, SourceStart,
 };
+use node::append::{Location, append_and_wait};
 use node::controller;
 use node::limits::WALL_CLOCK_PLAUSIBLE_MS;
-use node::own_append;
 use node::partition::{Partition, ReadSignal};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
@@ -407,23 +407,9 @@ pub(super) async fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> 
         return false;
     }
     let catalog = shard.catalog();
-    let place = catalog.topic(&name).and_then(|topic| {
-        let owner = controller::place(shard, topic, 0)?;
-        Some((kafka_lite::primitive::Uuid(topic.topic_id), owner))
-    });
-    let Some((topic_id, owner)) = place else {
+    let topic = catalog.topic(&name);
+    let Some(location) = topic.and_then(|topic| Location::find(shard, topic, 0)) else {
         return false;
     };
-    shard
-        .call_with(owner, move |there, answer| {
-            let there = Rc::clone(there);
-            let Some(partition) = there.state().partitions().get(topic_id, 0) else {
-                return answer.send(&there, false);
-            };
-            drop(monoio::spawn(async move {
-                let appended = own_append::append(&partition, batch, there.wall_clock_ms()).await;
-                answer.send(&there, appended.is_ok());
-            }));
-        })
-        .await
+    append_and_wait(shard, location, batch).await.is_ok()
 }

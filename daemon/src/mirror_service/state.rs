@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 use mirror::{Found, ProgressTable};
-use node::own_append;
+use node::append::{Location, append_and_wait};
 use node::partition::Partition;
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -141,7 +141,7 @@ impl MirrorState {
         let Ok(batch) = built.and_then(|()| builder.finish()) else {
             return false;
         };
-        if let Err(code) = own_append::append(&partition, batch, now_ms).await {
+        if let Err(code) = append_and_wait(shard, Location::of(shard, &partition), batch).await {
             warn!(
                 error = code.name(),
                 "the progress of a mirror was not stored"

@@ -16,12 +16,12 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::mapping::Target;
 use mqtt::message::Message;
+use node::append::{Location, append};
 use node::health;
-use node::partition::AppendResult;
+use node::partition::{AppendResult, Author};
 use node::shard::Shard;
 use runtime::promise::promise;
 
-use super::append::{Place, append};
 use super::publish::{OwnRecord, place_of};
 use super::topics::{self, Found};
 use crate::mqtt_server::MqttService;
@@ -35,7 +35,7 @@ type Member = (usize, Target, OwnRecord);
 
 /// The messages to one partition.
 struct Group {
-    place: Place,
+    place: Location,
     members: Vec<Member>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) async fn append_all(
     outcomes
 }
 
-fn add(groups: &mut Vec<Group>, place: Place, member: Member) {
+fn add(groups: &mut Vec<Group>, place: Location, member: Member) {
     match groups.iter_mut().find(|group| group.place == place) {
         Some(group) => group.members.push(member),
         None => groups.push(Group {
@@ -92,7 +92,7 @@ fn add(groups: &mut Vec<Group>, place: Place, member: Member) {
 /// Appends records as one batch, behind what was appended before.
 fn start(
     shard: &Rc<Shard>,
-    place: Place,
+    place: Location,
     members: &[Member],
 ) -> impl Future<Output = Result<AppendResult, String>> + use<> {
     let (told, result) = promise();
@@ -103,9 +103,15 @@ fn start(
         built = built.and_then(|()| record.append_to(&mut builder, now_ms));
     }
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => append(shard, place, Bytes::from(batch), move |result| {
-            told.fulfil(Ok(result));
-        }),
+        Ok(batch) => append(
+            shard,
+            place,
+            Author::MqttClient,
+            Bytes::from(batch),
+            move |result| {
+                told.fulfil(Ok(result));
+            },
+        ),
         Err(error) => told.fulfil(Err(error.to_string())),
     }
     result
@@ -148,7 +154,7 @@ async fn append_one(
     shard: &Rc<Shard>,
     client_id: &Arc<str>,
     messages: &[Message],
-    place: Place,
+    place: Location,
     member: &Member,
 ) -> Result<(), String> {
     let (number, target, _) = member;

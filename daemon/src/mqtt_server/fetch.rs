@@ -5,6 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use node::append::Location;
 use node::housekeeping;
 use node::limits::MQTT_FETCH_BYTES;
 use node::partition::{Partition, ReadSignal};
@@ -12,7 +13,6 @@ use node::shard::Shard;
 use storage::{LogRead, ReadError, join_parts};
 use tracing::{error, warn};
 
-use super::append::Place;
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::{MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 
@@ -34,7 +34,7 @@ pub(super) struct Unreadable;
 /// Reads what is committed from `offset` on.
 pub(super) async fn fetch(
     shard: &Rc<Shard>,
-    place: Place,
+    place: Location,
     offset: i64,
 ) -> Result<Fetched, Unreadable> {
     if place.shard == shard.id() {
@@ -51,7 +51,7 @@ pub(super) async fn fetch(
 }
 
 /// The first offset that is not known to be committed.
-pub(super) async fn end_offset(shard: &Rc<Shard>, place: Place) -> Result<i64, Unreadable> {
+pub(super) async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     let fetched = fetch(shard, place, i64::MAX).await?;
     Ok(fetched.high_watermark)
 }
@@ -60,7 +60,7 @@ pub(super) async fn end_offset(shard: &Rc<Shard>, place: Place) -> Result<i64, U
 /// [`MQTT_FETCH_WAIT`]; false when the reader's `end` comes first.
 pub(super) async fn wait_for_more(
     shard: &Rc<Shard>,
-    place: Place,
+    place: Location,
     offset: i64,
     end: impl Future<Output = ()>,
 ) -> bool {
@@ -94,7 +94,7 @@ pub(super) async fn wait_for_more(
 }
 
 /// Raises `signal` when a partition of this shard has more than `offset` or cannot be read.
-fn watch(shard: &Shard, place: Place, offset: i64, signal: &Rc<ReadSignal>) {
+fn watch(shard: &Shard, place: Location, offset: i64, signal: &Rc<ReadSignal>) {
     let partition = shard.state().partitions().get(place.topic_id, place.index);
     match partition.filter(|one| offset >= one.high_watermark() && one.failure().is_none()) {
         Some(partition) => partition.watch(signal),
@@ -103,7 +103,7 @@ fn watch(shard: &Shard, place: Place, offset: i64, signal: &Rc<ReadSignal>) {
 }
 
 /// Waits before a partition that could not be read is tried again; false when its topic is gone.
-pub(super) async fn wait_until_retry(shard: &Rc<Shard>, place: Place) -> bool {
+pub(super) async fn wait_until_retry(shard: &Rc<Shard>, place: Location) -> bool {
     if shard.catalog().topic_by_id(&place.topic_id.0).is_none() {
         return false;
     }
@@ -111,7 +111,11 @@ pub(super) async fn wait_until_retry(shard: &Rc<Shard>, place: Place) -> bool {
     true
 }
 
-async fn fetch_here(shard: &Rc<Shard>, place: Place, offset: i64) -> Result<Fetched, Unreadable> {
+async fn fetch_here(
+    shard: &Rc<Shard>,
+    place: Location,
+    offset: i64,
+) -> Result<Fetched, Unreadable> {
     let partitions = shard.state().partitions();
     let partition = partitions
         .get(place.topic_id, place.index)

@@ -17,13 +17,13 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Record;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use node::append::Location;
 use node::controller;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 
-use super::append::Place;
 use super::fetch::{Unreadable, fetch, for_each_record};
 use super::sessions::name_of;
 use crate::mqtt_server::MqttService;
@@ -41,7 +41,7 @@ pub(super) struct SharedReads {
 
 /// One read; others wait for it while it is under way.
 struct SharedRead {
-    place: Place,
+    place: Location,
     from: i64,
     found: OnceCell<Result<Rc<Messages>, Unreadable>>,
     done: Notify,
@@ -72,7 +72,7 @@ impl SharedReads {
     }
 
     /// A read at this offset, or one that is there and holds it.
-    fn find(&self, place: Place, from: i64) -> Option<Rc<SharedRead>> {
+    fn find(&self, place: Location, from: i64) -> Option<Rc<SharedRead>> {
         let reads = self.reads.borrow();
         let mut found = reads
             .iter()
@@ -98,7 +98,7 @@ impl SharedReads {
 /// may hold, when it is its turn to deliver them.
 pub(super) async fn read(
     shard: &Rc<Shard>,
-    place: Place,
+    place: Location,
     from: i64,
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
 ) -> Result<Wanted, Unreadable> {
@@ -127,7 +127,11 @@ pub(super) async fn read(
     Ok(wanted)
 }
 
-async fn read_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Messages>, Unreadable> {
+async fn read_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+) -> Result<Rc<Messages>, Unreadable> {
     let service = Rc::clone(shard.service::<MqttService>());
     let known = service.reads.find(place, from);
     if let Some(read) = known {
@@ -169,7 +173,11 @@ impl SharedRead {
     }
 }
 
-async fn fetch_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Messages>, Unreadable> {
+async fn fetch_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+) -> Result<Rc<Messages>, Unreadable> {
     let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
     let memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 1).await;
@@ -206,7 +214,7 @@ async fn fetch_all(shard: &Rc<Shard>, place: Place, from: i64) -> Result<Rc<Mess
 /// The message at an offset; `None` when the log has none there any more.
 pub(super) async fn read_one(
     shard: &Rc<Shard>,
-    place: Place,
+    place: Location,
     offset: i64,
 ) -> Result<Option<Read>, Unreadable> {
     let found = read_all(shard, place, offset).await?;
@@ -214,7 +222,7 @@ pub(super) async fn read_one(
     Ok(messages.find(|(at, _)| *at == offset).cloned())
 }
 
-fn topic_of(shard: &Rc<Shard>, place: Place) -> Option<Arc<Topic>> {
+fn topic_of(shard: &Rc<Shard>, place: Location) -> Option<Arc<Topic>> {
     shard.catalog().topic_by_id(&place.topic_id.0).cloned()
 }
 
@@ -232,7 +240,7 @@ pub(super) fn places<'a>(
     shard: &Rc<Shard>,
     topic: &Arc<Topic>,
     mut filters: impl Iterator<Item = &'a str>,
-) -> Vec<(Place, PartitionName)> {
+) -> Vec<(Location, PartitionName)> {
     let service = shard.service::<MqttService>();
     let may_feed = |filter: &str| {
         service.mapping.may_feed(&topic.name, filter)
@@ -243,7 +251,7 @@ pub(super) fn places<'a>(
     }
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let place = |index| {
-        let place = Place {
+        let place = Location {
             shard: controller::place(shard, topic, index)?,
             topic_id: Uuid(topic.topic_id),
             index,

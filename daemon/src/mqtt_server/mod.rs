@@ -5,14 +5,13 @@
 //!                   owner shard, which knows who is connected.
 //! What it is not    a rule of MQTT, nor of the mapping.
 //! Invariants        1. a PUBACK or PUBREC follows the commit of its message, through the same
-//!                      `Partition::append` as a produced batch.
+//!                      `node::append` as a produced batch.
 //!                   2. a client identifier has at most one connection: the next one waits until
 //!                      the one before is closed.
 //! Source            docs/decisions/2026-11-24-mqtt.md, docs/mqtt.md.
 //! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
 //!                   [`subscribe`], [`deliver`], [`shares`], [`bridged`].
 
-mod append;
 pub(crate) mod bridged;
 mod connection;
 mod deliver;

@@ -19,13 +19,13 @@ use mqtt::mapping::Target;
 use mqtt::message::Message;
 use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
-use node::partition::{AppendFault, AppendResult};
+use node::append::{Location, append};
+use node::partition::{AppendFault, AppendResult, Author};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::promise::promise;
 use tracing::{debug, warn};
 
-use super::append::{Place, append};
 use super::connection::MqttConnection;
 use super::exact;
 use super::retained;
@@ -52,7 +52,7 @@ pub(super) struct PublishBatch {
 
 /// The messages to one partition.
 struct Group {
-    place: Place,
+    place: Location,
     builder: BatchBuilder,
     tokens: Vec<PublishToken>,
     retained: Vec<Retaining>,
@@ -61,7 +61,7 @@ struct Group {
 
 /// A message that can be appended.
 pub(super) struct Ready {
-    pub(super) place: Place,
+    pub(super) place: Location,
     pub(super) record: OwnRecord,
     pub(super) retained: Option<Retaining>,
     pub(super) memory: Reservation,
@@ -277,7 +277,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
         }
     };
     let home = Rc::clone(shard);
-    append(shard, place, batch, move |result| {
+    append(shard, place, Author::MqttClient, batch, move |result| {
         let outcome = outcome_of(&result);
         if let Err(fault) = &result {
             debug!(?place, ?fault, "the log takes no batch of MQTT messages");
@@ -333,7 +333,7 @@ pub(super) async fn place_of(
     shard: &Rc<Shard>,
     client_id: &str,
     message: &Message,
-) -> Result<(Place, Target), ErrorCode> {
+) -> Result<(Location, Target), ErrorCode> {
     let mut target = shard
         .service::<MqttService>()
         .mapping
@@ -369,16 +369,20 @@ fn retaining(shard: &Shard, message: &Message, client_id: &Arc<str>) -> Option<R
 /// refused.
 pub(super) fn append_alone(
     shard: &Rc<Shard>,
-    place: Place,
+    place: Location,
     record: &OwnRecord,
 ) -> impl Future<Output = ReasonCode> + use<> {
     let (told, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let built = record.append_to(&mut builder, shard.wall_clock_ms());
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => append(shard, place, Bytes::from(batch), move |result| {
-            told.fulfil(outcome_of(&result))
-        }),
+        Ok(batch) => append(
+            shard,
+            place,
+            Author::MqttClient,
+            Bytes::from(batch),
+            move |result| told.fulfil(outcome_of(&result)),
+        ),
         Err(_too_large) => told.fulfil(ReasonCode::ImplementationSpecific),
     }
     result
@@ -438,7 +442,7 @@ pub(super) struct OwnRecord {
 impl OwnRecord {
     pub(super) fn new(
         shard: &Rc<Shard>,
-        place: Place,
+        place: Location,
         message: &Message,
         target: &Target,
         client_id: &str,

@@ -19,12 +19,12 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
 use mqtt::filter::matches;
 use mqtt::record::{Headers, StoredMessage};
+use node::append::{Location, append};
 use node::controller;
-use node::partition::Partition;
+use node::partition::{Author, Partition};
 use node::shard::{CallAnswer, Shard};
 use tracing::warn;
 
-use super::append::{Place, append};
 use super::fetch::{fetch, for_each_record};
 use super::retaining::{self, Retaining};
 use super::sessions::ensure_topic;
@@ -132,10 +132,10 @@ fn size_bytes(message: &StoredMessage) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX) + MQTT_MESSAGE_OVERHEAD_BYTES
 }
 
-fn place(shard: &Rc<Shard>) -> Option<Place> {
+fn place(shard: &Rc<Shard>) -> Option<Location> {
     let catalog = shard.catalog();
     let topic = catalog.topic(MQTT_RETAINED_TOPIC)?;
-    Some(Place {
+    Some(Location {
         shard: controller::place(shard, topic, 0)?,
         topic_id: Uuid(topic.topic_id),
         index: 0,
@@ -144,7 +144,7 @@ fn place(shard: &Rc<Shard>) -> Option<Place> {
 
 /// Reads what is retained, on the partition's shard.
 pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
-    let place = Place {
+    let place = Location {
         shard: shard.id(),
         topic_id: partition.topic_id(),
         index: partition.index(),
@@ -200,7 +200,7 @@ type Answer = CallAnswer<Result<(), ErrorCode>>;
 /// Appends on the owner's shard: the index changes with the commit, in the order of the log.
 fn append_here(
     shard: &Rc<Shard>,
-    place: Place,
+    place: Location,
     message: StoredMessage,
     answer: Answer,
 ) -> Result<(), (Answer, ErrorCode)> {
@@ -219,18 +219,24 @@ fn append_here(
         return Err((answer, ErrorCode::RecordListTooLarge));
     };
     let home = Rc::clone(shard);
-    append(shard, place, Bytes::from(batch), move |result| {
-        let result = result.map(drop).map_err(|fault| fault.error);
-        if result.is_ok() {
-            let topic = Arc::clone(&message.message.topic);
-            let kept = (!deletes).then_some(message);
-            let now_ms = home.wall_clock_ms();
-            home.service::<MqttService>()
-                .retained
-                .set(&topic, kept, now_ms);
-        }
-        answer.send(&home, result);
-    });
+    append(
+        shard,
+        place,
+        Author::MqttClient,
+        Bytes::from(batch),
+        move |result| {
+            let result = result.map(drop).map_err(|fault| fault.error);
+            if result.is_ok() {
+                let topic = Arc::clone(&message.message.topic);
+                let kept = (!deletes).then_some(message);
+                let now_ms = home.wall_clock_ms();
+                home.service::<MqttService>()
+                    .retained
+                    .set(&topic, kept, now_ms);
+            }
+            answer.send(&home, result);
+        },
+    );
     Ok(())
 }
 

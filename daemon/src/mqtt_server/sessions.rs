@@ -21,13 +21,13 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::record::DELIVERY;
 use mqtt::session::{Intent, PartitionName, Session, SessionKey};
+use node::append::{Location, append};
 use node::controller;
-use node::partition::Partition;
+use node::partition::{Author, Partition};
 use node::shard::{Shard, ShardId};
 use runtime::promise::promise;
 use tracing::{info, warn};
 
-use super::append::{Place, append};
 use super::fetch::{fetch, for_each_record};
 use super::registry::owner_of;
 use super::shares;
@@ -154,10 +154,10 @@ impl Sessions {
 }
 
 /// Where the sessions are kept; `None` before the first one.
-fn place(shard: &Rc<Shard>) -> Option<Place> {
+fn place(shard: &Rc<Shard>) -> Option<Location> {
     let catalog = shard.catalog();
     let topic = catalog.topic(MQTT_SESSIONS_TOPIC)?;
-    Some(Place {
+    Some(Location {
         shard: controller::place(shard, topic, 0)?,
         topic_id: Uuid(topic.topic_id),
         index: 0,
@@ -194,7 +194,7 @@ pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
         partition.log().log_start_offset(),
         partition.high_watermark(),
     );
-    let place = Place {
+    let place = Location {
         shard: shard.id(),
         topic_id: partition.topic_id(),
         index: partition.index(),
@@ -378,7 +378,7 @@ async fn is_delivered(shard: &Rc<Shard>, intent: &Intent) -> Result<bool, ErrorC
     let Some(owner) = owner else {
         return Ok(false);
     };
-    let place = Place {
+    let place = Location {
         shard: owner,
         topic_id: Uuid(intent.name.topic_id),
         index: intent.name.partition,
@@ -507,14 +507,20 @@ pub(super) async fn write(shard: &Rc<Shard>, pairs: Vec<Pair>) -> Result<(), Err
         .finish()
         .map_err(|_| ErrorCode::RecordListTooLarge)?;
     let (told, result) = promise();
-    append(shard, place, Bytes::from(batch), move |result| {
-        told.fulfil(result.map(drop).map_err(|fault| fault.error));
-    });
+    append(
+        shard,
+        place,
+        Author::Broker,
+        Bytes::from(batch),
+        move |result| {
+            told.fulfil(result.map(drop).map_err(|fault| fault.error));
+        },
+    );
     result.await
 }
 
 /// Name of a partition in a session.
-pub(super) fn name_of(place: Place) -> PartitionName {
+pub(super) fn name_of(place: Location) -> PartitionName {
     PartitionName {
         topic_id: place.topic_id.0,
         partition: place.index,

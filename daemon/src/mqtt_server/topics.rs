@@ -8,12 +8,12 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::primitive::Uuid;
 use mqtt::mapping::CATCH_ALL_TOPIC;
+use node::append::Location;
 use node::controller;
 use node::shard::Shard;
 use node::shard_state::partitions_max;
 use tracing::warn;
 
-use super::append::Place;
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::MQTT_READY_TOPICS_MAX;
 
@@ -21,7 +21,7 @@ use crate::mqtt_server::limits::MQTT_READY_TOPICS_MAX;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
     /// It is there.
-    Place(Place),
+    Place(Location),
     /// It can be made, or is being made.
     Missing,
     /// It may not be made: the message goes to the catch-all.
@@ -51,7 +51,7 @@ pub(super) fn find(shard: &Rc<Shard>, name: &str, key: &[u8]) -> Found {
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let index = partition_of(key, count);
     match controller::place(shard, topic, index) {
-        Some(owner) if !topic.is_internal() => Found::Place(Place {
+        Some(owner) if !topic.is_internal() => Found::Place(Location {
             shard: owner,
             topic_id: Uuid(topic.topic_id),
             index,

@@ -67,7 +67,7 @@ enum Checked {
 
 impl Partition {
     /// Appends a batch; `observer` hears at `place` what became of it, now or later.
-    pub fn append(
+    pub(crate) fn append(
         self: &Rc<Self>,
         request: AppendRequest,
         observer: Rc<dyn AppendObserver>,

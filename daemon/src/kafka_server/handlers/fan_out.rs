@@ -10,33 +10,24 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::primitive::Uuid;
-use node::controller;
+use node::append::Location;
 use node::partition::Partition;
 use node::shard::{Shard, ShardId};
 
 use super::deadline::within;
 use crate::kafka_server::limits::PARTITION_QUESTIONS_AT_ONCE;
 
-/// Where a partition lives.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
-    pub(super) shard: ShardId,
-    pub(super) topic_id: Uuid,
-    pub(super) index: i32,
-}
-
 /// What stands in a request or an answer for each partition, by topic.
 pub(super) type ByTopic<T> = Vec<(String, Vec<(i32, T)>)>;
 
 /// What is asked of a partition, or why it cannot be asked.
-pub(super) type Question<K> = Result<(Place, K), ErrorCode>;
+pub(super) type Question<K> = Result<(Location, K), ErrorCode>;
 
 /// Finds the partition of that topic and number.
 ///
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER when another node has it.
-pub(super) fn find(shard: &Shard, topic: &str, index: i32) -> Result<Place, ErrorCode> {
+pub(super) fn find(shard: &Shard, topic: &str, index: i32) -> Result<Location, ErrorCode> {
     let catalog = shard.catalog();
     let topic = catalog
         .topic(topic)
@@ -44,12 +35,7 @@ pub(super) fn find(shard: &Shard, topic: &str, index: i32) -> Result<Place, Erro
     topic
         .partition(index)
         .ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    let owner = controller::place(shard, topic, index).ok_or(ErrorCode::NotLeaderOrFollower)?;
-    Ok(Place {
-        shard: owner,
-        topic_id: Uuid(topic.topic_id),
-        index,
-    })
+    Location::find(shard, topic, index).ok_or(ErrorCode::NotLeaderOrFollower)
 }
 
 /// Asks each partition on its shard; a question that is an error already is its own answer.
@@ -110,7 +96,7 @@ where
     L: AsyncFn(Rc<Partition>, K) -> Result<T, ErrorCode> + Copy + Send + 'static,
 {
     let mut answers: Vec<Result<T, ErrorCode>> = Vec::with_capacity(questions.len());
-    let mut by_shard: BTreeMap<ShardId, Vec<(usize, Place, K)>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<ShardId, Vec<(usize, Location, K)>> = BTreeMap::new();
     for (number, question) in questions.into_iter().enumerate() {
         answers.push(Err(question
             .as_ref()
@@ -149,7 +135,7 @@ where
 /// Asks partitions of this shard, a bounded number at a time.
 async fn ask_here<K, T, L>(
     shard: &Rc<Shard>,
-    questions: Vec<(usize, Place, K)>,
+    questions: Vec<(usize, Location, K)>,
     look: L,
 ) -> Vec<(usize, Result<T, ErrorCode>)>
 where
@@ -177,7 +163,7 @@ where
 }
 
 /// The partition, if it serves clients now.
-fn serving(shard: &Shard, place: Place) -> Result<Rc<Partition>, ErrorCode> {
+fn serving(shard: &Shard, place: Location) -> Result<Rc<Partition>, ErrorCode> {
     let partition = shard.state().partitions().get(place.topic_id, place.index);
     let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
     if partition.is_deleted() {

@@ -22,11 +22,11 @@ use mqtt::message::Qos;
 use mqtt::outbound::Outbound;
 use mqtt::record::StoredMessage;
 use mqtt::session::{Begin, Cursor, PartitionName, Session, Subscription, subscriptions_before};
+use node::append::Location;
 use node::shard::Shard;
 use runtime::memory_budget::MemoryBudget;
 use runtime::notify::Notify;
 
-use super::append::Place;
 use super::connection::MqttConnection;
 use super::member::{Memberships, SHARED};
 use super::owed::{Owed, RETAINED};
@@ -62,7 +62,7 @@ pub(super) struct Deliveries {
 
 /// A partition that is read for the subscriber.
 struct Source {
-    place: Place,
+    place: Location,
     /// First offset not looked at.
     next: Cell<i64>,
     /// Messages before it were published while the client was away: only QoS 1 is sent.

@@ -13,12 +13,12 @@ use kafka_lite::catalog::Topic;
 use mqtt::reason::ReasonCode;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
 use tracing::warn;
 
 use super::{Deliveries, Source, deliver, save_now_and_then};
-use crate::mqtt_server::append::Place;
 use crate::mqtt_server::connection::MqttConnection;
 use crate::mqtt_server::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
 use crate::mqtt_server::limits::MQTT_OWN_SOURCES_MAX;
@@ -60,7 +60,7 @@ fn places(
     shard: &Rc<Shard>,
     deliveries: &Deliveries,
     topic: &Arc<Topic>,
-) -> Vec<(Place, PartitionName)> {
+) -> Vec<(Location, PartitionName)> {
     let subscriptions = deliveries.subscriptions.borrow();
     let own = subscriptions.iter().filter(|one| !one.is_shared());
     let all = messages::places(shard, topic, own.map(|one| one.filter.as_str()));
@@ -117,7 +117,7 @@ fn add_source(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
-    place: Place,
+    place: Location,
     (next, live_from): (i64, i64),
 ) {
     let source = Rc::new(Source {

@@ -12,10 +12,10 @@ use mqtt::filter::matches;
 use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
+use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
 
-use super::super::append::Place;
 use super::super::fetch::{end_offset, wait_for_more, wait_until_retry};
 use super::super::messages;
 use super::super::sessions::name_of;
@@ -23,7 +23,7 @@ use super::{Group, kept};
 
 /// A partition that is read for a group.
 pub(super) struct Source {
-    place: Place,
+    place: Location,
     /// Messages before it were published while no member was there: only QoS 1 is given.
     live_from: Cell<i64>,
     /// Its task waits here for a member that asks.
@@ -61,7 +61,12 @@ pub(super) fn open_new(shard: &Rc<Shard>, group: &Rc<Group>, topic: &Arc<Topic>)
     }
 }
 
-fn add_source(shard: &Rc<Shard>, group: &Rc<Group>, place: Place, (first, live_from): (i64, i64)) {
+fn add_source(
+    shard: &Rc<Shard>,
+    group: &Rc<Group>,
+    place: Location,
+    (first, live_from): (i64, i64),
+) {
     let name = name_of(place);
     let mut sources = group.sources.borrow_mut();
     if group.ended.get() || sources.contains_key(&name) {
@@ -192,7 +197,7 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
 }
 
 /// Puts aside what came back of a partition that cannot be read, until it is tried again.
-fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Place) {
+fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location) {
     group.rules.borrow_mut().set_readable(name_of(place), false);
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
     drop(monoio::spawn(async move {
@@ -207,7 +212,7 @@ fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Place) {
 
 impl Group {
     /// Waits before a partition is read again; false when its topic or the group is gone.
-    async fn wait_until_retry(&self, shard: &Rc<Shard>, place: Place) -> bool {
+    async fn wait_until_retry(&self, shard: &Rc<Shard>, place: Location) -> bool {
         monoio::select! {
             is_there = wait_until_retry(shard, place) => is_there,
             () = self.wait_for_end() => false,

@@ -1,0 +1,204 @@
+//! The one way to append: from a writer on any shard to a partition, and the result back.
+//!
+//! Kafka producers, MQTT clients and the broker's own records all pass through [`Appends`], so what
+//! must hold for every writer belongs in this file.
+//!
+//! Invariants
+//! 1. Batches that one shard sends to one partition are appended in the order of the calls.
+//! 2. Every batch gets exactly one result, on the writer's shard, possibly before the call returns.
+//! 3. One [`Appends`] sends at most one message to each other shard.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kafka_lite::catalog::Topic;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Uuid;
+use runtime::promise::promise;
+
+use crate::controller;
+use crate::partition::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Partition,
+};
+use crate::shard::{CallAnswer, Shard, ShardId};
+
+/// Produce version whose rules apply to batches that the broker builds.
+const OWN_API_VERSION: i16 = 9;
+
+/// A partition and the shard that owns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Location {
+    /// The owner.
+    pub shard: ShardId,
+    /// Id of the topic.
+    pub topic_id: Uuid,
+    /// Number of the partition in its topic.
+    pub index: i32,
+}
+
+impl Location {
+    /// Finds a partition of a topic; `None` if this node does not have it.
+    pub fn find(shard: &Shard, topic: &Topic, index: i32) -> Option<Self> {
+        Some(Self {
+            shard: controller::place(shard, topic, index)?,
+            topic_id: Uuid(topic.topic_id),
+            index,
+        })
+    }
+
+    /// The location of a partition that `shard` owns.
+    pub fn of(shard: &Shard, partition: &Partition) -> Self {
+        Self {
+            shard: shard.id(),
+            topic_id: partition.topic_id(),
+            index: partition.index(),
+        }
+    }
+}
+
+/// One batch with its number in the writer's request.
+struct Append {
+    number: usize,
+    location: Location,
+    request: AppendRequest,
+}
+
+/// The batches of one request. Those for this shard are appended at once, the others by
+/// [`Appends::send`].
+#[must_use = "batches for other shards leave only with `send`"]
+pub struct Appends<'a> {
+    shard: &'a Rc<Shard>,
+    observer: Rc<dyn AppendObserver>,
+    remote: BTreeMap<ShardId, Vec<Append>>,
+}
+
+impl<'a> Appends<'a> {
+    /// No batches yet; `observer` gets the result of each.
+    pub fn new(shard: &'a Rc<Shard>, observer: Rc<dyn AppendObserver>) -> Self {
+        Self {
+            shard,
+            observer,
+            remote: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a batch; its result is reported under `number`.
+    pub fn add(&mut self, number: usize, location: Location, request: AppendRequest) {
+        let append = Append {
+            number,
+            location,
+            request,
+        };
+        if location.shard == self.shard.id() {
+            append_on_owner(self.shard, append, Rc::clone(&self.observer));
+        } else {
+            self.remote.entry(location.shard).or_default().push(append);
+        }
+    }
+
+    /// Sends the batches for other shards.
+    pub fn send(self) {
+        for (owner, appends) in self.remote {
+            let results = self.shard.call_with(owner, move |there, answer| {
+                let collector = Rc::new(RemoteResults {
+                    shard: Rc::clone(there),
+                    expected: appends.len(),
+                    results: RefCell::new(Vec::with_capacity(appends.len())),
+                    answer: Cell::new(Some(answer)),
+                });
+                for append in appends {
+                    append_on_owner(there, append, Rc::clone(&collector) as _);
+                }
+            });
+            let observer = Rc::clone(&self.observer);
+            drop(monoio::spawn(async move {
+                for (number, result) in results.await {
+                    observer.handle_append(number, result);
+                }
+            }));
+        }
+    }
+}
+
+/// Appends one batch that the broker has built for `author`; `then` gets the result.
+pub fn append(
+    shard: &Rc<Shard>,
+    location: Location,
+    author: Author,
+    batch: impl Into<Bytes>,
+    then: impl FnOnce(AppendResult) + 'static,
+) {
+    let request = AppendRequest {
+        batch: batch.into(),
+        api_version: OWN_API_VERSION,
+        now_ms: shard.wall_clock_ms(),
+        author,
+    };
+    let mut appends = Appends::new(shard, Rc::new(Callback(Cell::new(Some(then)))));
+    appends.add(0, location, request);
+    appends.send();
+}
+
+/// Appends one batch of the broker's own and waits until it is committed.
+///
+/// # Errors
+/// Why the partition refused it.
+pub async fn append_and_wait(
+    shard: &Rc<Shard>,
+    location: Location,
+    batch: impl Into<Bytes>,
+) -> Result<AppendedBatch, ErrorCode> {
+    let (fulfil, result) = promise();
+    append(shard, location, Author::Broker, batch, move |result| {
+        fulfil.fulfil(result.map_err(|fault| fault.error));
+    });
+    result.await
+}
+
+/// Every batch of every writer passes here, on the shard that owns its partition.
+fn append_on_owner(shard: &Shard, append: Append, observer: Rc<dyn AppendObserver>) {
+    let Location {
+        topic_id, index, ..
+    } = append.location;
+    match shard.state().partitions().get(topic_id, index) {
+        Some(partition) => partition.append(append.request, observer, append.number),
+        None => {
+            let fault = AppendFault::code(ErrorCode::NotLeaderOrFollower);
+            observer.handle_append(append.number, Err(fault));
+        }
+    }
+}
+
+/// A closure as the observer of one batch.
+struct Callback<F>(Cell<Option<F>>);
+
+impl<F: FnOnce(AppendResult)> AppendObserver for Callback<F> {
+    fn handle_append(&self, _number: usize, result: AppendResult) {
+        if let Some(then) = self.0.take() {
+            then(result);
+        }
+    }
+}
+
+type NumberedResults = Vec<(usize, AppendResult)>;
+
+/// Collects results on the owner's shard and returns them to the writer's in one message.
+struct RemoteResults {
+    shard: Rc<Shard>,
+    expected: usize,
+    results: RefCell<NumberedResults>,
+    answer: Cell<Option<CallAnswer<NumberedResults>>>,
+}
+
+impl AppendObserver for RemoteResults {
+    fn handle_append(&self, number: usize, result: AppendResult) {
+        self.results.borrow_mut().push((number, result));
+        if self.results.borrow().len() == self.expected
+            && let Some(answer) = self.answer.take()
+        {
+            answer.send(&self.shard, self.results.take());
+        }
+    }
+}
