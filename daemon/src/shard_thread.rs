@@ -215,7 +215,6 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
             .drop_old_read_ahead(shard.clock().now());
         if !busy && (free_kept_frames() | storage::free_kept_buffers()) {
             memory::give_back_freed_memory();
-            memory::give_back_code();
         }
     }
 }

@@ -8,7 +8,6 @@
 //!                      flushed.
 
 mod announce;
-mod first_client;
 mod not_started;
 mod prepare;
 
@@ -114,14 +113,7 @@ fn serve_all(
         ..
     } = prepared;
     announce(&config, kafka_address, &listeners, admin.driver, &sizes);
-    system_memory::give_back_code();
-    runtime.block_on(serve(
-        admin,
-        (kafka, kafka_address),
-        listeners,
-        &signals,
-        broken,
-    ))?;
+    runtime.block_on(serve(admin, kafka, listeners, &signals, broken))?;
     runtime
         .block_on(async { data.mark_clean() })
         .map_err(failure("mark the clean stop"))
@@ -243,7 +235,7 @@ fn wait_for_one(
 /// Serves until a signal or a failure, then stops everything.
 async fn serve(
     admin: Admin,
-    (kafka, kafka_address): (TcpListener, SocketAddr),
+    kafka: TcpListener,
     mut listeners: Listeners,
     signals: &AsyncFd<StopSignals>,
     broken: &Failure,
@@ -255,7 +247,6 @@ async fn serve(
     if let Some(listener) = admin_listener {
         admin::start(listener, admin).map_err(failure("admin.listen"))?;
     }
-    tokio::spawn(first_client::settle(kafka_address));
     let reason = wait_for_end(signals, broken)
         .await
         .map_err(failure("signals"))?;

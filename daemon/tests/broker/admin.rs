@@ -40,7 +40,6 @@ fn admin_http_tells_health_and_numbers() {
 fn admin_http_holds_little_for_many_who_never_finish() {
     let directory = Directory::new();
     let broker = Broker::start(&directory.data(), &["--memory", "64M"], &[]);
-    broker.settle();
     let before = broker.resident_kib();
     let address = broker.admin.trim_start_matches("http://");
     let address = address.split('/').next().unwrap();

@@ -160,7 +160,6 @@ fn a_client_that_does_not_read_is_not_read_and_loses_nothing() {
     for environment in DRIVERS {
         let directory = Directory::new();
         let broker = Broker::start(&directory.data(), &["--memory", "60M"], environment);
-        broker.settle();
         let before = broker.received_bytes();
         let mut stream = broker.connect();
         stream

@@ -103,18 +103,6 @@ impl Broker {
             .sum()
     }
 
-    /// Waits until the broker, which is its own first client, has nothing more to do.
-    pub(crate) fn settle(&self) {
-        let started = Instant::now();
-        while started.elapsed() < Duration::from_secs(10) {
-            if self.received_bytes() > 0 {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        panic!("the broker does not reach itself");
-    }
-
     pub(crate) fn stop(mut self) -> Option<i32> {
         self.signal("TERM");
         self.wait()

@@ -3,7 +3,6 @@
 use std::ffi::c_void;
 use std::fs::File;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use rustix::mm::{Advice, MlockAllFlags, madvise, mlockall};
@@ -73,52 +72,6 @@ pub fn prefer_huge_pages(memory: &mut [u8]) {
     let _without = taken.is_err();
 }
 
-/// Lets go of the pages of code and constants that are mapped now; what runs on is mapped again
-/// from the page cache, page by page. After the start, most of what is mapped has done its work:
-/// reading flags and configuration, opening, recovering.
-///
-/// Nothing happens where the system does not tell the mappings, or memory is locked.
-pub fn give_back_code() {
-    let Ok(mappings) = std::fs::read_to_string("/proc/self/smaps") else {
-        return;
-    };
-    for range in unchanged_files(&mappings) {
-        let start: *mut c_void = std::ptr::with_exposed_provenance_mut(range.start);
-        // SAFETY: a private mapping of a file that cannot be written and has no page of its own
-        // holds nothing but the file's bytes, which the next access brings back.
-        let given = unsafe { madvise(start, range.len(), Advice::LinuxDontNeed) };
-        // Locked memory stays: that is what the operator asked for.
-        let _locked = given.is_err();
-    }
-}
-
-/// Addresses of the mappings in /proc/self/smaps that hold the bytes of a file and nothing else.
-/// What the linker has relocated is not writable any more either, but its pages are anonymous.
-fn unchanged_files(mappings: &str) -> Vec<Range<usize>> {
-    let mut found = Vec::new();
-    let mut candidate = None;
-    for line in mappings.lines() {
-        if let Some(kibibytes) = line.strip_prefix("Anonymous:") {
-            let is_unchanged = kibibytes.trim() == "0 kB";
-            found.extend(candidate.take().filter(|_| is_unchanged));
-        } else if let Some(range) = file_range(line) {
-            candidate = Some(range);
-        }
-    }
-    found
-}
-
-/// Addresses in the first line of a mapping if it is a private one of a file that cannot be
-/// written.
-fn file_range(line: &str) -> Option<Range<usize>> {
-    let mut words = line.split_ascii_whitespace();
-    let (addresses, rights) = (words.next()?, words.next()?);
-    let is_file = words.nth(3).is_some_and(|path| path.starts_with('/'));
-    let (start, end) = addresses.split_once('-')?;
-    let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
-    (matches!(rights, "r-xp" | "r--p") && is_file && !range.is_empty()).then_some(range)
-}
-
 /// Locks all memory of the process, now and later, so that nothing of it is ever swapped out.
 ///
 /// # Errors
@@ -127,42 +80,4 @@ pub fn lock_all_memory() -> io::Result<()> {
     Ok(mlockall(
         MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT,
     )?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{give_back_code, unchanged_files};
-
-    fn mapping(first_line: &str, anonymous: u32) -> String {
-        format!("{first_line}\nRss:  100 kB\nAnonymous:   {anonymous} kB\nVmFlags: rd mr mw me\n")
-    }
-
-    #[test]
-    fn only_bytes_of_files_are_let_go() {
-        let code = "55d0c4a00000-55d0c5000000 r-xp 00400000 fe:00 6070334    /usr/bin/sluice";
-        let constants = "55d0c5000000-55d0c5030000 r--p 00a00000 fe:00 6070334    /usr/bin/sluice";
-        let both = mapping(code, 0) + &mapping(constants, 0);
-        let expected = [
-            0x55d0_c4a0_0000..0x55d0_c500_0000,
-            0x55d0_c500_0000..0x55d0_c503_0000,
-        ];
-        assert_eq!(unchanged_files(&both), expected);
-        for other in [
-            // Relocated, then made read-only.
-            mapping(constants, 4),
-            mapping(&constants.replace("r--p", "rw-p"), 0),
-            mapping(&constants.replace("r--p", "r--s"), 0),
-            mapping(
-                "7ffd1a9f2000-7ffd1a9f4000 r-xp 00000000 00:00 0          [vdso]",
-                0,
-            ),
-            mapping("7f0000000000-7f0000001000 r-xp 00000000 00:00 0", 0),
-            "not a mapping".to_owned(),
-            String::new(),
-        ] {
-            assert!(unchanged_files(&other).is_empty(), "{other}");
-        }
-        give_back_code();
-        assert_eq!(unchanged_files(&both).len(), 2);
-    }
 }
