@@ -46,7 +46,7 @@ const ARROWS: [(&str, &[&str]); 10] = [
         ],
     ),
     (
-        "daemon",
+        "sluice",
         &[
             "daemon-node",
             "daemon-cli",
