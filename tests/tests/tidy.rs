@@ -224,6 +224,35 @@ fn crates_depend_only_along_the_arrows() {
     check("arrows that the design does not have", &faults);
 }
 
+#[test]
+fn no_front_end_imports_another() {
+    // The bridge belongs to MQTT. That the shard names none follows from the arrows.
+    let front_ends: [&[&str]; 3] = [
+        &["kafka_server"],
+        &["mqtt_server", "mqtt_bridge"],
+        &["mirror_service"],
+    ];
+    let mut faults = Vec::new();
+    for own in front_ends {
+        let is_own = |path: &&String| {
+            own.iter()
+                .any(|name| path.starts_with(&format!("daemon/src/{name}/")))
+        };
+        let files = rust_files();
+        assert!(files.iter().any(|path| is_own(&path)), "{own:?} has moved");
+        let others = front_ends.concat().into_iter().chain(["admin"]);
+        let others: Vec<&str> = others.filter(|name| !own.contains(name)).collect();
+        for path in files.iter().filter(is_own) {
+            let code: String = read(path).lines().map(code_of).collect();
+            let named = others
+                .iter()
+                .filter(|name| code.contains(&format!("{name}::")));
+            faults.extend(named.map(|name| format!("{path} -> {name}")));
+        }
+    }
+    check("front ends share code only through daemon/node", &faults);
+}
+
 /// Whether one of the alternatives of an SPDX expression has only licences of the list.
 fn is_allowed(expression: &str) -> bool {
     let plain = expression.replace(['(', ')'], "").replace('/', " OR ");
