@@ -7,9 +7,45 @@ use std::io;
 use config::{Config, LogFormat};
 use tracing_subscriber::EnvFilter;
 
+/// Targets of the first release, by the prefix that replaces `daemon::` for them.
+const MOVED_TARGETS: [(&str, &[&str]); 4] = [
+    (
+        "daemon::kafka_server::",
+        &["connection", "group_service", "handlers"],
+    ),
+    (
+        "daemon_node::",
+        &[
+            "controller",
+            "housekeeping",
+            "partition",
+            "shard",
+            "shard_state",
+        ],
+    ),
+    ("daemon_runtime::", &["data_directory", "io"]),
+    ("daemon::", &["command::start"]),
+];
+
+/// Keeps a filter working that names a module under its path of the first release.
+fn with_moved_targets(filter: &str) -> String {
+    let translate = |directive: &str| {
+        let rest = directive.trim().strip_prefix("daemon::")?;
+        let is_named = |module: &&str| rest.starts_with(*module);
+        let (prefix, _) = MOVED_TARGETS
+            .iter()
+            .find(|(_, modules)| modules.iter().any(is_named))?;
+        Some(format!("{prefix}{}", rest.trim_start_matches("command::")))
+    };
+    let moved: Vec<String> = filter.split(',').filter_map(translate).collect();
+    moved
+        .iter()
+        .fold(filter.to_owned(), |all, one| format!("{all},{one}"))
+}
+
 /// Starts logging for the whole process; a second call changes nothing.
 pub(crate) fn start(config: &Config) {
-    let filter = EnvFilter::try_new(&config.log_level).unwrap_or_default();
+    let filter = EnvFilter::try_new(with_moved_targets(&config.log_level)).unwrap_or_default();
     // A line that cannot be written (the reader of the pipe is gone, the disk of the log is full)
     // is lost; complaining about it on the same standard error would end the process.
     let builder = tracing_subscriber::fmt()
@@ -24,4 +60,19 @@ pub(crate) fn start(config: &Config) {
         LogFormat::Json => builder.json().try_init(),
     };
     drop(result);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_moved_targets;
+
+    #[test]
+    fn a_filter_with_released_module_paths_also_names_the_present_ones() {
+        assert_eq!(with_moved_targets("info,daemon=debug"), "info,daemon=debug");
+        assert_eq!(
+            with_moved_targets("warn,daemon::handlers::fetch=debug,daemon::io=off"),
+            "warn,daemon::handlers::fetch=debug,daemon::io=off,\
+             daemon::kafka_server::handlers::fetch=debug,daemon_runtime::io=off"
+        );
+    }
 }
