@@ -115,10 +115,10 @@ pub struct Built {
 #[derive(Debug, Error)]
 pub enum BuildFault {
     /// The source batches cannot be read.
-    #[error("source records: {0}")]
+    #[error("failed to read source records: {0}")]
     Source(#[from] BatchReadError),
     /// The target batch cannot be built.
-    #[error("target batch: {0}")]
+    #[error("failed to build a batch: {0}")]
     Target(#[from] BuildError),
 }
 

@@ -232,7 +232,10 @@ impl Downlink {
                 self.last_fault = None;
             }
             Err(code) => {
-                self.last_fault = Some(format!("creating topic {topic} here: {}", code.name()));
+                self.last_fault = Some(format!(
+                    "failed to create local topic {topic}: {}",
+                    code.name()
+                ));
                 let again = now.monotonic + crate::limits::RETRY_PAUSE.1;
                 self.creating.insert(topic.to_owned(), Some(again));
             }
@@ -319,7 +322,7 @@ impl Downlink {
                 .values_mut()
                 .filter(|inlet| inlet.topic == topic);
             for inlet in waiting.filter(|inlet| inlet.phase == inlet::Phase::Finding) {
-                let fault = "the progress of the mirror cannot be written".to_owned();
+                let fault = "failed to store the progress of the mirror".to_owned();
                 inlet.retry_later(now, &mut self.random, fault);
             }
             return self.drive(now);
@@ -353,7 +356,7 @@ impl Downlink {
     /// Time has come for something.
     pub fn handle_timeout(&mut self, now: &Now) {
         for id in self.link.overdue(now) {
-            self.close(now, id, "no answer in time");
+            self.close(now, id, "request timeout");
         }
         self.last_timeout = now.monotonic;
         self.due.extend(self.inlets.keys().copied());

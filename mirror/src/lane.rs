@@ -8,7 +8,7 @@
 //!                   batches are sent in their order, a batch only when its intent is durable. 3.
 //!                   nothing is sent again before everything sent was answered or its connection is
 //!                   gone.
-//! Source            design `edge-mirror-mqtt.md` §2.3; `docs/decisions/2026-11-24-mirror.md`.
+//! Source            KIP-98: a leader recognises the last five batches of a producer.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -242,7 +242,7 @@ impl Lane {
         }
     }
 
-    /// Something stands behind what was read. What was removed does not: the gap is announced with
+    /// There are records above what was read. What was removed does not: the gap is announced with
     /// the next record, whenever that comes.
     pub(crate) fn has_unread(&self) -> bool {
         self.read_offset.max(self.log_start_offset) < self.high_watermark

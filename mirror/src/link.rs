@@ -300,7 +300,7 @@ impl Link {
         let pending = connection
             .pending
             .pop_front()
-            .ok_or("an answer to nothing")?;
+            .ok_or("received a response without a request")?;
         let has_more = !connection.pending.is_empty();
         let limit = ANSWER_TIMEOUT + self.patience;
         connection.deadline = has_more.then(|| now.monotonic + limit);
@@ -317,7 +317,7 @@ impl Link {
                 .map_err(|error| error.to_string())?;
         if correlation_id != pending.correlation_id {
             return Err(format!(
-                "answer {correlation_id} came for request {}",
+                "response has correlation id {correlation_id}, expected {}",
                 pending.correlation_id
             ));
         }
@@ -350,7 +350,10 @@ impl Link {
         }
         let response: ApiVersionsResponse<'_> = answer.read()?;
         if !response.error_code.is_none() {
-            return Err(format!("ApiVersions: {}", response.error_code.name()));
+            return Err(format!(
+                "ApiVersions failed: {}",
+                response.error_code.name()
+            ));
         }
         let ranges = response.api_keys.iter();
         let versions = ranges
@@ -394,7 +397,7 @@ impl Link {
             Ok(()) => self.metadata.handle_asked(),
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {
-                self.last_fault = Some("the centre does not speak Metadata".to_owned());
+                self.last_fault = Some("the centre does not support Metadata".to_owned());
                 self.metadata.handle_failed(now, random);
             }
         }

@@ -363,7 +363,7 @@ impl Mirror {
         for id in self.link.overdue(now) {
             let lost = self
                 .link
-                .close(now, &mut self.random, id, "no answer in time");
+                .close(now, &mut self.random, id, "request timeout");
             self.handle_lost(lost);
         }
         if self.schedule.shut_until(now).is_some() {
@@ -372,7 +372,7 @@ impl Mirror {
         }
         if self.is_stalled(now) {
             self.counters.watchdog_resets += 1;
-            self.close_all(now, "no progress for too long");
+            self.close_all(now, "timeout: nothing was acknowledged for too long");
             self.progressed_at = now.monotonic;
         }
         self.last_timeout = now.monotonic;

@@ -1,4 +1,4 @@
-//! How much may be on the link at once: what passes in a short time, on whatever link.
+//! The send window: a congestion window over the bytes of unanswered Produce requests.
 //!
 //! What it is        a bound on bytes that were sent and not answered. It grows while answers come
 //!                   soon, and shrinks while they come late.

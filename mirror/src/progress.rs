@@ -115,13 +115,13 @@ pub struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ProgressError {
     /// A later version wrote it.
-    #[error("mirror state of version {got}, known is {VERSION}")]
+    #[error("unsupported mirror state version {got}, expected {VERSION}")]
     Version {
         /// Version found.
         got: u8,
     },
     /// It is cut or says what cannot be.
-    #[error("mirror state is damaged at {field}")]
+    #[error("mirror state is corrupt at {field}")]
     Damaged {
         /// Where.
         field: &'static str,
@@ -139,7 +139,7 @@ impl Progress {
         }
     }
 
-    /// First source offset behind all intents.
+    /// First source offset above all intents.
     #[must_use]
     pub fn next_offset(&self) -> i64 {
         self.in_flight

@@ -5,13 +5,13 @@
 /// One more than the largest sequence.
 const MODULUS: i64 = 1 << 31;
 
-/// The sequence `count` behind this one.
+/// The sequence `count` after this one.
 pub(crate) fn advance(sequence: i32, count: i32) -> i32 {
     let sum = (i64::from(sequence) + i64::from(count)).rem_euclid(MODULUS);
     i32::try_from(sum).unwrap_or(0)
 }
 
-/// How far `right` stands behind `left`.
+/// How far `right` is after `left`.
 pub(crate) fn distance(left: i32, right: i32) -> u64 {
     let distance = (i64::from(right) - i64::from(left)).rem_euclid(MODULUS);
     u64::try_from(distance).unwrap_or(0)

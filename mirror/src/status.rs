@@ -89,7 +89,7 @@ pub struct LaneStatus {
     /// Records that were gone before they were mirrored, announced or not yet, and those that the
     /// centre has lost again.
     pub missing_records: u64,
-    /// Gaps announced, each with the record behind it.
+    /// Gaps announced, each with the record after it.
     pub gaps: u64,
     /// Records in the dead-letter topic.
     pub dead_letters: u64,

@@ -3,7 +3,7 @@
 //! What it is        DescribeProducers first; where the centre has forgotten the producer, or does
 //!                   not say, the target's tail is read for our origin headers.
 //! What it is not    a decision what follows; that is the lane's.
-//! Invariants        1. the scan starts behind the last acknowledged record, or at the start of the
+//! Invariants        1. the scan starts after the last acknowledged record, or at the start of the
 //!                   log where that is gone. 2. it ends at the high watermark of its first answer,
 //!                   or when everything is found. 3. where another process has written as this
 //!                   producer, the last sequence before and behind the scan is the same: offsets
@@ -34,9 +34,9 @@ pub(crate) enum Landed {
     Elsewhere {
         /// The producer's last sequence at the target.
         last_sequence: i32,
-        /// Source offset behind the last record of this partition at the target.
+        /// Source offset after the last record of this partition at the target.
         next_offset: i64,
-        /// Offset behind what was looked at, at the target.
+        /// Offset after what was scanned, at the target.
         end_offset: i64,
     },
     /// The centre does not let us look.
@@ -73,7 +73,7 @@ pub(crate) struct Tail {
     landed: BTreeSet<i64>,
     /// Last sequence that somebody else has written as this producer.
     foreign_sequence: Option<i32>,
-    /// Source offset behind the last own record that the scan saw.
+    /// Source offset after the last own record that the scan saw.
     next_offset: Option<i64>,
 }
 
@@ -332,7 +332,7 @@ fn is_boundary(progress: &Progress, last: i32) -> bool {
     last == before || ends.any(|end| end == last)
 }
 
-/// Whether the centre's last sequence lies behind what it has acknowledged.
+/// Whether the centre's last sequence is above what it has acknowledged.
 fn is_ahead(progress: &Progress, last: i32) -> bool {
     let first = progress.in_flight.front();
     first.is_some_and(|first| !sequence::is_before(last, first.first_sequence))

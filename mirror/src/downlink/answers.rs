@@ -55,7 +55,7 @@ impl Downlink {
         let offset = found.and_then(|found| found.offset);
         let Some(offset) = offset.filter(|_| code.is_none()) else {
             self.link.metadata.mark_stale();
-            let fault = format!("asking for the start: {}", code.name());
+            let fault = format!("ListOffsets failed: {}", code.name());
             return inlet.retry_later(now, &mut self.random, fault);
         };
         inlet.succeed();
@@ -151,7 +151,7 @@ impl Downlink {
             && inlet.fetched.is_none()
             && inlet.has_paused(now);
         if is_stuck {
-            let fault = "the centre sends no whole batch".to_owned();
+            let fault = "the Fetch response holds no complete batch".to_owned();
             inlet.retry_later(now, &mut self.random, fault);
         }
     }
@@ -164,7 +164,7 @@ impl Downlink {
         }
         self.counters.retries += 1;
         self.link.metadata.mark_stale();
-        let fault = format!("fetching: {}", code.name());
+        let fault = format!("Fetch failed: {}", code.name());
         inlet.retry_later(now, &mut self.random, fault);
     }
 }

@@ -132,7 +132,7 @@ impl Downlink {
         let read = match result {
             Ok(read) => read,
             Err(reason) => {
-                let fault = format!("reading {}: {reason}", inlet.local);
+                let fault = format!("failed to read {}: {reason}", inlet.local);
                 return inlet.retry_later(now, &mut self.random, fault);
             }
         };
@@ -146,7 +146,7 @@ impl Downlink {
                 inlet.handle_scanned(now, start);
             }
             Err(reason) => {
-                let fault = format!("reading {}: {reason}", inlet.local);
+                let fault = format!("failed to read {}: {reason}", inlet.local);
                 inlet.retry_later(now, &mut self.random, fault);
             }
         }
@@ -277,7 +277,7 @@ impl Downlink {
             Ok(()) => inlet.is_asking = true,
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {
-                let fault = "the centre does not speak ListOffsets".to_owned();
+                let fault = "the centre does not support ListOffsets".to_owned();
                 inlet.retry_later(now, &mut self.random, fault);
             }
         }
@@ -394,7 +394,7 @@ impl Downlink {
     ) {
         self.counters.retries += 1;
         inlet.is_cautious = true;
-        let fault = format!("{} refuses records: {}", inlet.local, code.name());
+        let fault = format!("failed to append to {}: {}", inlet.local, code.name());
         let next_offset = appending.taken.next_offset;
         if code == ErrorCode::InvalidTimestamp && !inlet.omits_timestamps {
             inlet.omits_timestamps = true;
@@ -418,7 +418,7 @@ impl Downlink {
         };
         if !is_durable {
             inlet.fetched = None;
-            let fault = format!("{}: a refused record cannot be put aside", inlet.local);
+            let fault = format!("{}: failed to write to the dead-letter topic", inlet.local);
             return inlet.retry_later(now, &mut self.random, fault);
         }
         inlet.cursor.dead_letters += 1;

@@ -3,7 +3,6 @@
 //!
 //! Invariants        1. a decision is taken only when nothing is outstanding. 2. what is cut anew
 //!                   keeps its place in the order.
-//! Source            `docs/decisions/2026-11-24-mirror.md`, rules 3 to 6.
 
 use kafka_lite::error_code::ErrorCode;
 
@@ -179,7 +178,7 @@ impl Lane {
         };
         self.is_dead_letter_sent = false;
         if !is_durable {
-            let fault = format!("{}: a refused record cannot be put aside", self.topic);
+            let fault = format!("{}: failed to write to the dead-letter topic", self.topic);
             self.last_fault = Some(fault);
             self.retry_at = Some(now.monotonic + WRITE_PAUSE);
             return;

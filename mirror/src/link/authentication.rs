@@ -66,7 +66,7 @@ impl Logins {
 impl Link {
     /// The versions are known: logs in, or is ready if there is nothing to log in with.
     ///
-    /// Errors: the broker has no SASL.
+    /// Errors: the broker does not support SASL.
     pub(super) fn log_in(&mut self, now: &Now, id: ConnectionId) -> Result<(), String> {
         let Some(logins) = &self.logins else {
             self.handle_ready(id);
@@ -77,7 +77,7 @@ impl Link {
         };
         let version = self.version(id, kafka_lite::api::ApiKey::SaslHandshake);
         if version != Ok(HANDSHAKE_VERSION) {
-            return Err("the broker has no SASL".to_owned());
+            return Err("the broker does not support SASL".to_owned());
         }
         self.put(now, id, HANDSHAKE_VERSION, &request, Purpose::Handshake);
         Ok(())
@@ -91,7 +91,7 @@ impl Link {
         response: &SaslHandshakeResponse<'_>,
     ) -> Result<(), String> {
         let Some(logins) = &mut self.logins else {
-            return Err("SASL was not asked for".to_owned());
+            return Err("unexpected SASL response".to_owned());
         };
         let wanted = logins.mechanism();
         if response.error_code == ErrorCode::UnsupportedSaslMechanism {
@@ -120,7 +120,7 @@ impl Link {
     ) -> Result<(), String> {
         let (Some(logins), Some(connection)) = (&mut self.logins, self.connections.get_mut(&id))
         else {
-            return Err("SASL was not asked for".to_owned());
+            return Err("unexpected SASL response".to_owned());
         };
         let mechanism = logins.mechanism();
         if !response.error_code.is_none() {
@@ -166,7 +166,7 @@ impl Link {
             Ok(version) => self.put(now, id, version, &request, Purpose::Token),
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {
-                return Err("the broker has no SaslAuthenticate".to_owned());
+                return Err("the broker does not support SaslAuthenticate".to_owned());
             }
         }
         Ok(())
@@ -359,7 +359,7 @@ mod tests {
     fn refusals_say_what_to_change() {
         let mut play = Play::new();
         let error = play.answer_versions(&[ApiKey::Metadata]).unwrap_err();
-        assert_eq!(error, "the broker has no SASL");
+        assert_eq!(error, "the broker does not support SASL");
 
         let mut play = Play::new();
         play.answer_versions(&SASL).unwrap();

@@ -313,7 +313,7 @@ impl Metadata {
             has_failed = true;
             let code = topic.error_code.name();
             let sentence = topic.error_message.as_deref().unwrap_or_default();
-            let fault = format!("creating topic {}: {code} {sentence}", topic.name);
+            let fault = format!("failed to create topic {}: {code} {sentence}", topic.name);
             self.faults.insert(topic.name.to_string(), fault);
         }
         if has_failed {

@@ -132,7 +132,10 @@ impl Mirror {
                 lane.handle_producer(Producer { id, epoch });
             }
             None => {
-                lane.last_fault = Some(format!("InitProducerId: {}", response.error_code.name()));
+                lane.last_fault = Some(format!(
+                    "InitProducerId failed: {}",
+                    response.error_code.name()
+                ));
                 lane.retry_later(now, &mut self.random);
             }
         }
@@ -180,7 +183,10 @@ impl Mirror {
             }
             Ok(Some(landed)) => landed,
             Err(TailFault::Again(code)) => {
-                lane.last_fault = Some(format!("tail check: {}", code.name()));
+                lane.last_fault = Some(format!(
+                    "failed to check what the centre has received: {}",
+                    code.name()
+                ));
                 lane.retry_later(now, &mut self.random);
                 self.link.metadata.mark_stale();
                 return lane.enter_placing();
@@ -231,7 +237,12 @@ fn result_for(
     lane: &Lane,
     response: &ProduceResponse<'_>,
 ) -> Result<Option<i64>, (ErrorCode, String)> {
-    let nothing = || (ErrorCode::UnknownServerError, "no answer".to_owned());
+    let nothing = || {
+        (
+            ErrorCode::UnknownServerError,
+            "the response omits the partition".to_owned(),
+        )
+    };
     let target = lane.progress.target.as_ref().ok_or_else(nothing)?;
     let answer: &PartitionProduceResponse<'_> = response
         .responses

@@ -294,7 +294,7 @@ impl Mirror {
         if let Some(reading) = lane.reading.take() {
             match result {
                 Err(reason) => {
-                    lane.last_fault = Some(format!("source: {reason}"));
+                    lane.last_fault = Some(format!("failed to read the local partition: {reason}"));
                     lane.retry_later(now, &mut self.random);
                 }
                 Ok(pieces) if reading.is_rebuild => {

@@ -159,7 +159,7 @@ impl Mirror {
             Ok(()) => lane.is_asking = true,
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {
-                lane.last_fault = Some("the centre has no idempotent producers".to_owned());
+                lane.last_fault = Some("the centre does not support InitProducerId".to_owned());
             }
         }
     }

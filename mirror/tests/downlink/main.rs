@@ -452,7 +452,7 @@ fn what_the_centre_removed_is_a_gap_and_the_rest_comes() {
 fn a_topic_that_could_not_be_created_is_told_until_it_is_there() {
     let (mut downlink, now) = (downlink(Start::Earliest, 1), Now::default());
     downlink.handle_created(&now, TOPIC, Err(ErrorCode::InvalidPartitions));
-    let told = "creating topic commands here: INVALID_PARTITIONS";
+    let told = "failed to create local topic commands: INVALID_PARTITIONS";
     assert_eq!(downlink.status().link_fault.as_deref(), Some(told));
     downlink.handle_created(&now, TOPIC, Ok(PARTITIONS));
     assert_eq!(downlink.status().link_fault, None);
