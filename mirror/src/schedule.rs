@@ -9,6 +9,9 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::tz::Offset;
+
 use crate::options::Options;
 use crate::time::Now;
 
@@ -185,21 +188,11 @@ impl Schedule {
     }
 }
 
-/// Months since 1970-01 in the Gregorian calendar.
-///
-/// Source: the civil-from-days algorithm over eras of 400 years from 0000-03-01.
+/// Months since 1970-01 (UTC). A time beyond the year 9999 counts as the last month of that year.
 fn month_of(wall_ms: i64) -> i64 {
-    let days = wall_ms.div_euclid(DAY_MS) + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era.div_euclid(1_460) + day_of_era.div_euclid(36_524)
-        - day_of_era.div_euclid(146_096))
-    .div_euclid(365);
-    let day_of_year =
-        day_of_era - (365 * year_of_era + year_of_era.div_euclid(4) - year_of_era.div_euclid(100));
-    let march_month = (5 * day_of_year + 2).div_euclid(153);
-    // March is 0 here; January and February belong to the next civil year.
-    (year_of_era + era * 400 - 1970) * 12 + march_month + 2
+    let time = Timestamp::from_millisecond(wall_ms.max(0)).unwrap_or(Timestamp::MAX);
+    let date = Offset::UTC.to_datetime(time);
+    (i64::from(date.year()) - 1970) * 12 + i64::from(date.month()) - 1
 }
 
 #[cfg(test)]
