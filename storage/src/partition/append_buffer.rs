@@ -248,8 +248,8 @@ impl AppendBuffer {
         self.batches.iter_mut()
     }
 
-    /// Collects whole batches from the one that holds `offset`, below `end_offset`, up to
-    /// `max_bytes`; the first one whatever its size if `at_least_one`.
+    /// Collects the whole batches that hold offsets of `offset..end_offset`, as segments and the
+    /// cache do, up to `max_bytes`; the first one whatever its size if `at_least_one`.
     pub(crate) fn read(
         &self,
         (offset, end_offset): (i64, i64),
@@ -265,7 +265,7 @@ impl AppendBuffer {
         for batch in self.batches.iter().skip(first) {
             let forced = total == 0 && at_least_one;
             let too_much = total + batch.bytes.len() > max_bytes && !forced;
-            if batch.last_offset >= end_offset || too_much {
+            if batch.base_offset >= end_offset || too_much {
                 break;
             }
             total += batch.bytes.len();

@@ -37,9 +37,9 @@ enum Segmented {
 }
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
-    /// Reads whole batches from the one that holds `offset`, below `end_offset` (exclusive), up to
-    /// `max_bytes`; the first one whatever its size if `at_least_one`. The pieces, one after the
-    /// other, are the batches.
+    /// Reads the whole batches that hold offsets of `offset..end_offset`, up to `max_bytes`; the
+    /// first one whatever its size if `at_least_one`. The first and the last batch may reach beyond
+    /// the range. The pieces, one after the other, are the batches.
     ///
     /// # Errors
     /// [`ReadError::OutOfRange`] when `offset` is below the log start offset or above the log end
