@@ -17,9 +17,11 @@ const ERROR_HEADER: &[u8] = b"_error";
 pub(crate) fn dead_letter(batch: &[u8], reason: &str) -> Option<Bytes> {
     let (view, _) = BatchView::split_first(batch).ok()??;
     let mut scratch = Vec::new();
-    let records = view
-        .records(&DecompressLimits::default(), &mut scratch)
-        .ok()?;
+    // The mirror's headers may have taken a record of the largest size above the default bound.
+    let limits = DecompressLimits {
+        output_bytes_max: DecompressLimits::default().output_bytes_max + (1 << 20),
+    };
+    let records = view.records(&limits, &mut scratch).ok()?;
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for record in records {
         let record = record.ok()?;

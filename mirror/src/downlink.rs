@@ -187,6 +187,11 @@ impl Downlink {
         self.inlets.len() < self.options.lanes_max
     }
 
+    /// The next warning for the log; ask until there is none. They are rate-limited already.
+    pub fn poll_warning(&mut self) -> Option<String> {
+        self.link.warnings.poll()
+    }
+
     /// The topic of the centre that is brought into a local topic, if one is.
     #[must_use]
     pub fn centre_of<'a>(&self, local: &'a str) -> Option<&'a str> {

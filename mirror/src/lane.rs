@@ -3,11 +3,12 @@
 //! What it is        the progress, the batches in flight, and the rules when what is read, written
 //!                   down and sent. [`crate::Mirror`] carries it out.
 //! What it is not    the tail check (`tail`), nor the choice between lanes.
-//! Reading order     here what it holds, then `sending`, `recovery`, `due`.
+//! Reading order     here what it holds, then `sending`, `refusal`, `recovery`, `oversize`, `due`.
 //! Invariants        1. `batches` and `progress.in_flight` have the same length and order. 2.
 //!                   batches are sent in their order, a batch only when its intent is durable. 3.
 //!                   nothing is sent again before everything sent was answered or its connection is
-//!                   gone.
+//!                   gone. 4. a sequence number that the centre may have stored is never used for
+//!                   another record.
 //! Source            KIP-98: a leader recognises the last five batches of a producer.
 
 use std::collections::VecDeque;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::Compression;
 
 use crate::backoff::Backoff;
 use crate::progress::{Intent, LaneKey, Marks, Progress};
@@ -22,8 +24,13 @@ use crate::tail::Tail;
 use crate::time::Now;
 
 mod due;
+mod oversize;
 mod recovery;
+mod refusal;
 mod sending;
+
+pub(crate) use oversize::Probe;
+pub(crate) use refusal::{Verdict, is_about_the_producer, names_the_record};
 
 /// Where a batch is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +46,10 @@ pub(crate) enum BatchState {
 }
 
 /// One batch in flight.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about one batch"
+)]
 #[derive(Debug)]
 pub(crate) struct Batch {
     /// `None` until it is read again after a start.
@@ -50,6 +61,12 @@ pub(crate) struct Batch {
     pub(crate) may_have_left: bool,
     /// A copy on a lost connection may still arrive.
     pub(crate) may_arrive_late: bool,
+    /// Some copy was sent that the centre has not definitely refused.
+    pub(crate) is_in_doubt: bool,
+    /// Since when the leader is known to have appended it; its followers may not have.
+    pub(crate) appended_at: Option<Duration>,
+    /// It is counted as a possible duplicate.
+    pub(crate) is_counted: bool,
     /// The intent is durable when this version of the progress is.
     pub(crate) version: u64,
 }
@@ -72,30 +89,6 @@ pub(crate) struct Reading {
     pub(crate) end_offset: i64,
     /// An intent is rebuilt, not a new batch made.
     pub(crate) is_rebuild: bool,
-}
-
-/// What is to be done about a refused batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Nothing was stored: the same bytes again, later.
-    Retry,
-    /// The leader has it and its replicas have not: the same bytes again. As long as it remembers
-    /// the producer it recognises them, and answers when they are safe.
-    Unreplicated,
-    /// It may have been stored: the tail says.
-    Unsure,
-    /// The same, after new metadata.
-    Relocate,
-    /// The centre does not know the producer as we do.
-    Check,
-    /// A later batch stands at the target and an earlier one does not.
-    Overtaken,
-    /// The same records without timestamps.
-    Untimely,
-    /// Smaller batches, then the dead-letter topic.
-    Narrow,
-    /// The centre forbids it; somebody must change that.
-    Forbidden,
 }
 
 /// A lane.
@@ -132,6 +125,11 @@ pub(crate) struct Lane {
     pub(crate) density: usize,
     /// Until then batches carry no timestamps: the centre refuses those of this clock.
     pub(crate) timestamps_omitted_until: Option<Duration>,
+    /// The codec that replaces the configured one, which the centre refuses, and until when.
+    pub(crate) fallback: Option<(Compression, Duration)>,
+    /// Connections lost in a row while the first batch, a large one, was being sent.
+    pub(crate) losses: u32,
+    pub(crate) probe: Probe,
     /// The centre has forgotten this producer before its time, or somebody has.
     pub(crate) is_forgettable: bool,
     /// A record is on its way to the dead-letter topic; the last offset of its range.
@@ -173,6 +171,9 @@ impl Lane {
             target_offset: None,
             may_have_left: true,
             may_arrive_late: true,
+            is_in_doubt: true,
+            appended_at: None,
+            is_counted: false,
             version: 0,
         };
         Self {
@@ -195,6 +196,9 @@ impl Lane {
             narrow: None,
             density: 1,
             timestamps_omitted_until: None,
+            fallback: None,
+            losses: 0,
+            probe: Probe::None,
             is_forgettable: false,
             dead_letter: None,
             dead_letter_batch: None,

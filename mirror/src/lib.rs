@@ -31,6 +31,7 @@ mod sequence;
 mod status;
 mod tail;
 pub mod time;
+mod warnings;
 
 pub use batching::{Batching, BuildFault, Built, Timestamps};
 pub use dead_letter::DEAD_LETTER_SUFFIX;
@@ -46,3 +47,4 @@ pub use progress::{
 pub use schedule::Usage;
 pub use status::{Counters, LaneStatus, LinkState, MirrorStatus};
 pub use time::Now;
+pub use warnings::Limit;

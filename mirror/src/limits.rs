@@ -13,8 +13,9 @@ pub const REQUESTS_PER_CONNECTION_MAX: usize = 5;
 /// below 1,048,588 bytes, the largest batch that a centre with default settings takes.
 pub const BATCH_BYTES_DEFAULT: usize = 1_000_000;
 
-/// Bytes of batches in one produce request; a larger single batch goes alone.
-pub const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Bytes of batches in one produce request; a larger single batch goes alone. Below the 1,046,528
+/// bytes that Azure Event Hubs accepts.
+pub const REQUEST_BYTES_MAX: usize = 1_020_000;
 
 /// Time in which what is on the link is to pass. On a thin link batches are smaller, so that one is
 /// answered long before [`ANSWER_TIMEOUT`]; larger ones compress a little better.
@@ -138,6 +139,43 @@ pub const LOWEST_PRIORITY_TURN: u32 = 8;
 
 /// Times that a tail check ends in a refusal before the lane takes a new producer id.
 pub const TAIL_CHECKS_MAX: u32 = 3;
+
+/// Time in which a batch that the leader has appended is either replicated or discarded: Kafka
+/// drops a follower from the in-sync replicas after 1.5 times `replica.lag.time.max.ms` at the
+/// latest. A batch whose resend may not be recognised waits this long to appear below the high
+/// watermark.
+pub const REPLICATION_TIME: Duration = Duration::from_secs(45);
+
+/// Time for which a partition keeps a fallback codec. Then the configured one is tried again, which
+/// costs one refused batch.
+pub const CODEC_FALLBACK_TIME: Duration = Duration::from_secs(6 * 3600);
+
+/// Longest `throttle_time_ms` that is honoured; a larger value must not stop the mirror for days.
+pub const THROTTLE_MAX: Duration = Duration::from_secs(300);
+
+/// Bytes above which the size of a batch may be the reason that its connection is lost.
+pub const LARGE_BATCH_BYTES: usize = 16 << 10;
+
+/// Connections lost in a row with the same large batch after which each further attempt is preceded
+/// by an empty Produce request, and counts only if that was answered.
+pub const LOSSES_BEFORE_PROBE: u32 = 2;
+
+/// Such losses after which a batch of several records is split.
+pub const LOSSES_BEFORE_SPLIT: u32 = 6;
+
+/// Such losses after which a single record becomes a dead letter. High, so that a link that is only
+/// unreliable rarely gets there.
+pub const LOSSES_BEFORE_DEAD_LETTER: u32 = 16;
+
+/// Bytes per second of the slowest supported link, 8 kbit/s. A large batch that was lost once gets
+/// the time that it takes at this rate before its request times out.
+pub const SLOWEST_LINK_BYTES: u64 = 1000;
+
+/// Time in which the same warning is logged once.
+pub const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Different warnings of one kind in that time. At the bound: further ones are only in the status.
+pub const WARNINGS_PER_KIND_MAX: usize = 8;
 
 const _: () = assert!(BATCH_BYTES_DEFAULT < REQUEST_BYTES_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX < RESPONSE_BYTES_MAX);

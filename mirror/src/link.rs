@@ -20,7 +20,7 @@ use kafka_lite::header::decode_response_header;
 use crate::backoff::Backoff;
 use crate::limits::{
     ANSWER_TIMEOUT, CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE,
-    REQUESTS_PER_CONNECTION_MAX,
+    REQUESTS_PER_CONNECTION_MAX, SLOWEST_LINK_BYTES,
 };
 use crate::options::Login;
 use crate::output::{Address, ConnectionId, Output, SourceKey};
@@ -28,6 +28,7 @@ use crate::pace::Passage;
 use crate::progress::LaneKey;
 use crate::random::Random;
 use crate::time::Now;
+use crate::warnings::{Kind, Warnings};
 
 mod authentication;
 pub(crate) mod metadata;
@@ -52,6 +53,8 @@ pub(crate) enum Purpose {
     ProducerId(LaneKey),
     /// Lanes and the first source offsets of their batches, and what they are on the link.
     Produce(Vec<(LaneKey, i64)>, Passage),
+    /// An empty Produce request.
+    Probe(LaneKey),
     Describe(LaneKey),
     ListOffsets(LaneKey),
     TailFetch(LaneKey),
@@ -92,6 +95,8 @@ struct Connection {
     pending: VecDeque<Pending>,
     next_correlation_id: i32,
     deadline: Option<Duration>,
+    /// Until then a large request may still be on its way, whatever the deadline says.
+    sending_until: Duration,
     /// Bytes of the next answer that have come and are counted.
     arrived_bytes: u64,
     session: Session,
@@ -132,6 +137,7 @@ pub(crate) struct Link {
     patience: Duration,
     pub(crate) metadata: Metadata,
     pub(crate) outputs: VecDeque<Output>,
+    pub(crate) warnings: Warnings,
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
     pub(crate) connects: u64,
@@ -151,6 +157,7 @@ impl Link {
             patience: Duration::ZERO,
             metadata: Metadata::new(creates_topics, None),
             outputs: VecDeque::new(),
+            warnings: Warnings::default(),
             sent_bytes: 0,
             received_bytes: 0,
             connects: 0,
@@ -210,6 +217,10 @@ impl Link {
                 dial.not_before = now.monotonic + pause;
                 dial.fault.clone_from(&fault);
             }
+        }
+        if let Some(fault) = &fault {
+            let text = format!("connection to the centre failed: {fault}");
+            self.warnings.warn(now, Kind::Connection, &text);
         }
         self.last_fault = fault.or_else(|| self.last_fault.take());
         self.metadata.handle_lost_connection(now);
@@ -279,6 +290,7 @@ impl Link {
             }
             Purpose::ProducerId(_)
             | Purpose::Produce(..)
+            | Purpose::Probe(_)
             | Purpose::Describe(_)
             | Purpose::ListOffsets(_)
             | Purpose::TailFetch(_)
@@ -304,6 +316,9 @@ impl Link {
         let has_more = !connection.pending.is_empty();
         let limit = ANSWER_TIMEOUT + self.patience;
         connection.deadline = has_more.then(|| now.monotonic + limit);
+        if !has_more {
+            connection.sending_until = Duration::ZERO;
+        }
         let size = u64::try_from(frame.len()).unwrap_or(0).saturating_add(4);
         let new_bytes = size.saturating_sub(std::mem::take(&mut connection.arrived_bytes));
         self.received_bytes = self.received_bytes.saturating_add(new_bytes);
@@ -424,6 +439,7 @@ impl Link {
             next_correlation_id: 0,
             arrived_bytes: 0,
             deadline: Some(now.monotonic + CONNECT_TIMEOUT),
+            sending_until: Duration::ZERO,
             session: Session::default(),
         };
         self.connections.insert(id, connection);
@@ -553,12 +569,25 @@ impl Link {
         });
     }
 
+    /// Gives the last request of a connection the time that it takes on the slowest link.
+    pub(crate) fn allow_slow_request(&mut self, now: &Now, id: ConnectionId, bytes: u64) {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            let sending = Duration::from_secs(bytes.div_ceil(SLOWEST_LINK_BYTES));
+            connection.sending_until = connection.sending_until.max(now.monotonic) + sending;
+        }
+    }
+
+    /// Whether such a request may still be on its way.
+    pub(crate) fn is_sending(&self, now: &Now) -> bool {
+        let mut connections = self.connections.values();
+        connections.any(|one| one.sending_until > now.monotonic)
+    }
+
     /// Connections whose time is over.
     pub(crate) fn overdue(&self, now: &Now) -> Vec<ConnectionId> {
         let is_over = |connection: &Connection| {
-            connection
-                .deadline
-                .is_some_and(|deadline| deadline <= now.monotonic)
+            let deadline = connection.deadline();
+            deadline.is_some_and(|deadline| deadline <= now.monotonic)
         };
         let all = self.connections.iter();
         all.filter(|(_, connection)| is_over(connection))
@@ -583,7 +612,7 @@ impl Link {
 
     /// When something behind `after` is due without an input.
     pub(crate) fn poll_timeout(&self, is_wanted: bool, after: Duration) -> Option<Duration> {
-        let deadlines = self.connections.values().filter_map(|one| one.deadline);
+        let deadlines = self.connections.values().filter_map(Connection::deadline);
         let dials = self.dials.values().filter(|dial| dial.connection.is_none());
         let dials = dials.map(|dial| dial.not_before).filter(|_| is_wanted);
         let metadata = self.metadata.poll_timeout().filter(|_| is_wanted);
@@ -596,6 +625,10 @@ impl Link {
 }
 
 impl Connection {
+    fn deadline(&self) -> Option<Duration> {
+        self.deadline.map(|at| at.max(self.sending_until))
+    }
+
     /// How many more requests it takes.
     fn room(&self) -> usize {
         match self.session.is_closing {

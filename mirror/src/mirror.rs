@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::lane::Lane;
+use crate::lane::{Lane, Probe};
 use crate::limits::KEY_LANES_MAX;
 use crate::link::{Link, Purpose};
 use crate::options::{Options, PartitionMapping};
@@ -21,13 +21,15 @@ use crate::pace::Pace;
 use crate::progress::{LaneKey, Marks, Progress, StateKey};
 use crate::random::Random;
 use crate::schedule::{Gate, Schedule, Usage};
-use crate::status::{Counters, LaneStatus, LinkState, MirrorStatus};
+use crate::status::Counters;
 use crate::time::Now;
+use crate::warnings::{Kind, Limit};
 
 mod answers;
 mod drive;
 mod place;
 mod range;
+mod report;
 mod send;
 mod survey;
 mod unplaced;
@@ -58,6 +60,10 @@ pub struct SourceStart {
 }
 
 /// The state machine; see the module.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about one mirror"
+)]
 #[derive(Debug)]
 pub struct Mirror {
     options: Options,
@@ -76,6 +82,9 @@ pub struct Mirror {
     outputs: VecDeque<Output>,
     schedule: Schedule,
     pace: Pace,
+    /// The centre has asked that no batch leaves before this time.
+    throttled_until: Duration,
+    was_month_spent: bool,
     /// Bytes sent and received that the month has.
     counted_bytes: u64,
     counters: Counters,
@@ -113,6 +122,8 @@ impl Mirror {
             ),
             schedule: Schedule::new(&options, usage),
             pace: Pace::new(options.rate_bytes_per_second),
+            throttled_until: Duration::ZERO,
+            was_month_spent: false,
             counted_bytes: 0,
             options,
             lanes: BTreeMap::new(),
@@ -141,6 +152,16 @@ impl Mirror {
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.lanes.len() + self.unplaced.len() < self.options.lanes_max
+    }
+
+    /// A partition was left out because [`Mirror::has_room`] is false.
+    pub fn handle_partition_refused(&mut self, now: &Now) {
+        self.link.warnings.reach(now, Limit::Partitions);
+    }
+
+    /// The next warning for the log; ask until there is none. They are rate-limited already.
+    pub fn poll_warning(&mut self) -> Option<String> {
+        self.link.warnings.poll()
     }
 
     /// A source partition is led by this node and belongs to this mirror. To be given only while
@@ -215,7 +236,16 @@ impl Mirror {
         }
         let linger = self.options.linger;
         for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
+            let missing = lane.unannounced();
             lane.handle_source(now, log_start_offset, high_watermark, linger);
+            if lane.unannounced() > missing {
+                let text = format!(
+                    "records of topic {} were deleted before they were mirrored; unless they were \
+                     trimmed, raise storage.bytes.max or set mirror.when.full = \"reject\"",
+                    lane.topic
+                );
+                self.link.warnings.warn(now, Kind::Gap, &text);
+            }
             self.due.insert(*key);
         }
         self.drive(now);
@@ -366,7 +396,7 @@ impl Mirror {
                 .close(now, &mut self.random, id, "request timeout");
             self.handle_lost(lost);
         }
-        if self.schedule.shut_until(now).is_some() {
+        if self.schedule.shut_until(now).is_some() || self.throttled_until > self.last_timeout {
             // Nothing may move.
             self.progressed_at = now.monotonic;
         }
@@ -400,7 +430,7 @@ impl Mirror {
             .min();
         let is_wanted = self.is_wanted();
         let link = self.link.poll_timeout(is_wanted, self.last_timeout);
-        let gate = match self.schedule.gate(&self.last_now) {
+        let gate = match self.gate(&self.last_now) {
             Gate::ClosedUntil(until) if is_wanted => Some(until),
             Gate::ClosedUntil(_) | Gate::Open => None,
         };
@@ -469,37 +499,6 @@ impl Mirror {
         self.lanes.values().map(Lane::kept_bytes).sum()
     }
 
-    /// Everything that an operator may want to know.
-    #[must_use]
-    pub fn status(&self) -> MirrorStatus {
-        let mut counters = self.counters;
-        counters.sent_bytes = self.link.sent_bytes;
-        counters.received_bytes = self.link.received_bytes;
-        counters.connects = self.link.connects;
-        MirrorStatus {
-            name: self.options.name.clone(),
-            link: self.link_state(),
-            link_fault: self.link.last_fault.clone(),
-            counters,
-            month_bytes: self.schedule.usage().bytes,
-            lanes: self.lanes.values().map(lane_status).collect(),
-        }
-    }
-
-    fn link_state(&self) -> LinkState {
-        if self.is_paused {
-            return LinkState::Paused;
-        }
-        let is_shut = self.schedule.shut_until(&self.last_now).is_some();
-        match self.is_wanted() {
-            true if is_shut => LinkState::Waiting,
-            _ if self.link.is_up() => LinkState::Up,
-            _ if self.link.is_failing() => LinkState::Down,
-            true => LinkState::Connecting,
-            false => LinkState::Idle,
-        }
-    }
-
     /// Whether anything is to be sent or found out.
     fn is_wanted(&self) -> bool {
         !self.is_paused
@@ -509,8 +508,9 @@ impl Mirror {
 
     /// Whether the link should move and does not.
     fn is_stalled(&self, now: &Now) -> bool {
-        let is_open = self.schedule.gate(now) == Gate::Open;
+        let is_open = self.gate(now) == Gate::Open;
         is_open
+            && !self.link.is_sending(now)
             && self.link.is_up()
             && self.lanes.values().any(Lane::is_lagging)
             && now.monotonic >= self.progressed_at + self.options.watchdog
@@ -528,6 +528,13 @@ impl Mirror {
         for lane in self.lanes.values_mut() {
             lane.handle_disconnected();
         }
+        if let Some(Purpose::Produce(batches, _)) = lost.first() {
+            for (key, first_offset) in batches {
+                if let Some(lane) = self.lanes.get_mut(key) {
+                    lane.handle_dropped(*first_offset);
+                }
+            }
+        }
         for purpose in lost {
             match purpose {
                 Purpose::Produce(batches, load) => {
@@ -537,6 +544,11 @@ impl Mirror {
                             lane.handle_lost(first_offset);
                         }
                         self.counters.retries += 1;
+                    }
+                }
+                Purpose::Probe(key) => {
+                    if let Some(lane) = self.lanes.get_mut(&key) {
+                        lane.probe = Probe::None;
                     }
                 }
                 Purpose::ProducerId(key) => {
@@ -593,26 +605,4 @@ impl Mirror {
 fn lanes_of(source: SourceKey) -> std::ops::RangeInclusive<LaneKey> {
     let key = |lane| LaneKey { source, lane };
     key(i32::MIN)..=key(i32::MAX)
-}
-
-fn lane_status(lane: &Lane) -> LaneStatus {
-    let progress = &lane.progress;
-    LaneStatus {
-        key: lane.key,
-        topic: lane.topic.clone(),
-        target_topic: lane.target_topic.clone(),
-        target_partition: progress.target.as_ref().map(|target| target.partition),
-        cursor: progress.cursor,
-        waits_from: lane.waits_from(),
-        high_watermark: lane.high_watermark,
-        lagging_since_ms: lane.lagging_since_ms,
-        oldest_timestamp_ms: lane.first_timestamp,
-        last_success_ms: lane.last_success_ms,
-        mirrored_records: progress.mirrored_records,
-        missing_records: progress.missing_records.saturating_add(lane.unannounced()),
-        gaps: progress.gaps,
-        dead_letters: progress.dead_letters,
-        possible_duplicates: progress.possible_duplicates,
-        fault: lane.last_fault.clone(),
-    }
 }

@@ -92,8 +92,11 @@ impl Schedule {
             .unwrap_or(usize::MAX)
     }
 
-    /// Until when nothing at all may use the link, if the month or the windows say so.
-    pub(crate) fn shut_until(&self, now: &Now) -> Option<Duration> {
+    /// Whether the bytes of the month are used up.
+    pub(crate) fn is_month_spent(&self, now: &Now) -> bool {
+        let Some(most) = self.month_bytes_max else {
+            return false;
+        };
         let month = now.is_synchronised.then(|| month_of(now.wall_ms));
         let is_new = month.is_some() && month != self.usage.month;
         let bytes = if is_new {
@@ -101,8 +104,12 @@ impl Schedule {
         } else {
             self.usage.bytes
         };
-        let is_spent = |most: u64| bytes >= most - (most >> REST_SHIFT);
-        if !self.month_bytes_max.is_some_and(is_spent) && self.is_in_window(now.wall_ms) {
+        bytes >= most - (most >> REST_SHIFT)
+    }
+
+    /// Until when nothing at all may use the link, if the month or the windows say so.
+    pub(crate) fn shut_until(&self, now: &Now) -> Option<Duration> {
+        if !self.is_month_spent(now) && self.is_in_window(now.wall_ms) {
             return None;
         }
         // Looked at again at the next minute: windows and months begin at one.

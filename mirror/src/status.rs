@@ -1,6 +1,9 @@
 //! What a mirror says of itself.
 
+use std::collections::BTreeMap;
+
 use crate::progress::LaneKey;
+use crate::warnings::Limit;
 
 /// State of the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,8 +117,10 @@ pub struct MirrorStatus {
     pub name: String,
     /// State of the link.
     pub link: LinkState,
-    /// The last failure of a connection.
+    /// The last failure of a connection, or else why some partition does not advance.
     pub link_fault: Option<String>,
+    /// How often each limit was reached.
+    pub limits_reached: BTreeMap<Limit, u64>,
     /// Counters.
     pub counters: Counters,
     /// Bytes of the present month.

@@ -1,13 +1,14 @@
 //! The tail check: what of the batches in flight stands at the target.
 //!
-//! What it is        DescribeProducers first; where the centre has forgotten the producer, or does
-//!                   not say, the target's tail is read for our origin headers.
+//! What it is        DescribeProducers first, which says whether the leader would recognise a
+//!                   resend. If it may not, the target's tail is read for our origin headers.
 //! What it is not    a decision what follows; that is the lane's.
 //! Invariants        1. the scan starts after the last acknowledged record, or at the start of the
 //!                   log where that is gone. 2. it ends at the high watermark of its first answer,
 //!                   or when everything is found. 3. where another process has written as this
 //!                   producer, the last sequence before and behind the scan is the same: offsets
-//!                   and sequences belong together.
+//!                   and sequences belong together. 4. only a fetch proves delivery:
+//!                   DescribeProducers also shows batches that no follower has yet.
 //! Source            KIP-664 (DescribeProducers); Fetch 4–17; ListOffsets 1–10.
 
 use std::collections::BTreeSet;
@@ -26,9 +27,7 @@ use crate::sequence;
 /// What was found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Landed {
-    /// The producer's last sequence at the target.
-    Sequence(i32),
-    /// First source offsets of the batches of which the target's tail has records.
+    /// First source offsets of the batches that have records below the target's high watermark.
     Batches(BTreeSet<i64>),
     /// Another process writes as this producer, a copy of this gateway.
     Elsewhere {
@@ -59,6 +58,10 @@ pub(crate) enum TailFault {
 }
 
 /// A tail check under way.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about one check"
+)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Tail {
     pub(crate) question: Question,
@@ -69,6 +72,12 @@ pub(crate) struct Tail {
     pub(crate) is_forgotten: bool,
     /// Records that the centre had acknowledged and does not have any more.
     pub(crate) lost_records: u64,
+    /// Last sequence that the leader has appended, whether it is replicated or not.
+    pub(crate) appended_sequence: Option<i32>,
+    /// What the leader has appended cannot be confirmed by sending it again.
+    must_scan: bool,
+    /// Last sequence of the producer that the scan saw.
+    scanned_sequence: Option<i32>,
     end_offset: Option<i64>,
     landed: BTreeSet<i64>,
     /// Last sequence that somebody else has written as this producer.
@@ -79,13 +88,16 @@ pub(crate) struct Tail {
 
 impl Tail {
     /// A check that begins with DescribeProducers.
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(must_scan: bool) -> Self {
         Self {
             question: Question::Describe,
             is_asked: false,
             must_renew: false,
             is_forgotten: false,
             lost_records: 0,
+            appended_sequence: None,
+            must_scan,
+            scanned_sequence: None,
             end_offset: None,
             landed: BTreeSet::new(),
             foreign_sequence: None,
@@ -95,7 +107,7 @@ impl Tail {
 
     /// A check that does not ask for the last sequence: it says nothing of batches before it.
     pub(crate) fn of_records(progress: &Progress) -> Self {
-        let mut tail = Self::new();
+        let mut tail = Self::new(true);
         tail.must_renew = true;
         tail.begin_scan(progress);
         tail
@@ -120,10 +132,19 @@ impl Tail {
         let epoch = progress.producer.map_or(-1, |producer| producer.epoch);
         let is_epoch = state.producer_epoch == i32::from(epoch);
         if is_epoch && let Some(foreign) = self.foreign_sequence {
+            if foreign == last && self.scanned_sequence.is_some_and(|seen| seen != last) {
+                // The other process's last batch is above the high watermark.
+                return Err(TailFault::Again(ErrorCode::OffsetNotAvailable));
+            }
             return Ok(self.settle_foreign(foreign, last));
         }
         if is_epoch && is_boundary(progress, last) {
-            return Ok(Some(Landed::Sequence(last)));
+            self.appended_sequence = Some(last);
+            if self.must_scan && is_ahead(progress, last) {
+                self.begin_scan(progress);
+                return Ok(None);
+            }
+            return Ok(Some(Landed::Batches(BTreeSet::new())));
         }
         if is_epoch && is_ahead(progress, last) {
             self.foreign_sequence = Some(last);
@@ -210,6 +231,9 @@ impl Tail {
         let Question::Fetch(offset) = self.question else {
             return Ok(None);
         };
+        if is_forbidden(response.error_code) {
+            return Ok(Some(Landed::Unknown));
+        }
         if !response.error_code.is_none() {
             return Err(TailFault::Again(response.error_code));
         }
@@ -263,6 +287,10 @@ impl Tail {
             next = view.header().next_offset();
             if view.header().is_control() {
                 continue;
+            }
+            let writer = view.header().producer().map(|producer| producer.id);
+            if writer.is_some() && writer == progress.producer.map(|own| own.id) {
+                self.scanned_sequence = Some(view.header().last_sequence());
             }
             for record in view
                 .records(&DecompressLimits::default(), &mut scratch)
@@ -346,6 +374,14 @@ fn count_lost(progress: &Progress, last: i32) -> u64 {
     })
 }
 
+/// Whether the gateway's account lacks a right.
+pub(crate) fn is_forbidden(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::TopicAuthorizationFailed | ErrorCode::ClusterAuthorizationFailed
+    )
+}
+
 fn is_elsewhere(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -356,6 +392,12 @@ fn is_elsewhere(code: ErrorCode) -> bool {
             | ErrorCode::FencedLeaderEpoch
             | ErrorCode::UnknownLeaderEpoch
             | ErrorCode::RequestTimedOut
+            | ErrorCode::BrokerNotAvailable
+            | ErrorCode::ReplicaNotAvailable
+            | ErrorCode::OffsetNotAvailable
+            | ErrorCode::InconsistentTopicId
+            | ErrorCode::NetworkException
+            | ErrorCode::ThrottlingQuotaExceeded
             | ErrorCode::KafkaStorageError
             | ErrorCode::UnknownServerError
     )

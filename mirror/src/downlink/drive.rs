@@ -15,6 +15,7 @@ use crate::origin::{Site, origins};
 use crate::output::SourceKey;
 use crate::progress::{Found, Identity, StateKey};
 use crate::time::Now;
+use crate::warnings::Kind;
 
 /// Timestamps by which ListOffsets asks for the ends of a partition.
 const LATEST: i64 = -1;
@@ -36,6 +37,10 @@ impl Downlink {
                 continue;
             };
             self.drive_inlet(now, &mut inlet, is_open);
+            if let Some(fault) = &inlet.fault {
+                let text = format!("failed to fetch topic {}: {fault}", inlet.topic);
+                self.link.warnings.warn(now, Kind::Partition, &text);
+            }
             self.inlets.insert(key, inlet);
         }
         if is_open {

@@ -4,15 +4,16 @@
 //! Invariants        1. a decision is taken only when nothing is outstanding. 2. what is cut anew
 //!                   keeps its place in the order.
 
-use kafka_lite::error_code::ErrorCode;
+use std::collections::BTreeSet;
 
 use super::sending::is_old;
-use super::{BatchState, Lane, Phase, Verdict};
-use crate::batching::Timestamps;
-use crate::limits::{CURSOR_DELAY, TAIL_CHECKS_MAX, TIMESTAMPS_OMITTED_TIME, WRITE_PAUSE};
+use super::{Batch, BatchState, Lane, Phase};
+use crate::limits::{
+    CURSOR_DELAY, REPLICATION_TIME, TAIL_CHECKS_MAX, TIMESTAMPS_OMITTED_TIME, WRITE_PAUSE,
+};
 use crate::progress::Producer;
 use crate::sequence;
-use crate::tail::Landed;
+use crate::tail::Tail;
 use crate::time::Now;
 
 impl Lane {
@@ -35,9 +36,44 @@ impl Lane {
 
     /// Whether a tail check comes before anything is sent.
     pub(crate) fn needs_check(&self) -> bool {
+        let is_open =
+            |batch: &Batch| batch.may_have_left && batch.state != BatchState::Acknowledged;
+        self.must_recut || self.batches.iter().any(is_open)
+    }
+
+    /// Starts a tail check.
+    pub(crate) fn begin_check(&mut self, now: &Now) {
+        // After a refusal (`checks`) the leader has shown that it does not recognise the resend.
+        let must_scan = self.may_be_forgotten(now) || self.must_recut || self.checks > 0;
+        self.is_proven = false;
+        self.phase = Phase::Checking(match self.has_overtaken() {
+            true => Tail::of_records(&self.progress),
+            false => Tail::new(must_scan),
+        });
+    }
+
+    /// Whether the leader may forget the producer before a resend arrives.
+    pub(crate) fn may_be_forgotten(&self, now: &Now) -> bool {
+        let mut intents = self.progress.in_flight.iter();
+        self.is_forgettable || intents.any(|intent| is_old(now, intent))
+    }
+
+    /// Whether the centre may have, or still get, a batch in flight.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        let is_sent =
+            |batch: &Batch| matches!(batch.state, BatchState::Sent | BatchState::Acknowledged);
         self.batches
             .iter()
-            .any(|batch| batch.may_have_left && batch.state != BatchState::Acknowledged)
+            .any(|batch| batch.is_in_doubt || is_sent(batch))
+    }
+
+    /// The batches in flight cannot be sent as they are, and their sequences may be taken: after a
+    /// tail check what has not landed is cut anew under a new producer id.
+    pub(crate) fn recut_after_check(&mut self) {
+        self.must_recut = true;
+        if matches!(self.phase, Phase::Flowing) {
+            self.enter_placing();
+        }
     }
 
     /// Whether a later batch stands at the target and an earlier one does not, as far as is known.
@@ -45,44 +81,6 @@ impl Lane {
         let states = self.batches.iter().map(|batch| &batch.state);
         let mut behind = states.skip_while(|state| **state == BatchState::Acknowledged);
         behind.any(|state| *state == BatchState::Acknowledged)
-    }
-
-    /// What to do about refusals, once nothing is outstanding.
-    pub(crate) fn poll_verdict(&self, now: &Now) -> Option<(Verdict, ErrorCode, String)> {
-        if !self.has_failed() || self.outstanding() > 0 {
-            return None;
-        }
-        let has_overtaken = self.has_overtaken();
-        let first = self
-            .batches
-            .iter()
-            .find(|batch| batch.state != BatchState::Acknowledged)?;
-        let BatchState::Failed(code, sentence) = &first.state else {
-            // A later one failed alone: what the first one met is not known.
-            let verdict = match has_overtaken {
-                true => Verdict::Overtaken,
-                false => Verdict::Check,
-            };
-            return Some((verdict, ErrorCode::None, String::new()));
-        };
-        let has_timestamps = self
-            .progress
-            .in_flight
-            .front()
-            .is_some_and(|intent| intent.built_ms != Timestamps::Omit.built_ms());
-        let mut intents = self.progress.in_flight.iter();
-        let is_forgettable = self.is_forgettable || intents.any(|intent| is_old(now, intent));
-        let verdict = verdict(*code);
-        let verdict = if has_overtaken {
-            Verdict::Overtaken
-        } else if verdict == Verdict::Unreplicated && is_forgettable {
-            Verdict::Unsure
-        } else if verdict == Verdict::Untimely && !has_timestamps {
-            Verdict::Narrow
-        } else {
-            verdict
-        };
-        Some((verdict, *code, sentence.clone()))
     }
 
     /// Everything that failed is to be sent again.
@@ -97,6 +95,7 @@ impl Lane {
     /// Gives up the intents that have not landed; they are cut anew from the cursor on.
     pub(crate) fn recut(&mut self, now: &Now) {
         self.must_recut = false;
+        self.forget_losses();
         if let Some(first) = self.progress.in_flight.front() {
             self.progress.next_sequence = first.first_sequence;
             // A gap that the first one announces must be announced again.
@@ -143,6 +142,7 @@ impl Lane {
             if batch.state != BatchState::Acknowledged {
                 // Sequences are in the bytes.
                 batch.bytes = None;
+                batch.appended_at = None;
                 batch.state = BatchState::Waiting;
                 debug_assert!(intent.records > 0, "an intent has records");
             }
@@ -236,37 +236,58 @@ impl Lane {
         self.batches.is_empty()
     }
 
-    /// What of the batches has landed; returns the records of those that have.
-    pub(crate) fn handle_checked(&mut self, now: &Now, landed: &Landed) -> u64 {
-        let intents = self.progress.in_flight.iter();
-        for (batch, intent) in self.batches.iter_mut().zip(intents) {
-            let has_landed = batch.state == BatchState::Acknowledged
-                || match landed {
-                    Landed::Sequence(last) => !sequence::is_before(*last, intent.last_sequence()),
-                    Landed::Batches(found) => found.contains(&intent.first_offset),
-                    Landed::Unknown | Landed::Elsewhere { .. } => false,
-                };
-            // It is sent again, and a copy under way may be taken for another batch.
-            let may_stand_twice = !has_landed
-                && match landed {
-                    Landed::Unknown => batch.may_have_left,
-                    Landed::Elsewhere { .. } => false,
-                    Landed::Sequence(_) | Landed::Batches(_) => {
-                        let is_forgettable = self.is_forgettable || is_old(now, intent);
-                        batch.may_arrive_late && is_forgettable
-                    }
-                };
-            if may_stand_twice {
-                self.progress.possible_duplicates += 1;
-                batch.may_arrive_late = false;
+    /// The leader has appended the producer's batches up to this sequence, and none above it.
+    pub(crate) fn handle_appended(&mut self, now: &Now, last_sequence: i32) {
+        for (batch, intent) in self.batches.iter_mut().zip(&self.progress.in_flight) {
+            if sequence::is_before(last_sequence, intent.last_sequence()) {
+                batch.appended_at = None;
+            } else {
+                batch.appended_at.get_or_insert(now.monotonic);
+                batch.is_in_doubt = true;
             }
-            batch.state = match has_landed {
-                true => BatchState::Acknowledged,
-                false => BatchState::Waiting,
-            };
-            batch.may_have_left = false;
+        }
+        if self.batches.iter().any(|batch| batch.appended_at.is_some()) {
+            self.forget_losses();
+        }
+    }
+
+    /// These batches are below the target's high watermark; returns the records delivered by that.
+    pub(crate) fn handle_landed(&mut self, now: &Now, found: &BTreeSet<i64>) -> u64 {
+        for (batch, intent) in self.batches.iter_mut().zip(&self.progress.in_flight) {
+            if found.contains(&intent.first_offset) {
+                batch.state = BatchState::Acknowledged;
+            }
         }
         self.pop_landed(now)
+    }
+
+    /// Whether a batch that the leader has appended may still appear below the high watermark.
+    pub(crate) fn awaits_replication(&self, now: &Now) -> bool {
+        let batches = self.batches.iter();
+        let open = batches.filter(|batch| batch.state != BatchState::Acknowledged);
+        let mut times = open.filter_map(|batch| batch.appended_at);
+        times.any(|at| now.monotonic < at + REPLICATION_TIME)
+    }
+
+    /// What was not found is to be sent again. It counts as a possible duplicate if the tail could
+    /// not be read, or if the centre may get another copy and may not recognise the resend.
+    pub(crate) fn prepare_resend(&mut self, is_tail_unknown: bool, is_recognised: bool) {
+        for batch in &mut self.batches {
+            if batch.state == BatchState::Acknowledged {
+                continue;
+            }
+            let has_copy = batch.may_arrive_late || batch.appended_at.is_some();
+            let may_be_duplicate = match is_tail_unknown {
+                true => batch.is_in_doubt,
+                false => has_copy && !is_recognised,
+            };
+            if may_be_duplicate && !batch.is_counted {
+                self.progress.possible_duplicates += 1;
+                batch.is_counted = true;
+            }
+            batch.state = BatchState::Waiting;
+            batch.may_have_left = false;
+        }
     }
 
     /// What the scan has found so far holds, whatever interrupts it: a later one goes on where this
@@ -278,12 +299,7 @@ impl Lane {
         let Some((found, next_offset)) = tail.take_found() else {
             return 0;
         };
-        for (batch, intent) in self.batches.iter_mut().zip(&self.progress.in_flight) {
-            if found.contains(&intent.first_offset) {
-                batch.state = BatchState::Acknowledged;
-            }
-        }
-        let records = self.pop_landed(now);
+        let records = self.handle_landed(now, &found);
         let looked_at = Some(next_offset.saturating_sub(1));
         if !self.has_overtaken() && self.progress.acknowledged_offset != looked_at {
             self.progress.acknowledged_offset = looked_at;
@@ -301,44 +317,5 @@ impl Lane {
         self.is_proven = false;
         self.checks = checks;
         records
-    }
-}
-
-/// What a refusal means.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "of what is not listed nothing is known: the tail says what has happened"
-)]
-fn verdict(code: ErrorCode) -> Verdict {
-    match code {
-        ErrorCode::NotLeaderOrFollower
-        | ErrorCode::LeaderNotAvailable
-        | ErrorCode::UnknownTopicOrPartition
-        | ErrorCode::UnknownTopicId
-        | ErrorCode::FencedLeaderEpoch
-        | ErrorCode::ReplicaNotAvailable
-        | ErrorCode::BrokerNotAvailable => Verdict::Relocate,
-        ErrorCode::OutOfOrderSequenceNumber
-        | ErrorCode::UnknownProducerId
-        | ErrorCode::InvalidProducerEpoch
-        | ErrorCode::ProducerFenced
-        | ErrorCode::InvalidProducerIdMapping => Verdict::Check,
-        ErrorCode::MessageTooLarge
-        | ErrorCode::RecordListTooLarge
-        | ErrorCode::InvalidRecord
-        | ErrorCode::CorruptMessage
-        | ErrorCode::UnsupportedForMessageFormat
-        | ErrorCode::InvalidRequest
-        | ErrorCode::PolicyViolation => Verdict::Narrow,
-        ErrorCode::InvalidTimestamp => Verdict::Untimely,
-        ErrorCode::TopicAuthorizationFailed
-        | ErrorCode::ClusterAuthorizationFailed
-        | ErrorCode::InvalidTopicException
-        | ErrorCode::UnsupportedCompressionType => Verdict::Forbidden,
-        ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicasAfterAppend => {
-            Verdict::Unreplicated
-        }
-        ErrorCode::NotEnoughReplicas | ErrorCode::ThrottlingQuotaExceeded => Verdict::Retry,
-        _ => Verdict::Unsure,
     }
 }

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 
-use super::{Batch, BatchState, Lane, Phase};
+use super::refusal::verdict;
+use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
 use crate::batching::{Built, Timestamps};
 use crate::limits::{CURSOR_DELAY, IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
 use crate::progress::Intent;
@@ -85,6 +86,9 @@ impl Lane {
             target_offset: None,
             may_have_left: false,
             may_arrive_late: false,
+            is_in_doubt: false,
+            appended_at: None,
+            is_counted: false,
             version,
         });
     }
@@ -123,7 +127,8 @@ impl Lane {
     pub(crate) fn next_to_send(&self, now: &Now) -> Option<usize> {
         let is_flowing = matches!(self.phase, Phase::Flowing);
         let has_waited = self.retry_at.is_none_or(|at| at <= now.monotonic);
-        if !is_flowing || !has_waited || self.has_failed() {
+        let is_probing = matches!(self.probe, Probe::Due | Probe::Sent);
+        if !is_flowing || !has_waited || is_probing || self.has_failed() {
             return None;
         }
         let place = self
@@ -169,7 +174,14 @@ impl Lane {
             return 0;
         }
         match result {
-            Err((code, sentence)) => batch.state = BatchState::Failed(code, sentence),
+            Err((code, sentence)) => {
+                batch.is_in_doubt |= verdict(code).may_be_stored();
+                if verdict(code) == Verdict::Unreplicated {
+                    batch.appended_at.get_or_insert(now.monotonic);
+                }
+                batch.state = BatchState::Failed(code, sentence);
+                self.forget_losses();
+            }
             Ok(base_offset) => {
                 batch.state = BatchState::Acknowledged;
                 let records = self
@@ -215,6 +227,7 @@ impl Lane {
             .get_or_insert(now.monotonic + CURSOR_DELAY);
         self.is_proven = true;
         self.checks = 0;
+        self.forget_losses();
         self.retry.reset();
         self.retry_at = None;
         self.last_fault = None;
@@ -243,6 +256,7 @@ impl Lane {
         {
             batch.state = BatchState::Waiting;
             batch.may_arrive_late = true;
+            batch.is_in_doubt = true;
         }
         self.enter_placing();
     }

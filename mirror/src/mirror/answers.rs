@@ -1,6 +1,7 @@
 //! Answers of the centre, given to the lanes that asked.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kafka_lite::api::describe_producers::DescribeProducersResponse;
 use kafka_lite::api::fetch::FetchResponse;
@@ -10,11 +11,13 @@ use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
 
 use super::Mirror;
-use crate::lane::{Lane, Phase};
+use crate::lane::{Lane, Phase, Probe, names_the_record};
+use crate::limits::THROTTLE_MAX;
 use crate::link::{Answer, Purpose};
 use crate::progress::{LaneKey, Producer};
-use crate::tail::{Landed, TailFault};
+use crate::tail::{Landed, TailFault, is_forbidden};
 use crate::time::Now;
+use crate::warnings::Limit;
 
 impl Mirror {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
@@ -24,6 +27,11 @@ impl Mirror {
                 self.pace.handle_answered(now, *load);
                 self.handle_produced(now, batches, &answer.read()?);
             }
+            Purpose::Probe(key) => self.with_lane(*key, |_, lane| {
+                if lane.probe == Probe::Sent {
+                    lane.probe = Probe::Answered;
+                }
+            }),
             Purpose::ProducerId(key) => {
                 let response: InitProducerIdResponse = answer.read()?;
                 self.with_lane(*key, |mirror, lane| {
@@ -73,7 +81,8 @@ impl Mirror {
     fn waiting(&self) -> Vec<LaneKey> {
         let lanes = self.lanes.iter();
         lanes
-            .filter(|(_, lane)| !matches!(lane.phase, Phase::Flowing) && lane.wants_link())
+            .filter(|(_, lane)| !matches!(lane.phase, Phase::Flowing) || lane.probe == Probe::Due)
+            .filter(|(_, lane)| lane.wants_link())
             .map(|(key, _)| *key)
             .collect()
     }
@@ -114,6 +123,12 @@ impl Mirror {
             }
         }
         self.due.append(&mut self.crowded);
+        if let Ok(throttle_ms @ 1..) = u64::try_from(response.throttle_time_ms) {
+            // KIP-219: the broker responds at once and expects the client to wait.
+            let until = now.monotonic + Duration::from_millis(throttle_ms).min(THROTTLE_MAX);
+            self.throttled_until = self.throttled_until.max(until);
+            self.link.warnings.reach(now, Limit::CentreQuota);
+        }
     }
 
     fn handle_producer_id(
@@ -158,7 +173,13 @@ impl Mirror {
                 lane.progress.acknowledged_offset = Some(end - 1);
                 lane.touch();
             }
+            // Producing may be allowed all the same; a scan then begins at the start of the log.
+            Some(found) if is_forbidden(found.error_code) => {
+                lane.progress.acknowledged_offset = Some(-1);
+            }
             Some(_) | None => {
+                let code = partition.map_or(ErrorCode::UnknownServerError, |one| one.error_code);
+                lane.last_fault = Some(format!("ListOffsets failed: {}", code.name()));
                 self.link.metadata.mark_stale();
                 lane.retry_later(now, &mut self.random);
             }
@@ -166,7 +187,7 @@ impl Mirror {
     }
 
     /// What a step of the tail check has found.
-    fn handle_found(
+    pub(super) fn handle_found(
         &mut self,
         now: &Now,
         lane: &mut Lane,
@@ -192,10 +213,6 @@ impl Mirror {
                 return lane.enter_placing();
             }
         };
-        let must_renew = match &lane.phase {
-            Phase::Checking(tail) => tail.must_renew || lane.is_stuck(),
-            Phase::Placing | Phase::Flowing => false,
-        };
         if let Landed::Elsewhere {
             last_sequence,
             next_offset,
@@ -208,27 +225,58 @@ impl Mirror {
             lane.last_fault = Some("another process sends as this gateway".to_owned());
             return;
         }
-        if let Phase::Checking(tail) = &lane.phase {
-            lane.is_forgettable |= tail.is_forgotten;
-            lane.progress.missing_records += tail.lost_records;
-            self.lost_records += tail.lost_records;
-            if tail.lost_records > 0 {
-                // Others may write there now.
-                lane.progress.acknowledged_offset = None;
+        self.finish_check(now, lane, &landed);
+    }
+
+    /// The tail check has ended: what it did not find is waited for, sent again or cut anew.
+    fn finish_check(&mut self, now: &Now, lane: &mut Lane, landed: &Landed) {
+        let Phase::Checking(tail) = std::mem::replace(&mut lane.phase, Phase::Flowing) else {
+            return;
+        };
+        let is_unknown = *landed == Landed::Unknown;
+        // If the tail cannot be read, only the old producer id lets the leader recognise an
+        // overtaken batch that it has stored in spite of its error.
+        let keeps_id = is_unknown && lane.has_overtaken();
+        let must_renew = (tail.must_renew && !keeps_id) || lane.is_stuck();
+        lane.is_forgettable |= tail.is_forgotten;
+        lane.progress.missing_records += tail.lost_records;
+        self.lost_records += tail.lost_records;
+        if tail.lost_records > 0 {
+            // Others may write there now.
+            lane.progress.acknowledged_offset = None;
+        }
+        if let Some(last_sequence) = tail.appended_sequence {
+            lane.handle_appended(now, last_sequence);
+        }
+        if let Landed::Batches(found) = landed {
+            let records = lane.handle_landed(now, found);
+            self.counters.records += records;
+            if records > 0 {
+                self.progressed_at = now.monotonic;
             }
         }
-        let records = lane.handle_checked(now, &landed);
-        self.counters.records += records;
-        if records > 0 {
-            self.progressed_at = now.monotonic;
+        let undeliverable = lane.undeliverable_records();
+        let is_split = lane.must_recut || undeliverable.is_some_and(|records| records > 1);
+        let is_recognised = !must_renew && !is_split && !lane.may_be_forgotten(now);
+        if !is_recognised && !is_unknown && tail.lost_records == 0 && lane.awaits_replication(now) {
+            lane.last_fault = Some("waiting for the centre to replicate a batch".to_owned());
+            lane.retry_later(now, &mut self.random);
+            return lane.enter_placing();
         }
+        lane.prepare_resend(is_unknown, is_recognised);
+        if undeliverable.is_some() {
+            let reason = "the connection is lost whenever this record is sent; it may exceed the \
+                          request size limit of the centre";
+            self.narrow(lane, reason);
+        }
+        let must_renew = must_renew || (lane.must_recut && lane.is_in_doubt());
+        let has_landed = lane.has_landed();
         if lane.must_recut {
             lane.recut(now);
         }
-        if must_renew && !lane.has_landed() {
-            return lane.renumber();
+        if must_renew && !has_landed {
+            lane.renumber();
         }
-        lane.phase = Phase::Flowing;
     }
 }
 
@@ -262,6 +310,12 @@ fn result_for(
         return Ok(None);
     }
     let sentence = answer.error_message.as_deref().unwrap_or_default();
+    if names_the_record(code) && !answer.record_errors.is_empty() {
+        return Err((
+            ErrorCode::InvalidRecord,
+            format!("({}) {sentence}", code.name()),
+        ));
+    }
     Err((code, sentence.to_owned()))
 }
 

@@ -1,17 +1,16 @@
 //! Lanes driven until they wait for something.
 
 use bytes::Bytes;
-use kafka_lite::error_code::ErrorCode;
 
 use super::{Mirror, SourceStart};
 use crate::batching::{self, Built};
 use crate::dead_letter::dead_letter;
-use crate::lane::{Lane, Phase, Reading, Verdict};
+use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
 use crate::limits::{KEY_LANES_MAX, READ_BYTES_MAX, READS_MAX};
 use crate::output::{Output, SourceKey};
 use crate::progress::{Intent, LaneKey, StateKey};
-use crate::tail::Tail;
 use crate::time::Now;
+use crate::warnings::{Kind, Limit};
 
 impl Mirror {
     /// Does everything that can be done now.
@@ -20,6 +19,11 @@ impl Mirror {
         self.settle_usage(now);
         self.write_starts(now);
         let is_wanted = self.settle_wanted(now);
+        let is_month_spent = self.schedule.is_month_spent(now);
+        if is_month_spent && !self.was_month_spent {
+            self.link.warnings.reach(now, Limit::Month);
+        }
+        self.was_month_spent = is_month_spent;
         if self.is_paused || self.schedule.shut_until(now).is_some() {
             return self.write_due(now);
         }
@@ -32,6 +36,7 @@ impl Mirror {
                 continue;
             };
             self.drive_lane(now, &mut lane);
+            self.warn_of_fault(now, &lane);
             let entry = (lane.priority, key);
             if lane.next_to_send(now).is_some() {
                 self.ready.insert(entry);
@@ -99,7 +104,14 @@ impl Mirror {
             let wanted = usize::try_from(lanes.min(KEY_LANES_MAX)).unwrap_or(1);
             if self.lanes.len().saturating_add(wanted) > self.options.lanes_max {
                 // It stays, and is held, until lanes have gone.
+                let unplaced = self.unplaced.get_mut(&key);
+                if unplaced.is_some_and(|one| !std::mem::replace(&mut one.is_over_limit, true)) {
+                    self.link.warnings.reach(now, Limit::Partitions);
+                }
                 continue;
+            }
+            if lanes > KEY_LANES_MAX {
+                self.link.warnings.reach(now, Limit::TargetPartitions);
             }
             if let Some(unplaced) = self.unplaced.remove(&key) {
                 self.add_lanes(now, key, &unplaced.start, lanes.min(KEY_LANES_MAX));
@@ -120,8 +132,9 @@ impl Mirror {
         }
         if matches!(lane.phase, Phase::Flowing) {
             self.read(now, lane);
-            self.send_dead_letter(now, lane);
+            self.send_probe(now, lane);
         }
+        self.send_dead_letter(now, lane);
         self.write_lane(now, lane);
         self.mark(now, lane);
     }
@@ -143,51 +156,75 @@ impl Mirror {
             return;
         };
         lane.last_fault = Some(format!("{} {sentence}", code.name()).trim().to_owned());
-        if !matches!(verdict, Verdict::Narrow | Verdict::Untimely) {
-            lane.retry_later(now, &mut self.random);
-        }
+        self.warn_of_fault(now, lane);
+        self.due.insert(lane.key);
         match verdict {
-            Verdict::Retry | Verdict::Unreplicated | Verdict::Forbidden => {
+            Verdict::Retry | Verdict::Unreplicated => {
+                lane.retry_later(now, &mut self.random);
                 lane.forgive();
                 self.counters.retries += 1;
             }
             Verdict::Relocate => {
+                lane.retry_later(now, &mut self.random);
                 self.link.metadata.mark_stale();
                 lane.forgive();
                 lane.enter_placing();
                 self.counters.retries += 1;
             }
             Verdict::Check | Verdict::Overtaken | Verdict::Unsure => {
-                lane.checks += u32::from(verdict != Verdict::Unsure);
-                lane.is_proven = false;
+                lane.retry_later(now, &mut self.random);
+                lane.checks += u32::from(is_about_the_producer(code));
                 self.counters.tail_checks += 1;
-                lane.phase = Phase::Checking(if verdict == Verdict::Overtaken {
-                    Tail::of_records(&lane.progress)
-                } else {
-                    Tail::new()
-                });
-                self.due.insert(lane.key);
+                lane.begin_check(now);
             }
+            Verdict::Codec => self.fall_back(now, lane),
+            // A broker validates a batch before it looks for a duplicate: it may have an earlier
+            // copy of the one that it refuses now.
+            Verdict::Untimely | Verdict::Narrow if lane.is_in_doubt() => lane.recut_after_check(),
             Verdict::Untimely => {
                 lane.omit_timestamps(now);
                 self.counters.retries += 1;
                 lane.recut(now);
-                self.due.insert(lane.key);
             }
-            Verdict::Narrow => self.narrow(now, lane, code, &sentence),
+            Verdict::Narrow => {
+                self.narrow(lane, &format!("{} {sentence}", code.name()));
+                lane.recut(now);
+            }
         }
     }
 
-    /// The first batch is refused for good: smaller ones, or its record is put aside.
-    fn narrow(&mut self, now: &Now, lane: &mut Lane, code: ErrorCode, sentence: &str) {
+    /// Logs why a partition does not advance. A link that is down has a warning of its own.
+    fn warn_of_fault(&mut self, now: &Now, lane: &Lane) {
+        if let Some(fault) = &lane.last_fault
+            && lane.is_lagging()
+            && self.link.is_up()
+        {
+            let text = format!("failed to forward topic {}: {fault}", lane.topic);
+            self.link.warnings.warn(now, Kind::Partition, &text);
+        }
+    }
+
+    /// The centre refuses the codec: the next one is tried, or the lane waits.
+    fn fall_back(&mut self, now: &Now, lane: &mut Lane) {
+        self.counters.retries += 1;
+        let Some((refused, next)) = lane.fall_back(now) else {
+            return lane.retry_later(now, &mut self.random);
+        };
+        let (refused, next) = (refused.name(), next.name());
+        let text = format!(
+            "the centre refuses {refused} batches, falling back to {next}; set mirror.compression"
+        );
+        self.link.warnings.warn(now, Kind::Compression, &text);
+    }
+
+    /// The first batch cannot be delivered: it is split, or its only record becomes a dead letter.
+    pub(super) fn narrow(&self, lane: &mut Lane, reason: &str) {
         let bytes = lane.batches.front().and_then(|batch| batch.bytes.clone());
         let poison = lane.narrow_first();
         if let (Some(offset), Some(bytes)) = (poison, bytes) {
             lane.dead_letter = Some(offset);
-            lane.dead_letter_batch = dead_letter(&bytes, &format!("{} {sentence}", code.name()));
+            lane.dead_letter_batch = dead_letter(&bytes, reason);
         }
-        lane.recut(now);
-        self.due.insert(lane.key);
     }
 
     fn send_dead_letter(&mut self, now: &Now, lane: &mut Lane) {
@@ -247,7 +284,10 @@ impl Mirror {
     /// Reads a range, once there is room.
     fn start_read(&mut self, lane: &mut Lane, reading: Reading) {
         if !self.has_room_for(lane) {
-            self.crowded.insert(lane.key);
+            // Waiting for one of the few read slots is no lack of memory.
+            if self.crowded.insert(lane.key) && self.reads == 0 {
+                self.link.warnings.reach(&self.last_now, Limit::BatchMemory);
+            }
             return;
         }
         lane.reading = Some(reading);
@@ -355,29 +395,32 @@ impl Mirror {
     }
 
     /// Makes the batch of an intent again.
-    fn rebuild(&mut self, now: &Now, lane: &mut Lane, reading: Reading, pieces: &[Bytes]) {
+    fn rebuild(&self, now: &Now, lane: &mut Lane, reading: Reading, pieces: &[Bytes]) {
         let mut intents = lane.progress.in_flight.iter();
         let place = intents.position(|intent| intent.first_offset == reading.first_offset);
         let intent = place.and_then(|place| lane.progress.in_flight.get(place).copied());
         let (Some(place), Some(intent)) = (place, intent) else {
             return;
         };
-        let built = batching::build(pieces, &self.batching(lane, Some(&intent), now));
-        let built = built.ok().filter(|built| built.records == intent.records);
-        match (built, lane.progress.producer) {
-            (Some(mut built), Some(producer)) => {
+        let Some(producer) = lane.progress.producer else {
+            // It is read again when the new producer id is there.
+            return;
+        };
+        let batching = self.batching(lane, Some(&intent), now);
+        let built = batching::build(pieces, &batching).ok();
+        match built.filter(|built| built.records == intent.records) {
+            Some(mut built) => {
                 batching::stamp(&mut built.batch, producer, &intent);
                 if let Some(batch) = lane.batches.get_mut(place) {
                     batch.bytes = Some(built.batch.into());
                 }
+                if let Some(intent) = lane.progress.in_flight.get_mut(place) {
+                    intent.compression = batching.compression;
+                }
             }
-            // The source is not what it was: what has not landed is cut from what there is.
-            (None, _) | (_, None) if lane.needs_check() => {
-                lane.must_recut = true;
-                self.counters.tail_checks += 1;
-                lane.phase = Phase::Checking(Tail::new());
-            }
-            (None, _) | (_, None) => lane.recut(now),
+            // Retention or compaction has changed the source.
+            None if lane.is_in_doubt() => lane.recut_after_check(),
+            None => lane.recut(now),
         }
     }
 }

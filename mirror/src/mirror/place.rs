@@ -14,7 +14,7 @@ use crate::link::{Purpose, SendFault};
 use crate::options::PartitionMapping;
 use crate::output::ConnectionId;
 use crate::progress::Target;
-use crate::tail::{Question, Tail};
+use crate::tail::{Landed, Question};
 use crate::time::Now;
 
 /// ListOffsets' timestamps for the end and the start of the log.
@@ -50,11 +50,11 @@ impl Mirror {
             return;
         }
         if lane.needs_check() {
+            if lane.outstanding() > 0 {
+                return;
+            }
             self.counters.tail_checks += 1;
-            lane.phase = Phase::Checking(match lane.has_overtaken() {
-                true => Tail::of_records(&lane.progress),
-                false => Tail::new(),
-            });
+            lane.begin_check(now);
             self.ask_tail(now, lane);
         } else {
             lane.phase = Phase::Flowing;
@@ -175,7 +175,10 @@ impl Mirror {
         match self.ask_offset(now, lane, id, LATEST) {
             Ok(()) => lane.is_asking = true,
             Err(SendFault::Busy) => {}
-            Err(SendFault::Unsupported) => lane.progress.acknowledged_offset = Some(-1),
+            Err(SendFault::Unsupported) => {
+                lane.progress.acknowledged_offset = Some(-1);
+                self.due.insert(lane.key);
+            }
         }
     }
 
@@ -254,7 +257,12 @@ impl Mirror {
             Ok(()) => tail.is_asked = true,
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {
-                tail.begin_scan(progress);
+                match tail.question {
+                    Question::Describe => tail.begin_scan(progress),
+                    Question::Earliest | Question::Fetch(_) => {
+                        self.handle_found(now, lane, Ok(Some(Landed::Unknown)));
+                    }
+                }
                 self.due.insert(lane.key);
             }
         }

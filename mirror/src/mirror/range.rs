@@ -1,7 +1,7 @@
 //! Which source records go into a batch, and how.
 //!
 //! Invariants        1. a batch that has an intent is built as the intent says, whatever is
-//!                   configured or known now.
+//!                   configured or known now. Only its codec may change.
 
 use super::Mirror;
 use crate::batching::{Batching, Timestamps};
@@ -47,7 +47,7 @@ impl Mirror {
             timestamps: lane.timestamps(now),
             shift_ms: if is_own { self.clock_shift_ms } else { 0 },
             gap_start: lane.gap_start(),
-            compression: self.options.compression,
+            compression: lane.compression(now, self.options.compression),
         };
         match intent {
             None => base,
@@ -59,7 +59,6 @@ impl Mirror {
                 timestamps: Timestamps::from_built_ms(intent.built_ms),
                 shift_ms: intent.shift_ms,
                 gap_start: intent.gap_start,
-                compression: intent.compression,
                 ..base
             },
         }

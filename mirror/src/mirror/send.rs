@@ -13,12 +13,14 @@ use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduc
 use kafka_lite::primitive::Uuid;
 
 use super::Mirror;
+use crate::lane::{Lane, Probe};
 use crate::limits::{LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX};
 use crate::link::Purpose;
 use crate::output::{Address, ConnectionId};
 use crate::progress::LaneKey;
 use crate::schedule::Gate;
 use crate::time::Now;
+use crate::warnings::Limit;
 
 /// One batch on its way into a request.
 struct Load {
@@ -34,7 +36,7 @@ struct Load {
 impl Mirror {
     /// Sends as long as something is ready and may leave.
     pub(super) fn pump(&mut self, now: &Now) {
-        while self.schedule.gate(now) == Gate::Open {
+        while self.gate(now) == Gate::Open {
             let Some((first, address, connection)) = self.pick(now) else {
                 return;
             };
@@ -42,6 +44,33 @@ impl Mirror {
             if !self.send_loads(now, connection, loads) {
                 return;
             }
+            if self.options.rate_bytes_per_second.is_some() && !self.ready.is_empty() {
+                self.link.warnings.reach(now, Limit::Rate);
+            }
+        }
+    }
+
+    /// Whether a batch may leave now, by the schedule and the centre's throttling.
+    pub(super) fn gate(&self, now: &Now) -> Gate {
+        match self.schedule.gate(now) {
+            Gate::Open if self.throttled_until > now.monotonic => {
+                Gate::ClosedUntil(self.throttled_until)
+            }
+            gate @ (Gate::Open | Gate::ClosedUntil(_)) => gate,
+        }
+    }
+
+    /// Sends the empty Produce request that precedes a batch with which connections were lost.
+    pub(super) fn send_probe(&mut self, now: &Now, lane: &mut Lane) {
+        if lane.probe != Probe::Due {
+            return;
+        }
+        let Some(connection) = self.leader(now, lane) else {
+            return;
+        };
+        let (request, purpose) = (produce_request(Vec::new()), Purpose::Probe(lane.key));
+        if self.link.send(now, connection, &request, purpose).is_ok() {
+            lane.probe = Probe::Sent;
         }
     }
 
@@ -151,12 +180,7 @@ impl Mirror {
                 records: Some(&load.bytes),
             });
         }
-        let request = ProduceRequest {
-            transactional_id: None,
-            acks: -1,
-            timeout_ms: i32::try_from(PRODUCE_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
-            topic_data: topics.into_values().collect(),
-        };
+        let request = produce_request(topics.into_values().collect());
         let batches = loads.iter().map(|load| (load.key, load.first_offset));
         let bytes = loads.iter().map(|load| load.bytes.len()).sum::<usize>();
         let load = self
@@ -168,7 +192,12 @@ impl Mirror {
             self.pace.handle_lost(load);
             return false;
         }
-        self.schedule.spend(now, self.link.sent_bytes - before);
+        let sent_bytes = self.link.sent_bytes - before;
+        self.schedule.spend(now, sent_bytes);
+        let mut lanes = loads.iter().filter_map(|load| self.lanes.get(&load.key));
+        if lanes.any(|lane| lane.losses > 0) {
+            self.link.allow_slow_request(now, connection, sent_bytes);
+        }
         // The next request must see what this one has used.
         self.settle_usage(now);
         self.turns = self.turns.wrapping_add(1);
@@ -185,5 +214,14 @@ impl Mirror {
             }
         }
         true
+    }
+}
+
+fn produce_request(topic_data: Vec<TopicProduceData<'_>>) -> ProduceRequest<'_> {
+    ProduceRequest {
+        transactional_id: None,
+        acks: -1,
+        timeout_ms: i32::try_from(PRODUCE_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
+        topic_data: topic_data.into(),
     }
 }

@@ -18,6 +18,8 @@ use crate::time::Now;
 pub(super) struct Unplaced {
     pub(super) start: SourceStart,
     pub(super) is_writing: bool,
+    /// Its lanes were found to exceed the limit.
+    pub(super) is_over_limit: bool,
     is_written: bool,
     write_not_before: Duration,
 }
@@ -63,6 +65,7 @@ impl Unplaced {
         Self {
             start,
             is_writing: false,
+            is_over_limit: false,
             is_written,
             write_not_before: Duration::ZERO,
         }

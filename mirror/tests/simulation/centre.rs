@@ -1,4 +1,4 @@
-//! A centre of one broker, in memory: logs, producer states, and the faults of both.
+//! A centre in memory: logs with a high watermark, producer states, rights, and their faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +23,17 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::header::RequestHeader;
 use kafka_lite::primitive::{RecordData, Uuid};
 use kafka_lite::producer::{ProducerCheck, ProducerTable, ProducerTableOptions};
-use kafka_lite::record_batch::{BatchView, DecompressLimits, patch_base_offset_and_leader_epoch};
+use kafka_lite::record_batch::{
+    BatchView, Compression, DecompressLimits, patch_base_offset_and_leader_epoch,
+};
 use mirror::Origin;
 
 use crate::random::Random;
 
 mod loss;
+mod refusal;
+
+pub(crate) use refusal::link_errors;
 
 /// A record as the judge sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +50,9 @@ pub(crate) struct Seen {
 struct Partition {
     batches: Vec<Vec<u8>>,
     end_offset: i64,
+    high_watermark: i64,
+    /// The followers fetch nothing before this wall-clock time, ms.
+    stalled_until_ms: i64,
     producers: Option<ProducerTable>,
 }
 
@@ -63,6 +71,12 @@ pub(crate) struct Faults {
     /// While the link is cut.
     pub(crate) forget_at_cut: u64,
     pub(crate) move_leader: u64,
+    /// The followers stall for up to three seconds.
+    pub(crate) lag: u64,
+    /// Of all requests while they do: one of them becomes the leader.
+    pub(crate) elect: u64,
+    /// Any error code that is not about a record.
+    pub(crate) any_error: u64,
 }
 
 pub(crate) struct Centre {
@@ -78,6 +92,17 @@ pub(crate) struct Centre {
     pub(crate) partitions: i32,
     /// Whether somebody may read: tail checks need it.
     pub(crate) may_read: bool,
+    /// APIs that ApiVersions does not list.
+    pub(crate) missing_apis: Vec<ApiKey>,
+    /// The error for every batch.
+    pub(crate) refusal: Option<ErrorCode>,
+    /// Codecs that are refused, and with which error.
+    pub(crate) refused_codecs: BTreeMap<Compression, ErrorCode>,
+    /// A larger request closes the connection.
+    pub(crate) request_bytes_max: usize,
+    /// Every Produce request closes the connection.
+    pub(crate) drops_produce: bool,
+    pub(crate) throttle_ms: i32,
     /// Partitions without a leader.
     pub(crate) leaderless: BTreeSet<i32>,
     /// No replica follows: what is appended is not acknowledged.
@@ -100,6 +125,12 @@ impl Centre {
             poison: BTreeSet::new(),
             partitions,
             may_read: true,
+            missing_apis: Vec::new(),
+            refusal: None,
+            refused_codecs: BTreeMap::new(),
+            request_bytes_max: usize::MAX,
+            drops_produce: false,
+            throttle_ms: 0,
             leaderless: BTreeSet::new(),
             is_alone: false,
             produced_requests: 0,
@@ -108,19 +139,24 @@ impl Centre {
         }
     }
 
-    /// Answers one frame, given and returned without length prefix.
+    /// Answers one frame, given and returned without length prefix; `None` closes the connection.
     #[expect(
         clippy::too_many_lines,
         clippy::wildcard_enum_match_arm,
         reason = "one arm for each API that the mirror speaks"
     )]
-    pub(crate) fn answer(&mut self, frame: &[u8]) -> Vec<u8> {
+    pub(crate) fn answer(&mut self, frame: &[u8]) -> Option<Vec<u8>> {
         let (header, body) = RequestHeader::decode(frame).expect("a request header");
         let key = ApiKey::from_code(header.key).expect("a known API");
+        assert!(!self.missing_apis.contains(&key), "{key:?} is not offered");
+        if frame.len() > self.request_bytes_max || (self.drops_produce && key == ApiKey::Produce) {
+            return None;
+        }
+        self.replicate();
         let request = Request::decode(key, header.version, body).expect("a request");
         let (id, version) = (header.correlation_id, header.version);
         let frame = match request {
-            Request::ApiVersions(_) => encode_response(id, version, &versions()),
+            Request::ApiVersions(_) => encode_response(id, version, &versions(&self.missing_apis)),
             Request::Metadata(request) => {
                 self.metadata_requests += 1;
                 let names = request.topics.unwrap_or_default();
@@ -155,7 +191,7 @@ impl Centre {
                 let offset = match wanted.timestamp {
                     -1 if is_there => {
                         let partition = self.partition(&topic.name, wanted.partition_index);
-                        partition.end_offset
+                        partition.high_watermark
                     }
                     _ => 0,
                 };
@@ -194,7 +230,7 @@ impl Centre {
             }
             other => panic!("the mirror sent {:?}", other.key()),
         };
-        frame.expect("an answer").to_vec().split_off(4)
+        Some(frame.expect("an answer").to_vec().split_off(4))
     }
 
     fn name_of(&self, name: &str, id: Uuid) -> String {
@@ -318,6 +354,7 @@ impl Centre {
         }
         ProduceResponse {
             responses,
+            throttle_time_ms: self.throttle_ms,
             ..ProduceResponse::default()
         }
     }
@@ -347,11 +384,17 @@ impl Centre {
             answer.error_code = ErrorCode::NotLeaderOrFollower;
             return answer;
         }
-        match self.append(&name, index, records.expect("records")) {
+        let records = records.expect("records");
+        if let Some(code) = self.refuse(&name, index, records) {
+            answer.error_code = code;
+            return answer;
+        }
+        match self.append(&name, index, records) {
             Ok(offset) => answer.base_offset = offset,
             Err(code) => answer.error_code = code,
         }
-        let is_refused = self.random.below(1000) < self.faults.refuse_after || self.is_alone;
+        let is_replicated = answer.base_offset < self.partition(&name, index).high_watermark;
+        let is_refused = self.random.below(1000) < self.faults.refuse_after || !is_replicated;
         if is_refused && answer.error_code.is_none() {
             answer.error_code = ErrorCode::NotEnoughReplicasAfterAppend;
         }
@@ -365,8 +408,13 @@ impl Centre {
         if values.iter().any(|value| self.poison.contains(value)) {
             return Err(ErrorCode::InvalidRecord);
         }
-        let now_ms = self.now_ms;
+        let (now_ms, is_alone) = (self.now_ms, self.is_alone);
+        let stalls = self.random.below(1000) < self.faults.lag;
+        let stall_ms = i64::try_from(self.random.below(3000)).expect("small");
         let partition = self.partition(name, index);
+        if stalls {
+            partition.stalled_until_ms = now_ms + stall_ms;
+        }
         let producers = partition
             .producers
             .get_or_insert_with(|| ProducerTable::new(ProducerTableOptions::default()));
@@ -381,6 +429,7 @@ impl Centre {
         patch_base_offset_and_leader_epoch(&mut stored, base, 1).expect("a header");
         partition.end_offset = base + i64::from(view.header().last_offset_delta) + 1;
         partition.batches.push(stored);
+        partition.follow(now_ms, is_alone);
         Ok(base)
     }
 
@@ -434,7 +483,7 @@ impl Centre {
         let partition = self.partition(name, index);
         let mut answer = PartitionData {
             partition_index: index,
-            high_watermark: partition.end_offset,
+            high_watermark: partition.high_watermark,
             ..PartitionData::default()
         };
         if !may_read {
@@ -445,7 +494,7 @@ impl Centre {
             // One batch at a time: the scan must go on by itself.
             let batch = partition.batches.iter().find(|batch| {
                 let header = *BatchView::new(batch).expect("a batch").header();
-                header.next_offset() > offset
+                header.next_offset() > offset && header.base_offset < partition.high_watermark
             });
             let pieces = batch
                 .into_iter()
@@ -516,8 +565,9 @@ fn values(view: &BatchView<'_>) -> Vec<u64> {
         .collect()
 }
 
-fn versions() -> ApiVersionsResponse<'static> {
-    let keys = ApiKey::ALL.iter().map(|key| {
+fn versions(missing: &[ApiKey]) -> ApiVersionsResponse<'static> {
+    let offered = ApiKey::ALL.iter().filter(|key| !missing.contains(key));
+    let keys = offered.map(|key| {
         let table = key.table();
         ApiVersion {
             api_key: key.code(),

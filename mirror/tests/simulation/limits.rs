@@ -27,6 +27,7 @@ fn what_is_kept_stays_in_its_budget_whatever_the_lanes_and_the_link() {
         }
         world.run_until(10_000);
         world.finish(3_600_000);
+        assert!(world.has_warned("backpressure"));
         let most = world.kept_bytes_most;
         assert!(most > 0 && most <= kept_bytes_max.max(4_000), "{most}");
     }

@@ -99,6 +99,8 @@ fn an_alarm_does_not_wait_for_the_bulk_on_a_thin_link() {
         }
         let lanes = world.mirror.status().lanes;
         assert!(lanes[1].lag_records() > 0, "the bulk has passed: {lanes:?}");
+        let is_limited = world.has_warned("mirror.rate.bytes.per.second reached");
+        assert_eq!(is_limited, rate.is_some());
         // It goes on beside the alarms, though in small pieces.
         assert!(lanes[1].cursor > 1_000, "{lanes:?}");
     }
@@ -140,6 +142,8 @@ fn the_bytes_of_a_month_are_never_exceeded_and_a_closed_link_is_silent() {
     world.run_until(60_000);
     let used = world.mirror.status();
     assert_eq!(used.link, LinkState::Waiting);
+    assert_eq!(used.limits_reached[&mirror::Limit::Month], 1);
+    assert!(world.has_warned("mirror.month.bytes.max reached"));
     let range = (MONTH_BYTES >> 5) * 31..=MONTH_BYTES;
     assert!(range.contains(&used.month_bytes), "{}", used.month_bytes);
     // Brokers close what is silent.

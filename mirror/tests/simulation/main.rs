@@ -20,6 +20,8 @@ mod loss;
 mod mapping;
 mod origin;
 mod random;
+mod refusal;
+mod replication;
 mod retention;
 mod scan;
 mod target;

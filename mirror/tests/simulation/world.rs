@@ -17,6 +17,7 @@ use crate::centre::Centre;
 use crate::random::Random;
 
 mod judge;
+mod log;
 mod scene;
 mod source;
 mod trouble;
@@ -87,6 +88,7 @@ enum Event {
 pub(crate) struct Source {
     /// Base offset, exclusive end, bytes.
     batches: Vec<(i64, i64, Bytes)>,
+    log: log::Log,
     pub(crate) end: i64,
     pub(crate) start: i64,
 }
@@ -103,6 +105,8 @@ pub(crate) struct World {
     pub(crate) sources: BTreeMap<i32, Source>,
     pub(crate) journal: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) dead_letters: Vec<Bytes>,
+    /// What the mirror had for the log.
+    pub(crate) warnings: Vec<String>,
     life: u64,
     open: BTreeSet<ConnectionId>,
     /// When the last frame of a connection arrives, per direction: order is kept.
@@ -151,6 +155,7 @@ impl World {
             sources: BTreeMap::new(),
             journal: BTreeMap::new(),
             dead_letters: Vec::new(),
+            warnings: Vec::new(),
             life: 0,
             open: BTreeSet::new(),
             last_arrival: BTreeMap::new(),
@@ -168,6 +173,7 @@ impl World {
                 partition,
                 Source {
                     batches: Vec::new(),
+                    log: log::Log::new(seed),
                     end: 0,
                     start: 0,
                 },
@@ -251,6 +257,8 @@ impl World {
         while let Some(output) = self.mirror.poll_output() {
             self.carry_out_one(output);
         }
+        self.warnings
+            .extend(std::iter::from_fn(|| self.mirror.poll_warning()));
     }
 
     fn carry_out_one(&mut self, output: Output) {
@@ -283,18 +291,7 @@ impl World {
                 bytes_max,
             } => {
                 let source = &self.sources[&lane.source.partition];
-                let mut pieces = Vec::new();
-                let mut left = bytes_max;
-                for (base, end, bytes) in &source.batches {
-                    if *end <= first_offset || *base >= end_offset {
-                        continue;
-                    }
-                    if !pieces.is_empty() && bytes.len() > left {
-                        break;
-                    }
-                    left = left.saturating_sub(bytes.len());
-                    pieces.push(bytes.clone());
-                }
+                let pieces = source.log.read(first_offset, end_offset, bytes_max);
                 let delay = self.random.between(0, 3);
                 self.later(delay, Event::Read { life, lane, pieces });
             }
@@ -372,6 +369,24 @@ impl World {
         }
     }
 
+    /// A request reaches the centre.
+    fn arrive(&mut self, life: u64, connection: ConnectionId, frame: &[u8]) {
+        // A frame of a connection that is cut arrives or not; in order it does.
+        let is_cut = life != self.life || !self.open.contains(&connection);
+        if is_cut && self.random.below(2) == 0 {
+            return self.drop_rest(life, connection);
+        }
+        match self.centre.answer(frame) {
+            _ if is_cut => {}
+            Some(answer) => self.travel(connection, false, answer),
+            None => {
+                self.open.remove(&connection);
+                self.drop_rest(life, connection);
+                self.later(1, Event::Lost { life, connection });
+            }
+        }
+    }
+
     fn handle(&mut self, event: Event) {
         let now = self.now();
         let present = self.life;
@@ -381,17 +396,7 @@ impl World {
                 life,
                 connection,
                 frame,
-            } => {
-                // A frame of a connection that is cut arrives or not; in order it does.
-                let is_cut = life != present || !self.open.contains(&connection);
-                if is_cut && self.random.below(2) == 0 {
-                    return self.drop_rest(life, connection);
-                }
-                let answer = self.centre.answer(&frame);
-                if !is_cut {
-                    self.travel(connection, false, answer);
-                }
-            }
+            } => self.arrive(life, connection, &frame),
             Event::Answer {
                 life,
                 connection,

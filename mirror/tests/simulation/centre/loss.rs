@@ -3,7 +3,7 @@
 use kafka_lite::producer::{ProducerTable, ProducerTableOptions};
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView};
 
-use super::Centre;
+use super::{Centre, Partition};
 
 impl Centre {
     /// Others append batches of one record of this size to a partition.
@@ -25,21 +25,50 @@ impl Centre {
     pub(crate) fn lose_end(&mut self, topic: &str, index: i32, batches: usize) {
         let now_ms = self.now_ms;
         let partition = self.partition(topic, index);
-        let left = partition.batches.len().saturating_sub(batches);
-        partition.batches.truncate(left);
-        partition.end_offset = 0;
-        let mut producers = ProducerTable::new(ProducerTableOptions::default());
-        for batch in &partition.batches {
-            let header = *BatchView::new(batch).expect("a batch").header();
-            producers.record(&header, header.base_offset, None, now_ms);
-            partition.end_offset = header.next_offset();
+        partition.truncate(partition.batches.len().saturating_sub(batches), now_ms);
+    }
+
+    /// Followers that are not stalled catch up; one that is may become the leader, which is a clean
+    /// election: only what is above the high watermark is lost.
+    pub(super) fn replicate(&mut self) {
+        let topics = self.topics.values_mut();
+        for partition in topics.flat_map(|topic| &mut topic.partitions) {
+            partition.follow(self.now_ms, self.is_alone);
+            let committed = partition.high_watermark;
+            if committed < partition.end_offset && self.random.below(1000) < self.faults.elect {
+                let base = |batch| BatchView::new(batch).expect("a batch").header().base_offset;
+                let kept = partition.batches.iter().filter(|one| base(one) < committed);
+                partition.truncate(kept.count(), self.now_ms);
+            }
         }
-        partition.producers = Some(producers);
     }
 
     /// The topic gets more partitions.
     pub(crate) fn add_partition(&mut self, topic: &str) {
         let topic = self.topics.get_mut(topic).expect("a topic");
-        topic.partitions.push(super::Partition::default());
+        topic.partitions.push(Partition::default());
+    }
+}
+
+impl Partition {
+    pub(super) fn follow(&mut self, now_ms: i64, is_alone: bool) {
+        if !is_alone && now_ms >= self.stalled_until_ms {
+            self.high_watermark = self.end_offset;
+        }
+    }
+
+    /// A replica with only the first `batches` leads from now on.
+    fn truncate(&mut self, batches: usize, now_ms: i64) {
+        self.batches.truncate(batches);
+        self.end_offset = 0;
+        let mut producers = ProducerTable::new(ProducerTableOptions::default());
+        for batch in &self.batches {
+            let header = *BatchView::new(batch).expect("a batch").header();
+            producers.record(&header, header.base_offset, None, now_ms);
+            self.end_offset = header.next_offset();
+        }
+        self.producers = Some(producers);
+        self.high_watermark = self.end_offset;
+        self.stalled_until_ms = 0;
     }
 }

@@ -70,6 +70,24 @@ impl World {
         count
     }
 
+    /// No record is lost, and a duplicate exists only if the mirror says that there may be one.
+    pub(crate) fn judge_at_least_once(&self) {
+        let seen = self.centre.seen(TOPIC);
+        let distinct: BTreeSet<u64> = seen.iter().map(|one| one.value).collect();
+        assert_eq!(distinct, (1..self.next_value).collect(), "records are lost");
+        let lanes = self.mirror.status().lanes;
+        let counted: u64 = lanes.iter().map(|lane| lane.possible_duplicates).sum();
+        assert!(
+            seen.len() == distinct.len() || counted > 0,
+            "silent duplicates"
+        );
+    }
+
+    /// Whether a warning has this text in it.
+    pub(crate) fn has_warned(&self, text: &str) -> bool {
+        self.warnings.iter().any(|line| line.contains(text))
+    }
+
     /// Every record once, whatever the order of different keys.
     pub(crate) fn judge_once(&self) {
         let mut seen = self.centre.seen(TOPIC);

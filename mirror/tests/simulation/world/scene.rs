@@ -35,6 +35,9 @@ impl Faults {
         forget_producers: 0,
         forget_at_cut: 300,
         move_leader: 40,
+        lag: 0,
+        elect: 0,
+        any_error: 0,
     };
 }
 

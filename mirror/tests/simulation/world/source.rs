@@ -33,11 +33,28 @@ impl World {
         self.append_with(partition, count, &[header]);
     }
 
+    /// Appends one record of this size that no codec makes smaller; returns its number.
+    pub(crate) fn append_large(&mut self, partition: i32, bytes: usize) -> u64 {
+        let number = self.next_value;
+        self.next_value += 1;
+        let mut value = number.to_be_bytes().to_vec();
+        value.resize_with(bytes, || self.random.below(256).to_be_bytes()[7]);
+        let mut builder = BatchBuilder::new(BatchOptions {
+            base_offset: self.sources[&partition].end,
+            ..BatchOptions::default()
+        });
+        let timestamp = self.now().wall_ms;
+        builder
+            .append(timestamp, None, Some(&value), &[])
+            .expect("it fits");
+        self.store(partition, 1, builder);
+        number
+    }
+
     fn append_with(&mut self, partition: i32, count: u64, headers: &[RecordHeader<'_>]) {
-        let source = self.sources.get_mut(&partition).expect("a partition");
         let codec = Compression::ALL[usize::try_from(self.random.below(5)).expect("small")];
         let mut builder = BatchBuilder::new(BatchOptions {
-            base_offset: source.end,
+            base_offset: self.sources[&partition].end,
             compression: codec,
             ..BatchOptions::default()
         });
@@ -55,8 +72,14 @@ impl World {
                 .append(timestamp, Some(&key), Some(&value), headers)
                 .expect("room");
         }
+        self.store(partition, count, builder);
+    }
+
+    fn store(&mut self, partition: i32, count: u64, builder: BatchBuilder) {
+        let source = self.sources.get_mut(&partition).expect("a partition");
         let bytes: Bytes = builder.finish().expect("a batch").into();
         let end = source.end + i64::try_from(count).expect("few");
+        source.log.append(bytes.clone());
         source.batches.push((source.end, end, bytes));
         source.end = end;
         self.tell_moved(partition);

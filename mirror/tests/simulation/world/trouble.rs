@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mirror::{ConnectionId, Options};
 
+use super::log::Log;
 use super::{Event, World};
 use crate::centre::Faults;
 
@@ -31,6 +32,10 @@ impl World {
             let source = self.sources.get_mut(&key).expect("a partition");
             source.end = end;
             source.batches.retain(|(base, _, _)| *base < end);
+            source.log = Log::new(self.life);
+            for (_, _, bytes) in &source.batches {
+                source.log.append(bytes.clone());
+            }
         }
         self.start_mirror();
     }

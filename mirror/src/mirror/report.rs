@@ -1,0 +1,67 @@
+//! The status of a mirror, as the admin API and the metrics show it.
+
+use super::Mirror;
+use crate::lane::Lane;
+use crate::status::{LaneStatus, LinkState, MirrorStatus};
+
+impl Mirror {
+    /// Everything that an operator may want to know.
+    #[must_use]
+    pub fn status(&self) -> MirrorStatus {
+        let mut counters = self.counters;
+        counters.sent_bytes = self.link.sent_bytes;
+        counters.received_bytes = self.link.received_bytes;
+        counters.connects = self.link.connects;
+        MirrorStatus {
+            name: self.options.name.clone(),
+            link: self.link_state(),
+            link_fault: self.link.last_fault.clone().or_else(|| self.first_fault()),
+            limits_reached: self.link.warnings.limits_reached.clone(),
+            counters,
+            month_bytes: self.schedule.usage().bytes,
+            lanes: self.lanes.values().map(lane_status).collect(),
+        }
+    }
+
+    fn link_state(&self) -> LinkState {
+        if self.is_paused {
+            return LinkState::Paused;
+        }
+        let is_shut = self.schedule.shut_until(&self.last_now).is_some();
+        match self.is_wanted() {
+            true if is_shut => LinkState::Waiting,
+            _ if self.link.is_up() => LinkState::Up,
+            _ if self.link.is_failing() => LinkState::Down,
+            true => LinkState::Connecting,
+            false => LinkState::Idle,
+        }
+    }
+
+    /// Why some partition does not advance although the link works.
+    fn first_fault(&self) -> Option<String> {
+        let mut waiting = self.lanes.values().filter(|lane| lane.is_lagging());
+        waiting.find_map(|lane| Some(format!("{}: {}", lane.topic, lane.last_fault.as_ref()?)))
+    }
+}
+
+fn lane_status(lane: &Lane) -> LaneStatus {
+    let progress = &lane.progress;
+    LaneStatus {
+        key: lane.key,
+        topic: lane.topic.clone(),
+        target_topic: lane.target_topic.clone(),
+        target_partition: progress.target.as_ref().map(|target| target.partition),
+        cursor: progress.cursor,
+        waits_from: lane.waits_from(),
+        high_watermark: lane.high_watermark,
+        lagging_since_ms: lane.lagging_since_ms,
+        oldest_timestamp_ms: lane.first_timestamp,
+        last_success_ms: lane.last_success_ms,
+        mirrored_records: progress.mirrored_records,
+        missing_records: progress.missing_records.saturating_add(lane.unannounced()),
+        gaps: progress.gaps,
+        dead_letters: progress.dead_letters,
+        possible_duplicates: progress.possible_duplicates,
+        fault: lane.last_fault.clone(),
+    }
+}
