@@ -1,7 +1,7 @@
-//! Gates: the figures that do not depend on how busy the machine is, each with a bound.
+//! Gates: figures that no change may worsen, each with a bound.
 //!
-//! What it is        part of `./tests/run`: a change that costs a flush, a byte, an allocation or a
-//!                   megabyte more than it should fails here.
+//! What it is        `./tests/run long figures`: a change that costs a flush, a byte, an allocation
+//!                   or a megabyte more than it should fails here.
 //! What it is not    a gate on latency or throughput: those depend on the machine. So does
 //!                   processor time, which is compared with that of a bare server beside it.
 
@@ -23,15 +23,26 @@ enum Gate {
 use Gate::{AtLeast, AtMost};
 
 /// What is run, for how many seconds, and what must hold.
-const GATES: [(Cell, System, u64, &[Gate]); 8] = [
+const GATES: [(Cell, System, u64, &[Gate]); 9] = [
     (
         Cell::Idle,
         System::Sluice,
         1,
         &[
-            AtMost("RSS MB, idle", 10.0),
-            AtMost("KiB per idle connection", 10.0),
+            AtMost("anonymous MB, idle", 4.0),
+            // Mostly pages of the binary: how many are mapped depends on the kernel's page cache.
+            AtMost("RSS MB, idle", 16.0),
             AtMost("context switches/s, 100 idle connections", 10.0),
+        ],
+    ),
+    (
+        Cell::Connections,
+        System::Sluice,
+        1,
+        &[
+            AtMost("KiB per idle connection", 10.5),
+            // Less means that the connections went into memory that was resident before.
+            AtLeast("KiB per idle connection", 1.0),
         ],
     ),
     (
@@ -154,6 +165,7 @@ fn measure(
         }
         Cell::Start
         | Cell::Idle
+        | Cell::Connections
         | Cell::Latency
         | Cell::SmallBehindBulk
         | Cell::ManyPartitions

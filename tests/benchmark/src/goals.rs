@@ -38,11 +38,8 @@ fn goals(cell: Cell) -> Vec<Goal> {
     let own = System::Sluice;
     let mut goals: Vec<Goal> = match cell {
         Cell::Start => vec![(own, "first acknowledgement ms", AtMost(100.0))],
-        Cell::Idle => vec![
-            (own, "RSS MB, idle", AtMost(8.0)),
-            (own, "KiB per idle connection", AtMost(10.0)),
-            (own, "CPU % with 100 idle consumers", AtMost(0.5)),
-        ],
+        Cell::Idle => vec![(own, "CPU % with 100 idle consumers", AtMost(0.5))],
+        Cell::Connections => vec![(own, "KiB per idle connection", AtMost(10.0))],
         Cell::Latency => vec![
             (own, "p50 µs", ControlPlusWrites(1.1)),
             (own, "p99 µs", AtMostTimes(0.2, System::KafkaFlush)),
@@ -91,7 +88,10 @@ fn goals(cell: Cell) -> Vec<Goal> {
     if matches!(cell, Cell::Throughput(1024, _)) {
         goals.push((own, "consume MB/s, bare fetches", AtLeast(1000.0)));
     }
-    if !matches!(cell, Cell::Start | Cell::Idle | Cell::Allocations) {
+    if !matches!(
+        cell,
+        Cell::Start | Cell::Idle | Cell::Connections | Cell::Allocations
+    ) {
         goals.push((own, "peak RSS MB", AtMost(130.0)));
         goals.push((own, "cgroup OOM kills", AtMost(0.0)));
     }

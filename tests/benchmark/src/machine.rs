@@ -15,6 +15,8 @@ pub(crate) struct ProcessFigures {
     pub(crate) cpu_us: u64,
     /// Resident memory in KiB, now.
     pub(crate) resident_kib: u64,
+    /// The part of it that no file backs, which the kernel cannot drop: heap and stacks.
+    pub(crate) anonymous_kib: u64,
     /// The most resident memory ever, in KiB.
     pub(crate) resident_peak_kib: u64,
     /// Voluntary and involuntary context switches of all threads.
@@ -60,6 +62,7 @@ pub(crate) fn process(pid: u32) -> ProcessFigures {
         written_bytes: written.and_then(|text| text.parse().ok()).unwrap_or(0),
         cpu_us: cpu_ticks * 10_000,
         resident_kib: figure("VmRSS:"),
+        anonymous_kib: figure("RssAnon:"),
         resident_peak_kib: figure("VmHWM:"),
         context_switches: context_switches(pid),
     }

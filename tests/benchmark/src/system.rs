@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::cells::Figures;
+use crate::cells::{CONNECTIONS_MANY, Figures};
 use crate::cgroup::MemoryCgroup;
 use crate::machine;
 use crate::metrics::Metrics;
@@ -317,6 +317,8 @@ fn sluice_command(
     command.args(["start", "--shards", "1", "--memory", &memory]);
     command.args(["--kafka-listen", kafka, "--admin-listen", admin]);
     command.args(["--mqtt-listen", "off"]);
+    // With 130 MB the default is below what the cell of idle connections opens.
+    command.args(["--max-connections", &(2 * CONNECTIONS_MANY).to_string()]);
     command.arg("--data-dir").arg(data);
     command.env("SLUICE_LOG_LEVEL", "error");
     let setting = match system {

@@ -1,4 +1,4 @@
-//! A broker with nothing to do.
+//! A broker with nothing to do, and what an idle connection costs it.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,21 +17,24 @@ const API_VERSIONS_REQUEST: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0x
 /// How long the processor time of the idle broker is watched.
 const WATCHED: Duration = Duration::from_secs(10);
 
+/// Records of 1 KiB that are produced and consumed before idle memory is measured.
+const TRAFFIC_RECORDS: u64 = 2000;
+
+/// Memory per connection is the slope between these counts. The first hundred or so fit into heap
+/// that is already resident, and seem to cost nothing.
+const CONNECTIONS_FEW: usize = 200;
+pub(crate) const CONNECTIONS_MANY: usize = 1000;
+
 pub(super) fn idle(running: &Running) -> Result<Figures, String> {
     let mut figures = Figures::new();
-    std::thread::sleep(Duration::from_millis(500));
-    let before = machine::process(running.pid);
-    figures.insert("RSS MB, idle", before.resident_kib as f64 * 1024.0 / 1e6);
-    let mut connections = Vec::new();
-    for _ in 0..100 {
-        connections.push(connect_and_greet(&running.bootstrap).map_err(|e| e.to_string())?);
-    }
-    std::thread::sleep(Duration::from_millis(500));
-    let with_connections = machine::process(running.pid);
-    let grown_kib = with_connections
-        .resident_kib
-        .saturating_sub(before.resident_kib) as f64;
-    figures.insert("KiB per idle connection", grown_kib / 100.0);
+    // A broker that has served nobody has not yet paged in its code or grown its buffers.
+    produce_and_consume(&running.bootstrap)?;
+    std::thread::sleep(WATCHED);
+    let memory = machine::process(running.pid);
+    let megabytes = |kib: u64| kib as f64 * 1024.0 / 1e6;
+    figures.insert("anonymous MB, idle", megabytes(memory.anonymous_kib));
+    figures.insert("RSS MB, idle", megabytes(memory.resident_kib));
+    let connections = connect_many(running, 100)?;
     let (cpu, switches) = watch(running, || std::thread::sleep(WATCHED));
     figures.insert("CPU % with 100 idle connections", cpu);
     figures.insert("context switches/s, 100 idle connections", switches);
@@ -45,6 +48,37 @@ pub(super) fn idle(running: &Running) -> Result<Figures, String> {
     let bare = bare_server::idle_consumers_percent(100).map_err(|error| error.to_string())?;
     figures.insert("CPU % of a bare server, 100 idle consumers", bare);
     Ok(figures)
+}
+
+pub(super) fn connections(running: &Running) -> Result<Figures, String> {
+    let resident_kib = || machine::process(running.pid).resident_kib as f64;
+    let _few = connect_many(running, CONNECTIONS_FEW)?;
+    let before_kib = resident_kib();
+    let more = connect_many(running, CONNECTIONS_MANY - CONNECTIONS_FEW)?;
+    let slope = (resident_kib() - before_kib) / more.len() as f64;
+    Ok(Figures::from([("KiB per idle connection", slope)]))
+}
+
+fn produce_and_consume(bootstrap: &str) -> Result<(), String> {
+    load::create_topic(bootstrap, "traffic", 1)?;
+    load::lone_batches(bootstrap, "traffic", 1024, TRAFFIC_RECORDS)?;
+    let limit = Duration::from_secs(60);
+    let read = load::read_back(bootstrap, "traffic", 1, TRAFFIC_RECORDS, limit)?.records;
+    if read == TRAFFIC_RECORDS {
+        return Ok(());
+    }
+    Err(format!("{read} of {TRAFFIC_RECORDS} records were consumed"))
+}
+
+/// Opens `count` idle connections and gives the broker time to finish with them.
+fn connect_many(running: &Running, count: usize) -> Result<Vec<TcpStream>, String> {
+    let connect = |number| {
+        connect_and_greet(&running.bootstrap)
+            .map_err(|error| format!("connection {number} of {count} failed: {error}"))
+    };
+    let connections = (1..=count).map(connect).collect();
+    std::thread::sleep(Duration::from_millis(500));
+    connections
 }
 
 /// Per cent of a core and context switches per second of the broker while `wait` runs.

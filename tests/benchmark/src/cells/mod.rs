@@ -11,6 +11,7 @@ mod throughput;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+pub(crate) use self::idle::CONNECTIONS_MANY;
 use crate::system::{Running, System};
 
 /// Figures by name; the unit is part of the name.
@@ -24,8 +25,10 @@ pub(crate) const TEN_THOUSAND: i32 = 10_000;
 pub(crate) enum Cell {
     /// From the start of the process to the first acknowledged record, nothing stored before.
     Start,
-    /// Memory and CPU of a broker with nothing to do.
+    /// Memory and CPU of a broker with nothing to do, after some traffic.
     Idle,
+    /// Memory of an idle connection: the slope from 200 to 1,000 of them.
+    Connections,
     /// 1,000 records of 1 KiB per second, linger 0.
     Latency,
     /// One record at a time: the next is sent when the last is acknowledged.
@@ -47,7 +50,13 @@ pub(crate) enum Cell {
 impl Cell {
     /// All cells, in the order of the tables.
     pub(crate) fn all() -> Vec<Self> {
-        let mut cells = vec![Self::Start, Self::Idle, Self::Latency, Self::Lone];
+        let mut cells = vec![
+            Self::Start,
+            Self::Idle,
+            Self::Connections,
+            Self::Latency,
+            Self::Lone,
+        ];
         for size_bytes in [100, 1024, 16_384] {
             cells.extend([1, 8].map(|partitions| Self::Throughput(size_bytes, partitions)));
         }
@@ -66,6 +75,7 @@ impl Cell {
         match self {
             Self::Start => "start to the first acknowledged record, empty".to_owned(),
             Self::Idle => "idle".to_owned(),
+            Self::Connections => "idle connections, from 200 to 1,000".to_owned(),
             Self::Latency => "latency 1,000/s × 1 KiB".to_owned(),
             Self::Lone => "one record at a time, 1 KiB".to_owned(),
             Self::Throughput(size_bytes, partitions) => {
@@ -93,8 +103,10 @@ impl Cell {
             System::Control => produces || self == Self::SmallBehindBulk,
             System::SluiceDiscard => produces || self == Self::SmallBehindBulk,
             System::Tansu => {
-                matches!(self, Self::Start | Self::Idle | Self::Latency | Self::Lone)
-                    || matches!(self, Self::Throughput(1024, 1))
+                matches!(
+                    self,
+                    Self::Start | Self::Idle | Self::Connections | Self::Latency | Self::Lone
+                ) || matches!(self, Self::Throughput(1024, 1))
             }
             System::Sluice | System::Kafka | System::KafkaFlush => true,
         }
@@ -110,6 +122,7 @@ impl Cell {
         match self {
             Self::Start => latency::start(running),
             Self::Idle => idle::idle(running),
+            Self::Connections => idle::connections(running),
             Self::Latency => latency::open_loop(running, work, seconds),
             Self::Lone => latency::lone(running, work, seconds),
             Self::Throughput(size_bytes, partitions) => {
