@@ -194,7 +194,8 @@ impl Bridge {
         self.counts.stored += u64::try_from(stored).unwrap_or(u64::MAX);
         let reason = outcomes.iter().find_map(|one| one.as_ref().err().cloned());
         let is_short = outcomes.len() < on_its_way.places.len();
-        self.log_error = reason.or_else(|| is_short.then(|| "the log did not answer".to_owned()));
+        self.log_error =
+            reason.or_else(|| is_short.then(|| "no response to the append".to_owned()));
         self.retry_at_ms = (self.log_error.is_some()).then_some(now_ms + BRIDGE_RETRY_MS);
         for (place, outcome) in on_its_way.places.iter().zip(outcomes) {
             if let Some(held) = self.held.get_mut(*place) {

@@ -49,7 +49,7 @@ pub enum FramingError {
     #[error("remaining length has more than four bytes")]
     RemainingLength,
     /// Larger than is accepted now.
-    #[error("packet of {got} bytes, at most {max} are accepted")]
+    #[error("packet of {got} bytes exceeds the limit of {max} bytes")]
     TooLarge {
         /// Bytes of the packet.
         got: usize,
@@ -142,7 +142,7 @@ pub fn version_of_connect(frame: &[u8]) -> Result<Version, FramingError> {
         (b"MQTT", 4) => Ok(Version::V311),
         (b"MQTT", 5) => Ok(Version::V5),
         (b"MQTT" | b"MQIsdp", _) => Err(FramingError::Rule(
-            "this protocol level is not served",
+            "unsupported protocol level",
             ReasonCode::UnsupportedProtocolVersion,
         )),
         _ => Err(NO_CONNECT),
@@ -178,7 +178,7 @@ where
     if let Some(packet) = header.build_empty_packet() {
         if !body.is_empty() {
             return Err(FramingError::Malformed(
-                "this packet has no body".to_owned(),
+                "unexpected body in a packet type that has none".to_owned(),
             ));
         }
         return Ok(packet);
@@ -187,9 +187,7 @@ where
     let packet = header.decode_buffer(body, &mut used).map_err(malformed)?;
     if used != body.len() {
         let rest = body.len() - used;
-        return Err(FramingError::Malformed(format!(
-            "{rest} bytes behind its end"
-        )));
+        return Err(FramingError::Malformed(format!("{rest} trailing bytes")));
     }
     Ok(packet)
 }

@@ -164,13 +164,13 @@ pub enum SessionKey {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SessionFormatError {
     /// The key is none of ours.
-    #[error("the key is none of a session")]
+    #[error("unknown record key")]
     Key,
     /// Written by a later version.
-    #[error("version {0} is not known")]
+    #[error("unknown format version {0}")]
     Version(u8),
     /// The value does not parse.
-    #[error("the value does not parse")]
+    #[error("corrupt record value")]
     Value,
 }
 

@@ -78,7 +78,7 @@ pub enum WebSocketError {
     #[error("a WebSocket handshake has at most {WEBSOCKET_HANDSHAKE_BYTES_MAX} bytes")]
     HandshakeTooLarge,
     /// No HTTP request, or not one that opens a WebSocket.
-    #[error("no WebSocket handshake")]
+    #[error("invalid WebSocket handshake")]
     Handshake,
     /// The client does not offer the subprotocol.
     #[error("the client does not offer the subprotocol {SUBPROTOCOL}")]
@@ -90,7 +90,7 @@ pub enum WebSocketError {
     #[error("WebSocket frame: {0}")]
     Frame(&'static str),
     /// A text frame: MQTT is binary [MQTT-6.0.0-1].
-    #[error("a WebSocket text frame")]
+    #[error("WebSocket text frame; MQTT needs binary frames")]
     Text,
     /// The client closes.
     #[error("the client closes the WebSocket")]
@@ -195,7 +195,7 @@ impl WebSocket {
             .extend_from_slice(bytes.get(..missing).unwrap_or(bytes));
         let mut cursor = Cursor::new(&self.partial);
         let parsed = FrameHeader::parse(&mut cursor);
-        let parsed = parsed.map_err(|_| WebSocketError::Frame("opcode that is not known"))?;
+        let parsed = parsed.map_err(|_| WebSocketError::Frame("unknown opcode"))?;
         let Some((header, length)) = parsed else {
             return Ok(&[]);
         };
@@ -210,14 +210,16 @@ impl WebSocket {
         if header.rsv1 || header.rsv2 || header.rsv3 {
             return Err(WebSocketError::Frame("reserved bits"));
         }
-        let mask = header.mask.ok_or(WebSocketError::Frame("without a mask"))?;
+        let mask = header.mask.ok_or(WebSocketError::Frame("missing mask"))?;
         if length > u64::MAX >> 1 {
-            return Err(WebSocketError::Frame("length"));
+            return Err(WebSocketError::Frame("invalid length"));
         }
         let control = match header.opcode {
             OpCode::Control(control) => {
                 if !header.is_final || length > CONTROL_BYTES_MAX {
-                    return Err(WebSocketError::Frame("control frame in parts or too long"));
+                    return Err(WebSocketError::Frame(
+                        "fragmented or oversized control frame",
+                    ));
                 }
                 Some((control, Vec::new()))
             }
@@ -225,7 +227,7 @@ impl WebSocket {
             OpCode::Data(data) => {
                 if (data == Data::Continue) != self.is_fragmented {
                     return Err(WebSocketError::Frame(
-                        "continuation of nothing, or none of one",
+                        "unexpected or missing continuation frame",
                     ));
                 }
                 self.is_fragmented = !header.is_final;

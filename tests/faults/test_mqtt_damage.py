@@ -159,7 +159,7 @@ def test_what_was_read_wrongly_once_is_read_again(start_broker):
     overwrite(log, log.read_bytes().index(b"4710 "), b"4711 ")
     client = Client(gateway.mqtt_port, "watcher", clean=False)
     assert client.message(timeout=30)[1].startswith(b"4711 ")
-    assert "were read wrongly" in gateway.log()
+    assert "checksum mismatch in cached records" in gateway.log()
     assert gateway.metric("sluice_partitions_stopped") == 0
 
 
@@ -212,7 +212,7 @@ def test_a_changed_retained_message_is_left_out_and_the_others_stay(start_broker
     client = Client(gateway.mqtt_port, "watcher")
     client.subscribe(1, ("damage/#", 1))
     assert numbers(client, 1) == [5] and client.is_quiet()
-    assert "retained messages are damaged" in gateway.log()
+    assert "retained messages are corrupt" in gateway.log()
     until(lambda: "stored records are damaged" in gateway.log())
     client.publish("other", "goes on", 1, 2, retain=True)
     client.expect(PUBACK, 2)

@@ -115,7 +115,7 @@ pub(super) async fn send(events: &mut EventLoop, packets: Vec<Packet>) -> Result
     let limit = Duration::from_secs(MQTT_BRIDGE_CONNECT_SECONDS);
     match tokio::time::timeout(limit, sent).await {
         Ok(sent) => sent.map_err(|error| error.to_string()),
-        Err(_elapsed) => Err("the broker does not take what is sent".to_owned()),
+        Err(_elapsed) => Err("timeout writing to the broker".to_owned()),
     }
 }
 
@@ -146,7 +146,7 @@ fn published(publish: &Publish, prefix: &str) -> Received {
         }
     };
     if publish.topic.is_empty() || publish.topic.contains(['+', '#', '\0']) {
-        return Received::Fault(format!("`{}` is no topic name", publish.topic));
+        return Received::Fault(format!("`{}` is not a valid topic name", publish.topic));
     }
     Received::Published(
         packet_id,
@@ -172,7 +172,7 @@ pub(super) fn describe(error: &ConnectionError, options: &MqttOptions) -> String
     match error {
         ConnectionError::ConnectionRefused(code) => refused(*code).to_owned(),
         ConnectionError::NetworkTimeout => {
-            format!("no answer within {MQTT_BRIDGE_CONNECT_SECONDS} s")
+            format!("timeout: no response within {MQTT_BRIDGE_CONNECT_SECONDS} s")
         }
         ConnectionError::MqttState(StateError::Deserialization(
             rumqttc::mqttbytes::Error::PayloadSizeLimitExceeded(bytes),
@@ -187,7 +187,7 @@ pub(super) fn describe(error: &ConnectionError, options: &MqttOptions) -> String
                 .to_owned()
         }
         ConnectionError::MqttState(StateError::AwaitPingResp) => {
-            "the broker does not answer PINGREQ".to_owned()
+            "keep-alive timeout: no response to PINGREQ".to_owned()
         }
         ConnectionError::Io(error) => error.to_string(),
         ConnectionError::Tls(error) => format!("TLS: {error}"),

@@ -29,12 +29,12 @@ static UP: Family = Family {
 };
 static RECEIVED: Family = Family {
     name: "sluice_mqtt_bridge_received_total",
-    help: "Messages that the bridged broker sent, those that came again included.",
+    help: "Messages received from the bridged broker, including redeliveries.",
     kind: Kind::Counter,
 };
 static STORED: Family = Family {
     name: "sluice_mqtt_bridge_stored_total",
-    help: "Messages of the bridged broker that the log took.",
+    help: "Messages of the bridged broker that were committed to the log.",
     kind: Kind::Counter,
 };
 static ACKNOWLEDGED: Family = Family {

@@ -271,7 +271,7 @@ impl BridgeTask {
     /// Says why messages wait, once for each reason.
     fn warn_of(&self, reason: &str) {
         if self.core().error() != Some(reason) {
-            warn!(bridge = %self.config.name, reason, "messages of the bridged broker wait");
+            warn!(bridge = %self.config.name, reason, "bridge paused: failed to append its messages");
         }
     }
 

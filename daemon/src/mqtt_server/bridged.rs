@@ -51,7 +51,8 @@ pub(crate) async fn append_all(
     let overhead = count.saturating_mul(MQTT_MESSAGE_OVERHEAD_BYTES);
     let requests = Rc::clone(&shard.budgets().requests);
     let _memory = requests.reserve(bytes.saturating_add(overhead)).await;
-    let mut outcomes = vec![Err("an earlier message waits".to_owned()); messages.len()];
+    let mut outcomes =
+        vec![Err("blocked by an earlier message that failed".to_owned()); messages.len()];
     let mut groups: Vec<Group> = Vec::new();
     for (number, message) in messages.iter().enumerate() {
         match place_of(shard, client_id, message).await {

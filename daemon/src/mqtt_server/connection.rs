@@ -211,7 +211,7 @@ impl MqttConnection {
         let answer = websocket.poll_send();
         drop(websocket);
         if let Err(error) = taken {
-            debug!(peer = %self.peer, %error, "WebSocket end");
+            debug!(peer = %self.peer, %error, "WebSocket closed");
         }
         self.sender.send(shard, answer) && taken.is_ok()
     }
@@ -281,7 +281,7 @@ impl MqttConnection {
             }
             Ok(FrameStatus::HeaderMissing) => None,
             Err(error) => {
-                debug!(peer = %self.peer, %error, "not an MQTT packet");
+                debug!(peer = %self.peer, %error, "invalid MQTT packet");
                 core.handle_framing_error(&error);
                 Some(rest.len())
             }
@@ -464,7 +464,7 @@ impl MqttConnection {
     }
 
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
-        debug!(peer = %self.peer, client = %self.client_id(), reason = ?closing.reason, "MQTT end");
+        debug!(peer = %self.peer, client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
         self.closing.set(Some(closing));
         self.closed.take();
         self.flush(shard);

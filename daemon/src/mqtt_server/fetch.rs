@@ -192,7 +192,8 @@ async fn intact(
             if housekeeping::examine(shard, partition, from).await.is_ok() {
                 warn!(
                     ?partition,
-                    from, "records that are sound on the disk were read wrongly"
+                    from,
+                    "checksum mismatch in cached records that are valid on disk; reading them again"
                 );
                 partition.log().forget_cached();
             }
@@ -229,7 +230,7 @@ pub(super) fn for_each_record(
         }
         if let Err(error) = view.check_crc() {
             let offset = view.header().base_offset;
-            error!(offset, %error, "stored MQTT sessions or retained messages are damaged");
+            error!(offset, %error, "stored MQTT sessions or retained messages are corrupt");
             continue;
         }
         let mut scratch = Vec::new();

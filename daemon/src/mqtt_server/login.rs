@@ -64,7 +64,9 @@ impl Login {
         }
         match shard.new_helper("login", 1) {
             Ok(helper) => drop(self.helper.set(helper)),
-            Err(error) => warn!(%error, "no MQTT client with a password can be let in"),
+            Err(error) => {
+                warn!(%error, "failed to start the password thread; MQTT logins with a password are refused")
+            }
         }
     }
 
@@ -114,7 +116,7 @@ impl Loaded {
         match passwords::read(file) {
             Ok((entries, stamp)) => {
                 if self.stamp.is_some() {
-                    info!(users = entries.count(), "the MQTT passwords have changed");
+                    info!(users = entries.count(), "reloaded the MQTT password file");
                 }
                 self.stamp = Some(stamp);
                 self.verifier = Verifier::new(entries, random_key());
@@ -122,7 +124,10 @@ impl Loaded {
             Err(reason) => {
                 // Told once for each state of the file.
                 self.stamp = now;
-                warn!(reason, "the earlier MQTT passwords stay in force");
+                warn!(
+                    reason,
+                    "failed to reload the MQTT password file; keeping the previous passwords"
+                );
             }
         }
     }

@@ -130,17 +130,17 @@ impl MqttMetrics {
 
 static CONNECTIONS: Family = Family {
     name: "sluice_mqtt_connections",
-    help: "MQTT connections that are open.",
+    help: "Open MQTT connections.",
     kind: Kind::Gauge,
 };
 static OPENED: Family = Family {
     name: "sluice_mqtt_connections_opened_total",
-    help: "MQTT connections that were accepted.",
+    help: "Accepted MQTT connections.",
     kind: Kind::Counter,
 };
 static PUBLISHES: Family = Family {
     name: "sluice_mqtt_publishes_total",
-    help: "Messages that MQTT clients published and that went to the log.",
+    help: "Messages published by MQTT clients and appended to the log.",
     kind: Kind::Counter,
 };
 static DELIVERED: Family = Family {
@@ -150,7 +150,7 @@ static DELIVERED: Family = Family {
 };
 static SESSIONS: Family = Family {
     name: "sluice_mqtt_sessions",
-    help: "MQTT sessions that outlive their connection.",
+    help: "Persistent MQTT sessions.",
     kind: Kind::Gauge,
 };
 static RETAINED: Family = Family {
@@ -170,21 +170,21 @@ static READS: Family = Family {
 };
 static DROPPED: Family = Family {
     name: "sluice_mqtt_publishes_dropped_total",
-    help: "Messages with QoS 0 that found no memory.",
+    help: "QoS 0 messages dropped under memory backpressure.",
     kind: Kind::Counter,
 };
 static REFUSED: Family = Family {
     name: "sluice_mqtt_publishes_refused_total",
-    help: "Batches of messages that the log did not take.",
+    help: "Batches of MQTT messages that were refused or failed to append.",
     kind: Kind::Counter,
 };
 static LOGINS_REFUSED: Family = Family {
     name: "sluice_mqtt_logins_refused_total",
-    help: "MQTT clients that were not let in: anonymous, or with a wrong name or password.",
+    help: "Failed MQTT logins: anonymous, or with a wrong user name or password.",
     kind: Kind::Counter,
 };
 static RULES: Family = Family {
     name: "sluice_mqtt_rule_messages_total",
-    help: "Messages that went where a rule says.",
+    help: "MQTT messages routed by each rule.",
     kind: Kind::Counter,
 };

@@ -141,7 +141,7 @@ async fn resume(
         }));
     });
     resumed.await.map_err(|code| {
-        debug!(?code, "a session cannot be opened");
+        debug!(?code, "failed to open an MQTT session");
         ReasonCode::ServerUnavailable
     })
 }
@@ -222,7 +222,7 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         let now_ms = shard.wall_clock_ms();
         connection.expiry_seconds.set(expiry);
         let is_saved = save(shard, connection, Some(now_ms)).await;
-        debug!(client = %client_id, is_saved, "session kept");
+        debug!(client = %client_id, is_saved, "MQTT session saved");
     }
     let will = connection.take_will().filter(|_| !shard.is_stopping());
     if let Some(will) = will {
@@ -295,6 +295,6 @@ fn settle_will(shard: &Rc<Shard>, client_id: &Arc<str>, is_clean: bool) {
 async fn publish_now(shard: &Rc<Shard>, client_id: &Arc<str>, message: Message) {
     let outcome = publish_alone(shard, client_id, &message).await;
     if outcome.is_error() {
-        tracing::warn!(client = %client_id, ?outcome, "a last will is not published");
+        tracing::warn!(client = %client_id, ?outcome, "failed to publish a last will");
     }
 }

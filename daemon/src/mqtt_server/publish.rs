@@ -208,7 +208,7 @@ impl PublishBatch {
         group.memory.push(memory);
         if let Err(error) = record.append_to(&mut group.builder, self.now_ms) {
             // A packet has less than a batch can say.
-            warn!(%error, "an MQTT message fits no record");
+            warn!(%error, "failed to encode an MQTT message as a record");
         }
     }
 
@@ -272,7 +272,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
     let batch = match builder.finish() {
         Ok(batch) => Bytes::from(batch),
         Err(error) => {
-            warn!(%error, "a batch of MQTT messages cannot be built");
+            warn!(%error, "failed to build a batch of MQTT messages");
             return finish(ReasonCode::ImplementationSpecific);
         }
     };
@@ -280,7 +280,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
     append(shard, place, Author::MqttClient, batch, move |result| {
         let outcome = outcome_of(&result);
         if let Err(fault) = &result {
-            debug!(?place, ?fault, "the log takes no batch of MQTT messages");
+            debug!(?place, ?fault, "failed to append MQTT messages");
         }
         let Some(mut turn) = turn else {
             return finish(outcome);
@@ -420,7 +420,7 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
             warn!(
                 topic = name,
                 ?code,
-                "a topic for MQTT messages cannot be made"
+                "failed to create a topic for MQTT messages"
             );
             connection.falls_back.set(true);
             if name == mqtt::mapping::CATCH_ALL_TOPIC {

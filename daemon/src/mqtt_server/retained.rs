@@ -71,7 +71,10 @@ impl Retained {
         }
         let bytes = self.bytes.get() + more;
         if bytes > MQTT_RETAINED_BYTES_MAX {
-            warn!(topic, "no room to retain a message");
+            warn!(
+                topic,
+                "retained message limit reached; message not retained"
+            );
             return;
         }
         self.bytes.set(bytes);
@@ -157,7 +160,7 @@ pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
         let Ok(fetched) = fetch(&shard, place, offset).await else {
             warn!(
                 ?partition,
-                "retained messages are loaded up to a record that cannot be read"
+                "failed to read retained messages; later ones are not loaded"
             );
             return;
         };

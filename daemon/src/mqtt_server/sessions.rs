@@ -120,7 +120,9 @@ impl Sessions {
             (SessionKey::Session(_), None) => self.put(client, None),
             (SessionKey::Session(_), Some(value)) => match Session::decode(value) {
                 Ok(session) => self.put(client, Some(session)),
-                Err(error) => warn!(client = key.name(), %error, "a session is passed over"),
+                Err(error) => {
+                    warn!(client = key.name(), %error, "skipping an unreadable MQTT session")
+                }
             },
             (SessionKey::Intent(_, packet_id), None) => {
                 client.intents.remove(packet_id);
@@ -130,7 +132,9 @@ impl Sessions {
                     let unsettled = KnownIntent::Unsettled(Box::new(intent));
                     client.intents.insert(*packet_id, unsettled);
                 }
-                Err(error) => warn!(client = key.name(), %error, "an intent is passed over"),
+                Err(error) => {
+                    warn!(client = key.name(), %error, "skipping an unreadable QoS 2 record")
+                }
             },
         }
         if client.session.is_none() && client.intents.is_empty() {
@@ -204,7 +208,7 @@ pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
         let Ok(fetched) = fetch(&shard, place, offset).await else {
             warn!(
                 ?partition,
-                "MQTT sessions are loaded up to a record that cannot be read"
+                "failed to read MQTT sessions; later records are not loaded"
             );
             break;
         };

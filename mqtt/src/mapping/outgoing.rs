@@ -92,7 +92,7 @@ impl OutgoingRule {
             return Err(format!("topic `{kafka_topic}` belongs to the broker"));
         }
         let mut words = rest.split_whitespace();
-        let template = words.next().ok_or("an MQTT topic is expected behind ->")?;
+        let template = words.next().ok_or("an MQTT topic is expected after ->")?;
         let mut qos = Qos::AtLeastOnce;
         for word in words {
             qos = match word {
@@ -108,7 +108,7 @@ impl OutgoingRule {
             qos,
         };
         if !is_topic_name(&rule.fill("t", "k")) {
-            return Err(format!("`{template}` is no MQTT topic"));
+            return Err(format!("`{template}` is not a valid MQTT topic"));
         }
         Ok(rule)
     }
@@ -165,7 +165,7 @@ fn read_parts(template: &str) -> Result<Vec<Part>, String> {
     while let Some((before, after)) = rest.split_once('{') {
         let (name, behind) = after
             .split_once('}')
-            .ok_or_else(|| format!("`{template}` has no }} behind {{"))?;
+            .ok_or_else(|| format!("`{template}` has no }} after {{"))?;
         if !before.is_empty() {
             parts.push(Part::Text(before.to_owned()));
         }

@@ -53,14 +53,14 @@ impl Rule {
             .ok_or("`FILTER -> TOPIC` is expected")?;
         let filter = filter.trim();
         if !is_topic_filter(filter) || filter.starts_with("$share/") {
-            return Err(format!("`{filter}` is no topic filter"));
+            return Err(format!("`{filter}` is not a valid topic filter"));
         }
         let wildcards = filter
             .split('/')
             .filter(|level| matches!(*level, "+" | "#"))
             .count();
         let mut words = rest.split_whitespace();
-        let topic = words.next().ok_or("a topic is expected behind ->")?;
+        let topic = words.next().ok_or("a topic is expected after ->")?;
         let topic = read_topic(topic, wildcards)?;
         let mut key = None;
         let mut headers = Vec::new();

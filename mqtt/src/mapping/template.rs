@@ -32,7 +32,7 @@ impl Template {
         while let Some((before, after)) = rest.split_once('{') {
             let (name, behind) = after
                 .split_once('}')
-                .ok_or_else(|| format!("`{text}` has no }} behind {{"))?;
+                .ok_or_else(|| format!("`{text}` has no }} after {{"))?;
             if !before.is_empty() {
                 parts.push(Part::Text(before.to_owned()));
             }

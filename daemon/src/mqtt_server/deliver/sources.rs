@@ -140,7 +140,7 @@ fn add_source(
     let Some(memory) = shard.budgets().mqtt_sources.try_reserve(bytes) else {
         warn!(
             client = %connection.client_id(),
-            "subscribers read more partitions than there is memory for: one is disconnected"
+            "disconnecting an MQTT subscriber: no memory for its partitions"
         );
         return connection.end(shard, ReasonCode::QuotaExceeded);
     };

@@ -25,10 +25,15 @@ pub(in crate::mqtt_server) fn receive(shard: &Rc<Shard>, name: &str, value: Opti
     let Some(value) = value else { return };
     let kept = match KeptGroup::decode(value) {
         Ok(kept) => kept,
-        Err(error) => return warn!(group = name, %error, "a group is passed over"),
+        Err(error) => {
+            return warn!(group = name, %error, "skipping an unreadable shared subscription");
+        }
     };
     if shares.enter(&name.into(), Some(kept)).is_none() {
-        warn!(group = name, "a group is passed over: there are too many");
+        warn!(
+            group = name,
+            "skipping a stored shared subscription: too many"
+        );
     }
 }
 
