@@ -21,7 +21,7 @@ pub struct DecodeError {
 
 impl DecodeError {
     /// What is expected of a message that may be well formed, but is beyond the decoder's limits.
-    pub const FEWER_ELEMENTS: &'static str = "no more elements than there is memory for";
+    pub const FEWER_ELEMENTS: &'static str = "an element count within the memory limit";
 
     /// Creates an error without a field; callers add the path with [`DecodeError::within`].
     #[must_use]
@@ -113,7 +113,7 @@ impl fmt::Display for EncodeError {
         } else {
             field.as_str()
         };
-        write!(f, "{field}: cannot be encoded, {}", self.reason)
+        write!(f, "failed to encode {field}: {}", self.reason)
     }
 }
 

@@ -44,7 +44,7 @@ pub enum FrameStatus {
         /// Bytes of the whole frame, the length prefix included: what to reserve.
         frame_end: usize,
     },
-    /// The frame is `buffered[LENGTH_PREFIX_BYTES..frame_end]`; the next one starts behind it.
+    /// The frame is `buffered[LENGTH_PREFIX_BYTES..frame_end]`; the next one starts after it.
     Complete {
         /// Exclusive end of the frame in the buffered bytes.
         frame_end: usize,

@@ -3,7 +3,7 @@
 //! What it is        constants with unit, reason and what happens at the bound.
 //! What it is not    settings of an operator: those have defaults in `daemon` and are checked
 //!                   there.
-//! Source            design §3 "Memory"; our measurements.
+//! Source            our measurements.
 
 /// Bytes one batch may have after decompression, unless the caller says otherwise.
 ///

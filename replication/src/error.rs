@@ -45,7 +45,7 @@ pub enum ProposeVotersError {
         term: Term,
     },
     /// The target equals the current set.
-    #[error("the voter set is already as asked")]
+    #[error("the voter set is unchanged")]
     Unchanged,
     /// The target is no voter set.
     #[error(transparent)]
@@ -59,7 +59,7 @@ pub enum VoterSetError {
     #[error("a voter set needs at least one voter")]
     NoVoters,
     /// A list is longer than [`crate::limits::VOTERS_MAX`] or [`crate::limits::LEARNERS_MAX`].
-    #[error("{count} members in one list of a voter set")]
+    #[error("too many members in a voter set: {count}")]
     TooMany {
         /// Length of the list.
         count: usize,
@@ -82,7 +82,7 @@ pub enum TransferError {
         leader: Option<NodeId>,
     },
     /// The target is this node, a learner or a stranger.
-    #[error("node {to} is no other voter of the group")]
+    #[error("node {to} is not another voter of the group")]
     NoOtherVoter {
         /// The node asked for.
         to: NodeId,
@@ -102,7 +102,7 @@ pub enum MessageError {
         kind: &'static str,
     },
     /// The entries differ from committed ones, or from ones that this leader sent before.
-    #[error("node {from} sent an entry at index {index} that contradicts what is certain")]
+    #[error("node {from} sent an entry at index {index} that conflicts with the committed log")]
     Contradiction {
         /// The sender.
         from: NodeId,
@@ -126,7 +126,7 @@ pub enum MessageError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoveredError {
     /// The term runs do not rise in index and term from the log start to the last index.
-    #[error("the recovered term runs do not describe a log")]
+    #[error("corrupt Raft state: the recovered terms are inconsistent")]
     Runs,
     /// An entry has a term above the recovered current term.
     #[error("the recovered log ends in term {last} but the current term is {current}")]
@@ -137,19 +137,19 @@ pub enum RecoveredError {
         current: Term,
     },
     /// No voter set, or voter sets out of order or outside the log.
-    #[error("the recovered voter sets do not describe a history")]
+    #[error("corrupt Raft state: the recovered voter sets are inconsistent")]
     Voters,
     /// A term or an index is above its limit.
     #[error("a recovered term or index is above its limit")]
     Limit,
     /// The timing options contradict the limits.
-    #[error("election timeout and heartbeat interval do not fit the limits")]
+    #[error("election timeout or heartbeat interval is out of range")]
     Timing,
 }
 
 fn described(leader: Option<NodeId>) -> String {
     match leader {
-        Some(leader) => format!("node {leader} leads"),
+        Some(leader) => format!("the leader is node {leader}"),
         None => "no leader is known".to_owned(),
     }
 }

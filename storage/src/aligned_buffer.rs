@@ -100,7 +100,10 @@ impl AlignedBuffer {
     /// # Panics
     /// If they do not fit: the caller reserves first.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        assert!(bytes.len() <= self.remaining(), "the caller reserved room");
+        assert!(
+            bytes.len() <= self.remaining(),
+            "the caller reserved capacity"
+        );
         let end = self.length + bytes.len();
         if let Some(target) = self.memory.get_mut(self.length..end) {
             target.copy_from_slice(bytes);

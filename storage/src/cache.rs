@@ -7,7 +7,7 @@
 //! Invariants        1. the sum of the ranges plus [`RANGE_OVERHEAD_BYTES`] each stays within the
 //!                   limit. 2. a range is whole batches in the order of their offsets. 3. ranges of
 //!                   one log do not overlap.
-//! Source            design §3 "Memory": an explicit budget instead of a reclaimer.
+//! Memory            a fixed budget bounds the cache; nothing reclaims it under pressure.
 
 use bytes::Bytes;
 
@@ -92,7 +92,7 @@ impl BatchCache {
     /// Whole batches from the one that holds `offset` on, as far as ranges follow each other
     /// without a gap.
     ///
-    /// At most `bytes_max` bytes, but the first batch however large it is; no batch at or behind
+    /// At most `bytes_max` bytes, but the first batch however large it is; no batch at or above
     /// `end_offset` (exclusive). `None` when the batch that holds `offset` is not here.
     pub fn read(
         &mut self,
@@ -133,7 +133,7 @@ impl BatchCache {
         Some(found)
     }
 
-    /// Forgets what a log holds at `offset` and behind (truncation).
+    /// Forgets what a log holds at `offset` and above (truncation).
     pub fn truncate(&mut self, slot: LogSlot, offset: i64) {
         self.remove_overlapping(slot, offset, i64::MAX);
     }

@@ -247,7 +247,7 @@ pub(crate) async fn read_framed<D: Disk, T: DeserializeOwned>(
             file: path.to_owned(),
             position,
             expected: expected.to_owned(),
-            got: format!("{} bytes that are none", bytes.len()),
+            got: format!("{} invalid bytes", bytes.len()),
         })
     });
     value.map(Some)
@@ -259,16 +259,16 @@ fn decode_framed<T: DeserializeOwned>(
 ) -> Result<T, (u64, &'static str)> {
     let mut reader = Reader::new(bytes);
     if reader.array() != Some(magic) || reader.u32() != Some(1) {
-        return Err((0, "a file of this kind and of version 1"));
+        return Err((0, "a valid magic number and version 1"));
     }
     let crc = reader.u32().ok_or((12, "a CRC"))?;
     let length = reader.u64().ok_or((16, "a length"))?;
     let body = reader.rest();
     if body.len() as u64 != length {
-        return Err((16, "as many bytes as the header says"));
+        return Err((16, "the length given in the header"));
     }
     if crc32c::crc32c(body) != crc {
-        return Err((12, "the CRC of the body"));
+        return Err((12, "a matching CRC"));
     }
-    postcard::from_bytes(body).map_err(|_| (HEADER_BYTES as u64, "a body that decodes"))
+    postcard::from_bytes(body).map_err(|_| (HEADER_BYTES as u64, "a valid body"))
 }

@@ -7,7 +7,7 @@
 //! Invariants        1. a finished write to a file opened `durable` is on stable storage.
 //!                   2. creation, `rename` and `remove` are on stable storage when they complete.
 //!                   3. an operation that fails with [`DiskError`] may have happened in part.
-//! Source            docs/decisions/2026-11-23-one-gateway.md; design §4 "Disk trait".
+//! Source            docs/decisions/2026-11-23-one-gateway.md.
 
 use std::fmt;
 use std::future::Future;
@@ -110,10 +110,10 @@ impl fmt::Display for Shortage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Device => "no space left on the device",
-            Self::AboveReserve => "only the reserve of the disk is left",
-            Self::ByteBudget => "the byte budget is used up",
-            Self::FileSize => "the limit of file sizes is reached (ulimit -f)",
-            Self::OpenFiles => "the limit of open files is reached (ulimit -n)",
+            Self::AboveReserve => "disk full: only the reserved space is left",
+            Self::ByteBudget => "storage.bytes.max reached",
+            Self::FileSize => "file size limit reached (ulimit -f)",
+            Self::OpenFiles => "open file limit reached (ulimit -n)",
         })
     }
 }

@@ -8,8 +8,8 @@
 //! Invariants        1. `take` never lets data into the reserve; `take_from_reserve` is for what it
 //!                   is kept for. 2. what was taken is given back once, at roll or removal. 3. who
 //!                   makes room hears of it as soon as it is wanted, and of how much.
-//! Source            design §4; 64 MiB preallocated for each of 1,000 partitions once filled a
-//!                   disk.
+//! Why               without a budget, preallocating 64 MiB for each of 1,000 partitions fills a
+//!                   small disk.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -7,7 +7,7 @@ use thiserror::Error;
 /// Bytes on the disk are not what was written. The log halts and keeps them; an operator or a peer
 /// repairs.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{file} is damaged at byte {position}: expected {expected}, got {got}")]
+#[error("{file} is corrupt at byte {position}: expected {expected}, got {got}")]
 pub struct Corrupt {
     /// File, relative to the data directory.
     pub file: String,

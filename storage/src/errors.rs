@@ -12,7 +12,7 @@ pub enum OpenError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The journal or the checkpoint does not hold what was acknowledged. Nothing was changed.
-    #[error("{0}; the shard does not start, nothing was changed")]
+    #[error("{0}; the shard failed to start, nothing was changed")]
     Damaged(Corrupt),
     /// The ring goes on from a checkpoint that is missing.
     #[error("{file} is missing although the journal begins at commit {first_commit}")]
@@ -25,9 +25,9 @@ pub enum OpenError {
     /// Records are there, and the journal that knows which were acknowledged is not. Nothing
     /// was changed.
     #[error(
-        "{directory} is missing or empty although {found} holds records: without their journal \
-         nobody knows which of them were acknowledged; bring {directory} back, restore the whole \
-         data directory from a backup, or begin anew in an empty one; nothing was changed"
+        "{directory} is missing or empty although {found} holds records: without the journal it \
+         is unknown which of them were acknowledged; restore {directory}, restore the whole data \
+         directory from a backup, or start with an empty one; nothing was changed"
     )]
     JournalMissing {
         /// The directory that should hold a journal.
@@ -37,7 +37,7 @@ pub enum OpenError {
     },
     /// The number of shards has changed, but a log cannot be written back now (a full disk,
     /// damage).
-    #[error("{log} of shard {shard} cannot move; start with the old number of shards")]
+    #[error("failed to move {log} from shard {shard}; start with the previous number of shards")]
     Unmovable {
         /// Shard that has the log.
         shard: u32,
@@ -76,13 +76,13 @@ impl OpenError {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AppendError {
     /// Buffers or the journal are full: wait with `PartitionLog::wait_room` and try again.
-    #[error("the append buffers are full")]
+    #[error("the append buffers are full (backpressure)")]
     NoRoom,
     /// The device or its budget is full; acknowledged records are safe.
     #[error("the disk is full")]
     DiskFull,
     /// The journal or this log stopped after a failure of the disk.
-    #[error("the log is stopped: {0}")]
+    #[error("the log has failed: {0}")]
     Poisoned(DiskError),
     /// The log halted on damage.
     #[error("the log is halted: {0}")]
@@ -99,7 +99,7 @@ pub enum AppendError {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReadError {
     /// The offset is below the log's start or above its end.
-    #[error("offset {offset} is outside {start}..{end}")]
+    #[error("offset {offset} is out of range {start}..{end}")]
     OutOfRange {
         /// Offset asked for.
         offset: i64,

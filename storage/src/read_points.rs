@@ -1,6 +1,6 @@
 //! Read points: where in a segment's file a reader that goes on finds its next batch.
 //!
-//! What it is        the position behind each recent read, by log and offset, and the size of the
+//! What it is        the position after each recent read, by log and offset, and the size of the
 //!                   batch there if it was seen. Without it each read begins at an index entry,
 //!                   which names the batch before the one that is wanted.
 //! What it is not    a promise: a point may be gone at any time, then the index is asked.

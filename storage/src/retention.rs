@@ -5,11 +5,11 @@
 //! What it is not    the byte budget over all logs (`room`), nor the deleter: the partition log
 //!                   records the new log start offset first, then removes the files. No clock and
 //!                   no files here.
-//! Invariants        1. segments go oldest first, without a gap. 2. nothing at or behind the high
+//! Invariants        1. segments go oldest first, without a gap. 2. nothing at or above the high
 //!                   watermark goes. 3. nothing goes by time while the clock is not synchronised.
 //!                   4. held data (not yet mirrored) does not go. 5. a clock that is set makes
 //!                   nothing old: what was written before goes with what is written after.
-//! Source            Kafka 4.3 `UnifiedLog.deleteOldSegments`, `LogSegment.shouldRoll`; design §4.
+//! Source            Kafka 4.3 `UnifiedLog.deleteOldSegments`, `LogSegment.shouldRoll`.
 
 use kafka_lite::wall_clock::elapsed_ms;
 
@@ -42,7 +42,7 @@ pub struct LogFacts<'a> {
     pub closed: &'a [ClosedSegment],
     /// Base offset of the active segment (of the append buffer when there is none).
     pub active_base_offset: i64,
-    /// Bytes of the active segment and of the append buffer behind it.
+    /// Bytes of the active segment and of the append buffer after it.
     pub active_size_bytes: u64,
     /// The active segment alone, as if it were closed now; `None` when there is none.
     pub active: Option<ClosedSegment>,
@@ -130,14 +130,14 @@ fn is_expired(timestamp: i64, rules: &RetentionRules, clock: WallClock) -> bool 
     clock.is_synchronised && rules.retention_ms.is_some_and(is_over)
 }
 
-/// Whether a segment is known to be too young for `retention.ms`, and so keeps all behind it.
+/// Whether a segment is known to be too young for `retention.ms`, and so keeps all after it.
 pub fn is_retained(segment: &ClosedSegment, rules: &RetentionRules, clock: WallClock) -> bool {
     let is_young = |at| elapsed_ms(at, clock.now_ms).is_some() && !is_expired(at, rules, clock);
     segment.max_timestamp.is_some_and(is_young)
 }
 
 /// Oldest segments whose records are all older than `retention.ms`. A segment without timestamps,
-/// or with such of before the clock was set, goes only with the expired one behind it.
+/// or with such of before the clock was set, goes only with the expired one after it.
 fn count_expired(facts: &LogFacts<'_>, rules: &RetentionRules, clock: WallClock) -> usize {
     let mut count = 0;
     for (number, segment) in facts.closed.iter().enumerate() {

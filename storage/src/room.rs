@@ -4,10 +4,9 @@
 //!                   closed so that they can go.
 //! What it is not    retention by the topics' own rules (`retention`), nor the deleter.
 //! Invariants        1. of a log the oldest segments go first, without a gap, and nothing at or
-//!                   behind the high watermark. 2. what was not mirrored goes behind everything
+//!                   above the high watermark. 2. what was not mirrored goes after everything
 //!                   else, the least urgent first, and only where its mirror allows it. 3. an
-//!                   active segment goes behind the closed ones of its turn.
-//! Source            design §4 "Retention"; `edge-mirror-mqtt.md` §6, 4.
+//!                   active segment goes after the closed ones of its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -377,7 +376,7 @@ mod tests {
             delete: false,
             ..log(1, &old)
         };
-        // 450 bytes that stay, 250 that may go, and 40 behind the ends of segments.
+        // 450 bytes that stay, 250 that may go, and 40 after the ends of segments.
         let logs = [compacted, log(2, &segments)];
         let removed = |limit_bytes, refused_bytes_min, refused_bytes_max, ahead_bytes| {
             let wanted = RoomWanted {

@@ -5,7 +5,7 @@
 //! What it is not    a repair (peers) nor a scheduler: the owner calls it at its own pace.
 //! Invariants        1. a step reads little more than it was told. 2. damage is reported with file
 //!                   and position. 3. steps go by offsets, which outlive compaction and restarts.
-//! Source            design §4 "Scrub".
+//! Why               flash can corrupt data at rest, which no read would notice until it is needed.
 
 use kafka_lite::record_batch::field;
 
@@ -36,7 +36,7 @@ pub(crate) async fn scrub_step<D: Disk>(
     let mut window = reader.window(SCAN_WINDOW_BYTES);
     let (mut position, mut next_offset) = (start, 0);
     while let Some(header) = window.header_at(position, reader.end_position()).await? {
-        // Also of the batch behind the step: no CRC covers the offset at which the next one begins.
+        // Also of the batch after the step: no CRC covers the offset at which the next one begins.
         reader.check_offsets(position, &header, next_offset)?;
         let bytes = position - start;
         if bytes >= bytes_max.max(1) {
@@ -46,7 +46,7 @@ pub(crate) async fn scrub_step<D: Disk>(
         let crc_start = u64::from(position) + field::CRC_START as u64;
         let crc = crc_of_range(&mut window, crc_start, end).await?;
         if crc != Some(header.crc) {
-            let got = format!("{crc:08x?} (none is the end of the file)");
+            let got = format!("{crc:08x?} (None means end of file)");
             return Err(reader.corrupt(position, &format!("CRC {:#010x}", header.crc), got));
         }
         position = u32::try_from(end).unwrap_or(u32::MAX);

@@ -26,7 +26,7 @@ pub enum SideKind {
 pub struct SideEntry {
     /// Raft index of the entry, from 1.
     pub index: u64,
-    /// Offset of the first record behind it.
+    /// Offset of the first record after it.
     pub offset: i64,
     /// Term (leader epoch) of the entry.
     pub term: u32,
@@ -65,7 +65,7 @@ impl SideTable {
         &self.entries
     }
 
-    /// Adds an entry behind all others; `index` and `offset` are the log's next ones.
+    /// Adds an entry after all others; `index` and `offset` are the log's next ones.
     pub(crate) fn push(&mut self, entry: SideEntry) {
         debug_assert!(
             self.entries
@@ -96,7 +96,7 @@ impl SideTable {
         }
     }
 
-    /// Offset of the record at `index`; for a side entry the offset of the first record behind it.
+    /// Offset of the record at `index`; for a side entry the offset of the first record after it.
     pub fn offset_of_index(&self, index: u64) -> i64 {
         let before = self.entries.partition_point(|side| side.index < index);
         to_offset(

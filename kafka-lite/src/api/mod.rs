@@ -5,7 +5,7 @@
 //!                   ([`encode_response`], [`encode_request`]).
 //! What it is not    rules of the APIs; a decoded message is only well formed.
 //! Invariants        1. a response is decoded exactly: bytes left over are an error. A request may
-//!                   have bytes behind it, which are ignored as Kafka ignores them: librdkafka
+//!                   have bytes after it, which are ignored as Kafka ignores them: librdkafka
 //!                   sends Metadata 13 for no topics with an array count of the older form.
 //! Source            Apache Kafka 4.1 message schemas; the ranges are those of Kafka 4.x, less
 //!                   what is not implemented. KAFKA-18659: Produce is advertised from 0.
@@ -87,10 +87,10 @@ pub trait RequestMessage<'a>: Message<'a> {}
 /// A message from broker to client.
 pub trait ResponseMessage<'a>: Message<'a> {}
 
-/// Decodes the body of one message; see the invariants for bytes behind it.
+/// Decodes the body of one message; see the invariants for bytes after it.
 ///
 /// # Errors
-/// If the version is not accepted, the body is not well formed, or bytes are left over behind a
+/// If the version is not accepted, the body is not well formed, or bytes are left over after a
 /// response.
 pub fn decode_body<'a, M: Message<'a>>(version: i16, body: &'a [u8]) -> Result<M, DecodeError> {
     decode_body_within(version, body, usize::MAX)

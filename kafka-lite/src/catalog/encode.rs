@@ -28,16 +28,16 @@ const PREFIX_BYTES: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CatalogFormatError {
     /// Another kind of bytes.
-    #[error("not a catalog snapshot: wrong magic")]
+    #[error("corrupt catalog snapshot: wrong magic number")]
     Magic,
     /// Written by a later release.
-    #[error("catalog format version {got} is newer than this release knows")]
+    #[error("unsupported catalog format version {got}: written by a newer release")]
     Version {
         /// Version found.
         got: u16,
     },
     /// Not what was written.
-    #[error("catalog snapshot CRC is {got:#010x}, it says {expected:#010x}")]
+    #[error("corrupt catalog snapshot: CRC is {got:#010x}, expected {expected:#010x}")]
     Crc {
         /// CRC stored.
         expected: u32,
@@ -45,7 +45,7 @@ pub enum CatalogFormatError {
         got: u32,
     },
     /// The content does not decode.
-    #[error("catalog bytes are malformed: {reason}")]
+    #[error("corrupt catalog data: {reason}")]
     Malformed {
         /// What the decoder says.
         reason: String,
@@ -67,7 +67,9 @@ impl Command {
     /// [`CatalogFormatError::Version`] and [`CatalogFormatError::Malformed`]: the node must stop
     /// applying.
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogFormatError> {
-        let (version, body) = bytes.split_first().ok_or_else(|| malformed("no bytes"))?;
+        let (version, body) = bytes
+            .split_first()
+            .ok_or_else(|| malformed("empty input"))?;
         if *version != COMMAND_VERSION {
             return Err(CatalogFormatError::Version {
                 got: u16::from(*version),
@@ -181,7 +183,7 @@ impl Image {
                     .any(|partition| partition.replicas.is_empty());
             if is_known || is_empty {
                 return Err(malformed(
-                    "a topic stands twice or has no partition or replica",
+                    "duplicate topic, or a topic without partitions or replicas",
                 ));
             }
             view.partitions_count += topic.partitions.len();
@@ -209,14 +211,14 @@ fn whole<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, CatalogFormatError
     if rest.is_empty() {
         Ok(value)
     } else {
-        Err(malformed("bytes are left over"))
+        Err(malformed("trailing bytes"))
     }
 }
 
 fn split<const N: usize>(bytes: &[u8]) -> Result<([u8; N], &[u8]), CatalogFormatError> {
     let (first, rest) = bytes
         .split_first_chunk::<N>()
-        .ok_or_else(|| malformed("too short"))?;
+        .ok_or_else(|| malformed("truncated"))?;
     Ok((*first, rest))
 }
 

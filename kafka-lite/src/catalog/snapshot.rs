@@ -3,7 +3,7 @@
 //! What it is        an immutable picture after some command; cheap to copy and to keep.
 //! What it is not    the place where changes are decided.
 //! Invariants        1. `topics` and `names` hold the same topics.
-//! Source            design §3: "written by one shard; the others read published snapshots".
+//! Ownership         one shard writes the catalog; the others read published snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,7 +8,7 @@
 //!                   3. the load per shard is the number of replicas that live there.
 //!                   4. producer ids are never handed out twice.
 //!                   5. the bytes of configs are those of all topics; only plans are bounded.
-//! Source            design §5 "Controller".
+//! Ownership         only the controller changes the catalog, by applying committed commands.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -353,7 +353,7 @@ impl Catalog {
         let end = start
             .checked_add(limits::PRODUCER_ID_BLOCK_COUNT)
             .ok_or_else(|| {
-                CatalogFault::new(ErrorCode::UnknownServerError, "Producer ids are used up.")
+                CatalogFault::new(ErrorCode::UnknownServerError, "Producer ids are exhausted.")
             })?;
         self.change().next_producer_id = end;
         Ok(Applied::ProducerIds {
@@ -420,7 +420,7 @@ fn check_partitions(partitions: &[PartitionAssignment]) -> Result<(), CatalogFau
             .iter()
             .any(|partition| partition.replicas.is_empty())
     {
-        let message = "A topic needs a partition, and a partition a replica.";
+        let message = "A topic needs at least one partition, and a partition at least one replica.";
         return Err(CatalogFault::new(ErrorCode::InvalidPartitions, message));
     }
     Ok(())

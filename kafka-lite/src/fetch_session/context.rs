@@ -116,13 +116,13 @@ pub struct SessionResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FetchSessionFault {
     /// Never known, evicted, or closed: the client starts anew with a full fetch.
-    #[error("fetch session {session_id} is not known")]
+    #[error("fetch session {session_id} not found")]
     SessionIdNotFound {
         /// Id of the request.
         session_id: i32,
     },
     /// A request was lost, doubled or reordered.
-    #[error("fetch session {session_id} is at epoch {expected}, the request has {got}")]
+    #[error("invalid epoch {got} for fetch session {session_id}, expected {expected}")]
     InvalidSessionEpoch {
         /// Id of the request.
         session_id: i32,
@@ -132,7 +132,7 @@ pub enum FetchSessionFault {
         got: i32,
     },
     /// The session names topics one way, the request the other.
-    #[error("fetch session {session_id} names topics another way than the request")]
+    #[error("fetch session {session_id} and the request disagree on using topic ids")]
     TopicIdError {
         /// Id of the request.
         session_id: i32,

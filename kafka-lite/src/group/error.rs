@@ -12,7 +12,7 @@ use crate::error_code::ErrorCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub enum GroupError {
     /// The record could not be written for a reason that retrying does not cure.
-    #[error("the coordinator could not write the change")]
+    #[error("the coordinator failed to write the change")]
     UnknownServerError,
     /// The metadata string of a committed offset is longer than allowed.
     #[error("the metadata of the committed offset is too large")]
@@ -27,10 +27,10 @@ pub enum GroupError {
     #[error("this node does not coordinate the group")]
     NotCoordinator,
     /// The generation of the request is not the generation of the group.
-    #[error("the generation is not the current one")]
+    #[error("illegal group generation")]
     IllegalGeneration,
     /// The protocol type differs, or no protocol is supported by every member.
-    #[error("the protocols of the member do not fit the group")]
+    #[error("the member's protocols are inconsistent with the group's")]
     InconsistentGroupProtocol,
     /// The group id is empty or too long.
     #[error("the group id is not valid")]
@@ -45,7 +45,7 @@ pub enum GroupError {
     #[error("the group is rebalancing")]
     RebalanceInProgress,
     /// The commit does not fit the limits of this coordinator.
-    #[error("the committed offsets do not fit")]
+    #[error("the offset commit exceeds a size limit of the coordinator")]
     InvalidCommitOffsetSize,
     /// The operation needs an empty group.
     #[error("the group has members")]
@@ -54,16 +54,16 @@ pub enum GroupError {
     #[error("the group does not exist")]
     GroupIdNotFound,
     /// The member must join again with the member id that the reply carries (KIP-394).
-    #[error("the member must join with the id it is given")]
+    #[error("the member must rejoin with its assigned member id")]
     MemberIdRequired,
     /// The group, or this coordinator, takes no further member.
-    #[error("the group takes no further member")]
+    #[error("the group has reached its maximum size")]
     GroupMaxSizeReached,
     /// Another member with the same instance id has taken over (KIP-345).
     #[error("another member uses the instance id")]
     FencedInstanceId,
     /// A commit of the partition is on its way, and the request wants none that may still change.
-    #[error("the committed offset is about to change")]
+    #[error("an offset commit is pending")]
     UnstableOffsetCommit,
     /// A subscribed topic keeps its offsets.
     #[error("the group is subscribed to the topic")]
@@ -114,13 +114,13 @@ impl From<GroupError> for ErrorCode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum AppendError {
     /// The record batch is larger than the topic takes.
-    #[error("the records are larger than the topic takes")]
+    #[error("the records exceed max.message.bytes")]
     TooLarge,
     /// This node no longer leads the partition, or its log has failed.
-    #[error("the partition is no longer led here")]
+    #[error("this node is no longer the partition leader")]
     NotLeader,
     /// The append was not committed in time, or the disk is full; a retry may succeed.
-    #[error("the append was not committed")]
+    #[error("the append failed to commit")]
     Unavailable,
 }
 

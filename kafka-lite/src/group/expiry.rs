@@ -123,14 +123,14 @@ impl Group {
         if all && self.state == GroupState::Empty {
             // Only a group with a member or a pending change refuses, and neither is here.
             if self.begin_delete(context, None).is_err() {
-                debug_assert!(false, "an empty group refused to be deleted");
+                debug_assert!(false, "failed to delete an empty group");
             }
         } else {
             self.forget(context, expired);
         }
     }
 
-    /// Times of before the clock was set say nothing: retention begins at the first look behind it.
+    /// Times of before the clock was set say nothing: retention begins at the first look after it.
     fn begin_anew_after_setting(&mut self, now_ms: i64) {
         let is_unknown = |from_ms: &i64| elapsed_ms(*from_ms, now_ms).is_none();
         if self.state_timestamp_ms.as_ref().is_some_and(is_unknown) {

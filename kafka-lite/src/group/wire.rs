@@ -11,7 +11,7 @@ use thiserror::Error;
 
 /// A record of `__consumer_offsets` whose bytes do not fit its format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a record of __consumer_offsets does not fit its format at field {field}")]
+#[error("corrupt __consumer_offsets record: invalid field {field}")]
 pub struct RecordError {
     /// The field at which reading failed.
     pub field: &'static str,
@@ -158,7 +158,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Puts fields behind each other, with plain lengths.
+/// Puts fields after each other, with plain lengths.
 #[derive(Default)]
 pub(super) struct Writer {
     bytes: Vec<u8>,

@@ -44,7 +44,7 @@ fn encode_all<'a, T: Wire<'a>>(elements: &[T], encoder: &mut Encoder) -> Result<
 
 impl Encoder {
     /// Appends an array of which one element at a time is in memory. Long elements that are equal
-    /// behind their heads, as the configs of most topics are, share those bytes.
+    /// after their heads, as the configs of most topics are, share those bytes.
     pub(crate) fn put_each<'a, T: Wire<'a>>(
         &mut self,
         elements: impl ExactSizeIterator<Item = T>,

@@ -134,7 +134,7 @@ impl Encoder {
             LengthForm::Short => 2,
             LengthForm::Long => 4,
         });
-        let too_long = |_| EncodeError::new("longer than its length field can say");
+        let too_long = |_| EncodeError::new("too long for its length field");
         if self.flexible {
             let length = length.map_or(Ok(0), |length| u32::try_from(length.saturating_add(1)));
             self.put_unsigned_varint(length.map_err(too_long)?);

@@ -34,7 +34,7 @@ use crate::error::{DecodeError, EncodeError};
 
 /// A value that has a form on the wire.
 pub trait Wire<'a>: Sized {
-    /// Reads the value and moves the decoder behind it.
+    /// Reads the value and moves the decoder after it.
     ///
     /// # Errors
     /// If the bytes end early, or a length, count or tag is not what the version asks for.

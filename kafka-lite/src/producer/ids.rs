@@ -16,7 +16,7 @@ use crate::limits;
 
 /// No id is at hand: ask for a block and answer COORDINATOR_LOAD_IN_PROGRESS or wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("no producer id is at hand, the next block is on its way")]
+#[error("no producer id is available until the next block is allocated")]
 pub struct ProducerIdsExhausted;
 
 impl ProducerIdsExhausted {

@@ -29,16 +29,16 @@ pub struct ProducerSnapshot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SnapshotError {
     /// Another kind of file.
-    #[error("not a producer snapshot: wrong magic")]
+    #[error("corrupt producer snapshot: wrong magic number")]
     Magic,
     /// Written by a later release.
-    #[error("producer snapshot has version {got}, this release reads {VERSION}")]
+    #[error("unsupported producer snapshot version {got}; this release reads version {VERSION}")]
     Version {
         /// Version found.
         got: u16,
     },
     /// The bytes are not those that were written.
-    #[error("producer snapshot CRC is {got:#010x}, it says {expected:#010x}")]
+    #[error("corrupt producer snapshot: CRC is {got:#010x}, expected {expected:#010x}")]
     Crc {
         /// CRC stored.
         expected: u32,
@@ -46,7 +46,7 @@ pub enum SnapshotError {
         got: u32,
     },
     /// The CRC is right but the content is not a snapshot.
-    #[error("producer snapshot is malformed at {field}")]
+    #[error("corrupt producer snapshot: invalid {field}")]
     Malformed {
         /// Field that does not fit.
         field: &'static str,

@@ -41,7 +41,7 @@ impl Default for ProducerTableOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ProducerFault {
     /// The sequence does not follow the last one, or an epoch does not start at 0.
-    #[error("producer {producer_id}: sequence {got} does not follow {last}")]
+    #[error("producer {producer_id}: out of order sequence {got}, the last one was {last}")]
     OutOfOrderSequence {
         /// Producer id.
         producer_id: i64,

@@ -1,4 +1,4 @@
-//! Tests of producer state: the rules of §4 of the protocol notes, one test each.
+//! Tests of producer state: Kafka's rules for sequences and epochs, one test each.
 
 use super::*;
 use crate::limits;

@@ -57,7 +57,7 @@ impl Default for BatchOptions {
 #[derive(Debug, Error)]
 pub enum BuildError {
     /// The batch, a record or a field is larger than the format can say.
-    #[error("record batch is larger than its format can say")]
+    #[error("record batch exceeds the maximum size of the format")]
     TooLarge,
     /// An offset delta does not rise.
     #[error("offset delta {got} does not follow {last}")]
@@ -68,7 +68,7 @@ pub enum BuildError {
         last: i32,
     },
     /// The codec failed.
-    #[error("compressing records failed: {0}")]
+    #[error("failed to compress records: {0}")]
     Compress(#[from] io::Error),
     /// The header of a batch to rewrite is wrong.
     #[error(transparent)]

@@ -171,7 +171,7 @@ pub enum ProduceFault {
     #[error("zstd needs Produce version 7 or later")]
     ZstdTooEarly,
     /// Larger than `max.message.bytes`.
-    #[error("record batch has {got_bytes} bytes, max.message.bytes is {max_bytes}")]
+    #[error("record batch is too large: {got_bytes} bytes, max.message.bytes is {max_bytes}")]
     TooLarge {
         /// Size of the batch.
         got_bytes: usize,
@@ -182,14 +182,14 @@ pub enum ProduceFault {
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// A header field breaks a rule.
-    #[error("record batch header: {reason}")]
+    #[error("invalid record batch header: {reason}")]
     Header {
         /// The rule.
         reason: &'static str,
     },
     /// Transactions are not served: nobody is authorized to write in one, and a reader of
     /// committed records could not tell.
-    #[error("record batch is part of a transaction, and transactions are not served")]
+    #[error("record batch is transactional, and transactions are not supported")]
     Transactional,
     /// The client set LogAppendTime.
     #[error("record batch has timestamp type LogAppendTime, which only the broker may set")]
@@ -354,7 +354,7 @@ fn check_header(
     let count = usize::try_from(header.records_count).unwrap_or(usize::MAX);
     if count.saturating_mul(RECORD_BYTES_MIN) > payload_bytes {
         return Err(ProduceFault::Header {
-            reason: "record count does not fit into the batch",
+            reason: "record count is too large for the batch size",
         });
     }
     Ok(())
@@ -409,7 +409,7 @@ fn walk(batch: &BatchView<'_>, rules: &AppendRules) -> Result<i64, ProduceFault>
     }
     if !records.rest().is_empty() {
         return Err(ProduceFault::Header {
-            reason: "bytes follow the last record",
+            reason: "trailing bytes after the last record",
         });
     }
     keep_one_kind(&mut faults);

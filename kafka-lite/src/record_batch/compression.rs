@@ -87,7 +87,7 @@ pub(super) fn check_start(codec: Compression, input: &[u8]) -> Result<(), Decomp
     };
     match input.starts_with(start) {
         true => Ok(()),
-        false => Err(damaged(codec, "it does not begin as the format does")),
+        false => Err(damaged(codec, "wrong magic number")),
     }
 }
 
@@ -110,7 +110,10 @@ impl Default for DecompressLimits {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecompressError {
     /// More would come out than allowed.
-    #[error("{codec} data of {input_bytes} bytes grows beyond {output_bytes_max} bytes")]
+    #[error(
+        "{codec} data of {input_bytes} bytes exceeds the decompression limit of \
+         {output_bytes_max} bytes"
+    )]
     TooLarge {
         /// Codec name.
         codec: &'static str,
@@ -120,7 +123,7 @@ pub enum DecompressError {
         output_bytes_max: usize,
     },
     /// The codec does not accept the bytes.
-    #[error("{codec} data is damaged: {reason}")]
+    #[error("{codec} data is corrupt: {reason}")]
     Damaged {
         /// Codec name.
         codec: &'static str,
@@ -237,15 +240,15 @@ fn decompress_snappy(
     }
     let mut rest = input
         .get(XERIAL_HEADER_BYTES..)
-        .ok_or_else(|| damaged(codec, "xerial header is cut"))?;
+        .ok_or_else(|| damaged(codec, "truncated xerial header"))?;
     while !rest.is_empty() {
         let (length, after) = rest
             .split_first_chunk::<4>()
-            .ok_or_else(|| damaged(codec, "xerial block length is cut"))?;
+            .ok_or_else(|| damaged(codec, "truncated xerial block length"))?;
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         let (block, after) = after
             .split_at_checked(length)
-            .ok_or_else(|| damaged(codec, "xerial block is cut"))?;
+            .ok_or_else(|| damaged(codec, "truncated xerial block"))?;
         append_snappy_block(block, input.len(), output_bytes_max, output)?;
         rest = after;
     }
@@ -262,7 +265,7 @@ fn append_snappy_block(
     let codec = Compression::Snappy;
     let claimed = snap::raw::decompress_len(block).map_err(|error| damaged(codec, error))?;
     if claimed > block.len().saturating_mul(SNAPPY_EXPANSION_MAX) {
-        return Err(damaged(codec, "claims more than the format can hold"));
+        return Err(damaged(codec, "impossible uncompressed length"));
     }
     let start = output.len();
     let end = start.saturating_add(claimed);
@@ -303,7 +306,7 @@ fn decompress_zstd(
 ) -> Result<(), DecompressError> {
     let codec = Compression::Zstd;
     let mut context = zstd::zstd_safe::DCtx::try_create()
-        .ok_or_else(|| damaged(codec, "no memory for a decompression context"))?;
+        .ok_or_else(|| damaged(codec, "failed to allocate a decompression context"))?;
     let mut capacity = first_zstd_capacity(input).min(output_bytes_max);
     loop {
         output.clear();

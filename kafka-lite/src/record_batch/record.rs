@@ -15,7 +15,7 @@ use super::varint::{take_varint, take_varlong};
 
 /// Why a record does not parse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("record {record_number} of the batch does not parse: {field}")]
+#[error("record {record_number} of the batch is corrupt: invalid {field}")]
 pub struct RecordError {
     /// Number of the record in the batch, from 0.
     pub record_number: i32,

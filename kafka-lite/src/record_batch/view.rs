@@ -15,7 +15,7 @@ use super::record::{RecordError, Records};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BatchError {
     /// Fewer bytes than the header, or than the batch that it announces.
-    #[error("record batch is cut: {needed_bytes} bytes needed, {got_bytes} present")]
+    #[error("record batch is truncated: {needed_bytes} bytes needed, {got_bytes} present")]
     Truncated {
         /// Bytes the batch or its header needs.
         needed_bytes: usize,
@@ -29,19 +29,19 @@ pub enum BatchError {
         got: i8,
     },
     /// A length field below the header size.
-    #[error("record batch length field {got} is smaller than a batch header")]
+    #[error("corrupt record batch: length field {got} is smaller than a batch header")]
     BatchLength {
         /// Field found.
         got: i32,
     },
     /// A codec number that does not exist.
-    #[error("record batch names compression codec {id}, known are 0 to 4")]
+    #[error("record batch has unknown compression codec {id}; valid are 0 to 4")]
     Codec {
         /// Number found.
         id: i16,
     },
     /// The content is not what was written.
-    #[error("record batch CRC is {got:#010x}, its header says {expected:#010x}")]
+    #[error("corrupt record batch: CRC is {got:#010x}, expected {expected:#010x}")]
     Crc {
         /// CRC in the header.
         expected: u32,

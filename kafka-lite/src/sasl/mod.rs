@@ -41,7 +41,7 @@ pub struct Credentials {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SaslError {
     /// The server's token is not what the mechanism says.
-    #[error("the server's answer is not {mechanism}: {what}")]
+    #[error("invalid {mechanism} response from the server: {what}")]
     Malformed {
         /// The mechanism.
         mechanism: &'static str,
@@ -49,13 +49,13 @@ pub enum SaslError {
         what: &'static str,
     },
     /// The server refused, in its own words.
-    #[error("refused: {reason}")]
+    #[error("authentication failed: {reason}")]
     Refused {
         /// Its words.
         reason: String,
     },
     /// The server does not know the password itself.
-    #[error("the server could not prove that it knows the password")]
+    #[error("invalid server signature: the server could not prove that it knows the password")]
     FalseServer,
 }
 
@@ -103,10 +103,10 @@ impl Credentials {
     pub fn new(mechanism: Mechanism, username: &str, password: &str) -> Result<Self, &'static str> {
         let is_usable = |text: &str| !text.is_empty() && !text.contains('\0');
         if !is_usable(username) {
-            return Err("the user name is empty or holds a NUL");
+            return Err("the user name is empty or contains a NUL");
         }
         if !is_usable(password) {
-            return Err("the password is empty or holds a NUL");
+            return Err("the password is empty or contains a NUL");
         }
         Ok(Self {
             mechanism,
@@ -181,7 +181,7 @@ impl Exchange {
         token: &[u8],
     ) -> Result<Option<Vec<u8>>, SaslError> {
         match &mut self.state {
-            // What a server may say behind a good password is nothing.
+            // What a server may say after a good password is nothing.
             State::Plain(_) => Ok(None),
             State::Scram(scram) => scram.respond(&mut salted.0, token),
         }

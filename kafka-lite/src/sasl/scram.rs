@@ -58,7 +58,7 @@ impl Scram {
         if token.len() > SCRAM_TOKEN_BYTES_MAX {
             return Err(self.malformed("it is too long"));
         }
-        let text = std::str::from_utf8(token).map_err(|_| self.malformed("it is no text"))?;
+        let text = std::str::from_utf8(token).map_err(|_| self.malformed("it is not UTF-8"))?;
         if let Some(reason) = attribute(text, 'e') {
             let reason = reason.to_owned();
             return Err(SaslError::Refused { reason });
@@ -76,14 +76,14 @@ impl Scram {
         let salt = attribute(challenge, 's').ok_or_else(|| missing(self))?;
         let iterations = attribute(challenge, 'i').ok_or_else(|| missing(self))?;
         if !nonce.starts_with(&self.nonce) || nonce.len() == self.nonce.len() {
-            return Err(self.malformed("the nonce is not ours with the server's behind it"));
+            return Err(self.malformed("the nonce does not extend the client nonce"));
         }
         let salt = BASE64.decode(salt);
-        let salt = salt.map_err(|_| self.malformed("the salt is no base64"))?;
+        let salt = salt.map_err(|_| self.malformed("the salt is not base64"))?;
         let iterations: Option<u32> = iterations.parse().ok();
         let iterations = iterations.filter(|count| SCRAM_ITERATIONS.contains(count));
         let iterations =
-            iterations.ok_or_else(|| self.malformed("the number of iterations is not sensible"))?;
+            iterations.ok_or_else(|| self.malformed("the iteration count is out of range"))?;
         let key = self.salted(kept, salt, iterations);
         let without_proof = format!("{CHANNEL_BINDING},r={nonce}");
         let message = format!("{},{challenge},{without_proof}", self.first_bare);
@@ -105,7 +105,7 @@ impl Scram {
         let signature = attribute(text, 'v');
         let signature = signature.ok_or_else(|| self.malformed("the signature is missing"))?;
         let signature = BASE64.decode(signature);
-        let signature = signature.map_err(|_| self.malformed("the signature is no base64"))?;
+        let signature = signature.map_err(|_| self.malformed("the signature is not base64"))?;
         let is_right: bool = signature.ct_eq(expected).into();
         is_right.then_some(()).ok_or(SaslError::FalseServer)
     }

@@ -196,6 +196,6 @@ fn check_replica_list(value: &str) -> Result<(), String> {
     if value.trim() == "*" || words_of(value).all(is_pair) {
         Ok(())
     } else {
-        Err("value must be *, or partition:broker with commas between".to_owned())
+        Err("value must be * or a comma-separated list of partition:broker".to_owned())
     }
 }

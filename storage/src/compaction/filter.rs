@@ -2,7 +2,7 @@
 //!
 //! What it is        the rules of one round for one batch at a time, in the order of the log.
 //! Invariants        1. a batch that stays whole stays byte for byte.
-//!                   2. a batch that cannot be read stays, and no tombstone behind it goes: it may
+//!                   2. a batch that cannot be read stays, and no tombstone after it goes: it may
 //!                   hold an older value of that key.
 //! Source            Kafka 4.3 `Cleaner.shouldRetainRecord`, `MemoryRecords.filterTo`.
 

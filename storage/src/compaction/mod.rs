@@ -5,7 +5,7 @@
 //!                   ([`recover_interrupted`]).
 //! What it is not    retention, nor a scheduler: the owner chooses the log, the time and the pace.
 //! Invariants        1. offsets never change: base offset and last offset delta of a batch survive.
-//!                   2. nothing at or behind the round's end offset changes.
+//!                   2. nothing at or above the round's end offset changes.
 //!                   3. a tombstone goes only after its delete horizon, which is set in the round
 //!                   that removed every older value of its key.
 //!                   4. groups are replaced oldest first, each by one durable rename.

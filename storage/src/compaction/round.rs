@@ -261,7 +261,7 @@ impl<D: Disk> Group<'_, D> {
             // A leftover would be removed at the next start; now is better, but not needed.
             let path = file_path(self.directory, first.base_offset, FileKind::Cleaned);
             if let Err(error) = self.store.disk().remove(&path).await {
-                tracing::debug!(%error, "no output of the interrupted compaction to remove");
+                tracing::debug!(%error, "interrupted compaction left no output to remove");
             }
         }
         result

@@ -50,7 +50,7 @@ impl<'a, D: Disk> BatchStream<'a, D> {
             let view = BatchView::new(&batch);
             let checked = view.and_then(|view| view.check_crc().map(|()| *view.header()));
             let header = checked.map_err(|error| {
-                let expected = "a record batch with a right CRC";
+                let expected = "a record batch with a valid CRC";
                 self.reader.corrupt(position, expected, error.to_string())
             })?;
             // Offsets lie outside the CRC: a wrong one must not be copied for ever.

@@ -3,12 +3,12 @@
 //! What it is        the protocol, forwards and from whatever a crash left:
 //!                   1. `X.log.cleaned` is written and synced. A crash before 2: it is removed.
 //!                   2. rename to `X.log.swap`: from here on the output is the truth.
-//!                   3. index files, then logs, of the sources behind X are removed; then X's
+//!                   3. index files, then logs, of the sources after X are removed; then X's
 //!                   index.
 //!                   4. rename to `X.log` over the first source.
 //!                   5. index files are written (or rebuilt at the next start).
-//!                   After a crash behind 2, steps 3 and 4 are done again: the sources are the logs
-//!                   whose base offset is behind X and before the end of the output. A source of
+//!                   After a crash after 2, steps 3 and 4 are done again: the sources are the logs
+//!                   whose base offset is above X and before the end of the output. A source of
 //!                   which nothing stayed may survive; it holds only what a later round removes.
 //! Invariants        1. sources go before the last rename, so no offset is ever in two logs.
 //!                   2. each step is durable before the next (the disk promises it).
@@ -126,7 +126,10 @@ pub(crate) async fn switch<D: Disk, C: Clock>(
     store.budget().give_back(before);
     store.budget().adopt(u64::from(output.size_bytes));
     if let Err(error) = write_index_files(disk, directory, &cleaned.index).await {
-        tracing::warn!(%error, directory = &**directory, base, "index not written, it is rebuilt later");
+        tracing::warn!(
+            %error, directory = &**directory, base,
+            "failed to write index; it will be rebuilt"
+        );
     }
     Ok(true)
 }
@@ -193,7 +196,7 @@ async fn finish_swap<D: Disk>(
     let size = u32::try_from(length).map_err(|_| DiskError::Io {
         operation: "recover",
         path: swap_path.clone(),
-        reason: format!("{length} bytes are more than a segment has"),
+        reason: format!("{length} bytes exceed the maximum segment size"),
     })?;
     let end = note_all_batches(store, directory, base, FileKind::Swap, size).await?;
     for source in logs

@@ -88,8 +88,8 @@ async fn read_checkpoint<D: Disk>(
             Some(log) => Err(OpenError::Damaged(Corrupt {
                 file: checkpoint_path(&directory),
                 position: 0,
-                expected: format!("offsets and terms of {} that fit together", log.name),
-                got: "some that do not".to_owned(),
+                expected: format!("consistent offsets and terms for {}", log.name),
+                got: "inconsistent ones".to_owned(),
             })),
         },
         None => Ok(None),
@@ -286,7 +286,7 @@ fn build_log<D: Disk, C: Clock>(
     }
     let seen_end = replayed.seen_end.max(found.producers.known_end());
     state.producers = found.producers.finish(state.log_end_offset);
-    // A damaged log keeps those behind its end as well, for the day when its files are back.
+    // A damaged log keeps those after its end as well, for the day when its files are back.
     state.lasting_side = damage.is_some().then(|| state.side.clone());
     state.switch_end = replayed.compacted_end.filter(|_| damage.is_some());
     cut_side_entries(&mut state);
@@ -303,7 +303,10 @@ fn build_log<D: Disk, C: Clock>(
     state.durable.set_released(last_index);
     match &damage {
         Some(damage) => {
-            tracing::error!(topic = %name, partition = key.partition, %damage, "log halted");
+            tracing::error!(
+                topic = %name, partition = key.partition, %damage,
+                "log is corrupt; partition halted"
+            );
             state.failure = Some(AppendError::Halted(damage.clone()));
         }
         None if was_cut || state.log_end_offset < seen_end => record_cut(shared, slot, &state),
@@ -345,7 +348,7 @@ fn replay_producers<D: Disk, C: Clock>(
         OpenError::Damaged(Corrupt {
             file: checkpoint_path(&shared.options.journal_directory()),
             position: 0,
-            expected: format!("the producers of {}", replayed.checkpoint.name),
+            expected: format!("a valid producer snapshot for {}", replayed.checkpoint.name),
             got: error.to_string(),
         })
     })
@@ -361,7 +364,7 @@ fn take_candidates<D: Disk>(
     for (base_offset, candidate) in candidates {
         let header = candidate.header;
         let term = u32::try_from(header.partition_leader_epoch).unwrap_or(0);
-        // A copy of what the segments have, a batch behind a gap, or one whose term start is lost.
+        // A copy of what the segments have, a batch after a gap, or one whose term start is lost.
         let follows = header.base_offset == state.log_end_offset
             && state
                 .side
@@ -407,11 +410,11 @@ fn missing_below_mark<D: Disk>(state: &LogState<D>, directory: &str) -> Option<C
         file: directory.to_owned(),
         position: u64::from(state.segments_end_position),
         expected: format!("records up to offset {}", state.marked_end_offset),
-        got: format!("an end at offset {}", state.log_end_offset),
+        got: format!("log end offset {}", state.log_end_offset),
     })
 }
 
-/// Side entries behind the end lost the records before them.
+/// Side entries after the end lost the records before them.
 fn cut_side_entries<D: Disk>(state: &mut LogState<D>) {
     let end = state.log_end_offset;
     let behind = state.side.entries().iter().find(|side| side.offset > end);

@@ -81,7 +81,7 @@ pub async fn prepare_shards<D: Disk, C: Clock>(
     let Some(old_shards) = old_shards else {
         return write_layout(disk, shards).await;
     };
-    tracing::info!(old_shards, shards, "logs move to other shards");
+    tracing::info!(old_shards, shards, "moving logs to other shards");
     let mut old = Vec::new();
     for shard in 0..old_shards {
         let options = Options {
@@ -263,7 +263,7 @@ async fn remove_journal<D: Disk>(disk: &D, directory: &str) -> Result<(), OpenEr
         if ring.as_ref() == Some(&path) || path == checkpoint_path(directory) {
             disk.remove(&path).await?;
         } else {
-            tracing::warn!(path, "a file that is not ours stays");
+            tracing::warn!(path, "ignoring unknown file");
         }
     }
     Ok(())
@@ -300,6 +300,6 @@ impl LogEvents for Deaf {
     fn handle_hard_state_persisted(&self, _slot: u32, _term: u32, _vote: Option<i32>) {}
 
     fn handle_failed(&self, slot: u32, error: &AppendError) {
-        tracing::error!(slot, %error, "a log failed while shards were settled");
+        tracing::error!(slot, %error, "log failed while logs were moved between shards");
     }
 }

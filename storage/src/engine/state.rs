@@ -242,7 +242,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let now = self.clock.now();
         let is_new = self.shortages.begin(shortage, now);
         if self.shortages.take_telling(now) {
-            tracing::warn!("{shortage}; appends are refused until there is room");
+            tracing::warn!("{shortage}; appends are refused until space is available");
         }
         is_new
     }
@@ -251,7 +251,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     pub(crate) fn end_shortage(&self) -> bool {
         let (had, was_told) = self.shortages.end();
         if was_told {
-            tracing::info!("there is room again; appends are taken");
+            tracing::info!("space is available again; accepting appends");
         }
         had
     }
@@ -418,7 +418,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// Stops a log on damage: what is good stays readable.
     pub(crate) fn halt_log(&self, log: &Log<D>, damage: Corrupt) {
         if log.state.borrow().failure.is_none() {
-            tracing::error!(topic = %log.name, partition = log.key.partition, %damage, "log halted");
+            tracing::error!(
+                topic = %log.name, partition = log.key.partition, %damage,
+                "log is corrupt; partition halted"
+            );
         }
         self.fail_log(log, AppendError::Halted(damage));
     }
@@ -450,7 +453,7 @@ impl<D: Disk, C: Clock> CommitSink for EngineState<D, C> {
     }
 
     fn handle_poisoned(&self, error: &DiskError) {
-        tracing::error!(%error, "the journal failed; nothing more is acknowledged");
+        tracing::error!(%error, "journal failed; no further appends are acknowledged");
         self.early.wake();
         self.write_queue_changed.notify();
         self.write_back.notify();

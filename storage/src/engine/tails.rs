@@ -2,11 +2,11 @@
 //!
 //! What it is        opens lazily what nobody wrote to; scans the tails of what the journal
 //!                   mentions.
-//! What it is not    it does not know the journal's batches; `recovery.rs` adds them behind the
+//! What it is not    it does not know the journal's batches; `recovery.rs` adds them after the
 //!                   end.
 //! Invariants        1. only batches with a right CRC that follow without gap, and whose term start
 //!                   is known, count. 2. files are removed only when they lie wholly below the log
-//!                   start or behind a recorded cut.
+//!                   start or after a recorded cut.
 //! Source            docs/formats/journal.md "Recovery".
 
 use std::rc::Rc;
@@ -35,7 +35,7 @@ pub(crate) struct FoundSegments<D: Disk> {
     /// Offset and position up to which the active segment is durable, when the rest may not be: all
     /// of that rest is in the journal too.
     pub(crate) durable: Option<(i64, u32)>,
-    /// Bytes behind what the checkpoint knows: the next start reads them again.
+    /// Bytes after what the checkpoint knows: the next start reads them again.
     pub(crate) scanned_bytes: u64,
     /// Batches were given up.
     pub(crate) was_cut: bool,
@@ -80,8 +80,8 @@ pub(crate) async fn recover_segments<D: Disk>(
             tails.found.damage = Some(Corrupt {
                 file,
                 position: 0,
-                expected: "a segment that opens".to_owned(),
-                got: "a refusal".to_owned(),
+                expected: "a readable segment".to_owned(),
+                got: "a segment that failed to open".to_owned(),
             });
         }
     }
@@ -199,7 +199,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             {
                 continue;
             }
-            // Below the log start, or behind a cut that the journal has: its removal had been
+            // Below the log start, or after a cut that the journal has: its removal had been
             // decided.
             let below_start = next_base.is_some_and(|next| next <= start);
             let behind_cut = self.replayed.open_cut.is_some_and(|cut| base_offset >= cut);
@@ -327,7 +327,7 @@ impl<'a, D: Disk> Tails<'a, D> {
         }
     }
 
-    /// Takes the batches behind what is known, up to the first that was cut or is of a term that
+    /// Takes the batches after what is known, up to the first that was cut or is of a term that
     /// nobody knows; says whether the journal has all that were found.
     async fn take_tail(
         &mut self,

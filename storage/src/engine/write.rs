@@ -6,7 +6,7 @@
 //! Invariants        1. one writer per log (the log's gate). 2. no batch is written before the side
 //!                   entries in front of it are durable in the journal. 3. batches go in offset
 //!                   order. 4. a segment is created when the journal durably mentions its log.
-//! Source            design §4 "Large appends skip the journal", "Partition log".
+//! Why               large appends skip the journal, so that their bytes are written only once.
 
 use std::rc::Rc;
 
@@ -184,8 +184,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 return Err(SegmentError::Corrupt(Corrupt {
                     file: format!("{directory}/{}", entry.name),
                     position: 0,
-                    expected: "no segment of a log that was just created".to_owned(),
-                    got: format!("{} bytes that no checkpoint knows", entry.length_bytes),
+                    expected: "no segment in a newly created log".to_owned(),
+                    got: format!("{} bytes that are in no checkpoint", entry.length_bytes),
                 }));
             }
         }
@@ -356,10 +356,13 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             | SegmentError::Refused { file, .. } => AppendError::Poisoned(DiskError::Io {
                 operation: "append",
                 path: file,
-                reason: "the segment refuses appends".to_owned(),
+                reason: "the segment rejected the append".to_owned(),
             }),
         };
-        tracing::error!(topic = %log.name, partition = log.key.partition, %failure, "log stopped");
+        tracing::error!(
+            topic = %log.name, partition = log.key.partition, %failure,
+            "log failed and accepts no more appends"
+        );
         self.fail_log(log, failure);
         false
     }

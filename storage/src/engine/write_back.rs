@@ -7,7 +7,7 @@
 //! What it is not    on the way of any acknowledgement.
 //! Invariants        1. a ring file is freed only after a durable checkpoint that does not need it.
 //!                   2. a log with a large append under way is mentioned by what is replayed.
-//! Source            design §4 "Partition log"; docs/formats/checkpoint.md.
+//! Source            docs/formats/checkpoint.md.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -336,12 +336,16 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             return;
         }
         if let Err(error) = self.checkpoint(false).await {
-            tracing::warn!(topic = %log.name, %error, "a crash now would forget idempotent producers");
+            tracing::warn!(
+                topic = %log.name, %error,
+                "failed to checkpoint producer state; a crash now would lose idempotent producer \
+                 sequences"
+            );
         }
     }
 
     /// Mentions again, in a commit that the checkpoint leaves to the replay, every log that has a
-    /// large append under way: it may be acknowledged behind the checkpoint without another entry.
+    /// large append under way: it may be acknowledged after the checkpoint without another entry.
     /// A mark that is late enough stays: a full disk lets no checkpoint pass, however often.
     fn mark_large_appends(&self) {
         let oldest = self.dirty.borrow().first().map(|(commit, _)| *commit);
@@ -434,7 +438,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 return;
             }
             if let Err(error) = self.settle_log(log).await {
-                tracing::warn!(topic = %log.name, %error, "a segment keeps its preallocated rest");
+                tracing::warn!(
+                    topic = %log.name, %error,
+                    "failed to release a segment's preallocated space"
+                );
             }
         });
         run_all(settles, self.options.segment_writers).await;

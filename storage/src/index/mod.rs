@@ -83,7 +83,7 @@ impl SegmentIndex {
         }
     }
 
-    /// Forgets everything at `position` and behind.
+    /// Forgets everything at `position` and after.
     ///
     /// The largest timestamp falls back to the last entry that is left, so the owner notes the
     /// batches after that entry again.
@@ -95,7 +95,7 @@ impl SegmentIndex {
         self.bytes_since_entry = 0;
     }
 
-    /// Takes the entries of an index that covers the bytes behind this one's.
+    /// Takes the entries of an index that covers the bytes after this one's.
     pub(crate) fn extend(&mut self, later: &Self) {
         for entry in later.offsets.entries() {
             self.offsets.push(*entry);
@@ -130,7 +130,7 @@ impl SegmentIndex {
         self.times.lookup(timestamp)
     }
 
-    /// Takes over a rebuilt index of the bytes before `end_position`; entries behind stay.
+    /// Takes over a rebuilt index of the bytes before `end_position`; later entries stay.
     pub(crate) fn replace_before(&mut self, end_position: u32, mut rebuilt: Self) {
         let mut later = self.clone();
         let first_kept = later.offsets.keep_from(end_position);

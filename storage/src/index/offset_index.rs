@@ -90,7 +90,7 @@ impl OffsetIndex {
     }
 
     /// Reads entries up to the first that does not rise (zeros of a preallocated index, damage) or
-    /// that lies at or behind `end_position`, at most [`INDEX_ENTRIES_MAX`]. Never fails: fewer
+    /// that lies at or after `end_position`, at most [`INDEX_ENTRIES_MAX`]. Never fails: fewer
     /// entries mean a longer walk.
     pub(crate) fn decode(bytes: &[u8], end_position: u32) -> Self {
         let mut index = Self::default();

@@ -31,7 +31,7 @@ pub(super) fn apply_mask(entries: &mut [u8], mask: u32) {
     }
 }
 
-/// The first bytes of each block of a commit behind the one that its header is in.
+/// The first bytes of each block of a commit after the one that its header is in.
 fn block_starts(entries: &mut [u8]) -> impl Iterator<Item = &mut [u8; 4]> {
     let others = entries.get_mut(BLOCK_BYTES_MINIMUM - COMMIT_HEADER_BYTES..);
     let blocks = others.unwrap_or_default().chunks_mut(BLOCK_BYTES_MINIMUM);

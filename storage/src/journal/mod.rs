@@ -8,7 +8,7 @@
 //!                   numbers.
 //!                   2. after a failed write nothing more is released (the journal is poisoned).
 //!                   3. entries of one commit keep the order in which they were added.
-//! Source            design §4 "Journal"; docs/formats/journal.md.
+//! Source            docs/formats/journal.md.
 //! Reading order     `commit.rs` (forming), `writer.rs`, `release.rs`, `ring_keeper.rs`; then
 //!                   `format.rs`, `mask.rs`, `ring.rs`, `scan.rs`.
 
@@ -250,6 +250,6 @@ impl<F> State<F> {
 
 /// Bytes of the longest commit with its padding.
 pub(crate) fn commit_capacity(shape: &JournalShape) -> usize {
-    // The padding of the last block must fit behind the longest commit.
+    // The padding of the last block must fit after the longest commit.
     (shape.commit_bytes + shape.block_bytes) as usize
 }

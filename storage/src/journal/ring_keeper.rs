@@ -28,7 +28,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 Ok(false) => self.ring_changed.after(seen).await,
                 Err(error @ DiskError::Full { .. }) => {
                     if self.take_growth_telling() {
-                        tracing::warn!(%error, "the journal's ring cannot grow");
+                        tracing::warn!(%error, "failed to grow the journal");
                     }
                     self.set_growth_refused(true);
                     self.ring_changed.after(seen).await;

@@ -86,7 +86,7 @@ pub(crate) async fn scan_ring<D: Disk>(
     loop {
         match scan.read_commit(&mut cursor, apply).await? {
             Found::Commit => {}
-            Found::Rejected => return Err(scan.damaged(&cursor, "entries that decode")),
+            Found::Rejected => return Err(scan.damaged(&cursor, "valid entries")),
             Found::Nothing => {
                 if !scan.go_to_next_file(&mut cursor).await? {
                     break;
@@ -340,7 +340,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
         Ok(false)
     }
 
-    /// Whether a sound commit behind the end of the chain says that the next one had been
+    /// Whether a sound commit after the end of the chain says that the next one had been
     /// acknowledged.
     async fn is_acknowledged(&mut self, cursor: &Cursor) -> Result<bool, DiskError> {
         for place in 0..self.files.len() {
@@ -393,7 +393,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
             file: ring_path(self.directory, index),
             position: cursor.position,
             expected: expected.to_owned(),
-            got: "bytes that make no such commit".to_owned(),
+            got: "corrupt or missing data".to_owned(),
         })
     }
 }

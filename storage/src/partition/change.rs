@@ -174,7 +174,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 }
                 continue;
             };
-            // An empty one may stay where the log will end, and not behind that.
+            // An empty one may stay where the log will end, and not after that.
             let is_behind = active.base_offset() > end_offset
                 || active.base_offset() == end_offset && active.end_position() > 0;
             if is_behind {
@@ -311,7 +311,7 @@ pub(crate) async fn remove_log_files<D: Disk>(disk: &D, directory: &str) -> Resu
     let mut foreign = 0_usize;
     for entry in disk.list(directory).await? {
         if parse_file_name(&entry.name).is_none() || entry.is_directory {
-            tracing::warn!(directory, name = %entry.name, "a file that is not ours stays");
+            tracing::warn!(directory, name = %entry.name, "ignoring unknown file");
             foreign += 1;
             continue;
         }

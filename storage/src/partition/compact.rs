@@ -109,7 +109,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 fn halfway(error: &SegmentError) -> AppendError {
     AppendError::Poisoned(DiskError::Io {
         operation: "replace segments",
-        path: "by compacted ones".to_owned(),
+        path: "with compacted ones".to_owned(),
         reason: error.to_string(),
     })
 }

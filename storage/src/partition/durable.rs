@@ -3,7 +3,7 @@
 //! What it is        a queue of index ranges that wait for a journal commit or for a segment write.
 //! Invariants        1. ranges are dense and rise. 2. what is released is a prefix. 3. a range that
 //!                   is not early is released when it and everything before it is done.
-//! Source            design §4 "durable up to"; Raft's persist acknowledgement carries the term.
+//! Source            Raft's persist acknowledgement, which carries the term with the index.
 
 use std::collections::VecDeque;
 
@@ -36,13 +36,13 @@ pub(crate) struct DurableUpTo {
 }
 
 impl DurableUpTo {
-    /// Adds the entries up to `last_index` behind all others.
+    /// Adds the entries up to `last_index` after all others.
     pub(crate) fn push(&mut self, last_index: u64, term: u32, awaits: Awaits) {
         self.flush_asked_index = last_index;
         self.push_range(last_index, term, awaits, false);
     }
 
-    /// Adds the entries up to `last_index` behind all others; they are released as soon as
+    /// Adds the entries up to `last_index` after all others; they are released as soon as
     /// everything before them is.
     pub(crate) fn push_early(&mut self, last_index: u64, term: u32, awaits: Awaits) {
         self.push_range(last_index, term, awaits, true);

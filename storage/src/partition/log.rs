@@ -157,7 +157,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         term: u32,
     ) -> Result<AppendedEntry, AppendError> {
         let header =
-            BatchHeader::decode(bytes).map_err(|_| AppendError::Malformed("no record batch"))?;
+            BatchHeader::decode(bytes).map_err(|_| AppendError::Malformed("not a record batch"))?;
         if header.size_bytes != bytes.len() || header.last_offset_delta < 0 {
             return Err(AppendError::Malformed("not exactly one record batch"));
         }

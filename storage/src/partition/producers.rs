@@ -7,7 +7,7 @@
 //!                   2. a recovered table knows every batch of the recovered log that its live
 //!                   table knew, and none that is not in the log. 3. time does not jump: it is the
 //!                   time that the broker has run, so a clock that is set right expires nobody.
-//! Source            KIP-98; docs/formats/producer-snapshot.md; design §1 promise 4.
+//! Source            KIP-98; docs/formats/producer-snapshot.md.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -90,8 +90,8 @@ impl ProducerBudget {
             tracing::warn!(
                 remembered = self.maximum,
                 forgotten = self.forgotten.get(),
-                "more idempotent producers than the memory holds, each counted once for each of its \
-                 partitions: what one of those forgotten sends again may be stored twice"
+                "too many idempotent producers (counted once per partition): evicting the least \
+                 recently used, whose retries may be stored twice; raise `memory`"
             );
         }
     }

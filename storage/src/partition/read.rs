@@ -28,7 +28,7 @@ enum Place<D: Disk> {
 /// What a segment gave.
 enum Segmented {
     Found(Bytes, i64),
-    /// Nothing at or behind the offset.
+    /// Nothing at or above the offset.
     Nothing,
     /// The first batch is larger than what was asked for.
     TooLarge,
@@ -86,7 +86,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 Segmented::Found(bytes, after) => (bytes, after),
                 Segmented::TooLarge => break,
                 Segmented::Replaced => continue,
-                // Nothing at or behind the offset in this segment: compaction emptied its end.
+                // Nothing at or above the offset in this segment: compaction emptied its end.
                 Segmented::Nothing => {
                     self.check_emptied(&readable, next, end_offset)?;
                     next = readable.next_offset().max(next);
@@ -119,7 +119,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
     }
 
-    /// Checks that the batch which holds `offset` claims no offset of the one behind it: for a
+    /// Checks that the batch which holds `offset` claims no offset of the one after it: for a
     /// reader that passes over a batch whose CRC is wrong, which covers the last offset.
     ///
     /// # Errors
@@ -189,7 +189,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             file: self.log.directory().to_string(),
             position: 0,
             expected: format!("records up to offset {log_end}"),
-            got: format!("a segment that has none from offset {offset} on"),
+            got: format!("a segment without records from offset {offset}"),
         };
         self.shared.halt_log(&self.log, missing.clone());
         Err(missing.into())
@@ -331,6 +331,6 @@ fn refused(path: String) -> DiskError {
     DiskError::Io {
         operation: "read",
         path,
-        reason: "the segment refuses".to_owned(),
+        reason: "the segment is unavailable".to_owned(),
     }
 }

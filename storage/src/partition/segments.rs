@@ -31,7 +31,7 @@ pub(crate) enum Readable<D: Disk> {
 }
 
 impl<D: Disk> SegmentList<D> {
-    /// The segment that holds `offset`, or the first one behind it.
+    /// The segment that holds `offset`, or the first one after it.
     pub(crate) fn find(&self, offset: i64) -> Option<Readable<D>> {
         let place = self
             .closed

@@ -37,7 +37,7 @@ pub(crate) struct LogState<D: Disk> {
     pub(crate) side: SideTable,
     /// What checkpoints say instead of `side`, for a log whose files were damaged at the start.
     pub(crate) lasting_side: Option<SideTable>,
-    /// Commit of the journal with the latest side entry: no batch behind it goes to a segment
+    /// Commit of the journal with the latest side entry: no batch after it goes to a segment
     /// before that commit is durable, since segments do not know side entries.
     pub(crate) last_side_commit: u64,
     pub(crate) log_start_offset: i64,
@@ -71,7 +71,7 @@ pub(crate) struct LogState<D: Disk> {
     pub(crate) marked_end_offset: i64,
     /// Log end offset when the files were last left as other programs read them.
     pub(crate) settled_end_offset: Option<i64>,
-    /// Log end offset at the start behind a crash that may have come before that.
+    /// Log end offset at the start after a crash that may have come before that.
     pub(crate) perhaps_settled_end_offset: Option<i64>,
     /// Compaction replaces closed segments that begin below, or has stopped halfway.
     pub(crate) switch_end: Option<i64>,

@@ -5,9 +5,8 @@
 //!                   partition log decide.
 //! Invariants        1. one append in flight per segment.
 //!                   2. the end moves only after the last write of an append.
-//!                   3. what an append that failed may have left behind the end is cut before the
+//!                   3. what an append that failed may have left after the end is cut before the
 //!                   next write.
-//! Source            design §4.
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchHeader, field};
@@ -137,7 +136,7 @@ impl<D: Disk> Segment<D> {
         }
     }
 
-    /// Cuts what a failed append or a torn tail left behind `end`, so that no old batch can ever
+    /// Cuts what a failed append or a torn tail left after `end`, so that no old batch can ever
     /// follow a new one.
     async fn cut_leftover(&self, end: u32) -> Result<(), SegmentError> {
         if !self.state.borrow().leftover {
@@ -287,10 +286,7 @@ impl<'a> PieceCursor<'a> {
         let header = BatchHeader::decode(bytes.get(..filled).unwrap_or_default());
         Some(match header {
             Ok(header) if self.advance(header.size_bytes) => Ok(header),
-            Ok(header) => Err(format!(
-                "a batch of {} bytes that is cut",
-                header.size_bytes
-            )),
+            Ok(header) => Err(format!("a truncated batch of {} bytes", header.size_bytes)),
             Err(error) => Err(error.to_string()),
         })
     }

@@ -17,16 +17,16 @@ pub enum SegmentError {
     Corrupt(#[from] Corrupt),
     /// An earlier write or sync failed, so what is on the disk is not known; only opening it again
     /// (recovery) helps.
-    #[error("segment {file} refuses after a failed write or sync; recovery decides what it holds")]
+    #[error("segment {file} is unusable after a failed write or sync; restart to recover it")]
     Poisoned {
         /// File, relative to the data directory.
         file: String,
     },
     /// Compaction replaced the closed segment while a reader was being made: look it up again.
-    #[error("the segment was replaced by a compacted one; look it up again")]
+    #[error("the segment was replaced by compaction; retry the lookup")]
     Replaced,
-    /// The batches do not fit behind the segment's end; roll, then append to the next segment.
-    #[error("segment {file} has no room for {bytes} bytes more")]
+    /// The batches do not fit after the segment's end; roll, then append to the next segment.
+    #[error("segment {file} is full and cannot take {bytes} more bytes")]
     NoRoom {
         /// File, relative to the data directory.
         file: String,
@@ -35,7 +35,7 @@ pub enum SegmentError {
     },
     /// The pieces are not whole batches with rising offsets, or the segment is closed: the caller
     /// is wrong.
-    #[error("segment {file} refuses an append: expected {expected}, got {got}")]
+    #[error("segment {file} rejected an append: expected {expected}, got {got}")]
     Refused {
         /// File, relative to the data directory.
         file: String,

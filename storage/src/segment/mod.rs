@@ -9,7 +9,7 @@
 //!                   `durable_position <= end_position`.
 //!                   3. after a failed sync nothing is ever written or synced again through this
 //!                   value.
-//! Source            design §4; Kafka 4.3 `LogSegment`, `FileRecords`.
+//! Source            Kafka 4.3 `LogSegment`, `FileRecords`.
 //! Reading order     [`Segment`], `append`, `parts`, `reader`, `timestamps`, then `scan`, `roll`.
 
 mod append;
@@ -110,7 +110,7 @@ struct State {
     reserved_bytes: u64,
     /// Bytes of the partly filled last block.
     tail: Option<Vec<u8>>,
-    /// Bytes behind the end may be anything.
+    /// Bytes after the end may be anything.
     leftover: bool,
     poisoned: bool,
     closed: bool,
@@ -153,7 +153,7 @@ impl<D: Disk> Segment<D> {
 
     /// Opens an active segment again after a start; touches no file until it is used.
     ///
-    /// Nothing behind `tail.end_position` is trusted: call [`Segment::scan_tail`] before the first
+    /// Nothing after `tail.end_position` is trusted: call [`Segment::scan_tail`] before the first
     /// append. The index of what is before it is loaded or rebuilt by the first reader.
     pub fn open(
         store: &SegmentStore<D>,
@@ -372,7 +372,7 @@ impl<D: Disk> Segment<D> {
     }
 
     /// Completes the index with what was in the file before this start; entries noted meanwhile go
-    /// behind it.
+    /// after it.
     async fn ensure_index(&self) -> Result<(), SegmentError> {
         loop {
             let covered_to = self.state.borrow().indexed_from;

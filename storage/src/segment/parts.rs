@@ -3,7 +3,8 @@
 //! What it is        the kept start of the last block and the new pieces, copied once and written.
 //! Invariants        1. when an append returns, none of its writes is under way, whatever failed.
 //!                   2. the last block is rewritten with the same bytes in front, never with fewer.
-//! Source            design §4; prototype: copy into aligned staging with the tail block kept.
+//! Why               direct I/O needs aligned buffers, so batches are copied into a staging buffer
+//!                   that starts with the partial last block.
 
 use std::cell::RefCell;
 use std::iter;
@@ -141,7 +142,7 @@ fn within<'a>(
     })
 }
 
-/// Makes `tail`, what is behind the last whole block of a file, that of the file with the pieces.
+/// Makes `tail`, what is after the last whole block of a file, that of the file with the pieces.
 fn advance_tail(tail: &mut Vec<u8>, pieces: &[Bytes]) {
     let added_bytes: usize = pieces.iter().map(Bytes::len).sum();
     let tail_bytes = (tail.len() + added_bytes) & (BLOCK_BYTES - 1);

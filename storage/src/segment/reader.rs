@@ -3,7 +3,7 @@
 //! What it is        one direct read for the usual fetch: index, read, walk to the batch in memory.
 //! What it is not    a checker of CRCs (the consumer does, and `scrub`), nor a cache; lookups by
 //!                   timestamp stand in `timestamps.rs`.
-//! Invariants        1. a batch returned is whole. 2. nothing behind the end given at creation is
+//! Invariants        1. a batch returned is whole. 2. nothing after the end given at creation is
 //!                   read. 3. offsets rise and stay inside the segment: they lie outside the CRC,
 //!                   so a header that breaks this is damage, not a reason to return nothing.
 //! Source            Kafka 4.3 `LogSegment.read`.
@@ -43,7 +43,7 @@ pub struct ReadBatches {
 pub struct BatchWish {
     /// A record of the first batch.
     pub offset: i64,
-    /// No batch at or behind it (exclusive: high watermark or last stable offset).
+    /// No batch at or above it (exclusive: high watermark or last stable offset).
     pub end_offset: i64,
     /// Bound of the result in bytes.
     pub bytes_max: u32,
@@ -95,7 +95,7 @@ impl<D: Disk> SegmentReader<D> {
         self.end_position
     }
 
-    /// Offset behind what can be read, exclusive.
+    /// Offset after what can be read, exclusive.
     pub(crate) fn next_offset(&self) -> i64 {
         self.next_offset
     }
@@ -113,7 +113,7 @@ impl<D: Disk> SegmentReader<D> {
         self.source.read_range(start, end).await
     }
 
-    /// Reads whole batches from the one that holds the offset (or the first behind a compaction
+    /// Reads whole batches from the one that holds the offset (or the first after a compaction
     /// gap).
     ///
     /// `None` when no such batch is in this segment: go on with the next one.
@@ -130,8 +130,8 @@ impl<D: Disk> SegmentReader<D> {
         }
     }
 
-    /// Position and header of the batch that holds `offset`, or of the first one behind it; `None`
-    /// behind the last batch.
+    /// Position and header of the batch that holds `offset`, or of the first one after it; `None`
+    /// after the last batch.
     ///
     /// # Errors
     /// [`SegmentError::Disk`]; [`SegmentError::Corrupt`].
@@ -145,7 +145,7 @@ impl<D: Disk> SegmentReader<D> {
         }
     }
 
-    /// Checks that the batch behind the one that holds `offset` begins at or behind its end.
+    /// Checks that the batch after the one that holds `offset` begins at or after its end.
     pub(crate) async fn check_extent(&self, offset: i64) -> Result<(), SegmentError> {
         let Some((position, header)) = self.lookup(offset).await? else {
             return Ok(());
@@ -177,7 +177,7 @@ impl<D: Disk> SegmentReader<D> {
                 self.check_entry(entry, BatchHeader::decode(&bytes).ok())?;
             }
             match self.skip_to(&bytes, from, (wish.offset, self.source.base_offset))? {
-                // Far behind the entry of a sparse index, too little of what is wanted was read.
+                // Far past the entry of a sparse index, too little of what is wanted was read.
                 Skipped::Found(start) if start > SEARCH_WINDOW_BYTES as usize => {
                     return Ok(self
                         .read_exactly(offset_position(from, start), wish)
@@ -266,7 +266,7 @@ impl<D: Disk> SegmentReader<D> {
     pub(super) async fn rebuild_index(&self) -> Result<(), SegmentError> {
         tracing::warn!(
             segment = self.source.path(),
-            "the index is wrong and is rebuilt"
+            "index is corrupt; rebuilding it"
         );
         let rebuilt = self.walk_index().await?;
         self.index
@@ -423,7 +423,7 @@ pub(crate) struct WholeBatches {
     pub(crate) first_size_bytes: u32,
     pub(crate) base_offset: i64,
     pub(crate) next_offset: i64,
-    /// Size of the batch behind them, 0 when its header is not there.
+    /// Size of the batch after them, 0 when its header is not there.
     next_batch_bytes: u32,
 }
 

@@ -96,7 +96,7 @@ impl<D: Disk> Segment<D> {
     /// Cuts the segment at `position`, which must be the start of a batch or the end; `next_offset`
     /// is the offset there.
     ///
-    /// Durable when it completes. A position behind the end changes nothing.
+    /// Durable when it completes. A position after the end changes nothing.
     ///
     /// # Errors
     /// [`SegmentError::Disk`], which poisons the segment; [`SegmentError::Corrupt`] when the rest

@@ -6,7 +6,7 @@
 //! Invariants        1. memory is one window, whatever a length field says. 2. a batch is reported
 //!                   only if its CRC is right and it follows the one before. 3. the segment's end
 //!                   is the end of the last batch reported.
-//! Source            design §4 "Recovery"; KIP-101 for the leader epoch rule.
+//! Source            KIP-101 for the leader epoch rule.
 
 use kafka_lite::record_batch::{BatchHeader, field};
 
@@ -19,7 +19,7 @@ use crate::segment::source::{Source, Window, after};
 /// Why a tail scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TailStop {
-    /// The file ends behind the last batch.
+    /// The file ends after the last batch.
     EndOfFile,
     /// Zeros follow: the preallocated rest.
     Zeroes,
@@ -58,7 +58,7 @@ pub struct TailScan {
 }
 
 impl<D: Disk> Segment<D> {
-    /// Walks the batches behind the end that [`Segment::open`] was given and takes each that fits
+    /// Walks the batches after the end that [`Segment::open`] was given and takes each that fits
     /// into the segment.
     ///
     /// `on_batch` gets position and header of each, in order. Afterwards the segment ends at

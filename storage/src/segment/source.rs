@@ -168,7 +168,7 @@ impl<D: Disk> Window<D> {
     }
 }
 
-/// Position behind the batch at `position`, which ends inside the segment.
+/// Position after the batch at `position`, which ends inside the segment.
 pub(crate) fn after(position: u32, header: &BatchHeader) -> u32 {
     u32::try_from(header.size_bytes).map_or(u32::MAX, |size| position.saturating_add(size))
 }

@@ -49,7 +49,7 @@ impl<D: Disk> SegmentReader<D> {
         let known = self.index.borrow().largest();
         let found = match self.batch_with(known).await? {
             Some(found) => Some(found),
-            // The index is wrong, or the largest timestamp is behind this reader's end.
+            // The index is wrong, or the largest timestamp is after this reader's end.
             None => {
                 let rebuilt = self.walk_index().await?;
                 self.batch_with(rebuilt.largest()).await?

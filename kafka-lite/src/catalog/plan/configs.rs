@@ -126,8 +126,9 @@ impl Planner<'_> {
             return Ok(growth_bytes);
         }
         let message = format!(
-            "The configs of all topics may take {bytes_max} bytes of the broker's memory; they \
-             take {present_bytes}, and {growth_bytes} more were asked for."
+            "Topic configs are limited to {bytes_max} bytes in total; {present_bytes} are in use \
+             and {growth_bytes} more were requested. Remove configs or raise the broker's \
+             `memory`."
         );
         Err(CatalogFault::new(ErrorCode::PolicyViolation, message))
     }

@@ -123,7 +123,10 @@ impl<'a> Planner<'a> {
     ) -> Result<Command, CatalogFault> {
         self.check_new_name(topic.name)?;
         if is_internal(topic.name) || topic.name == METADATA_TOPIC {
-            let message = format!("Topic '{}' is internal: the broker makes it.", topic.name);
+            let message = format!(
+                "Topic '{}' is internal and is created by the broker.",
+                topic.name
+            );
             return Err(CatalogFault::new(ErrorCode::InvalidTopicException, message));
         }
         let edits = replace_topic_configs(&ConfigMap::new(), topic.configs, &self.layers)?;
@@ -413,7 +416,7 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         let max = limits::PARTITIONS_PER_TOPIC_MAX;
-        let message = format!("A topic may have {max} partitions, {count} were asked for.");
+        let message = format!("A topic is limited to {max} partitions; {count} were requested.");
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))
     }
 
@@ -423,7 +426,8 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         let message = format!(
-            "The cluster may have {} partitions; it has {present}, and {added} more were asked for.",
+            "The cluster is limited to {} partitions; it has {present} and {added} more were \
+             requested. Delete topics or raise the broker's `memory`.",
             self.partitions_max
         );
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))

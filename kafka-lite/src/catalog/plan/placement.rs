@@ -1,6 +1,6 @@
 //! Chooses nodes and shards for new partitions: the least loaded, or as the client says.
 //!
-//! Source            Kafka 4.3 `StripedReplicaPlacer`; design §3: a partition lives on one shard.
+//! Source            Kafka 4.3 `StripedReplicaPlacer`. A partition lives on exactly one shard.
 
 use super::Planner;
 use crate::catalog::command::{PartitionAssignment, Replica};

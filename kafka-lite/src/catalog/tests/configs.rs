@@ -128,7 +128,7 @@ fn configs_of_all_topics_are_bounded_together_and_may_always_shrink() {
     let mut planner = bounded(&catalog, 10);
     planner.create_topic(&large("a"), id(1)).unwrap();
     let fault = planner.create_topic(&large("b"), id(2)).unwrap_err();
-    assert!(fault.message.contains("may take 5120 bytes"), "{fault}");
+    assert!(fault.message.contains("limited to 5120 bytes"), "{fault}");
 
     create(&mut catalog, &new_topic("a"), 1);
     create(&mut catalog, &new_topic("b"), 2);

@@ -288,7 +288,7 @@ fn no_segment_is_created_before_the_journal_mentions_its_log() {
     }
 }
 
-/// A checkpoint behind the cut leaves both to the replay: the mark, and the cut that lowered it.
+/// A checkpoint after the cut leaves both to the replay: the mark, and the cut that lowered it.
 #[test]
 fn a_mark_that_a_cut_has_lowered_is_no_damage_behind_the_next_checkpoint() {
     let disk = MemoryDisk::new();
@@ -309,7 +309,7 @@ fn a_mark_that_a_cut_has_lowered_is_no_damage_behind_the_next_checkpoint() {
 }
 
 /// What a start found in a segment and the journal has too is synced later: until then a checkpoint
-/// names the place before it, also behind a cut.
+/// names the place before it, also after a cut.
 #[test]
 fn a_cut_behind_a_start_leaves_offset_and_position_of_the_checkpoint_together() {
     let disk = MemoryDisk::new();

@@ -11,7 +11,7 @@ use crate::{AppendError, LogConfig, ReadError};
 const FIRST_LOG: &str = "logs/topic1-0~01010101/00000000000000000000.log";
 const ACTIVE_LOG: &str = "logs/topic1-0~01010101/00000000000000000016.log";
 
-/// A log with two closed segments of four batches and a clean stop behind it.
+/// A log with two closed segments of four batches and a clean stop after it.
 fn written() -> MemoryDisk {
     let disk = MemoryDisk::new();
     let mut harness = Harness::open(&disk, small_ring());
@@ -45,7 +45,7 @@ fn forge_base_offset(disk: &MemoryDisk, number: usize, base_offset: i64) {
     disk.set_content(FIRST_LOG, &bytes);
 }
 
-/// The base offset lies outside the CRC; with one behind the end the log answered with nothing.
+/// The base offset lies outside the CRC; with one above the end the log answered with nothing.
 #[test]
 fn a_read_of_a_batch_with_a_wrong_base_offset_is_an_error_and_halts_the_log() {
     for (number, forged) in [(0, 0xff00_0000), (0, -3), (2, 3), (3, 7), (1, i64::MAX - 7)] {

@@ -201,7 +201,7 @@ fn a_torn_large_append_ends_the_log_before_it_and_takes_what_stands_behind() {
         assert_eq!(found.damaged, None);
         assert_eq!((found.log_end_offset, found.last_index), (1, 2));
     }
-    // The cut is recorded: the small batch behind it must not come back when the log grows again.
+    // The cut is recorded: the small batch after it must not come back when the log grows again.
     let mut harness = Harness::open(&disk, Options::gateway(0));
     let log = harness.engine.log(key(1)).unwrap();
     append(&log, batch(1, 70_000, 9));
