@@ -24,7 +24,7 @@ mod tests;
 
 pub use command::{Command, NodeRegistration, PartitionAssignment, Replica, TopicId};
 pub use encode::CatalogFormatError;
-pub use plan::{NewPartitions, NewTopic, Planner};
+pub use plan::{CatalogLimit, NewPartitions, NewTopic, Planner};
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
 pub use topic_name::{

@@ -48,6 +48,7 @@ pub struct FetchSessions {
     sessions: BTreeMap<i32, Session>,
     partitions: usize,
     next_id: i32,
+    is_limit_reached: bool,
 }
 
 impl FetchSessions {
@@ -60,6 +61,7 @@ impl FetchSessions {
             sessions: BTreeMap::new(),
             partitions: 0,
             next_id,
+            is_limit_reached: false,
         }
     }
 
@@ -141,6 +143,11 @@ impl FetchSessions {
         }
     }
 
+    /// Returns whether a session was refused or closed for lack of capacity since the last call.
+    pub fn poll_limit_reached(&mut self) -> bool {
+        std::mem::take(&mut self.is_limit_reached)
+    }
+
     /// Returns how many sessions are kept.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -195,6 +202,7 @@ impl FetchSessions {
         }
         if self.partitions > self.options.partitions_max {
             self.remove(session_id);
+            self.is_limit_reached = true;
             return Err(not_found);
         }
         self.check_invariants();
@@ -212,7 +220,11 @@ impl FetchSessions {
         partitions: &[FetchPartition],
         answers: &[PartitionAnswer],
     ) -> i32 {
-        if partitions.is_empty() || !self.make_room(now_ms, partitions.len()) {
+        if partitions.is_empty() {
+            return 0;
+        }
+        if !self.make_room(now_ms, partitions.len()) {
+            self.is_limit_reached = self.options.sessions_max > 0;
             return 0;
         }
         let mut session = Session::new(now_ms, uses_topic_ids);

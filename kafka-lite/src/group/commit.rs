@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::effects::{Change, Context, Forgotten};
 use super::error::GroupError;
 use super::limits;
+use super::limits::GroupLimit;
 use super::records::{CommittedOffset, encode_offset_key, encode_offset_value, offset_tombstone};
 use super::request::{
     CommitPartition, OffsetCommitRequest, OffsetDeleteRequest, OffsetsReply, Record, Reply,
@@ -131,11 +132,20 @@ impl Group {
         // Java's length of a string, which is what Kafka compares.
         let metadata_length = one.metadata.encode_utf16().count();
         if metadata_length > context.options.offset_metadata_length_max {
+            context
+                .effects
+                .note_limit(GroupLimit::OffsetMetadata, &self.id);
             return Err(GroupError::OffsetMetadataTooLarge);
         }
         let full = self.offsets.count() >= context.options.offsets_per_group_max
             && self.offsets.get(topic, one.partition).is_none();
         if full || topic.len() > limits::NAME_BYTES_MAX {
+            let limit = if full {
+                GroupLimit::Count
+            } else {
+                GroupLimit::RequestSize
+            };
+            context.effects.note_limit(limit, &self.id);
             return Err(GroupError::InvalidCommitOffsetSize);
         }
         Ok(())

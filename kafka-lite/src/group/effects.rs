@@ -4,11 +4,13 @@
 //!                   2. every append in flight has exactly one entry in `pending`, and
 //!                      `in_flight_bytes` is the sum of theirs.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::limits::GroupLimit;
 use super::options::{Now, Options};
 use super::records::CommittedOffset;
 use super::request::{AppendId, OffsetsReply, Output, Record, Reply, ReplyToken};
@@ -81,6 +83,8 @@ pub(super) struct StaticReplacement {
 /// Outputs and appends of a coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
+    /// The latest limit that refused a request, with the id of the group.
+    pub(super) limit_reached: RefCell<Option<(GroupLimit, String)>>,
     pub(super) outputs: VecDeque<Output>,
     pub(super) pending: BTreeMap<AppendId, PendingAppend>,
     pub(super) waiting: BTreeMap<ReplyToken, Waiting>,
@@ -90,6 +94,12 @@ pub(super) struct Effects {
 }
 
 impl Effects {
+    /// Records that `limit` refused a request of a group.
+    pub(super) fn note_limit(&self, limit: GroupLimit, group_id: &str) {
+        self.limit_reached
+            .replace(Some((limit, group_id.to_owned())));
+    }
+
     /// Answers a request; its token waits no longer.
     pub(super) fn reply(&mut self, token: ReplyToken, reply: Reply) {
         self.waiting.remove(&token);

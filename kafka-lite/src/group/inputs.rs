@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::commit::{commit_error, fail_successes};
 use super::effects::{Change, Forgotten, PendingAppend};
 use super::error::{AppendError, GroupError};
+use super::limits::GroupLimit;
 use super::rebalance::{join_error, sync_error};
 use super::request::{
     AppendId, HeartbeatRequest, JoinGroupRequest, LeaveGroupReply, LeaveGroupRequest,
@@ -48,9 +49,13 @@ impl Coordinator {
         let partition = self.check_group(&request.group_id)?;
         let timeouts = self.options.session_timeout_min_ms..=self.options.session_timeout_max_ms;
         if !timeouts.contains(&request.session_timeout_ms) {
+            self.effects
+                .note_limit(GroupLimit::SessionTimeout, &request.group_id);
             return Err(GroupError::InvalidSessionTimeout);
         }
         if request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX {
+            self.effects
+                .note_limit(GroupLimit::RequestSize, &request.group_id);
             return Err(GroupError::InconsistentGroupProtocol);
         }
         let group = self.groups.get(request.group_id.as_str());
@@ -84,6 +89,7 @@ impl Coordinator {
     /// Checks the group id of a request on offsets; old consumers use the empty group.
     fn check_group_or_empty(&self, group_id: &str) -> Result<i32, GroupError> {
         if group_id.len() > limits::NAME_BYTES_MAX {
+            self.effects.note_limit(GroupLimit::RequestSize, group_id);
             return Err(GroupError::InvalidGroupId);
         }
         self.check_partition(group_id)

@@ -5,6 +5,7 @@
 
 use super::effects::{Change, Context, StaticReplacement};
 use super::error::GroupError;
+use super::limits::GroupLimit;
 use super::member::{Member, copy_protocols, join_timeouts, supports_any};
 use super::rebalance::{join_error, sync_error};
 use super::request::{JoinGroupReply, JoinGroupRequest, Reply, ReplyToken};
@@ -55,6 +56,7 @@ impl Group {
         }
         if !self.accepts_member(context, member_id) {
             self.remove_full(context, member_id);
+            context.effects.note_limit(GroupLimit::Count, &self.id);
             return refuse(context, token, "", GroupError::GroupMaxSizeReached);
         }
         if !self.supports_protocols(request) {

@@ -76,3 +76,22 @@ const _: () = assert!(GROUPS_MAX * GROUP_OVERHEAD_BYTES < MEMORY_BYTES_MAX);
 // A length in Kafka's non-flexible formats is an i16.
 const _: () = assert!(NAME_BYTES_MAX < 32_767);
 const _: () = assert!(TOMBSTONES_PER_APPEND_MAX < OFFSETS_PER_GROUP_MAX);
+
+/// The limit that made the coordinator refuse a request. Responses carry only an error code, which
+/// several limits share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupLimit {
+    /// [`MEMORY_BYTES_MAX`], or the smaller bound of the options.
+    Memory,
+    /// [`GROUPS_MAX`], [`MEMBERS_MAX`] or [`OFFSETS_PER_GROUP_MAX`].
+    Count,
+    /// [`MEMBER_METADATA_BYTES_MAX`], [`NAME_BYTES_MAX`], [`PROTOCOLS_PER_MEMBER_MAX`] or
+    /// [`COMMIT_BYTES_MAX`].
+    RequestSize,
+    /// `offset.metadata.max.bytes`.
+    OffsetMetadata,
+    /// `group.min.session.timeout.ms` or `group.max.session.timeout.ms`.
+    SessionTimeout,
+    /// [`APPENDS_IN_FLIGHT_MAX`].
+    AppendsInFlight,
+}

@@ -122,6 +122,12 @@ impl Coordinator {
         self.effects.outputs.pop_front()
     }
 
+    /// Takes the limit that refused the latest input, if one did, with the id of the group; the id
+    /// is empty for a limit that no single group has reached.
+    pub fn poll_limit_reached(&mut self) -> Option<(limits::GroupLimit, String)> {
+        self.effects.limit_reached.take()
+    }
+
     /// Returns the monotonic milliseconds at which [`Coordinator::handle_timeout`] is due; it may
     /// be earlier than the first deadline, never later.
     #[must_use]

@@ -8,6 +8,7 @@
 //!                   2. appends in flight take no room from groups; they have a bound of their own.
 
 use super::error::GroupError;
+use super::limits::GroupLimit;
 use super::member::{Member, protocol_bytes};
 use super::offsets::Offsets;
 use super::request::{JoinGroupRequest, OffsetCommitRequest, SyncGroupRequest};
@@ -58,11 +59,17 @@ impl Coordinator {
             Some(_) => self.members_bytes_max(),
             None => self.options.memory_bytes_max,
         };
-        bytes <= limits::MEMBER_METADATA_BYTES_MAX
-            && longest <= limits::NAME_BYTES_MAX
-            && members <= self.options.members_max
-            && groups <= self.options.groups_max
-            && self.fits(growth_bytes, bytes_max)
+        let is_small =
+            bytes <= limits::MEMBER_METADATA_BYTES_MAX && longest <= limits::NAME_BYTES_MAX;
+        let is_few = members <= self.options.members_max && groups <= self.options.groups_max;
+        self.passes_all(
+            &request.group_id,
+            [
+                (GroupLimit::RequestSize, is_small),
+                (GroupLimit::Count, is_few),
+                (GroupLimit::Memory, self.fits(growth_bytes, bytes_max)),
+            ],
+        )
     }
 
     /// Whether the offsets of a commit fit: its records into one batch, and what is new or has
@@ -74,9 +81,16 @@ impl Coordinator {
         let growth_bytes =
             offsets.growth_bytes(&request.topics) + self.new_group_bytes(&request.group_id);
         let groups = self.groups.len() + usize::from(group.is_none());
-        record_bytes(request) <= limits::COMMIT_BYTES_MAX
-            && groups <= self.options.groups_max
-            && self.fits(growth_bytes, self.options.memory_bytes_max)
+        let is_small = record_bytes(request) <= limits::COMMIT_BYTES_MAX;
+        let fits = self.fits(growth_bytes, self.options.memory_bytes_max);
+        self.passes_all(
+            &request.group_id,
+            [
+                (GroupLimit::RequestSize, is_small),
+                (GroupLimit::Count, groups <= self.options.groups_max),
+                (GroupLimit::Memory, fits),
+            ],
+        )
     }
 
     /// Whether the assignments of a sync fit in place of those that the group has.
@@ -86,7 +100,8 @@ impl Coordinator {
         let group = self.groups.get(request.group_id.as_str());
         let members = group.into_iter().flat_map(|group| group.members.values());
         let bytes_before: usize = members.map(|member| member.assignment.len()).sum();
-        self.fits(bytes.saturating_sub(bytes_before), self.members_bytes_max())
+        let fits = self.fits(bytes.saturating_sub(bytes_before), self.members_bytes_max());
+        self.passes_all(&request.group_id, [(GroupLimit::Memory, fits)])
     }
 
     /// # Errors
@@ -97,8 +112,18 @@ impl Coordinator {
         if fits {
             Ok(())
         } else {
+            self.effects.note_limit(GroupLimit::AppendsInFlight, "");
             Err(GroupError::CoordinatorNotAvailable)
         }
+    }
+
+    /// Returns whether all checks passed, and notes the limit of the first that did not.
+    fn passes_all<const N: usize>(&self, group_id: &str, checks: [(GroupLimit, bool); N]) -> bool {
+        let exceeded = checks.into_iter().find(|(_, passed)| !passed);
+        if let Some((limit, _)) = exceeded {
+            self.effects.note_limit(limit, group_id);
+        }
+        exceeded.is_none()
     }
 
     fn fits(&self, growth_bytes: usize, bytes_max: usize) -> bool {

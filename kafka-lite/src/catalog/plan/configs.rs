@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::Planner;
+use super::{CatalogLimit, Planner};
 use crate::catalog::command::Command;
 use crate::catalog::snapshot::Topic;
 use crate::catalog::state::{CatalogFault, config_bytes};
@@ -130,6 +130,7 @@ impl Planner<'_> {
              and {growth_bytes} more were requested. Remove configs or raise the broker's \
              `memory`."
         );
+        (self.on_limit)(CatalogLimit::ConfigBytes, &message);
         Err(CatalogFault::new(ErrorCode::PolicyViolation, message))
     }
 

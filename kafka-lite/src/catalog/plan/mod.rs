@@ -63,6 +63,18 @@ pub struct Planner<'a> {
     planned_partitions: usize,
     planned_config_bytes: usize,
     partitions_max: usize,
+    on_limit: fn(CatalogLimit, &str),
+}
+
+/// A limit that made the planner refuse a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CatalogLimit {
+    /// Partitions of all topics.
+    Partitions,
+    /// Partitions of one topic.
+    PartitionsPerTopic,
+    /// Bytes of the configs of all topics.
+    ConfigBytes,
 }
 
 impl<'a> Planner<'a> {
@@ -78,6 +90,7 @@ impl<'a> Planner<'a> {
             planned_partitions: 0,
             planned_config_bytes: 0,
             partitions_max: limits::PARTITIONS_MAX,
+            on_limit: |_, _| {},
         }
     }
 
@@ -86,6 +99,14 @@ impl<'a> Planner<'a> {
     #[must_use]
     pub fn with_partitions_max(mut self, partitions_max: usize) -> Self {
         self.partitions_max = partitions_max.min(limits::PARTITIONS_MAX);
+        self
+    }
+
+    /// Calls `on_limit` with the error message whenever a limit refuses a change. The error code
+    /// does not tell such a refusal from an invalid request.
+    #[must_use]
+    pub fn with_limit_observer(mut self, on_limit: fn(CatalogLimit, &str)) -> Self {
+        self.on_limit = on_limit;
         self
     }
 
@@ -417,6 +438,7 @@ impl<'a> Planner<'a> {
         }
         let max = limits::PARTITIONS_PER_TOPIC_MAX;
         let message = format!("A topic is limited to {max} partitions; {count} were requested.");
+        (self.on_limit)(CatalogLimit::PartitionsPerTopic, &message);
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))
     }
 
@@ -430,6 +452,7 @@ impl<'a> Planner<'a> {
              requested. Delete topics or raise the broker's `memory`.",
             self.partitions_max
         );
+        (self.on_limit)(CatalogLimit::Partitions, &message);
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))
     }
 
