@@ -83,7 +83,7 @@ async fn accept_all(shard: Rc<Shard>, listener: monoio::net::TcpListener, protoc
             Err(error) => {
                 // Usually no descriptor is left; one becomes free when a connection ends.
                 if !is_told {
-                    warn!(%error, "cannot accept a connection");
+                    warn!(%error, "failed to accept a connection");
                 }
                 is_told = true;
                 monoio::time::sleep(ACCEPT_PAUSE).await;
@@ -111,7 +111,7 @@ fn place(shard: &Rc<Shard>, stream: TcpStream, address: IpAddr, protocol: Protoc
     shard.send(ticket.shard, move |target| {
         match TcpStream::from_std(stream) {
             Ok(stream) => serve(target, stream, ticket),
-            Err(error) => warn!(%error, "a connection is lost between two shards"),
+            Err(error) => warn!(%error, "failed to hand a connection to another shard"),
         }
     });
 }

@@ -83,7 +83,7 @@ fn run_thread(start: ShardStart) {
     if let Some(processor) = start.processor
         && let Err(error) = process::pin_thread(processor)
     {
-        warn!(shard = start.id, processor, %error, "the thread is not pinned");
+        warn!(shard = start.id, processor, %error, "failed to pin the shard thread to a CPU");
     }
     let entries = if start.process_memory_bytes <= SMALL_MEMORY_BYTES {
         RING_ENTRIES_SMALL
@@ -98,7 +98,7 @@ fn run_thread(start: ShardStart) {
         Ok(mut runtime) => runtime.block_on(run_shard(start)),
         Err(error) => report(
             &start.opened,
-            Err(format!("the shard's runtime: {error}").into()),
+            Err(format!("failed to start the shard's runtime: {error}").into()),
         ),
     }
 }
@@ -127,7 +127,12 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
         .bell
         .set_nonblocking(legacy)
         .and_then(|()| monoio::net::UnixStream::from_std(start.bell))
-        .map_err(|error| format!("the bell of shard {}: {error}", start.id))?;
+        .map_err(|error| {
+            format!(
+                "failed to set up the wake-up socket of shard {}: {error}",
+                start.id
+            )
+        })?;
     let name = format!("shard-{}", start.id);
     let mailbox = start.receiver.mailbox();
     let helper = Helper::new(name, helper_threads, &mailbox, |completion: Completion| {
@@ -191,7 +196,7 @@ async fn run_inbox(
         shard.metrics().count_bell();
         if let Err(error) = result {
             // Without its bell a shard would never wake again.
-            warn!(shard = shard.id(), %error, "the bell of the shard fails");
+            warn!(shard = shard.id(), %error, "failed to read the shard's wake-up socket; exiting");
             process::end_now(1);
         }
     }
@@ -207,7 +212,7 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
             let idle = connection.last_active().elapsed();
             busy |= idle < IDLE_SWEEP_INTERVAL;
             if !idle_max.is_zero() && idle > idle_max && connection.in_flight() == 0 {
-                connection.close("idle for longer than connections.max.idle.ms");
+                connection.close("idle timeout (connections.max.idle.ms)");
             }
         }
         shard
@@ -235,7 +240,7 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     }
     mqtt.close_all(&shard);
     for connection in shard.service::<KafkaService>().connections() {
-        connection.close("the broker stops");
+        connection.close("broker is shutting down");
     }
     shard.state().close().await;
     debug!(shard = shard.id(), "stopped");

@@ -126,6 +126,6 @@ def test_the_log_says_once_that_groups_have_no_room_and_deleting_one_makes_some(
                   lambda answer: answer.error_code != 0)
         refused = [group for group in groups if try_commit(wire, group, 1) != 0]
         assert 2 <= len(refused) < len(groups)
-        assert broker.log().count("it exceeds the memory for groups") == 1
+        assert broker.log().count("the memory for groups is exhausted") == 1
         admin.delete_consumer_groups(groups[:1])[groups[0]].result(20)
         commit(wire, refused[0], 1)

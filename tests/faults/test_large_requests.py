@@ -10,7 +10,7 @@ import pytest
 from test_unread_answers import Wire, peak_bytes
 
 MEMORY_BYTES = 130_000_000
-LOG_LINE = "a request lists more than there is memory for"
+LOG_LINE = "request has too many elements"
 OFFSET_FETCH, DESCRIBE_GROUPS, DELETE_TOPICS, ELECT_LEADERS = 9, 15, 20, 43
 
 

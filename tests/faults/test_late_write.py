@@ -29,7 +29,7 @@ def test_a_late_write_of_a_killed_broker_damages_nothing(
         impatient = Broker(broker.data, tmp_path / f"impatient-{attempt}.log", broker.flags)
         impatient.spawn()
         assert impatient.process.wait(40) == 2, impatient.log()
-        assert "another broker uses it" in impatient.log(), impatient.log()
+        assert "in use by another broker" in impatient.log(), impatient.log()
         disk.tell("release")
         broker.process.wait(30)
         broker.start()

@@ -37,7 +37,7 @@ def halt(gateway):
     consumer = Consumer({"bootstrap.servers": gateway.bootstrap, "group.id": "reader"})
     consumer.assign([TopicPartition("mqtt", 0, 0)])
     deadline = time.monotonic() + 20
-    while "log halted topic=mqtt" not in gateway.log():
+    while "partition halted topic=mqtt" not in gateway.log():
         assert time.monotonic() < deadline, "the damage is not found"
         consumer.poll(0.2)
     consumer.close()
@@ -123,7 +123,7 @@ def test_a_changed_payload_is_not_delivered_and_what_lies_before_it_is(start_bro
     change(gateway, "mqtt", b"4711 ", b"4710 ")
     client = Client(gateway.mqtt_port, "watcher", clean=False)
     assert numbers(client, 1) == [1]
-    until(lambda: "stored records are damaged" in gateway.log())
+    until(lambda: "scrub found corrupt records" in gateway.log())
     assert client.is_quiet()
     gateway.kill()
     gateway.start()
@@ -143,7 +143,7 @@ def test_a_damaged_header_that_a_subscriber_meets_is_known_to_the_next_start(sta
     overwrite(log, MAGIC + (0 if segment else second_batch(log)), b"\x09")
     gateway.start()
     client = Client(gateway.mqtt_port, "watcher", clean=False)
-    until(lambda: "stored records are damaged" in gateway.log())
+    until(lambda: "scrub found corrupt records" in gateway.log())
     client.close()
     gateway.kill()
     gateway.start()
@@ -180,7 +180,7 @@ def test_a_group_keeps_a_message_that_comes_back_while_it_cannot_be_read(start_b
     log = first_log(gateway, "mqtt")
     position = log.read_bytes().index(b"4711 ")
     overwrite(log, position, b"4710 ")
-    until(lambda: "stored records are damaged" in gateway.log())
+    until(lambda: "scrub found corrupt records" in gateway.log())
     leaving.disconnect()
     assert staying.is_quiet(1)
     assert gateway.stop() in (0, 1)
@@ -213,6 +213,6 @@ def test_a_changed_retained_message_is_left_out_and_the_others_stay(start_broker
     client.subscribe(1, ("damage/#", 1))
     assert numbers(client, 1) == [5] and client.is_quiet()
     assert "retained messages are corrupt" in gateway.log()
-    until(lambda: "stored records are damaged" in gateway.log())
+    until(lambda: "scrub found corrupt records" in gateway.log())
     client.publish("other", "goes on", 1, 2, retain=True)
     client.expect(PUBACK, 2)

@@ -4,7 +4,7 @@ import socket
 import struct
 
 PRODUCE, METADATA = 0, 3
-LOG_LINE = "a client asks for a version that is not served"
+LOG_LINE = "closing connection: unsupported API version"
 
 
 def ask_and_be_closed(broker, key, version, client_id):
@@ -22,6 +22,6 @@ def test_the_log_says_who_is_too_old_and_does_not_repeat_it(start_broker):
     ask_and_be_closed(broker, METADATA, 99, "x" * 9000)
     lines = [line for line in broker.log().splitlines() if LOG_LINE in line]
     assert len(lines) == 1, lines
-    for word in ("WARN", "127.0.0.1:", r"sensor\n7", "Produce", "version=2"):
+    for word in ("WARN", "127.0.0.1:", r"sensor\n7", "Produce", "version 2"):
         assert word in lines[0]
     assert broker.stop() == 0

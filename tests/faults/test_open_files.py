@@ -49,7 +49,7 @@ def test_a_log_that_cannot_open_its_file_waits_until_it_can(start_broker):
     resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
     faults = []
     producer.produce("t", LARGE, on_delivery=lambda fault, _: faults.append(fault))
-    told = "the limit of open files is reached (ulimit -n)"
+    told = "open file limit reached (ulimit -n)"
     eventually(lambda: told in broker.log(), 20, "the log meets the limit")
     producer.flush(2)
     assert (broker.is_running(), faults) == (True, [])
@@ -103,4 +103,4 @@ def test_many_written_partitions_and_connections_stay_below_the_limit(start_brok
     for connection in connections:
         connection.close()
     assert read_sizes(broker, 400) == dict.fromkeys(range(400), len(LARGE))
-    assert "limit of open files is reached" not in broker.log()
+    assert "open file limit reached" not in broker.log()

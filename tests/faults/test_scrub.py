@@ -13,7 +13,7 @@ TOPIC = "meter"
 SEGMENT_BYTES = 64 * 1024
 RECORDS = 300
 CORRUPT_MESSAGE = 2
-SOUND = "everything that is stored was read and is sound"
+SOUND = "scrub complete: no corruption found"
 FLAGS = ["--shards", "1", "--log-segment-bytes", str(SEGMENT_BYTES),
          "--storage-scrub-interval-ms", "1000"]
 
@@ -83,13 +83,13 @@ def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
     # One bit in the middle of a segment that nobody reads.
     damaged = closed_segments(broker, 0)[1]
     changed = flip_bit(damaged)
-    wait_for(broker, lambda: "stored records are damaged" in broker.log())
+    wait_for(broker, lambda: "scrub found corrupt records" in broker.log())
     told = broker.log()
-    line = next(line for line in told.splitlines() if "stored records are damaged" in line)
+    line = next(line for line in told.splitlines() if "scrub found corrupt records" in line)
     assert f"{TOPIC}-0" in line and damaged.name in line, line
     assert re.search(r"^sluice_partitions_stopped.* 1$", broker.metrics(), re.MULTILINE)
     # The pass that found it, and the next ones, do not call everything sound.
-    wait_for(broker, lambda: "some partitions were not read whole" in broker.log())
+    wait_for(broker, lambda: "scrub incomplete" in broker.log())
     told = broker.log()
     assert SOUND not in told[told.index(line):]
 
@@ -118,7 +118,7 @@ def test_damage_in_an_active_segment_is_found_and_known_to_each_start(start_brok
     (active,) = (broker.data / "logs").glob(f"{TOPIC}-0~*/*.log")
     flip_bit(active)
     stopped_after_restart("1000")
-    wait_for(broker, lambda: "stored records are damaged" in broker.log())
+    wait_for(broker, lambda: "scrub found corrupt records" in broker.log())
     assert stopped_after_restart() == 1
     broker.stop()
     assert stopped_after_restart() == 1

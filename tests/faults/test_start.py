@@ -173,7 +173,7 @@ def test_a_disk_that_is_mounted_late_keeps_its_records(start_broker, loop_disk):
     before = contents(disk.mount)
     assert broker.process.wait(30) == 1
     assert contents(disk.mount) == before
-    assert f"data directory {broker.data}: another one is there now" in broker.log()
+    assert f"data directory {broker.data}: replaced or removed" in broker.log()
     broker.start()
     assert values(broker, "kept", 0) == sent
 
@@ -205,5 +205,5 @@ def test_a_limit_of_file_sizes_is_one_line_at_the_start(tmp_path):
     code, lines = start(tmp_path / "data", "prlimit", "--fsize=65536")
     assert code == 2, lines
     (line,) = lines
-    assert "the limit of file sizes is reached (ulimit -f)" in line and "journal/" in line
+    assert "file size limit reached (ulimit -f)" in line and "journal/" in line
     assert start(tmp_path / "data") == (124, [])

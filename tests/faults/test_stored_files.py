@@ -183,7 +183,7 @@ def test_a_byte_budget_holds_over_all_topics_and_the_oldest_go_first(start_broke
     assert offsets(broker, "newer")[1] == 4000
     # Room was made each time within a moment: what goes is told, that anything is refused is not.
     # It is told when the files are gone, which is after the offsets have moved.
-    eventually(lambda: "the byte budget is used up: the oldest records go" in broker.log(), 20,
+    eventually(lambda: "storage.bytes.max reached: deleting the oldest" in broker.log(), 20,
                "the log tells what goes")
     log = broker.output.read_text()
     assert "refused" not in log and "disk is full" not in log

@@ -26,7 +26,7 @@ SLOW_BYTES_A_SECOND = 20_000
 # Six looks, each 2 s, and some for a busy machine.
 CROWDED_SECONDS = 14 + 4
 UNCROWDED_SECONDS = 34 + 6
-LOG_LINE = "the client takes none of the bytes that wait for it"
+LOG_LINE = "timeout waiting for the client to read its responses"
 
 
 def fetch_request(offset, topic="large", max_wait_ms=500):

@@ -284,7 +284,7 @@ impl Controller {
         let partition = shard.state().open_metadata(shard, log);
         partition.wait_until_ready().await;
         if let Some(failure) = partition.failure() {
-            return Err(format!("the log of the controller: {failure}"));
+            return Err(format!("controller log failed: {failure}"));
         }
         let controller = Rc::new(Self {
             partition,
@@ -306,15 +306,19 @@ impl Controller {
             let pieces = log
                 .read(offset, end, CONTROLLER_READ_BYTES, true)
                 .await
-                .map_err(|error| format!("the log of the controller at {offset}: {error}"))?;
+                .map_err(|error| {
+                    format!("failed to read the controller log at offset {offset}: {error}")
+                })?;
             let before = offset;
             for piece in &join_parts(pieces) {
                 offset = self.replay_piece(piece).map_err(|reason| {
-                    format!("the log of the controller behind offset {before}: {reason}")
+                    format!("controller log is corrupt after offset {before}: {reason}")
                 })?;
             }
             if offset <= before {
-                return Err(format!("the log of the controller has a hole at {before}"));
+                return Err(format!(
+                    "controller log is corrupt: records are missing at offset {before}"
+                ));
             }
         }
         let view = self.catalog.borrow().snapshot();
@@ -326,7 +330,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Applies the commands of whole batches; returns the offset behind them.
+    /// Applies the commands of whole batches; returns the offset after them.
     fn replay_piece(&self, bytes: &[u8]) -> Result<i64, String> {
         let mut next_offset = 0;
         let mut rest = bytes;
@@ -342,7 +346,7 @@ impl Controller {
                 .map_err(|error| error.to_string())?;
             for record in records {
                 let record = record.map_err(|error| error.to_string())?;
-                let value = record.value.ok_or("a command without value")?;
+                let value = record.value.ok_or("command record without a value")?;
                 let command = Command::decode(value).map_err(|error| error.to_string())?;
                 self.note(&self.catalog.borrow_mut().apply(&command), false);
             }

@@ -19,12 +19,12 @@ pub fn trouble(shard: &Shard) -> Option<String> {
     let id = shard.id();
     let what = match shortage {
         Shortage::Device | Shortage::AboveReserve => "the disk is full",
-        Shortage::ByteBudget => "the byte budget (storage.bytes.max) is used up",
-        Shortage::FileSize => "the limit of file sizes is reached (ulimit -f)",
-        Shortage::OpenFiles => "the limit of open files is reached (ulimit -n)",
+        Shortage::ByteBudget => "storage.bytes.max reached",
+        Shortage::FileSize => "file size limit reached (ulimit -f)",
+        Shortage::OpenFiles => "open file limit reached (ulimit -n)",
     };
     Some(format!(
-        "shard {id}: {what}, appends are refused until there is room"
+        "shard {id}: {what}, appends are refused until space is available"
     ))
 }
 
@@ -45,16 +45,16 @@ pub fn register(shard: &Rc<Shard>) {
 
 static DISK_FULL: Family = Family {
     name: "sluice_disk_full",
-    help: "1 while the disk has no room and appends are refused.",
+    help: "1 while the disk is full and appends are refused.",
     kind: Kind::Gauge,
 };
 static JOURNAL_FAILED: Family = Family {
     name: "sluice_journal_failed",
-    help: "1 after a failure of the disk that stopped the journal; the broker ends soon.",
+    help: "1 after a disk failure stopped the journal; the broker exits shortly after.",
     kind: Kind::Gauge,
 };
 static STOPPED: Family = Family {
     name: "sluice_partitions_stopped",
-    help: "Partitions that take no records, because of damage or a failed disk.",
+    help: "Partitions that accept no records because of corruption or a disk failure.",
     kind: Kind::Gauge,
 };

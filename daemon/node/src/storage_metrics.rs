@@ -83,21 +83,22 @@ macro_rules! families {
 families! {
     COMMITS: Counter "journal_commits_total", "Flushes of the journal.";
     COMMIT_MICROSECONDS: Counter "journal_commit_microseconds_total",
-        "Time of all flushes of the journal; see sluice_disk_durable_write_seconds for the spread.";
+        "Total time of journal flushes; see sluice_disk_durable_write_seconds for the \
+         distribution.";
     COMMIT_MAXIMUM: Gauge "journal_commit_microseconds_max", "The longest flush of the journal.";
     JOURNAL_BYTES: Counter "journal_bytes_total", "Bytes written to the journal, padding included.";
     JOURNAL_ENTRY_BYTES: Counter "journal_entry_bytes_total", "Bytes of entries in the journal.";
     QUEUE_DEPTH: Gauge "journal_queue_depth", "Flushes that wait or are in flight.";
-    RING_FREE: Gauge "journal_free_bytes", "Bytes that the journal's ring can still take.";
+    RING_FREE: Gauge "journal_free_bytes", "Free bytes in the journal ring.";
     CHECKPOINT_BYTES: Counter "checkpoint_bytes_total", "Bytes of checkpoints written.";
-    SEGMENT_BYTES: Gauge "segment_bytes", "Bytes of segments on the disk, preallocated rests included.";
+    SEGMENT_BYTES: Gauge "segment_bytes", "Bytes of segments on disk, including preallocated space.";
     LOGS: Gauge "logs", "Logs of the shard.";
-    PRODUCERS: Gauge "producers", "Idempotent producers that are known, once for each partition.";
-    PRODUCERS_FORGOTTEN: Counter "producers_forgotten_total", "Of these, forgotten for want of memory.";
-    REFUSED: Counter "space_refused_total", "How often a log was refused room on the disk.";
+    PRODUCERS: Gauge "producers", "Idempotent producers tracked, counted once per partition.";
+    PRODUCERS_FORGOTTEN: Counter "producers_forgotten_total", "Idempotent producers evicted because of the memory limit.";
+    REFUSED: Counter "space_refused_total", "Disk space reservations that were refused.";
     CACHE_HITS: Counter "cache_hits_total", "Reads that found a batch in the cache.";
     CACHE_MISSES: Counter "cache_misses_total", "Reads that found no batch in the cache.";
     MEMORY: Gauge "memory_bytes", "Memory of the log engine by budget.";
-    MEMORY_HIGH_WATER: Gauge "memory_high_water_bytes", "The most memory a budget held at once.";
-    MEMORY_LIMIT: Gauge "memory_limit_bytes", "Memory that a budget may hold.";
+    MEMORY_HIGH_WATER: Gauge "memory_high_water_bytes", "Peak bytes in use in a log engine budget.";
+    MEMORY_LIMIT: Gauge "memory_limit_bytes", "Size of a log engine budget.";
 }

@@ -10,7 +10,7 @@
 //!                   2. a sender that was refused is told of room by the same two steps on
 //!                      `blocked`.
 //!                   3. messages of one sender arrive in their order.
-//! Source            Seastar smp.hh; prototype measurements in the design, section 3.
+//! Source            Seastar smp.hh.
 
 use std::fmt;
 use std::io::{self, Write};

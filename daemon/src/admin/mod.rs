@@ -51,7 +51,7 @@ impl Admin {
             match self.control.ask(shard, |shard| shard.samples()).await {
                 Ok(mut of_shard) => samples.append(&mut of_shard),
                 Err(no_answer) => {
-                    warn!(%no_answer, "no numbers of a shard");
+                    warn!(%no_answer, "shard did not return its metrics");
                     silent += 1;
                 }
             }
@@ -90,7 +90,7 @@ pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
         .with_state(Arc::new(admin));
     tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, routes).into_future().await {
-            error!(%error, "admin HTTP ended");
+            error!(%error, "admin HTTP server failed");
         }
     });
     Ok(())
@@ -99,7 +99,11 @@ pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
 /// Browsers let any page post to this machine, and say which one it was.
 async fn refuse_pages(request: Request, next: Next) -> Response {
     if request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
-        return (StatusCode::FORBIDDEN, "not for pages in a browser\n").into_response();
+        return (
+            StatusCode::FORBIDDEN,
+            "requests from web pages (with an Origin header) are refused\n",
+        )
+            .into_response();
     }
     next.run(request).await
 }
@@ -142,12 +146,12 @@ static ALLOCATIONS: Family = Family {
 #[cfg(feature = "count-allocations")]
 static ALLOCATED: Family = Family {
     name: "sluice_allocated_bytes_total",
-    help: "Bytes that allocations asked for (only in a build that counts them).",
+    help: "Bytes allocated (only in a build that counts them).",
     kind: Kind::Counter,
 };
 static SILENT: Family = Family {
     name: "sluice_shards_silent",
-    help: "Shards that did not answer when these numbers were collected.",
+    help: "Shards that did not respond before the metrics timeout.",
     kind: Kind::Gauge,
 };
 static RESIDENT: Family = Family {
@@ -157,6 +161,6 @@ static RESIDENT: Family = Family {
 };
 static DRIVER: Family = Family {
     name: "sluice_io_driver",
-    help: "1 for the driver that the shards run on.",
+    help: "1 for the I/O driver in use.",
     kind: Kind::Gauge,
 };

@@ -203,7 +203,7 @@ impl GroupService {
                 error!(
                     ?partition,
                     reason,
-                    "committed offsets cannot be read: the groups of this partition are not served"
+                    "failed to read committed offsets; the groups of this partition are unavailable"
                 );
                 self.unload(&shard, index);
             }
@@ -242,7 +242,11 @@ impl GroupService {
                 }
                 Err(error @ (ReadError::Disk(_) | ReadError::OutOfRange { .. })) => {
                     if !std::mem::replace(&mut is_told, true) {
-                        warn!(?partition, %error, "groups wait until their offsets can be read");
+                        warn!(
+                            ?partition, %error,
+                            "failed to read committed offsets; retrying, groups are unavailable \
+                             until then"
+                        );
                     }
                     monoio::time::sleep(GROUP_LOAD_PAUSE).await;
                 }
@@ -250,19 +254,19 @@ impl GroupService {
         }
     }
 
-    /// Replays what a read gave; returns the offset behind it.
+    /// Replays what a read gave; returns the offset after it.
     fn replay_pieces(&self, index: i32, pieces: Vec<Bytes>, from: i64) -> Result<i64, String> {
         let mut offset = from;
         for piece in join_parts(pieces) {
             offset = self.replay_batches(index, &piece, offset)?;
         }
         if offset <= from {
-            return Err(format!("the log gives nothing from offset {from} on"));
+            return Err(format!("no records could be read from offset {from}"));
         }
         Ok(offset)
     }
 
-    /// Replays the batches of one piece; returns the offset behind them.
+    /// Replays the batches of one piece; returns the offset after them.
     fn replay_batches(&self, index: i32, bytes: &[u8], from: i64) -> Result<i64, String> {
         let mut next_offset = from;
         let mut rest = bytes;
@@ -284,7 +288,7 @@ impl GroupService {
                 let Some(key) = record.key else { continue };
                 let mut coordinator = self.coordinator.borrow_mut();
                 if let Err(error) = coordinator.load_record(index, key, record.value) {
-                    warn!(index, offset = next_offset, %error, "a group record is passed over");
+                    warn!(index, offset = next_offset, %error, "skipping invalid group record");
                 }
             }
         }

@@ -72,7 +72,7 @@ impl KafkaService {
             .borrow_mut()
             .insert(connection.id(), Rc::clone(connection));
         if shard.is_stopping() {
-            connection.close("the broker stops");
+            connection.close("broker is shutting down");
         }
     }
 

@@ -51,7 +51,7 @@ fn a_data_directory_that_is_not_free_is_refused() {
     let directory = Directory::new();
     let broker = Broker::start(&directory.data(), &[], &[]);
     let line = refused(&directory.data(), &[]);
-    assert!(line.contains("another broker uses it"), "{line}");
+    assert!(line.contains("in use by another broker"), "{line}");
     drop(broker);
     let line = refused(&directory.data(), &["--node-id", "2"]);
     assert!(line.contains("belongs to node 1"), "{line}");

@@ -111,7 +111,7 @@ impl Cleaner {
             }
             Ok(_) => self.pause(key),
             Err(error) => {
-                warn!(?partition, %error, "a round of compaction failed");
+                warn!(?partition, %error, "compaction failed");
                 self.pause(key);
             }
         }
@@ -124,7 +124,10 @@ impl Cleaner {
 
     async fn keep_end(&self, key: LogKey, end: Option<i64>) {
         if let Err(error) = COMPACTED.set(&self.shard, key, end).await {
-            warn!(%error, "the next start compacts from the beginning");
+            warn!(
+                %error,
+                "failed to save compaction progress; the next start compacts from the beginning"
+            );
         }
     }
 

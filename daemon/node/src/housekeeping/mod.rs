@@ -7,7 +7,7 @@
 //! Invariants        1. an idle broker wakes every ten seconds and writes no file. 2. the log of
 //!                   the controller never loses a record. 3. nothing goes by time while the wall
 //!                   clock was never set.
-//! Source            design §4 "Retention", "Compaction", "Scrub"; Kafka 4.3 `LogManager`.
+//! Source            Kafka 4.3 `LogManager`.
 
 mod compaction;
 mod cursors;

@@ -140,7 +140,7 @@ impl Keeper {
             match self.look_at(partition, now, is_full_round).await {
                 // The log engine tells of a shortage that lasts; the next round does what is left.
                 Ok(()) | Err(ChangeError::Disk(DiskError::Full { .. })) => {}
-                Err(error) => warn!(?partition, %error, "housekeeping of a log failed"),
+                Err(error) => warn!(?partition, %error, "log housekeeping failed"),
             }
         }
         if self.memos.len() > partitions.len() {
@@ -338,7 +338,7 @@ impl Keeper {
                     engine.handle_space_freed();
                 }
             }
-            Err(error) => warn!(%error, "the free space is not known"),
+            Err(error) => warn!(%error, "failed to read free disk space"),
         }
     }
 
@@ -365,11 +365,14 @@ impl Keeper {
             return;
         }
         let reason = format!(
-            "data directory {}: another one is there now, or none; was a disk mounted over it?",
+            "data directory {}: replaced or removed while in use; was a disk mounted over it?",
             path.display()
         );
         if self.shard.process().failure.note(reason.clone()) {
-            error!(%reason, "the broker stops; the next start uses what is there");
+            error!(
+                %reason,
+                "stopping the broker; the next start uses the directory now at this path"
+            );
         }
     }
 
@@ -383,7 +386,8 @@ impl Keeper {
         if is_short && !self.is_device_short {
             warn!(
                 reserve_bytes = space.reserve_bytes(),
-                "the disk is nearly full; appends are refused when only the reserve is left"
+                "the disk is nearly full; appends will be refused when only the reserved space is \
+                 left"
             );
         }
         self.is_device_short = is_short;

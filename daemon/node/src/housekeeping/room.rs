@@ -269,7 +269,7 @@ impl RoomMaker {
 
     fn tell_failure(&self, error: &str) {
         if self.is_due(&self.failure_told_at) {
-            warn!(%error, "records could not be removed to make room");
+            warn!(%error, "failed to delete records to free space");
         }
     }
 
@@ -277,7 +277,7 @@ impl RoomMaker {
         if self.is_due(&self.short_told_at) {
             warn!(
                 bytes = unmet_bytes,
-                "the byte budget is used up and nothing that may go makes room; appends are refused"
+                "storage.bytes.max reached and no segment can be deleted; appends are refused"
             );
         }
     }
@@ -294,7 +294,7 @@ impl RoomMaker {
             } = std::mem::take(&mut *untold);
             warn!(
                 records,
-                unmirrored, "the byte budget is used up: the oldest records go"
+                unmirrored, "storage.bytes.max reached: deleting the oldest records"
             );
         }
     }

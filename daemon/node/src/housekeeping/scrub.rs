@@ -4,7 +4,6 @@
 //!                   suffice. 2. damage halts its log and is told, again by each start while it is
 //!                   there. 3. a start begins at a random byte of what is stored: a broker that
 //!                   never runs for a whole pass comes everywhere in time, and writes nothing.
-//! Source            design §4 "Scrub".
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -85,7 +84,7 @@ pub async fn examine(
 
 async fn note_damage(shard: Rc<Shard>, key: LogKey, offset: Option<i64>) {
     if let Err(error) = DAMAGED.set(&shard, key, offset).await {
-        warn!(%error, "the next start does not know what the scrub has found");
+        warn!(%error, "failed to save the scrub result for the next start");
     }
 }
 
@@ -119,11 +118,12 @@ impl Scrub {
         if !is_whole {
             warn!(
                 bytes,
-                "some partitions were not read whole; what was read of the others is sound"
+                "scrub incomplete: failed to read some partitions; no corruption found in the \
+                 others"
             );
         } else if bytes > 0 && now >= self.silent_until {
             self.silent_until = now.saturating_add(self.interval);
-            info!(bytes, "everything that is stored was read and is sound");
+            info!(bytes, "scrub complete: no corruption found");
         }
     }
 
@@ -162,7 +162,7 @@ impl Scrub {
     }
 }
 
-/// The same offsets, beginning behind `lot` × 2^-32 of their bytes. Within a log all offsets count
+/// The same offsets, beginning after `lot` × 2^-32 of their bytes. Within a log all offsets count
 /// alike.
 fn round_from<L: Clone>(
     lot: u32,
@@ -188,14 +188,14 @@ fn round_from<L: Clone>(
     logs
 }
 
-/// Says what is wrong with a partition at or behind an offset.
+/// Says what is wrong with a partition at or above an offset.
 fn tell(partition: &Rc<Partition>, from_offset: i64, error: &ChangeError) {
     match error {
         ChangeError::Corrupt(damage) => {
-            error!(?partition, from_offset, %damage, "stored records are damaged")
+            error!(?partition, from_offset, %damage, "scrub found corrupt records")
         }
         ChangeError::Disk(_) | ChangeError::Closed => {
-            warn!(?partition, %error, "stored records were not read");
+            warn!(?partition, %error, "scrub failed to read records");
         }
     }
 }

@@ -206,7 +206,7 @@ impl Partition {
         // A stop closes the logs while requests are still under way.
         if !matches!(error, AppendError::Closed) {
             tracing::error!(
-                partition = ?self, %error, "a log refused what it had room for and stops"
+                partition = ?self, %error, "append failed although space was reserved; stopping the partition"
             );
         }
         append

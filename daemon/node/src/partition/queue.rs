@@ -30,7 +30,7 @@ pub(super) struct WaitingAppend {
 }
 
 impl Partition {
-    /// Puts the append behind those that wait; the first one starts the task that drains them.
+    /// Puts the append after those that wait; the first one starts the task that drains them.
     pub(super) fn enqueue(self: &Rc<Self>, append: QueuedAppend) {
         let size_bytes = u64::try_from(append.request.batch.len()).unwrap_or(u64::MAX);
         let memory = self.waiting_appends.try_reserve(size_bytes);

@@ -110,10 +110,13 @@ impl LogEvents for PartitionSet {
         if let Some(partition) = self.of_slot(slot) {
             if let Some(reason) = self.fatal_reason(&partition, error) {
                 if self.process.failure.note(reason.clone()) {
-                    error!(%reason, "the broker stops; the next start recovers");
+                    error!(
+                        %reason,
+                        "storage failed; stopping the broker, the next start runs recovery"
+                    );
                 }
             } else {
-                error!(?partition, %error, "a log stopped taking records");
+                error!(?partition, %error, "log failed and accepts no more records");
             }
             partition.handle_failed(error);
         }

@@ -176,31 +176,31 @@ impl ShardBudgets {
 
 static LIMIT: Family = Family {
     name: "sluice_memory_budget_limit_bytes",
-    help: "Bytes that a memory budget may hold.",
+    help: "Size of a memory budget.",
     kind: Kind::Gauge,
 };
 static TIGHT: Family = Family {
     name: "sluice_memory_tight",
-    help: "1 while the process is near its memory limit and lets fewer requests in.",
+    help: "1 while the process is near its memory limit and applies backpressure.",
     kind: Kind::Gauge,
 };
 static PLAN: Family = Family {
     name: "sluice_memory_plan_bytes",
-    help: "Bytes that a part of the broker is given and keeps to by its own account.",
+    help: "Memory planned for a component that does its own accounting.",
     kind: Kind::Gauge,
 };
 static USED: Family = Family {
     name: "sluice_memory_budget_used_bytes",
-    help: "Bytes that a memory budget holds now.",
+    help: "Bytes in use in a memory budget.",
     kind: Kind::Gauge,
 };
 static HIGH_WATER: Family = Family {
     name: "sluice_memory_budget_high_water_bytes",
-    help: "The most bytes that a memory budget held at once.",
+    help: "Peak bytes in use in a memory budget.",
     kind: Kind::Gauge,
 };
 static WAITS: Family = Family {
     name: "sluice_memory_budget_waits_total",
-    help: "How often somebody waited for room in a memory budget.",
+    help: "Waits for a memory budget (backpressure).",
     kind: Kind::Counter,
 };

@@ -24,7 +24,7 @@ pub struct Control {
 
 /// A shard did not answer in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("shard {shard} does not answer")]
+#[error("timeout waiting for shard {shard}")]
 pub struct NoAnswer {
     /// The shard.
     pub shard: ShardId,

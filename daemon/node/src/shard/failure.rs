@@ -5,9 +5,8 @@
 //!                   control thread.
 //! What it is not    a full disk (the broker waits for room) nor damage of one log (that log
 //!                   halts).
-//! Source            design §4: after a failed flush nobody knows what the file holds. The process
-//!                   ends with code 1, is started again by its supervisor, and recovery reads what
-//!                   is there.
+//! Why               after a failed flush the content of the file is unknown. The process exits
+//!                   with code 1, its supervisor restarts it, and recovery reads what is on disk.
 
 use std::sync::OnceLock;
 

@@ -499,7 +499,11 @@ impl Shard {
     fn connect(&self, target: ShardId) -> Option<MailSender<Message>> {
         let own = self.process.mailboxes.get(usize::from(self.id)).cloned();
         let mailbox = self.process.mailboxes.get(usize::from(target))?;
-        Some(mailbox.connect(own).expect("there is room for every shard"))
+        Some(
+            mailbox
+                .connect(own)
+                .expect("the mailbox has a slot for every shard"),
+        )
     }
 }
 
@@ -571,6 +575,6 @@ static HELPER_JOBS: Family = Family {
 };
 static WAITING: Family = Family {
     name: "sluice_shard_messages_waiting",
-    help: "Messages to other shards that do not fit their ring now.",
+    help: "Messages to other shards that are queued because the ring is full (backpressure).",
     kind: Kind::Gauge,
 };

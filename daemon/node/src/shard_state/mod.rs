@@ -107,7 +107,7 @@ impl ShardState {
             drop(monoio::spawn(worker));
         }
         for log in opened.logs.iter().filter(|log| log.damaged.is_some()) {
-            warn!(log = ?log.key, topic = %log.name, damage = ?log.damaged, "a log is damaged");
+            warn!(log = ?log.key, topic = %log.name, damage = ?log.damaged, "log is corrupt");
         }
         let budget = opened.engine.disk_budget();
         budget.share(&shard.process().disk_use);
@@ -192,7 +192,7 @@ impl ShardState {
             return;
         };
         if let Err(error) = engine.shutdown().await {
-            warn!(%error, "the log engine stopped with a failure; what was acknowledged is safe");
+            warn!(%error, "the log engine failed during shutdown; acknowledged records are safe");
         }
     }
 

@@ -35,7 +35,7 @@ impl ShardState {
             info!(
                 shard = shard.id(),
                 partitions = opened.len(),
-                "partitions are open"
+                "partitions opened"
             );
         }
         for partition in opened {
@@ -148,14 +148,14 @@ impl ShardState {
             if was_deleted {
                 self.delete_log(key).await;
             } else {
-                warn!(log = ?key, "a log belongs to no topic; it is left as it is");
+                warn!(log = ?key, "ignoring a log that belongs to no topic");
             }
         }
     }
 
     async fn delete_log(&self, key: LogKey) {
         if let Err(error) = self.engine().delete_log(key).await {
-            warn!(log = ?key, %error, "a deleted log is not gone; the next start tries again");
+            warn!(log = ?key, %error, "failed to remove a deleted log; the next start retries");
         }
     }
 

@@ -52,11 +52,11 @@ impl Identity {
         let (body, last) = text.split_at_checked(split).ok_or("has no checksum")?;
         let crc = crc32c::crc32c(body.as_bytes());
         if last != format!("crc32c={crc:08x}\n") {
-            return Err("is damaged: its checksum is wrong".to_owned());
+            return Err("is corrupt: checksum mismatch".to_owned());
         }
         let mut lines = body.lines();
         if lines.next() != Some(TITLE) {
-            return Err("is not of a Sluice broker".to_owned());
+            return Err("was not written by Sluice".to_owned());
         }
         let mut field = |name: &str| {
             let line = lines.next().and_then(|line| line.strip_prefix(name));

@@ -61,7 +61,7 @@ pub struct DataDirectory {
 #[derive(Debug, Error)]
 pub enum DataDirectoryError {
     /// Another process holds the lock.
-    #[error("data directory {}: another broker uses it", path.display())]
+    #[error("data directory {}: in use by another broker", path.display())]
     Locked {
         /// The directory.
         path: PathBuf,
@@ -79,7 +79,7 @@ pub enum DataDirectoryError {
         found: String,
     },
     /// Something else than a file has a name of ours: opening a FIFO would wait for ever.
-    #[error("data directory {}: `{name}` is {kind} where a file of ours belongs; move it away", path.display())]
+    #[error("data directory {}: `{name}` is {kind}, expected a regular file; move it away", path.display())]
     NoFile {
         /// The directory.
         path: PathBuf,
@@ -320,7 +320,10 @@ fn lasting_path(path: &Path) -> io::Result<PathBuf> {
     if lasting.is_dir() {
         return Ok(lasting);
     }
-    warn!("without /proc a disk that is mounted over the data directory would be damaged");
+    warn!(
+        "/proc is not available: a disk mounted over the data directory while the broker runs \
+         could be corrupted"
+    );
     Ok(path.to_owned())
 }
 
@@ -504,7 +507,7 @@ mod tests {
         let text = std::fs::read_to_string(&marker).unwrap();
         std::fs::write(&marker, text.replace("node.id=1", "node.id=2")).unwrap();
         let error = DataDirectory::open(parent.path(), 2).unwrap_err();
-        assert!(error.to_string().contains("checksum is wrong"), "{error}");
+        assert!(error.to_string().contains("checksum mismatch"), "{error}");
         std::fs::write(&marker, "").unwrap();
         let error = DataDirectory::open(parent.path(), 1).unwrap_err();
         assert!(

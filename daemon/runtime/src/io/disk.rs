@@ -147,7 +147,7 @@ impl FileDisk {
     /// What the system says.
     pub async fn is_at(&self, path: PathBuf) -> Result<bool, DiskError> {
         let look = move |root: &Path| blocking::leads_to(&path, root);
-        self.call("look at", ".", look).await
+        self.call("stat", ".", look).await
     }
 
     /// When a file was last written, ms since 1970, rounded up to a second.
@@ -157,7 +157,7 @@ impl FileDisk {
     pub async fn modified_ms(&self, path: &str) -> Result<i64, DiskError> {
         let file = PathBuf::from(path);
         let look = move |root: &Path| root.join(file).metadata();
-        let seconds = self.call("look at", path, look).await?.mtime();
+        let seconds = self.call("stat", path, look).await?.mtime();
         Ok(seconds.saturating_add(1).saturating_mul(1_000))
     }
 
@@ -396,7 +396,7 @@ fn poisoned(operation: &'static str, path: &str) -> DiskError {
     DiskError::Io {
         operation,
         path: path.to_owned(),
-        reason: "an earlier flush of this file failed; what it holds is not known".to_owned(),
+        reason: "an earlier flush of this file failed; its content is unknown".to_owned(),
     }
 }
 
@@ -427,11 +427,11 @@ static FAILURES: Family = Family {
 };
 static DURABLE_WRITE: Family = Family {
     name: "sluice_disk_durable_write_seconds",
-    help: "Time of a write that is on stable storage when it completes.",
+    help: "Latency of a synchronous (durable) write.",
     kind: Kind::Histogram,
 };
 static SYNC: Family = Family {
     name: "sluice_disk_sync_seconds",
-    help: "Time of a flush of a file.",
+    help: "Latency of a file flush.",
     kind: Kind::Histogram,
 };

@@ -220,7 +220,7 @@ impl Helper {
             Err(error) => {
                 assert!(
                     self.local.threads.get() > 0,
-                    "the system refuses the first helper thread: {error}"
+                    "failed to start the first helper thread: {error}"
                 );
             }
         }

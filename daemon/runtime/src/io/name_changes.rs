@@ -56,7 +56,7 @@ pub(super) fn make_durable(changes: Vec<NameChange>) -> Vec<Completion> {
         let result = results.into_iter().collect::<Result<(), _>>();
         // Never a full disk, which would be tried again: the next try would find the name and take
         // it for durable.
-        let failed = |errno| io::Error::other(format!("sync of the directory: {errno}"));
+        let failed = |errno| io::Error::other(format!("failed to sync the directory: {errno}"));
         (change.complete)(result.map_err(failed))
     };
     changes.into_iter().map(&mut sync_all).collect()

@@ -100,31 +100,31 @@ static SENT: Family = Family {
 };
 static OPEN: Family = Family {
     name: "sluice_connections",
-    help: "Kafka connections that are open.",
+    help: "Open Kafka connections.",
     kind: Kind::Gauge,
 };
 static OPENED: Family = Family {
     name: "sluice_connections_opened_total",
-    help: "Kafka connections that were taken in.",
+    help: "Kafka connections accepted.",
     kind: Kind::Counter,
 };
 static REFUSED: Family = Family {
     name: "sluice_connections_refused_total",
-    help: "Kafka connections that were closed at once because of a limit.",
+    help: "Connections refused because of a connection limit.",
     kind: Kind::Counter,
 };
 static BELLS: Family = Family {
     name: "sluice_shard_bells_total",
-    help: "How often a sleeping shard was woken by another thread.",
+    help: "Wake-ups of a sleeping shard by another thread.",
     kind: Kind::Counter,
 };
 static MESSAGES: Family = Family {
     name: "sluice_shard_messages_total",
-    help: "Messages of other threads that a shard handled.",
+    help: "Messages from other threads that a shard handled.",
     kind: Kind::Counter,
 };
 static REQUESTS: Family = Family {
     name: "sluice_request_seconds",
-    help: "Time from a whole request to its written answer.",
+    help: "Time from receiving a request to sending its response.",
     kind: Kind::Histogram,
 };

@@ -3,7 +3,7 @@
 //! What it is        an upper guess per API from the length of the frame, and a second look at
 //!                   its elements when it is there.
 //! Invariants        1. the guess is at least the buffer that the frame is read into.
-//! Source            design §3 "Memory"; Redpanda reserves the same way before it reads.
+//! Source            Redpanda also reserves memory before it reads a request.
 
 use kafka_lite::api::{ApiKey, Request};
 use runtime::frame_pool::buffer_bytes;

@@ -68,9 +68,9 @@ impl Connection {
         if self.is_joining() && bytes > joining_bytes_max && looks >= ANSWER_LOOKS_MAX_CROWDED {
             warn!(
                 connection = self.id, peer = %self.peer, bytes,
-                "a client waits for its group with memory that others need: it is closed"
+                "closing connection: pending group request holds memory that others need"
             );
-            self.close("it keeps memory that others wait for");
+            self.close("pending group request holds memory that others need");
         }
     }
 

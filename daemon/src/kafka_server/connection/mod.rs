@@ -263,7 +263,7 @@ impl Connection {
         self.in_flight() < REQUESTS_IN_FLIGHT_MAX
     }
 
-    /// Queues a request behind the others and returns its number.
+    /// Queues a request after the others and returns its number.
     fn enqueue(&self, key: ApiKey, memory: Reservation, long_list: Option<Reservation>) -> u64 {
         let mut answers = self.answers.borrow_mut();
         let sequence = answers.first_sequence + queue_length(&answers);
@@ -318,7 +318,7 @@ impl Connection {
     pub(crate) fn end_slow_frame(&self, time_max: Duration) {
         let since = self.frame_since.get();
         if since.is_some_and(|since| since.elapsed() > time_max) {
-            self.close("its request does not end while others wait for memory");
+            self.close("timeout reading a request while others wait for memory");
         }
     }
 

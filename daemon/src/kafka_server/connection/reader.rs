@@ -69,10 +69,10 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: TcpStream, id: ConnectionId)
     let Reader { half, .. } = reader;
     let mut writer = writer;
     if monoio::time::timeout(EOF_GRACE, &mut writer).await.is_err() {
-        connection.close("the client ended while its answers were not there");
+        connection.close("timeout completing responses after the client disconnected");
         writer.await;
     }
-    connection.close("the client ended");
+    connection.close("client disconnected");
     connection.descriptor.set(None);
     drop(half);
     shard
@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
                 self.read_more(KEY_END).await
             }
             FrameStatus::BodyMissing { .. } if peek_key(&self.buffer).is_none() => {
-                Err(End::Close("the API is not supported"))
+                Err(End::Close("unsupported API"))
             }
             // A length alone reserves nothing.
             FrameStatus::BodyMissing { .. } if self.buffer.len() < READ_BUFFER_IDLE_BYTES => {
@@ -153,12 +153,12 @@ impl<'a> Reader<'a> {
         if is_too_large && is_known && may_log_unsupported_request(self.shard) {
             warn!(
                 %peer, bytes = error.length, limit = error.accepted.1,
-                "a request is larger than socket.request.max.bytes: its connection is closed"
+                "closing connection: request is larger than socket.request.max.bytes"
             );
         } else {
-            debug!(%peer, %error, "not a frame");
+            debug!(%peer, %error, "invalid frame");
         }
-        End::Close("not a frame")
+        End::Close("invalid frame")
     }
 
     /// Waits until the request may be taken in: answers in flight, other shards, memory.
@@ -277,7 +277,7 @@ impl<'a> Reader<'a> {
                 self.shard.metrics().count_received(count);
                 Ok(count)
             }
-            Err(_reset) => Err(End::Close("the client reset the connection")),
+            Err(_reset) => Err(End::Close("connection reset by client")),
         }
     }
 
@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
         let client_id: String = client_id.take(CLIENT_ID_TOLD_CHARS).collect();
         warn!(
             %peer, client_id, api, key, version,
-            "a client asks for a version that is not served: its connection is closed"
+            "closing connection: unsupported API version"
         );
     }
 
@@ -303,15 +303,15 @@ impl<'a> Reader<'a> {
     async fn handle_frame(&mut self, frame: Bytes, memory: Reservation) -> Result<(), End> {
         let frame = frame.slice(LENGTH_PREFIX_BYTES..);
         let (header, body) = RequestHeader::decode(&frame).map_err(|error| {
-            debug!(peer = %self.connection.peer(), %error, "not a request");
-            End::Close("not a request")
+            debug!(peer = %self.connection.peer(), %error, "invalid request header");
+            End::Close("invalid request header")
         })?;
         let key = match header.support() {
             Support::Supported(key) => key,
             Support::UnknownApiVersions => ApiKey::ApiVersions,
             Support::Unsupported => {
                 self.tell_unsupported(&header);
-                return Err(End::Close("the API or its version is not supported"));
+                return Err(End::Close("unsupported API or version"));
             }
         };
         self.splitter.handle_valid_request();

@@ -86,7 +86,7 @@ impl Connection {
             Some(PeerEnd::Reset) => true,
         };
         if is_deserted {
-            self.close("the client ended while it was not read");
+            self.close("client disconnected during backpressure");
         }
     }
 
@@ -107,10 +107,10 @@ impl Connection {
         let seconds = (ANSWER_LOOK_INTERVAL * looks).as_secs();
         warn!(
             connection = self.id, peer = %self.peer, left_bytes, seconds,
-            "the client takes none of the bytes that wait for it: its connection is closed"
+            "closing connection: timeout waiting for the client to read its responses"
         );
         socket::drop_unsent_at_close(descriptor);
-        self.close("its client takes no answers");
+        self.close("timeout waiting for the client to read its responses");
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) async fn run(
             .await
             .is_err()
         {
-            connection.close("the client takes no answers");
+            connection.close("failed to send response");
         }
         for slot in outgoing.slots.drain(..) {
             shard

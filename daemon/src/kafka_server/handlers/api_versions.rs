@@ -18,7 +18,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     if !request.key.table().is_accepted(request.version) {
         match encode_unsupported_version(request.correlation_id) {
             Ok(frame) => reply.send_frame(frame),
-            Err(_cannot_happen) => reply.close("the answer cannot be encoded"),
+            Err(_cannot_happen) => reply.close("failed to encode response"),
         }
         return;
     }

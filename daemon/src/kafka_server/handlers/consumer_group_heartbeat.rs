@@ -17,7 +17,7 @@ pub(super) fn handle(shard: &Shard, request: &RequestContext, reply: Reply) {
     match request.decode::<ConsumerGroupHeartbeatRequest<'_>>(shard) {
         Ok(_) => reply.send(&ConsumerGroupHeartbeatResponse {
             error_code: ErrorCode::UnsupportedVersion,
-            error_message: Some("This broker has classic groups only.".into()),
+            error_message: Some("This broker supports only the classic group protocol.".into()),
             ..ConsumerGroupHeartbeatResponse::default()
         }),
         Err(error) => reply.close_undecodable(&error),

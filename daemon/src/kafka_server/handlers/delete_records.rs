@@ -63,7 +63,7 @@ async fn delete(partition: Rc<Partition>, offset: i64) -> Result<i64, ErrorCode>
     }
     let start = new_start(offset, partition.high_watermark())?;
     if let Err(error) = partition.set_log_start_offset(start).await {
-        warn!(?partition, start, %error, "records are not deleted");
+        warn!(?partition, start, %error, "failed to delete records");
         return Err(ErrorCode::KafkaStorageError);
     }
     Ok(partition.log().log_start_offset())

@@ -133,7 +133,7 @@ impl View<'_> {
             Some(ResourceType::Group) => Ok(Vec::new()),
             Some(other) => Err(refusal(
                 ErrorCode::InvalidRequest,
-                format!("Configs of {other:?} resources are not served."),
+                format!("Configs of {other:?} resources are not supported."),
             )),
             None => Err(refusal(
                 ErrorCode::InvalidRequest,

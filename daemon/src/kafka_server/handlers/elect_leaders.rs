@@ -61,7 +61,7 @@ fn outcome(catalog: &CatalogSnapshot, topic: &str, index: i32) -> PartitionResul
     let (error_code, message) = if exists {
         (
             ErrorCode::ElectionNotNeeded,
-            "It is led by its preferred replica.",
+            "The preferred replica is already the leader.",
         )
     } else {
         (ErrorCode::UnknownTopicOrPartition, "No such partition.")

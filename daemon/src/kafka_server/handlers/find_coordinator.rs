@@ -64,7 +64,7 @@ fn key_type_fault(key_type: i8) -> Option<Fault> {
         GROUP => None,
         TRANSACTION => Some((
             ErrorCode::TransactionalIdAuthorizationFailed,
-            "Transactions are not served by this broker.",
+            "Transactions are not supported by this broker.",
         )),
         _ => Some((
             ErrorCode::InvalidRequest,
@@ -77,7 +77,7 @@ fn key_type_fault(key_type: i8) -> Option<Fault> {
 fn not_available(_reason: ErrorCode) -> Fault {
     (
         ErrorCode::CoordinatorNotAvailable,
-        "The topic of the groups cannot be made now.",
+        "Failed to create __consumer_offsets; retry later.",
     )
 }
 

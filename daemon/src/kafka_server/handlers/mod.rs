@@ -212,7 +212,7 @@ impl RequestContext {
             if error.expected == DecodeError::FEWER_ELEMENTS && may_log_unsupported_request(shard) {
                 warn!(
                     peer = %self.connection.peer(), api = self.key.name(), elements_max, %error,
-                    "a request lists more than there is memory for: its connection is closed"
+                    "closing connection: request has too many elements for the memory limit"
                 );
             }
         })
@@ -220,12 +220,12 @@ impl RequestContext {
 
     /// The frame of an answer to this request.
     fn encode<'a, M: ResponseMessage<'a>>(&self, response: &M) -> Encoded {
-        debug_assert_eq!(M::API.key, self.key, "the answer is of the request's API");
+        debug_assert_eq!(M::API.key, self.key, "the response is of the request's API");
         let encoder = self.connection.encoder();
         api::encode_response_into(encoder, self.correlation_id, self.version, response)
     }
 
-    /// The bytes behind the header.
+    /// The bytes after the header.
     pub(super) fn body(&self) -> &[u8] {
         self.frame.get(self.body_start..).unwrap_or_default()
     }
@@ -267,7 +267,7 @@ impl Reply {
 
     /// Answers with a message of the request's API and version.
     pub(super) fn send<'a, M: ResponseMessage<'a>>(self, response: &M) {
-        debug_assert_eq!(M::API.key, self.key, "the answer is of the request's API");
+        debug_assert_eq!(M::API.key, self.key, "the response is of the request's API");
         let encoder = self.connection.encoder();
         let frame = api::encode_response_into(encoder, self.correlation_id, self.version, response);
         self.send_encoded(frame);
@@ -275,7 +275,7 @@ impl Reply {
 
     /// Answers with results of which one at a time is built.
     fn send_results<'a, R: ListedResult<'a>>(self, results: impl ExactSizeIterator<Item = R>) {
-        debug_assert_eq!(R::API.key, self.key, "the answer is of the request's API");
+        debug_assert_eq!(R::API.key, self.key, "the response is of the request's API");
         let frame = api::encode_results(self.correlation_id, self.version, results);
         self.send_encoded(frame);
     }
@@ -284,8 +284,11 @@ impl Reply {
         match frame {
             Ok(frame) => self.send_frame(frame),
             Err(reason) => {
-                error!(api = self.key.name(), version = self.version, %reason, "an answer has no form");
-                self.close("the answer cannot be encoded");
+                error!(
+                    api = self.key.name(), version = self.version, %reason,
+                    "failed to encode response"
+                );
+                self.close("failed to encode response");
             }
         }
     }
@@ -327,9 +330,9 @@ impl Reply {
             version = self.version,
             peer = %self.connection.peer(),
             error = %decode_error,
-            "a request cannot be decoded"
+            "failed to decode request"
         );
-        self.close("a request cannot be decoded");
+        self.close("failed to decode request");
     }
 
     /// The connection that waits for the answer.
@@ -341,12 +344,8 @@ impl Reply {
 impl Drop for Reply {
     fn drop(&mut self) {
         if !self.used && !self.connection.is_closed() {
-            error!(
-                api = self.key.name(),
-                "a request was dropped without an answer"
-            );
-            self.connection
-                .close("a request was dropped without an answer");
+            error!(api = self.key.name(), "request dropped without a response");
+            self.connection.close("request dropped without a response");
         }
     }
 }

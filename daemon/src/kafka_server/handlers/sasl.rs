@@ -23,7 +23,7 @@ pub(super) fn handshake(shard: &Shard, request: &RequestContext, reply: Reply) {
     debug!(
         mechanism = &*body.mechanism,
         peer = %request.connection.peer(),
-        "a client wants SASL, which this listener does not have"
+        "client requested SASL, which is not enabled on this listener"
     );
     reply.send(&SaslHandshakeResponse {
         error_code: ErrorCode::IllegalSaslState,

@@ -29,7 +29,7 @@ pub(super) fn next_reads(progress: &[Progress], earlier: Option<usize>) -> Vec<(
     let Some(first) = first_served(progress) else {
         return Vec::new();
     };
-    // That one and all behind it were moved to the end, and as many will be again.
+    // That one and all after it were moved to the end, and as many will be again.
     let moved = earlier
         .filter(|earlier| *earlier > first)
         .map_or(0, |earlier| progress.len() - earlier);

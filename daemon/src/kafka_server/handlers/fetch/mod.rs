@@ -67,7 +67,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     };
     if body.replica_id >= 0 || body.replica_state.replica_id >= 0 {
         // CVE-2018-1288: a client must not pass for a replica.
-        return reply.close("a client fetches as a replica");
+        return reply.close("replica fetch is not supported");
     }
     let context = shard
         .service::<KafkaService>()

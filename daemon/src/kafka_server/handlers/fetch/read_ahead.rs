@@ -4,7 +4,7 @@
 //! What it is not    a cache: what is kept is given once, to whoever asks for exactly that offset.
 //! Invariants        1. it holds at most 3/4 of the budget for answers together with all who use
 //!                   it, and gives everything back before anybody waits for it. 2. nothing at or
-//!                   behind the high watermark is read. 3. a failed read says nothing here: the
+//!                   above the high watermark is read. 3. a failed read says nothing here: the
 //!                   fetch reads again and answers with the error.
 //! Reading order     [`read`], [`begin`], [`ReadAhead`].
 
@@ -30,7 +30,7 @@ use crate::kafka_server::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_KEPT, READ_AH
 
 static READS: Family = Family {
     name: "sluice_fetch_read_ahead_total",
-    help: "reads of a partition before its consumer asked, by whether it asked in time",
+    help: "Read-aheads of a partition, by whether the consumer used them in time.",
     kind: Kind::Counter,
 };
 
@@ -199,7 +199,7 @@ impl ReadAhead {
         Some(taken)
     }
 
-    /// Reads from the offset of the order on, or from behind what is there already.
+    /// Reads from the offset of the order on, or from the end of what is there already.
     fn go_on(&self, shard: &Shard, partition: Rc<Partition>, order: &ReadOrder) {
         let bytes = self.answer_bytes(order.max_bytes);
         let start = (order.topic_id, order.index, order.offset);

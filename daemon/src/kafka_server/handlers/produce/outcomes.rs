@@ -82,7 +82,7 @@ impl Outcomes {
         if self.wants_answer.get() {
             reply.send(&response);
         } else if is_any_refused(&response) {
-            reply.close("a batch without acknowledgement was refused");
+            reply.close("produce with acks=0 failed");
         } else {
             reply.send_nothing();
         }
