@@ -4,7 +4,7 @@
 //! What it is not    SO_REUSEPORT: the kernel would spread few connections unevenly.
 //! Invariants        1. `accept` is never cancelled; at the end the listening socket is shut down
 //!                      and accept returns.
-//!                   2. a connection beyond a limit is closed at once and counted.
+//!                   2. a connection beyond a limit is closed at once, counted and logged.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,13 +15,35 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use monoio::net::TcpStream;
+use node::limit_events::Limit;
 use node::shard::{AddressCounts, Process, Protocol, Shard, ShardId};
 use runtime::sys::socket;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use crate::kafka_server::connection;
 use crate::limits::ACCEPT_PAUSE;
 use crate::mqtt_server::{self, Framing};
+
+static MAX_CONNECTIONS: Limit = Limit::new(
+    "max_connections",
+    "connection refused: too many Kafka connections",
+    "raise max.connections or `memory`",
+);
+static MQTT_CONNECTIONS_MAX: Limit = Limit::new(
+    "mqtt_connections_max",
+    "connection refused: too many MQTT connections",
+    "raise mqtt.connections.max or `memory`",
+);
+static MAX_CONNECTIONS_PER_IP: Limit = Limit::new(
+    "max_connections_per_ip",
+    "connection refused: too many connections from one address",
+    "raise max.connections.per.ip",
+);
+static OPEN_FILES: Limit = Limit::new(
+    "open_files",
+    "connection refused: connections may use only half of the open file limit",
+    "raise ulimit -n (LimitNOFILE with systemd)",
+);
 
 /// The place of one connection in all counts; gives it back when dropped.
 #[derive(Debug)]
@@ -45,6 +67,12 @@ pub(crate) fn start(
     let descriptor = listener.as_raw_fd();
     let listener = monoio::net::TcpListener::from_std(listener)?;
     shard.add_listener(descriptor);
+    let limits = [
+        total_limit(shard.process(), protocol).0,
+        &MAX_CONNECTIONS_PER_IP,
+        &OPEN_FILES,
+    ];
+    limits.into_iter().for_each(Limit::register);
     monoio::spawn(accept_all(Rc::clone(shard), listener, protocol));
     Ok(())
 }
@@ -96,10 +124,12 @@ async fn accept_all(shard: Rc<Shard>, listener: monoio::net::TcpListener, protoc
 
 /// Gives an accepted socket to a shard, or closes it.
 fn place(shard: &Rc<Shard>, stream: TcpStream, address: IpAddr, protocol: Protocol) {
-    let Some(ticket) = ConnectionTicket::issue(shard.process(), address, protocol) else {
-        debug!(%address, "connection refused: too many");
-        shard.metrics().count_connection_refused();
-        return;
+    let ticket = match ConnectionTicket::issue(shard.process(), address, protocol) {
+        Ok(ticket) => ticket,
+        Err((limit, value)) => {
+            limit.reached(format_args!("client {address}, limit {value}"));
+            return shard.metrics().count_connection_refused();
+        }
     };
     // Answers are small and waited for; a failure only makes them slower.
     let _slower: io::Result<()> = stream.set_nodelay(true);
@@ -116,11 +146,32 @@ fn place(shard: &Rc<Shard>, stream: TcpStream, address: IpAddr, protocol: Protoc
     });
 }
 
+/// The limit on all connections of a protocol, with its value.
+fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
+    match protocol {
+        Protocol::Kafka => (&MAX_CONNECTIONS, process.connections_max),
+        Protocol::Mqtt | Protocol::MqttWebSocket => {
+            (&MQTT_CONNECTIONS_MAX, process.mqtt_connections_max)
+        }
+    }
+}
+
 impl ConnectionTicket {
-    /// Counts a connection to the least loaded shard, or refuses it.
-    fn issue(process: &Arc<Process>, address: IpAddr, protocol: Protocol) -> Option<Self> {
-        if !process.has_place_for(protocol) {
-            return None;
+    /// Counts a connection to the least loaded shard, or returns the limit that refuses it, with
+    /// its value.
+    fn issue(
+        process: &Arc<Process>,
+        address: IpAddr,
+        protocol: Protocol,
+    ) -> Result<Self, (&'static Limit, u64)> {
+        let (limit, total_max) = total_limit(process, protocol);
+        if process.connection_count(protocol) >= total_max {
+            return Err((limit, total_max));
+        }
+        // The other half of the descriptors is for the logs.
+        let all = [Protocol::Kafka, Protocol::Mqtt].map(|one| process.connection_count(one));
+        if all.iter().sum::<u64>() >= process.open_files >> 1 {
+            return Err((&OPEN_FILES, process.open_files));
         }
         let per_address_max = process.config.max_connections_per_ip;
         let counted_address = (per_address_max > 0).then_some(address);
@@ -128,7 +179,7 @@ impl ConnectionTicket {
             let mut counts = lock(&process.address_counts);
             let count = counts.entry(address).or_insert(0);
             if *count >= per_address_max {
-                return None;
+                return Err((&MAX_CONNECTIONS_PER_IP, u64::from(per_address_max)));
             }
             *count += 1;
         }
@@ -137,7 +188,7 @@ impl ConnectionTicket {
         if let Some(count) = counts.get(usize::from(shard)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        Some(Self {
+        Ok(Self {
             process: Arc::clone(process),
             protocol,
             shard,

@@ -35,6 +35,7 @@ use tracing::{debug, warn};
 
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::group_service::GroupService;
+use crate::kafka_server::refusals::IDLE_CONNECTION;
 use crate::limits::{
     HELPER_THREADS_EPOLL, HELPER_THREADS_RING, RING_ENTRIES_LARGE, RING_ENTRIES_SMALL,
     SHARD_STACK_BYTES, STOP_DRAIN_TIMEOUT,
@@ -160,6 +161,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
         disk,
         clock: ShardClock::new(start.started),
     });
+    node::refusals::register();
     shard.install(services(&shard));
     monoio::spawn(run_inbox(Rc::clone(&shard), start.receiver, bell));
     ShardState::open(&shard).await?;
@@ -207,11 +209,13 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
     let idle_max = Duration::from_millis(shard.config().connections_max_idle_ms);
     loop {
         monoio::time::sleep(IDLE_SWEEP_INTERVAL).await;
+        node::limit_events::log_suppressed();
         let mut busy = false;
         for connection in shard.service::<KafkaService>().connections() {
             let idle = connection.last_active().elapsed();
             busy |= idle < IDLE_SWEEP_INTERVAL;
             if !idle_max.is_zero() && idle > idle_max && connection.in_flight() == 0 {
+                IDLE_CONNECTION.reached(format_args!("client {}", connection.peer()));
                 connection.close("idle timeout (connections.max.idle.ms)");
             }
         }

@@ -22,7 +22,7 @@ use kafka_lite::catalog::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerIds;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
-use kafka_lite::topic_config::ConfigMap;
+use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 use runtime::notify::Notify;
 use storage::{LogConfig, LogKey, join_parts};
 use tracing::info;
@@ -30,6 +30,7 @@ use tracing::info;
 use crate::append::{Location, append_and_wait};
 use crate::limits::CONTROLLER_READ_BYTES;
 use crate::partition::{LogEngine, Partition};
+use crate::refusals;
 use crate::shard::{Shard, ShardId};
 
 /// The shard that the controller lives on.
@@ -47,6 +48,15 @@ pub struct PlanContext {
     pub static_configs: Arc<ConfigMap>,
     /// Partitions that the memory allows; more are refused. The broker's own topics do not ask.
     pub partitions_max: usize,
+}
+
+impl PlanContext {
+    /// A planner that enforces the memory's limits and reports when one is reached.
+    pub fn planner<'a>(&self, catalog: &'a Catalog, layers: ConfigLayers<'a>) -> Planner<'a> {
+        Planner::new(catalog, layers)
+            .with_partitions_max(self.partitions_max)
+            .with_limit_observer(refusals::report_catalog)
+    }
 }
 
 type Done = Box<dyn FnOnce(Result<(), ErrorCode>)>;
@@ -161,7 +171,7 @@ pub async fn ensure_partitions(
         let layers = catalog
             .view()
             .layers(context.node_id, &context.static_configs);
-        let mut planner = Planner::new(catalog, layers).with_partitions_max(context.partitions_max);
+        let mut planner = context.planner(catalog, layers);
         let present = catalog
             .view()
             .topic(&wanted)

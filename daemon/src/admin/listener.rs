@@ -15,12 +15,24 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::serve::Listener;
+use node::limit_events::Limit;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 
 use crate::limits::{ADMIN_CONNECTION_TIMEOUT, ADMIN_CONNECTIONS_MAX};
+
+static ADMIN_CONNECTIONS: Limit = Limit::new(
+    "admin_connections",
+    "too many admin HTTP connections: further ones wait",
+    "the limit is fixed, close unused connections to admin.listen",
+);
+static ADMIN_TIMEOUT: Limit = Limit::new(
+    "admin_timeout",
+    "closing admin HTTP connection: timeout waiting for its first request",
+    "the timeout is fixed, check what connects to admin.listen",
+);
 
 /// A listener that keeps the limits.
 #[derive(Debug)]
@@ -31,6 +43,8 @@ pub(super) struct AdminListener {
 
 impl AdminListener {
     pub(super) fn new(listener: TcpListener) -> Self {
+        ADMIN_CONNECTIONS.register();
+        ADMIN_TIMEOUT.register();
         let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
         Self { listener, places }
     }
@@ -41,10 +55,14 @@ impl Listener for AdminListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (AdminConnection, SocketAddr) {
+        if self.places.available_permits() == 0 {
+            ADMIN_CONNECTIONS.reached(format_args!("limit {ADMIN_CONNECTIONS_MAX}"));
+        }
         let place = Arc::clone(&self.places).acquire_owned().await.ok();
         let (stream, address) = Listener::accept(&mut self.listener).await;
         let connection = AdminConnection {
             stream,
+            unserved_peer: Some(address),
             end: Box::pin(sleep(ADMIN_CONNECTION_TIMEOUT)),
             _place: place,
         };
@@ -60,6 +78,9 @@ impl Listener for AdminListener {
 #[derive(Debug)]
 pub(super) struct AdminConnection {
     stream: TcpStream,
+    /// The peer until it gets its first response. Closing a keep-alive connection after that is
+    /// routine and not reported.
+    unserved_peer: Option<SocketAddr>,
     end: Pin<Box<Sleep>>,
     /// Always there: the semaphore is never closed.
     _place: Option<OwnedSemaphorePermit>,
@@ -76,6 +97,9 @@ impl AdminConnection {
             return polled;
         }
         ready!(self.end.as_mut().poll(context));
+        if let Some(peer) = self.unserved_peer.take() {
+            ADMIN_TIMEOUT.reached(format_args!("client {peer}"));
+        }
         Poll::Ready(Err(ErrorKind::TimedOut.into()))
     }
 }
@@ -97,6 +121,7 @@ impl AsyncWrite for AdminConnection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.unserved_peer = None;
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.or_end(context, polled)
     }

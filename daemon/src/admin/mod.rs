@@ -59,6 +59,7 @@ impl Admin {
         for bridge in &self.bridges {
             bridge.collect(&mut process);
         }
+        node::limit_events::collect(&mut process);
         process.number(&SILENT, &[], silent);
         process.number(&DRIVER, &[("driver", self.driver.name())], 1);
         if let Some(bytes) = ResidentMemory::default().bytes() {

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::{Catalog, OFFSETS_TOPIC, Topic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{
-    AppendError, AppendId, Coordinator, GroupError, Now, Options, Output, Record, Reply, ReplyToken,
+    AppendError, AppendId, Coordinator, Now, Options, Output, Record, Reply, ReplyToken,
 };
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
@@ -30,9 +30,8 @@ use storage::disk::Clock;
 use storage::{ReadError, join_parts};
 use tracing::{error, warn};
 
-use crate::kafka_server::limits::{
-    GROUP_FULL_TOLD_INTERVAL, GROUP_LOAD_PAUSE, GROUP_LOAD_READ_BYTES,
-};
+use crate::kafka_server::limits::{GROUP_LOAD_PAUSE, GROUP_LOAD_READ_BYTES};
+use crate::kafka_server::refusals;
 
 type Continuation = Box<dyn FnOnce(Reply)>;
 
@@ -52,8 +51,6 @@ pub(crate) struct GroupService {
     partitions: RefCell<BTreeMap<i32, Uuid>>,
     is_draining: Cell<bool>,
     timer_changed: Notify,
-    /// When the log last said that groups have no room.
-    full_told_at: Cell<Option<Duration>>,
 }
 
 impl GroupService {
@@ -66,7 +63,6 @@ impl GroupService {
             partitions: RefCell::default(),
             is_draining: Cell::new(false),
             timer_changed: Notify::default(),
-            full_told_at: Cell::new(None),
         })
     }
 
@@ -101,6 +97,7 @@ impl GroupService {
     /// Gives the coordinator an input and carries out what follows.
     fn input(self: &Rc<Self>, shard: &Rc<Shard>, input: impl FnOnce(&mut Coordinator, Now)) {
         input(&mut self.coordinator.borrow_mut(), now(shard));
+        self.report_limit(shard);
         self.drain(shard);
     }
 
@@ -113,9 +110,6 @@ impl GroupService {
             match output {
                 None => break,
                 Some(Output::Reply { token, reply }) => {
-                    if is_refused_for_room(&reply) {
-                        self.tell_full(shard);
-                    }
                     let then = self.waiting.borrow_mut().remove(&token);
                     if let Some(then) = then {
                         then(reply);
@@ -134,20 +128,18 @@ impl GroupService {
         self.timer_changed.notify();
     }
 
-    /// Answers to groups have a code and no words: the figures are for the log.
-    fn tell_full(&self, shard: &Shard) {
-        let now = shard.clock().now();
-        let told_at = self.full_told_at.get();
-        if told_at.is_some_and(|at| now < at + GROUP_FULL_TOLD_INTERVAL) {
-            return;
+    /// Responses to group requests carry only an error code, so the cause goes to the log.
+    fn report_limit(&self, shard: &Shard) {
+        let mut coordinator = self.coordinator.borrow_mut();
+        if let Some((limit, group_id)) = coordinator.poll_limit_reached() {
+            let (used, budget) = (
+                coordinator.memory_bytes(),
+                shard.budgets().plan.groups_bytes,
+            );
+            refusals::of_group(limit).reached(format_args!(
+                "groups use {used} of {budget} bytes; group '{group_id}'"
+            ));
         }
-        self.full_told_at.set(Some(now));
-        warn!(
-            used_bytes = self.look(Coordinator::memory_bytes),
-            limit_bytes = shard.budgets().plan.groups_bytes,
-            "a commit or join is refused: it exceeds the memory for groups (delete unused groups \
-             or raise `memory`), or a limit of their number or size"
-        );
     }
 
     fn append(self: &Rc<Self>, shard: &Rc<Shard>, id: AppendId, index: i32, records: &[Record]) {
@@ -313,15 +305,6 @@ impl GroupService {
             }
         }
     }
-}
-
-/// Whether a commit or a join met a bound of `kafka_lite::group::limits`.
-fn is_refused_for_room(reply: &Reply) -> bool {
-    if let Reply::OffsetCommit(commit) = reply {
-        let mut results = commit.topics.iter().flat_map(|(_, results)| results);
-        return results.any(|(_, error)| *error == Some(GroupError::InvalidCommitOffsetSize));
-    }
-    matches!(reply, Reply::JoinGroup(join) if join.error == Some(GroupError::GroupMaxSizeReached))
 }
 
 /// Whether the log is whole and open.

@@ -41,10 +41,6 @@ pub(crate) const ANSWER_LOOKS_MAX_CROWDED: u32 = 5;
 /// quarter of the budget where many wait, the connection is closed.
 pub(crate) const JOINING_BYTES_MAX_CROWDED: u64 = 32 * 1024;
 
-/// Least time between two lines of a shard that say that a client's version is not served: such
-/// clients come again and again.
-pub(crate) const UNSUPPORTED_TOLD_INTERVAL: Duration = Duration::from_secs(60);
-
 /// Characters of a client's name for itself that a line of the log shows.
 pub(crate) const CLIENT_ID_TOLD_CHARS: usize = 64;
 
@@ -89,10 +85,6 @@ pub(crate) const FETCH_WAIT_SLACK_MAX: Duration = Duration::from_millis(63);
 /// Of so many moments at which such fetches may be answered, one is preferred: every 256 ms with
 /// the wait that clients have by default. A wake-up with cold caches costs as much as ten answers.
 pub(crate) const FETCH_WAIT_STEPS_SHARED: u32 = 8;
-
-/// Least time between two lines of a shard that say that groups have no room: consumers commit
-/// every few seconds.
-pub(crate) const GROUP_FULL_TOLD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Pause before groups are read again that could not be read for a shortage that passes.
 pub(crate) const GROUP_LOAD_PAUSE: Duration = Duration::from_secs(1);

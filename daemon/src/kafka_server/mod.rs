@@ -6,8 +6,9 @@ pub(crate) mod connection;
 pub(crate) mod group_service;
 mod handlers;
 pub(crate) mod limits;
+pub(crate) mod refusals;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,11 +16,9 @@ use std::time::Duration;
 use kafka_lite::fetch_session::{FetchSessionOptions, FetchSessions};
 use node::shard::service::Service;
 use node::shard::{ConnectionId, Shard};
-use storage::disk::Clock;
 
 use self::connection::{Connection, end_stalled_connections};
 use self::handlers::{PendingProduces, ReadAhead, expire_produces};
-use crate::kafka_server::limits::UNSUPPORTED_TOLD_INTERVAL;
 
 /// What the Kafka API keeps on one shard, apart from groups.
 pub(crate) struct KafkaService {
@@ -30,7 +29,6 @@ pub(crate) struct KafkaService {
     read_ahead: Rc<ReadAhead>,
     /// The Produce requests of this shard's connections that wait for their commit.
     pending_produces: Rc<PendingProduces>,
-    unsupported_logged_at: Cell<Option<Duration>>,
 }
 
 impl KafkaService {
@@ -52,7 +50,6 @@ impl KafkaService {
             fetch_sessions: RefCell::new(FetchSessions::new(sessions)),
             read_ahead: ReadAhead::new(&shard.budgets().responses),
             pending_produces: Rc::default(),
-            unsupported_logged_at: Cell::new(None),
         })
     }
 
@@ -64,6 +61,19 @@ impl KafkaService {
     /// Frees what was read ahead and not fetched in time.
     pub(crate) fn drop_old_read_ahead(&self, now: Duration) {
         self.read_ahead.drop_old(now);
+    }
+
+    /// Runs `step` on the fetch sessions and reports if it reached their limit.
+    fn with_fetch_sessions<T>(&self, step: impl FnOnce(&mut FetchSessions) -> T) -> T {
+        let mut sessions = self.fetch_sessions.borrow_mut();
+        let result = step(&mut sessions);
+        if sessions.poll_limit_reached() {
+            let (count, partitions) = (sessions.len(), sessions.partitions_count());
+            refusals::FETCH_SESSIONS.reached(format_args!(
+                "{count} sessions hold {partitions} partitions"
+            ));
+        }
+        result
     }
 
     fn add_connection(&self, shard: &Shard, connection: &Rc<Connection>) {
@@ -84,23 +94,11 @@ impl KafkaService {
 
 impl Service for KafkaService {
     fn start(&self, shard: &Rc<Shard>) {
+        refusals::register();
         self.read_ahead.register(shard);
         drop(monoio::spawn(end_stalled_connections(Rc::clone(shard))));
         drop(monoio::spawn(expire_produces(Rc::clone(shard))));
     }
-}
-
-/// Rate limit for log lines about unsupported requests: whether one may be written now.
-fn may_log_unsupported_request(shard: &Shard) -> bool {
-    let logged_at = &shard.service::<KafkaService>().unsupported_logged_at;
-    let now = shard.clock().now();
-    let is_due = logged_at
-        .get()
-        .is_none_or(|at| now.saturating_sub(at) >= UNSUPPORTED_TOLD_INTERVAL);
-    if is_due {
-        logged_at.set(Some(now));
-    }
-    is_due
 }
 
 /// A number from 0 to `bound` (exclusive).

@@ -25,6 +25,7 @@ use super::{Bounds, is_kept_whole, is_sound, log_facts};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{HOUSEKEEPING_INTERVAL, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL};
 use crate::partition::Partition;
+use crate::refusals::STORAGE_BYTES_MAX;
 use crate::shard::{CallAnswer, Shard, ShardId};
 
 /// Plans in a row: what is closed by one goes with the next.
@@ -285,6 +286,9 @@ impl RoomMaker {
     /// Says what goes, once in a while: a log that grows with the records would fill the disk too.
     fn tell(&self, gone: &Gone) {
         let mut untold = self.untold.borrow_mut();
+        if gone.records > 0 {
+            STORAGE_BYTES_MAX.count();
+        }
         untold.records += gone.records;
         untold.unmirrored += gone.unmirrored;
         if untold.records > 0 && self.is_due(&self.gone_told_at) {
@@ -294,7 +298,7 @@ impl RoomMaker {
             } = std::mem::take(&mut *untold);
             warn!(
                 records,
-                unmirrored, "storage.bytes.max reached: deleting the oldest records"
+                unmirrored, "{}; {}", STORAGE_BYTES_MAX.effect, STORAGE_BYTES_MAX.remedy
             );
         }
     }

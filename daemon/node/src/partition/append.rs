@@ -12,7 +12,8 @@ use bytes::{Bytes, BytesMut};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{
-    AppendRules, BatchSummary, RecordWalk, TimestampBounds, TimestampType, check_produced,
+    AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
+    check_produced,
 };
 use replication::LogIndex;
 use storage::{AppendError, Entry};
@@ -20,6 +21,7 @@ use storage::{AppendError, Entry};
 use super::observe::{AppendFault, AppendObserver};
 use super::queue::QueuedAppend;
 use super::{CommitWaiter, Partition, storage_term};
+use crate::refusals;
 
 /// A batch to append.
 #[derive(Clone, Debug)]
@@ -84,6 +86,7 @@ impl Partition {
         };
         if must_wait && self.is_refused(&append.request) {
             // Whoever waits for the broker's own records, or with MQTT, hears of it at once.
+            refusals::DISK_SPACE.reached(format_args!("partition {self:?}"));
             let fault = AppendFault::of_log(&AppendError::DiskFull);
             append.observer.handle_append(append.place, Err(fault));
         } else if must_wait {
@@ -121,7 +124,7 @@ impl Partition {
             return Err(AppendFault::of_log(&failure));
         }
         let summary = check_produced(&request.batch, &self.rules(request))
-            .map_err(|fault| AppendFault::of_batch(&fault))?;
+            .map_err(|fault| self.refuse_batch(&fault))?;
         match self.log.check_producer(&summary.header) {
             ProducerCheck::Append => Ok(Checked::Append(summary)),
             ProducerCheck::Duplicate {
@@ -144,6 +147,11 @@ impl Partition {
                 fault.to_string(),
             )),
         }
+    }
+
+    fn refuse_batch(&self, fault: &ProduceFault) -> AppendFault {
+        refusals::report_batch(self, fault);
+        AppendFault::of_batch(fault)
     }
 
     fn rules(&self, request: &AppendRequest) -> AppendRules {

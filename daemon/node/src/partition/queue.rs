@@ -15,6 +15,7 @@ use super::Partition;
 use super::append::{AppendRequest, Author};
 use super::observe::{AppendFault, AppendObserver};
 use crate::limits::MQTT_ROOM_PATIENCE;
+use crate::refusals;
 
 /// An append and who hears of it.
 pub(super) struct QueuedAppend {
@@ -35,6 +36,11 @@ impl Partition {
         let size_bytes = u64::try_from(append.request.batch.len()).unwrap_or(u64::MAX);
         let memory = self.waiting_appends.try_reserve(size_bytes);
         if memory.is_none() && append.request.author == Author::Producer {
+            let limit = match self.engine.full_since() {
+                Some(_) => &refusals::DISK_SPACE,
+                None => &refusals::APPEND_QUEUE,
+            };
+            limit.reached(format_args!("partition {self:?}"));
             let fault = AppendFault::disk_full();
             return append.observer.handle_append(append.place, Err(fault));
         }
@@ -95,6 +101,7 @@ impl Partition {
             }
             self.stays_full.set(full_since);
             if self.queue.borrow().iter().any(is_message) {
+                refusals::DISK_SPACE.reached(format_args!("partition {self:?}"));
                 return self.refuse(&AppendFault::disk_full(), is_message);
             }
         }

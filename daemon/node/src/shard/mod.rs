@@ -555,17 +555,6 @@ impl Process {
             .map(|count| u64::from(count.load(Ordering::Relaxed)))
             .sum()
     }
-
-    /// Whether another connection of a protocol may be open: all of them together leave half of the
-    /// descriptors to the logs.
-    pub fn has_place_for(&self, protocol: Protocol) -> bool {
-        let limit = match protocol {
-            Protocol::Kafka => self.connections_max,
-            Protocol::Mqtt | Protocol::MqttWebSocket => self.mqtt_connections_max,
-        };
-        let all = [Protocol::Kafka, Protocol::Mqtt].map(|one| self.connection_count(one));
-        self.connection_count(protocol) < limit && all.iter().sum::<u64>() < self.open_files >> 1
-    }
 }
 
 static HELPER_JOBS: Family = Family {

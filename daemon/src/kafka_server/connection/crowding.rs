@@ -10,10 +10,10 @@ use std::rc::Rc;
 
 use kafka_lite::api::ApiKey;
 use node::shard::budgets::ShardBudgets;
-use tracing::warn;
 
 use super::{Connection, queue_length};
 use crate::kafka_server::limits::{ANSWER_LOOKS_MAX_CROWDED, JOINING_BYTES_MAX_CROWDED};
+use crate::kafka_server::refusals;
 
 /// What the looks at the budgets of requests have seen.
 #[derive(Debug, Default)]
@@ -66,10 +66,8 @@ impl Connection {
         self.hurry.notify();
         let bytes: u64 = answers.slots.iter().map(|slot| slot.memory.bytes()).sum();
         if self.is_joining() && bytes > joining_bytes_max && looks >= ANSWER_LOOKS_MAX_CROWDED {
-            warn!(
-                connection = self.id, peer = %self.peer, bytes,
-                "closing connection: pending group request holds memory that others need"
-            );
+            refusals::PENDING_GROUP_REQUEST
+                .reached(format_args!("client {}, {bytes} bytes", self.peer));
             self.close("pending group request holds memory that others need");
         }
     }

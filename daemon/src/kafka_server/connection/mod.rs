@@ -35,6 +35,7 @@ use runtime::sys::socket;
 use tracing::debug;
 
 use crate::kafka_server::limits::REQUESTS_IN_FLIGHT_MAX;
+use crate::kafka_server::refusals;
 use stall::Stall;
 
 pub(crate) use reader::serve;
@@ -317,7 +318,8 @@ impl Connection {
     /// wait for that memory.
     pub(crate) fn end_slow_frame(&self, time_max: Duration) {
         let since = self.frame_since.get();
-        if since.is_some_and(|since| since.elapsed() > time_max) {
+        if since.is_some_and(|since| since.elapsed() > time_max) && !self.is_closed() {
+            refusals::SLOW_REQUEST.reached(format_args!("client {}", self.peer));
             self.close("timeout reading a request while others wait for memory");
         }
     }

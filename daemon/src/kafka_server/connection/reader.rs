@@ -25,13 +25,12 @@ use monoio::net::TcpStream;
 use node::shard::{ConnectionId, Shard};
 use runtime::frame_pool;
 use runtime::memory_budget::Reservation;
-use tracing::{debug, warn};
 
 use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
 use super::{Connection, writer};
 use crate::kafka_server::handlers::{self, Reply, RequestContext};
 use crate::kafka_server::limits::{CLIENT_ID_TOLD_CHARS, READ_BUFFER_IDLE_BYTES, SLOW_FRAME_TIME};
-use crate::kafka_server::{KafkaService, may_log_unsupported_request};
+use crate::kafka_server::{KafkaService, refusals};
 use crate::limits::{EOF_GRACE, READ_BUFFER_BYTES};
 
 /// Why a connection is no longer read.
@@ -126,6 +125,8 @@ impl<'a> Reader<'a> {
                 self.read_more(KEY_END).await
             }
             FrameStatus::BodyMissing { .. } if peek_key(&self.buffer).is_none() => {
+                let peer = self.connection.peer();
+                refusals::UNSUPPORTED_VERSION.reached(format_args!("client {peer}, unknown API"));
                 Err(End::Close("unsupported API"))
             }
             // A length alone reserves nothing.
@@ -150,14 +151,11 @@ impl<'a> Reader<'a> {
         let peer = self.connection.peer();
         let is_too_large = usize::try_from(error.length).is_ok_and(|size| size > error.accepted.1);
         let is_known = peek_key(&self.buffer).is_some();
-        if is_too_large && is_known && may_log_unsupported_request(self.shard) {
-            warn!(
-                %peer, bytes = error.length, limit = error.accepted.1,
-                "closing connection: request is larger than socket.request.max.bytes"
-            );
-        } else {
-            debug!(%peer, %error, "invalid frame");
-        }
+        let limit = match is_too_large && is_known {
+            true => &refusals::REQUEST_BYTES,
+            false => &refusals::INVALID_REQUEST,
+        };
+        limit.reached(format_args!("client {peer}: {error}"));
         End::Close("invalid frame")
     }
 
@@ -286,24 +284,20 @@ impl<'a> Reader<'a> {
     fn tell_unsupported(&self, header: &RequestHeader<'_>) {
         let RequestHeader { key, version, .. } = *header;
         let peer = self.connection.peer();
-        if !may_log_unsupported_request(self.shard) {
-            debug!(%peer, key, version, "unsupported request");
-            return;
-        }
         let api = ApiKey::from_code(key).map_or("unknown", ApiKey::name);
         let client_id = header.client_id.unwrap_or_default().chars();
         let client_id: String = client_id.take(CLIENT_ID_TOLD_CHARS).collect();
-        warn!(
-            %peer, client_id, api, key, version,
-            "closing connection: unsupported API version"
-        );
+        refusals::UNSUPPORTED_VERSION.reached(format_args!(
+            "client {peer}, {api} (key {key}) version {version}, client id '{client_id}'"
+        ));
     }
 
     /// Hands a whole frame, length prefix included, to the handlers.
     async fn handle_frame(&mut self, frame: Bytes, memory: Reservation) -> Result<(), End> {
         let frame = frame.slice(LENGTH_PREFIX_BYTES..);
         let (header, body) = RequestHeader::decode(&frame).map_err(|error| {
-            debug!(peer = %self.connection.peer(), %error, "invalid request header");
+            let peer = self.connection.peer();
+            refusals::INVALID_REQUEST.reached(format_args!("client {peer}: {error}"));
             End::Close("invalid request header")
         })?;
         let key = match header.support() {

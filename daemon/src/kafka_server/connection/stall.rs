@@ -13,7 +13,6 @@ use std::rc::Rc;
 use kafka_lite::api::ApiKey;
 use node::shard::Shard;
 use runtime::sys::socket::{self, PeerEnd};
-use tracing::warn;
 
 use super::Connection;
 use super::crowding::{Crowding, give_way};
@@ -21,6 +20,7 @@ use crate::kafka_server::KafkaService;
 use crate::kafka_server::limits::{
     ANSWER_LOOK_INTERVAL, ANSWER_LOOKS_MAX, ANSWER_LOOKS_MAX_CROWDED,
 };
+use crate::kafka_server::refusals;
 use crate::limits::EOF_GRACE;
 
 /// A write that waits for its socket.
@@ -105,10 +105,10 @@ impl Connection {
             return;
         }
         let seconds = (ANSWER_LOOK_INTERVAL * looks).as_secs();
-        warn!(
-            connection = self.id, peer = %self.peer, left_bytes, seconds,
-            "closing connection: timeout waiting for the client to read its responses"
-        );
+        let peer = self.peer;
+        refusals::UNREAD_RESPONSES.reached(format_args!(
+            "client {peer}, {left_bytes} bytes unread for {seconds} s"
+        ));
         socket::drop_unsent_at_close(descriptor);
         self.close("timeout waiting for the client to read its responses");
     }

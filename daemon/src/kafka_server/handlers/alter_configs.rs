@@ -179,7 +179,7 @@ fn plan(
     let layers = catalog
         .view()
         .layers(context.node_id, &context.static_configs);
-    let mut planner = Planner::new(catalog, layers).with_partitions_max(context.partitions_max);
+    let mut planner = context.planner(catalog, layers);
     let (mut seen, mut repeated) = (BTreeSet::new(), BTreeSet::new());
     let key = |resource: &Wanted| (resource.resource_type, resource.resource_name.clone());
     for resource in wanted {

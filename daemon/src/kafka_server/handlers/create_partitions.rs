@@ -9,7 +9,7 @@ use kafka_lite::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 };
-use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewPartitions, Planner};
+use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewPartitions};
 use kafka_lite::error_code::ErrorCode;
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
@@ -102,8 +102,8 @@ fn plan(
     let layers = catalog
         .view()
         .layers(context.node_id, &context.static_configs);
-    let planned = Planner::new(catalog, layers)
-        .with_partitions_max(context.partitions_max)
+    let planned = context
+        .planner(catalog, layers)
         .create_partitions(&requests);
     let faults = planned
         .iter()

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use kafka_lite::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
 };
-use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewTopic, Planner, TopicId};
+use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewTopic, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, DescribedConfig};
@@ -147,8 +147,8 @@ fn plan(
         .view()
         .layers(context.node_id, &context.static_configs);
     let topic_ids = iter::repeat_with(|| uuid::Uuid::new_v4().into_bytes());
-    let planned = Planner::new(catalog, layers)
-        .with_partitions_max(context.partitions_max)
+    let planned = context
+        .planner(catalog, layers)
         .create_topics(&topics, topic_ids);
     let outcomes = planned.iter().map(|result| match result {
         Ok(command) => Ok(Created::new(command, validate_only)),

@@ -15,9 +15,7 @@ use kafka_lite::api::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
 };
-use kafka_lite::catalog::{
-    CatalogSnapshot, Command, PartitionAssignment, Planner, Topic, check_topic_name,
-};
+use kafka_lite::catalog::{CatalogSnapshot, Command, PartitionAssignment, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use node::controller;
@@ -205,7 +203,7 @@ async fn create_missing(shard: &Rc<Shard>, question: &Question) -> Faults {
         let layers = catalog
             .view()
             .layers(context.node_id, &context.static_configs);
-        let mut planner = Planner::new(catalog, layers).with_partitions_max(context.partitions_max);
+        let mut planner = context.planner(catalog, layers);
         let (mut commands, mut faults) = (Vec::<Command>::new(), Faults::new());
         for name in wanted {
             match planner.auto_create_topic(&name, uuid::Uuid::new_v4().into_bytes()) {

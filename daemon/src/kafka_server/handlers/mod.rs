@@ -82,10 +82,10 @@ use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::primitive::EncodedFrame;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
-use tracing::{debug, error, warn};
+use tracing::error;
 
 use crate::kafka_server::connection::Connection;
-use crate::kafka_server::may_log_unsupported_request;
+use crate::kafka_server::refusals;
 
 pub(crate) use fetch::ReadAhead;
 pub(crate) use produce::{PendingProduces, expire_produces};
@@ -208,14 +208,7 @@ impl RequestContext {
             .budgets()
             .plan
             .request_elements_max(shard.shard_count());
-        api::decode_body_within(self.version, self.body(), elements_max).inspect_err(|error| {
-            if error.expected == DecodeError::FEWER_ELEMENTS && may_log_unsupported_request(shard) {
-                warn!(
-                    peer = %self.connection.peer(), api = self.key.name(), elements_max, %error,
-                    "closing connection: request has too many elements for the memory limit"
-                );
-            }
-        })
+        api::decode_body_within(self.version, self.body(), elements_max)
     }
 
     /// The frame of an answer to this request.
@@ -325,13 +318,14 @@ impl Reply {
 
     /// Closes the connection since the body is not what its version asks for.
     pub(super) fn close_undecodable(self, decode_error: &DecodeError) {
-        debug!(
-            api = self.key.name(),
-            version = self.version,
-            peer = %self.connection.peer(),
-            error = %decode_error,
-            "failed to decode request"
-        );
+        let limit = match decode_error.expected == DecodeError::FEWER_ELEMENTS {
+            true => &refusals::REQUEST_ELEMENTS,
+            false => &refusals::INVALID_REQUEST,
+        };
+        let (peer, api, version) = (self.connection.peer(), self.key.name(), self.version);
+        limit.reached(format_args!(
+            "client {peer}, {api} version {version}: {decode_error}"
+        ));
         self.close("failed to decode request");
     }
 

@@ -33,9 +33,7 @@ pub(super) fn send(
     let chosen = fetch
         .shard
         .service::<KafkaService>()
-        .fetch_sessions
-        .borrow_mut()
-        .handle_response(now_ms, &fetch.context, &answers);
+        .with_fetch_sessions(|sessions| sessions.handle_response(now_ms, &fetch.context, &answers));
     let chosen = match chosen {
         Ok(chosen) => chosen,
         Err(fault) => return refuse(reply, fault.error_code()),

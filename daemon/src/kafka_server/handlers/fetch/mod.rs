@@ -43,6 +43,7 @@ use super::{Reply, RequestContext};
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::connection::Connection;
 use crate::kafka_server::limits::{FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARED};
+use crate::kafka_server::refusals;
 
 /// Isolation level of a client that reads only what is committed.
 const READ_COMMITTED: i8 = 1;
@@ -71,17 +72,18 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     }
     let context = shard
         .service::<KafkaService>()
-        .fetch_sessions
-        .borrow_mut()
-        .handle_request(
-            shard.wall_clock_ms(),
-            session_request(request.version, &body),
-        );
+        .with_fetch_sessions(|sessions| {
+            sessions.handle_request(
+                shard.wall_clock_ms(),
+                session_request(request.version, &body),
+            )
+        });
     let context = match context {
         Ok(context) => context,
         Err(fault) => return answer::refuse(reply, fault.error_code()),
     };
     let Some(session_memory) = reserve_for_session(shard, &body, &context) else {
+        refusals::FETCH_SESSIONS.reached(format_args!("client {}", reply.connection().peer()));
         return answer::refuse(reply, ErrorCode::FetchSessionIdNotFound);
     };
     let orders = context

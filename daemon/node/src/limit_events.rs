@@ -1,0 +1,177 @@
+//! Makes limits visible: a counter per limit, and a rate-limited warning that says what to change.
+//!
+//! Each limit that refuses, drops or disconnects is a `static` [`Limit`]. Any thread may call
+//! [`Limit::reached`]. The first event is logged at once; further ones within [`WARNING_INTERVAL`]
+//! are only counted, and the next line reports how many were suppressed.
+//!
+//! Invariants        1. every event is in `sluice_limit_reached_total`.
+//!                   2. every event is in the log, as its own line or in a `suppressed` count, as
+//!                      long as [`log_suppressed`] is called now and then.
+
+use std::fmt::Display;
+use std::sync::{LazyLock, Mutex, MutexGuard, Once, PoisonError};
+use std::time::{Duration, Instant};
+
+use runtime::metrics::{Collector, Family, Kind};
+use tracing::warn;
+
+/// Least time between two warnings about one limit: refused clients retry many times a second.
+pub const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Characters of a detail that are logged: it may hold names that a client chose.
+const DETAIL_CHARS_MAX: usize = 400;
+
+static REGISTERED: Mutex<Vec<&'static Limit>> = Mutex::new(Vec::new());
+static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+static REACHED: Family = Family {
+    name: "sluice_limit_reached_total",
+    help: "Times that a limit refused, dropped or disconnected something, by limit.",
+    kind: Kind::Counter,
+};
+
+/// A limit of the process.
+#[derive(Debug)]
+pub struct Limit {
+    /// Value of the `limit` label and log field, in snake case.
+    pub name: &'static str,
+    /// What happens at the limit: the message of the warning.
+    pub effect: &'static str,
+    /// What the operator can do, with the key to change.
+    pub remedy: &'static str,
+    events: Mutex<Events>,
+    registration: Once,
+}
+
+impl Limit {
+    /// A limit that has not been reached.
+    pub const fn new(name: &'static str, effect: &'static str, remedy: &'static str) -> Self {
+        Self {
+            name,
+            effect,
+            remedy,
+            events: Mutex::new(Events::NONE),
+            registration: Once::new(),
+        }
+    }
+
+    /// Counts one event and logs it unless a warning was logged recently. `detail` says who was
+    /// affected and the limit's value; it is formatted only when it is logged.
+    pub fn reached(&'static self, detail: impl Display) {
+        self.register();
+        let suppressed = lock(&self.events).record(EPOCH.elapsed());
+        if let Some(suppressed) = suppressed {
+            let detail: String = detail.to_string().chars().take(DETAIL_CHARS_MAX).collect();
+            self.warn(Some(&detail), suppressed);
+        }
+    }
+
+    /// Counts one event without logging it, for a caller that writes a rate-limited line of its own.
+    pub fn count(&'static self) {
+        self.register();
+        lock(&self.events).total += 1;
+    }
+
+    /// Exports the counter from now on, as 0 until the limit is reached: `increase()` in Prometheus
+    /// misses the first event of a series that starts at 1.
+    pub fn register(&'static self) {
+        self.registration.call_once(|| lock(&REGISTERED).push(self));
+    }
+
+    fn warn(&self, detail: Option<&str>, suppressed: u64) {
+        warn!(
+            limit = self.name,
+            detail, suppressed, "{}; {}", self.effect, self.remedy
+        );
+    }
+}
+
+/// Logs the events that were suppressed and that no later event has reported.
+pub fn log_suppressed() {
+    for limit in registered() {
+        let suppressed = lock(&limit.events).take_overdue(EPOCH.elapsed());
+        if let Some(suppressed) = suppressed {
+            limit.warn(None, suppressed);
+        }
+    }
+}
+
+/// Adds the counters of all limits; they belong to the process, not to a shard.
+pub fn collect(collector: &mut Collector) {
+    for limit in registered() {
+        let total = lock(&limit.events).total;
+        collector.number(&REACHED, &[("limit", limit.name)], total);
+    }
+}
+
+fn registered() -> Vec<&'static Limit> {
+    lock(&REGISTERED).clone()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The rate rule: counts events and decides when a warning is due.
+#[derive(Debug)]
+struct Events {
+    total: u64,
+    suppressed: u64,
+    next_warning: Duration,
+}
+
+impl Events {
+    const NONE: Self = Self {
+        total: 0,
+        suppressed: 0,
+        next_warning: Duration::ZERO,
+    };
+
+    /// Counts an event. If it is to be logged, returns how many were suppressed before it.
+    fn record(&mut self, now: Duration) -> Option<u64> {
+        self.total += 1;
+        let due = self.take_if_due(now);
+        self.suppressed += u64::from(due.is_none());
+        due
+    }
+
+    /// Returns how many events were suppressed, if there are any and a warning is due.
+    fn take_overdue(&mut self, now: Duration) -> Option<u64> {
+        (self.suppressed > 0).then(|| self.take_if_due(now))?
+    }
+
+    fn take_if_due(&mut self, now: Duration) -> Option<u64> {
+        (now >= self.next_warning).then(|| {
+            self.next_warning = now + WARNING_INTERVAL;
+            std::mem::take(&mut self.suppressed)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::Events;
+
+    #[test]
+    fn a_flood_is_logged_at_once_and_then_once_a_minute_with_the_suppressed_count() {
+        let mut events = Events::NONE;
+        let lines: Vec<(u64, u64)> = (5..=130)
+            .filter_map(|second| Some((second, events.record(Duration::from_secs(second))?)))
+            .collect();
+        assert_eq!(lines, [(5, 0), (65, 59), (125, 59)]);
+        assert_eq!(events.total, 126);
+    }
+
+    #[test]
+    fn the_rest_of_a_burst_is_reported_once_when_the_interval_has_passed() {
+        let mut events = Events::NONE;
+        assert_eq!(events.take_overdue(Duration::ZERO), None);
+        let burst = [(); 3].map(|()| events.record(Duration::ZERO));
+        assert_eq!(burst, [Some(0), None, None]);
+        let checks = [59, 60, 61, 500].map(|at| events.take_overdue(Duration::from_secs(at)));
+        assert_eq!(checks, [None, Some(2), None, None]);
+        assert_eq!(events.record(Duration::from_secs(501)), Some(0));
+    }
+}
