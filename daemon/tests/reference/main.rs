@@ -3,13 +3,19 @@
 //! Each table lies between two marker comments in its page. A test fails when the page differs;
 //! with `UPDATE_DOCS=1` it rewrites the table instead.
 
+#![expect(
+    clippy::expect_used,
+    reason = "a test that cannot read the checkout fails"
+)]
+
+mod metrics;
+
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use kafka_lite::api::ApiKey;
 
-use crate::{metrics, read, root};
-
-const COMMAND: &str = "UPDATE_DOCS=1 cargo test -p tests --test documents";
+const COMMAND: &str = "UPDATE_DOCS=1 cargo test -p sluice --test reference";
 
 /// Headings of the metrics page with their name prefixes. The longest matching prefix wins.
 const METRIC_SECTIONS: [(&str, &[&str]); 6] = [
@@ -23,6 +29,29 @@ const METRIC_SECTIONS: [(&str, &[&str]); 6] = [
     ("Mirror", &["sluice_mirror_"]),
     ("Downlink", &["sluice_mirror_downlink_"]),
 ];
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).expect(path)
+}
+
+/// The files below a directory that have this suffix, relative to the root.
+fn files(directory: &str, suffix: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(directory)).expect(directory) {
+        let name = entry.expect(directory).file_name();
+        let path = format!("{directory}/{}", name.to_string_lossy());
+        if root().join(&path).is_dir() {
+            found.extend(files(&path, suffix));
+        } else if path.ends_with(suffix) {
+            found.push(path);
+        }
+    }
+    found
+}
 
 fn keep_current(page: &str, name: &str, lines: &[String]) {
     let begin = format!("<!-- begin generated: {name} -->\n");
@@ -77,6 +106,25 @@ fn the_table_of_kafka_apis_is_current() {
     keep_current("docs/compatibility.md", "apis", &lines);
 }
 
+#[test]
+fn the_operators_guide_lists_every_key() {
+    let mut lines = header(&["Key", "Default", "Value", "Meaning"]).to_vec();
+    for key in config::keys::all() {
+        let flag = if key.flag() == key.name.replace('.', "-") {
+            String::new()
+        } else {
+            format!(" The flag is `--{}`.", key.flag())
+        };
+        lines.push(row(&[
+            &format!("`{}`", key.name),
+            &format!("`{}`", key.default),
+            &key.value.replace('|', ", "),
+            &format!("{}.{flag}", key.help),
+        ]));
+    }
+    keep_current("docs/configuration.md", "keys", &lines);
+}
+
 fn section_of(metric: &str) -> Option<&'static str> {
     METRIC_SECTIONS
         .iter()
@@ -101,4 +149,28 @@ fn the_list_of_metrics_is_current() {
         }
     }
     keep_current("docs/metrics.md", "metrics", &lines);
+}
+
+#[test]
+fn metrics_that_the_manual_names_exist() {
+    let known = metrics::declared();
+    let mut unknown = Vec::new();
+    for page in files("docs", ".md") {
+        let text = read(&page);
+        // Skip generated text: it is checked above and may be about to be replaced.
+        let written = text.split("<!-- begin generated: metrics").next();
+        let spans = written.unwrap_or_default().split('`').skip(1).step_by(2);
+        for name in spans.filter_map(|span| span.split('{').next()) {
+            let matches = |metric: &String| match name.strip_suffix('*') {
+                Some(prefix) => metric.starts_with(prefix),
+                None => name
+                    .strip_prefix(metric.as_str())
+                    .is_some_and(|rest| ["", "_count", "_sum", "_bucket"].contains(&rest)),
+            };
+            if metrics::is_name(name.trim_end_matches('*')) && !known.keys().any(matches) {
+                unknown.push(format!("{page}: {name}"));
+            }
+        }
+    }
+    assert!(unknown.is_empty(), "not metrics: {unknown:#?}");
 }

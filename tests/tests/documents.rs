@@ -1,14 +1,11 @@
-//! Checks on the manual: its links resolve, and the tests, paths and metrics that it names exist.
+//! Checks on the manual: its links resolve, and the tests and paths that it names exist.
 //!
-//! `generated` keeps the reference tables in step with the code.
+//! `daemon/tests/reference` keeps the generated tables in step with the code.
 
 #![expect(
     clippy::expect_used,
     reason = "a test that cannot read the checkout fails"
 )]
-
-mod generated;
-mod metrics;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -187,26 +184,4 @@ fn tests_that_documents_name_exist_and_every_behaviour_of_kafka_has_one() {
         }
     }
     check("tests that documents name", &faults);
-}
-
-#[test]
-fn metrics_that_documents_name_exist() {
-    let known = metrics::declared();
-    let mut faults = Vec::new();
-    for page in files(".md") {
-        for span in code_spans(&prose(&page)).filter(|span| span.starts_with("sluice_")) {
-            let name = span.split('{').next().unwrap_or_default();
-            let matches = |metric: &String| match name.strip_suffix(['*', '…']) {
-                Some(prefix) => metric.starts_with(prefix),
-                None => name
-                    .strip_prefix(metric.as_str())
-                    .is_some_and(|rest| ["", "_count", "_sum", "_bucket"].contains(&rest)),
-            };
-            // `sluice_node::shard` is a module path in a log filter.
-            if !name.contains("::") && !known.keys().any(matches) {
-                faults.push(format!("{page}: `{span}` is not a metric"));
-            }
-        }
-    }
-    check("metrics that documents name", &faults);
 }

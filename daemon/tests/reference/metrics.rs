@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{check, files, read};
+use crate::{files, read};
 
 const PREFIX: &str = "sluice_";
 const KINDS: [&str; 3] = ["Counter", "Gauge", "Histogram"];
@@ -30,8 +30,8 @@ struct Statement {
 pub(crate) fn declared() -> BTreeMap<String, Metric> {
     let mut metrics = BTreeMap::new();
     let mut mentioned = Vec::new();
-    for path in files(".rs") {
-        if !path.starts_with("daemon/") || path.contains("/tests/") || path.ends_with("tests.rs") {
+    for path in files("daemon", ".rs") {
+        if path.contains("/tests/") || path.ends_with("tests.rs") {
             continue;
         }
         let text = read(&path);
@@ -63,11 +63,12 @@ pub(crate) fn declared() -> BTreeMap<String, Metric> {
         .filter(|(_, name)| !metrics.keys().any(|metric| metric.starts_with(name)))
         .map(|(path, name)| format!("{path}: {name}"))
         .collect();
-    check("metrics that are not declared as a `Family`", &faults);
+    assert!(faults.is_empty(), "not declared as a `Family`: {faults:#?}");
     metrics
 }
 
-fn is_name(text: &str) -> bool {
+/// Whether the text has the form of a metric name.
+pub(crate) fn is_name(text: &str) -> bool {
     let is_allowed = |sign: char| sign.is_ascii_alphanumeric() || sign == '_';
     text.starts_with(PREFIX) && text.chars().all(is_allowed)
 }
