@@ -16,7 +16,7 @@ use super::compression::{Compression, DecompressError, DecompressLimits, check_s
 use super::field;
 use super::header::{BatchHeader, TimestampType};
 use super::patch::{set_log_append_time, set_max_timestamp};
-use super::record::Record;
+use super::record::{Record, Records};
 use super::view::{BatchError, BatchReadError, BatchView};
 use crate::error_code::ErrorCode;
 use crate::limits;
@@ -87,6 +87,23 @@ pub struct BatchSummary {
 }
 
 impl BatchSummary {
+    /// The summary of a valid batch whose records have `max_timestamp`.
+    pub(super) fn new(
+        header: BatchHeader,
+        compression: Compression,
+        max_timestamp: i64,
+        rules: &AppendRules,
+    ) -> Self {
+        let needs_append_time = rules.timestamp_type == TimestampType::LogAppendTime;
+        let is_wrong = !needs_append_time && max_timestamp != header.max_timestamp;
+        Self {
+            header,
+            compression,
+            needs_append_time,
+            max_timestamp_correction: is_wrong.then_some(max_timestamp),
+        }
+    }
+
     /// Returns whether [`BatchSummary::patch_timestamps`] changes anything.
     #[must_use]
     pub fn needs_timestamp_patch(&self) -> bool {
@@ -178,6 +195,20 @@ pub enum ProduceFault {
         /// The topic's limit.
         max_bytes: usize,
     },
+    /// Larger than `max.message.bytes` once it has the topic's codec.
+    #[error(
+        "record batch is too large with the topic's compression.type (codec {codec}): \
+         max.message.bytes is {max_bytes}"
+    )]
+    TooLargeRecompressed {
+        /// Name of the topic's codec.
+        codec: &'static str,
+        /// The topic's limit.
+        max_bytes: usize,
+    },
+    /// The encoder of the topic's codec failed.
+    #[error("failed to compress records: {0}")]
+    Compress(String),
     /// Not a batch, cut, or damaged.
     #[error(transparent)]
     Batch(#[from] BatchError),
@@ -226,9 +257,11 @@ impl ProduceFault {
             ) => ErrorCode::CorruptMessage,
             // Producers answer it with smaller batches.
             Self::TooLarge { .. }
+            | Self::TooLargeRecompressed { .. }
             | Self::Records(BatchReadError::Decompress(DecompressError::TooLarge { .. })) => {
                 ErrorCode::MessageTooLarge
             }
+            Self::Compress(_) => ErrorCode::UnknownServerError,
             Self::Transactional => ErrorCode::TransactionalIdAuthorizationFailed,
             Self::ClientLogAppendTime => ErrorCode::InvalidTimestamp,
             Self::RecordFaults(faults) => match faults.first() {
@@ -288,14 +321,7 @@ pub fn check_produced(bytes: &[u8], rules: &AppendRules) -> Result<BatchSummary,
             largest_timestamp(&batch, rules)?
         }
     };
-    let needs_append_time = rules.timestamp_type == TimestampType::LogAppendTime;
-    Ok(BatchSummary {
-        header,
-        compression,
-        needs_append_time,
-        max_timestamp_correction: (!needs_append_time && walked != header.max_timestamp)
-            .then_some(walked),
-    })
+    Ok(BatchSummary::new(header, compression, walked, rules))
 }
 
 fn only_batch(bytes: &[u8]) -> Result<BatchView<'_>, ProduceFault> {
@@ -388,9 +414,17 @@ fn largest_timestamp(batch: &BatchView<'_>, rules: &AppendRules) -> Result<i64, 
 /// Reads every record; returns the largest timestamp.
 fn walk(batch: &BatchView<'_>, rules: &AppendRules) -> Result<i64, ProduceFault> {
     let mut scratch = Vec::new();
-    let mut records = batch
+    let records = batch
         .records(&rules.decompress_limits, &mut scratch)
         .map_err(ProduceFault::Records)?;
+    check_records(records, rules)
+}
+
+/// Validates every record; returns the largest timestamp.
+pub(super) fn check_records(
+    mut records: Records<'_>,
+    rules: &AppendRules,
+) -> Result<i64, ProduceFault> {
     let mut faults = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
     for (record_number, record) in (0..).zip(records.by_ref()) {

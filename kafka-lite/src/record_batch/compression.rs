@@ -2,7 +2,7 @@
 //!
 //! What it is        `compress` for builders, `decompress` for the few places that must look
 //!                   inside.
-//! What it is not    on the produce path of ordinary topics: batches are stored as they come.
+//! What it is not    on the produce path of topics with `compression.type=producer`.
 //! Invariants        1. output never exceeds [`DecompressLimits::output_bytes_max`].
 //!                   2. memory is bounded by that output plus the codec's own block (at most 4 MiB
 //!                      for lz4).
@@ -13,6 +13,7 @@
 use std::io::{self, Read, Write};
 
 use thiserror::Error;
+use zstd::zstd_safe::CParameter;
 
 use crate::limits;
 
@@ -63,6 +64,17 @@ impl Compression {
             Self::Snappy => "snappy",
             Self::Lz4 => "lz4",
             Self::Zstd => "zstd",
+        }
+    }
+
+    /// Returns Kafka's default of `compression.<codec>.level`; 0 for a codec without levels.
+    #[must_use]
+    pub fn default_level(self) -> i32 {
+        match self {
+            Self::None | Self::Snappy => 0,
+            Self::Gzip => -1,
+            Self::Lz4 => LZ4_LEVEL,
+            Self::Zstd => ZSTD_LEVEL,
         }
     }
 
@@ -169,27 +181,68 @@ pub fn decompress(
 /// An I/O error of the codec; writing to memory, none is known.
 pub fn compress(codec: Compression, input: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
     match codec {
-        Compression::None => {
-            output.extend_from_slice(input);
-            Ok(())
+        // Streamed without a content size, as Kafka's clients write it.
+        Compression::Zstd => zstd::stream::copy_encode(input, output, ZSTD_LEVEL),
+        Compression::None | Compression::Gzip | Compression::Snappy | Compression::Lz4 => {
+            compress_with_level(codec, codec.default_level(), input, output)
         }
+    }
+}
+
+/// Compresses `input` at `level`, which has the meaning of Kafka's `compression.<codec>.level`.
+pub(super) fn compress_with_level(
+    codec: Compression,
+    level: i32,
+    input: &[u8],
+    output: &mut dyn Write,
+) -> io::Result<()> {
+    match codec {
+        Compression::None => output.write_all(input),
         Compression::Gzip => {
-            let mut encoder =
-                flate2::write::GzEncoder::new(&mut *output, flate2::Compression::default());
+            let level = u32::try_from(level)
+                .map_or_else(|_| flate2::Compression::default(), flate2::Compression::new);
+            let mut encoder = flate2::write::GzEncoder::new(output, level);
             encoder.write_all(input)?;
             encoder.finish().map(drop)
         }
         Compression::Snappy => compress_snappy(input, output),
-        Compression::Lz4 => {
+        Compression::Lz4 if level == LZ4_LEVEL => {
             let info = lz4_flex::frame::FrameInfo::new()
                 .block_size(lz4_flex::frame::BlockSize::Max64KB)
                 .block_mode(lz4_flex::frame::BlockMode::Independent);
-            let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, &mut *output);
+            let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, output);
             encoder.write_all(input)?;
             encoder.finish().map(drop).map_err(io::Error::other)
         }
-        Compression::Zstd => zstd::stream::copy_encode(input, output, ZSTD_LEVEL),
+        Compression::Lz4 => compress_lz4_hc(level, input, output),
+        Compression::Zstd => compress_zstd(level, input, output),
     }
+}
+
+fn compress_lz4_hc(level: i32, input: &[u8], output: &mut dyn Write) -> io::Result<()> {
+    let (lowest, highest) = LZ4_HC_LEVELS;
+    let mut encoder = lz4::EncoderBuilder::new()
+        .level(level.unsigned_abs().clamp(lowest, highest))
+        .block_size(lz4::BlockSize::Max64KB)
+        .block_mode(lz4::BlockMode::Independent)
+        .block_checksum(lz4::liblz4::BlockChecksum::NoBlockChecksum)
+        .checksum(lz4::ContentChecksum::NoChecksum)
+        .build(output)?;
+    encoder.write_all(input)?;
+    encoder.finish().1
+}
+
+fn compress_zstd(level: i32, input: &[u8], output: &mut dyn Write) -> io::Result<()> {
+    let mut encoder = zstd::stream::write::Encoder::new(output, level)?;
+    // With the size known, zstd shrinks its tables to fit a small batch.
+    encoder.set_pledged_src_size(u64::try_from(input.len()).ok())?;
+    if level > ZSTD_LEVEL {
+        encoder.set_parameter(CParameter::WindowLog(ZSTD_WINDOW_LOG_MAX))?;
+        encoder.set_parameter(CParameter::HashLog(ZSTD_TABLE_LOG_MAX))?;
+        encoder.set_parameter(CParameter::ChainLog(ZSTD_TABLE_LOG_MAX))?;
+    }
+    encoder.write_all(input)?;
+    encoder.finish().map(drop)
 }
 
 /// RFC 1952 §2.3.1.
@@ -205,6 +258,14 @@ const XERIAL_BLOCK_BYTES: usize = 32 << 10;
 /// A snappy copy element yields at most 64 bytes from at least 2: no honest preamble claims more.
 const SNAPPY_EXPANSION_MAX: usize = 32;
 const ZSTD_LEVEL: i32 = 3;
+/// Kafka's default level, which selects the fast compressor; every other level selects LZ4 HC.
+const LZ4_LEVEL: i32 = 9;
+/// The levels that liblz4 compresses with LZ4 HC.
+const LZ4_HC_LEVELS: (u32, u32) = (2, 12);
+/// Above the default level zstd's window is capped at 2 MiB and each match table at 1 MiB. Level 22
+/// would otherwise take 16 bytes or more for each byte of input.
+const ZSTD_WINDOW_LOG_MAX: u32 = 21;
+const ZSTD_TABLE_LOG_MAX: u32 = 18;
 /// Bytes by which outputs grow when nothing better is known.
 const OUTPUT_STEP_BYTES: usize = 16 << 10;
 
@@ -280,16 +341,16 @@ fn append_snappy_block(
     Ok(())
 }
 
-fn compress_snappy(input: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
-    output.extend_from_slice(&XERIAL_MAGIC);
-    output.extend_from_slice(&1_u32.to_be_bytes());
-    output.extend_from_slice(&1_u32.to_be_bytes());
+fn compress_snappy(input: &[u8], output: &mut dyn Write) -> io::Result<()> {
+    output.write_all(&XERIAL_MAGIC)?;
+    output.write_all(&1_u32.to_be_bytes())?;
+    output.write_all(&1_u32.to_be_bytes())?;
     let mut encoder = snap::raw::Encoder::new();
     for chunk in input.chunks(XERIAL_BLOCK_BYTES) {
         let block = encoder.compress_vec(chunk).map_err(io::Error::other)?;
         let length = u32::try_from(block.len()).map_err(io::Error::other)?;
-        output.extend_from_slice(&length.to_be_bytes());
-        output.extend_from_slice(&block);
+        output.write_all(&length.to_be_bytes())?;
+        output.write_all(&block)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 //! Source            Kafka 4.3 `DefaultRecordBatch.setLastOffset`, `setMaxTimestamp`,
 //!                   `setPartitionLeaderEpoch`.
 
+use super::compression::Compression;
 use super::field;
 use super::header::BatchProducer;
 use super::view::BatchError;
@@ -68,6 +69,16 @@ pub fn set_producer(bytes: &mut [u8], producer: BatchProducer) -> Result<(), Bat
         field::BASE_SEQUENCE.start,
         producer.base_sequence.to_be_bytes(),
     )?;
+    recompute_crc(bytes)
+}
+
+/// Updates the header of `bytes`, exactly one batch, after its records were compressed anew.
+pub(super) fn set_codec_and_length(bytes: &mut [u8], codec: Compression) -> Result<(), BatchError> {
+    let attributes = attributes(bytes)? & !field::ATTRIBUTE_CODEC_MASK | codec.id();
+    put(bytes, field::ATTRIBUTES.start, attributes.to_be_bytes())?;
+    let length = i32::try_from(bytes.len().saturating_sub(field::LOG_OVERHEAD_BYTES))
+        .map_err(|_| BatchError::BatchLength { got: -1 })?;
+    put(bytes, field::BATCH_LENGTH.start, length.to_be_bytes())?;
     recompute_crc(bytes)
 }
 

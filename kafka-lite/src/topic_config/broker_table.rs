@@ -8,6 +8,7 @@
 //!                   gateways).
 
 use super::definition::{ConfigDefinition, ConfigKind, ConfigRule};
+use super::topic_table::COMPRESSION_TYPES;
 
 /// Returns the broker config with this name.
 #[must_use]
@@ -63,8 +64,6 @@ const fn at_least(min: i64) -> ConfigRule {
 
 const FOREVER: Option<&str> = Some("9223372036854775807");
 const TOPIC_DEFAULT: &str = "Default for the corresponding topic config.";
-const COMPATIBILITY: &str =
-    "Taken for compatibility; batches are stored as producers compressed them.";
 
 /// Every broker config.
 #[rustfmt::skip]
@@ -77,12 +76,10 @@ pub static BROKER_CONFIGS: &[ConfigDefinition] = &[
         "Whether leadership returns to the preferred replica automatically."),
     fixed("broker.id", ConfigKind::Int, Some("-1"), at_least(-1), "Id of this broker."),
     fixed("broker.rack", ConfigKind::String, None, ConfigRule::Any, "Rack of this broker."),
-    dynamic("compression.gzip.level", ConfigKind::Int, Some("-1"), ConfigRule::Range { min: -1, max: 9 }, COMPATIBILITY),
-    dynamic("compression.lz4.level", ConfigKind::Int, Some("9"), ConfigRule::Range { min: 1, max: 17 }, COMPATIBILITY),
-    dynamic("compression.type", ConfigKind::String, Some("producer"),
-        ConfigRule::Only { value: "producer", reason: "batches are stored as producers compressed them" },
-        TOPIC_DEFAULT),
-    dynamic("compression.zstd.level", ConfigKind::Int, Some("3"), ConfigRule::Range { min: -131_072, max: 22 }, COMPATIBILITY),
+    dynamic("compression.gzip.level", ConfigKind::Int, Some("-1"), ConfigRule::Range { min: -1, max: 9 }, TOPIC_DEFAULT),
+    dynamic("compression.lz4.level", ConfigKind::Int, Some("9"), ConfigRule::Range { min: 1, max: 17 }, TOPIC_DEFAULT),
+    dynamic("compression.type", ConfigKind::String, Some("producer"), ConfigRule::OneOf(COMPRESSION_TYPES), TOPIC_DEFAULT),
+    dynamic("compression.zstd.level", ConfigKind::Int, Some("3"), ConfigRule::Range { min: -131_072, max: 22 }, TOPIC_DEFAULT),
     fixed("connections.max.idle.ms", ConfigKind::Long, Some("600000"), ConfigRule::Any,
         "Timeout after which an idle connection is closed."),
     fixed("default.replication.factor", ConfigKind::Int, Some("1"), at_least(1),

@@ -10,7 +10,7 @@ use super::definition::{is_true, words_of};
 use super::layers::ConfigLayers;
 use super::topic_table::topic_config;
 use crate::limits::INTERNAL_BATCH_BYTES_MAX;
-use crate::record_batch::TimestampType;
+use crate::record_batch::{Compression, TargetCompression, TimestampType};
 
 /// What happens to old records; both may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub struct CleanupPolicy {
 pub struct TopicConfig {
     /// `cleanup.policy`.
     pub cleanup_policy: CleanupPolicy,
+    /// `compression.type` with its level; `None` is `producer`.
+    pub compression: Option<TargetCompression>,
     /// `delete.retention.ms`.
     pub delete_retention_ms: i64,
     /// `file.delete.delay.ms`.
@@ -80,11 +82,27 @@ impl TopicConfig {
         let policy = text("cleanup.policy");
         let has_policy = |word: &str| words_of(&policy).any(|found| found == word);
         let is_append_time = text("message.timestamp.type").trim() == "LogAppendTime";
+        let codec = match text("compression.type")
+            .trim()
+            .to_ascii_lowercase()
+            .as_str()
+        {
+            "uncompressed" => Some(Compression::None),
+            name => Compression::from_name(name),
+        };
+        let with_level = |codec: Compression| {
+            let level = long(&format!("compression.{}.level", codec.name()));
+            TargetCompression {
+                codec,
+                level: i32::try_from(level).unwrap_or_default(),
+            }
+        };
         Self {
             cleanup_policy: CleanupPolicy {
                 is_delete: has_policy("delete"),
                 is_compact: has_policy("compact"),
             },
+            compression: codec.map(with_level),
             delete_retention_ms: long("delete.retention.ms"),
             file_delete_delay_ms: long("file.delete.delay.ms"),
             flush_messages: long("flush.messages"),
@@ -120,6 +138,8 @@ impl TopicConfig {
     pub fn resolve_internal(topic: &ConfigMap, layers: &ConfigLayers<'_>) -> Self {
         let config = Self::resolve(topic, layers);
         Self {
+            // As in Kafka, a broker-wide codec does not apply to internal topics.
+            compression: None,
             max_message_bytes: config.max_message_bytes.max(INTERNAL_BATCH_BYTES_MAX),
             message_timestamp_after_max_ms: i64::MAX,
             message_timestamp_before_max_ms: i64::MAX,

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::error_code::ErrorCode;
-use crate::record_batch::TimestampType;
+use crate::record_batch::{Compression, TimestampType};
 
 fn map(pairs: &[(&str, &str)]) -> ConfigMap {
     pairs
@@ -100,6 +100,8 @@ fn values_are_taken_or_refused_in_words() {
         ("min.cleanable.dirty.ratio", "0.01"),
         ("message.timestamp.type", "LogAppendTime"),
         ("compression.type", "producer"),
+        ("compression.type", "uncompressed"),
+        ("compression.type", "zstd"),
         ("remote.storage.enable", "false"),
         ("leader.replication.throttled.replicas", "0:1,1:2"),
         ("leader.replication.throttled.replicas", "*"),
@@ -123,7 +125,7 @@ fn values_are_taken_or_refused_in_words() {
             "createtime",
             "one of CreateTime, LogAppendTime",
         ),
-        ("compression.type", "zstd", "only producer is supported"),
+        ("compression.type", "none", "one of uncompressed, zstd"),
         ("remote.storage.enable", "true", "no remote tier"),
         ("unclean.leader.election.enable", "true", "never leads"),
         ("unclean.leader.election.enable", "True", "never leads"),
@@ -426,6 +428,34 @@ fn compaction_does_not_wait_for_segment_ms_longer_than_its_lag() {
     assert_eq!(age_max_ms("compact,delete", "9000", "2000"), 2000);
     assert_eq!(age_max_ms("compact", "1000", "2000"), 1000);
     assert_eq!(age_max_ms("delete", "9000", "2000"), 9000);
+}
+
+#[test]
+fn the_codec_and_its_level_come_from_the_topic_or_else_the_broker() {
+    let broker = [
+        ("compression.type", "zstd"),
+        ("compression.gzip.level", "2"),
+    ];
+    let target = |topic: &[(&str, &str)]| {
+        let config = with_layers(&broker, |layers| TopicConfig::resolve(&map(topic), layers));
+        config
+            .compression
+            .map(|target| (target.codec, target.level))
+    };
+    assert_eq!(target(&[]), Some((Compression::Zstd, 3)));
+    assert_eq!(
+        target(&[("compression.zstd.level", "-5")]),
+        Some((Compression::Zstd, -5))
+    );
+    let named = |name| target(&[("compression.type", name)]);
+    assert_eq!(named("gzip"), Some((Compression::Gzip, 2)));
+    assert_eq!(named("lz4"), Some((Compression::Lz4, 9)));
+    assert_eq!(named("uncompressed"), Some((Compression::None, 0)));
+    assert_eq!(named("producer"), None);
+    let internal = with_layers(&broker, |layers| {
+        TopicConfig::resolve_internal(&ConfigMap::new(), layers)
+    });
+    assert_eq!(internal.compression, None);
 }
 
 #[test]

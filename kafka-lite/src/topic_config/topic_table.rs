@@ -62,6 +62,9 @@ const fn at_least(min: i64) -> ConfigRule {
 
 const FOREVER: &str = "9223372036854775807";
 const NO_TIERS: &str = "records are kept on local storage, there is no remote tier";
+/// The values of `compression.type`.
+pub(super) const COMPRESSION_TYPES: &[&str] =
+    &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 /// Smallest segment: below it, files would outnumber records.
 const SEGMENT_BYTES_MIN: i64 = 64 << 10;
 
@@ -73,17 +76,17 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         "What happens to old records: delete by retention, compact to the last per key, or both."),
     row("compression.gzip.level", ConfigKind::Int, "-1", ConfigRule::Range { min: -1, max: 9 },
         &[same("compression.gzip.level")],
-        "Taken for compatibility; batches are stored as producers compressed them."),
+        "Level used when compression.type is gzip; -1 is level 6."),
     row("compression.lz4.level", ConfigKind::Int, "9", ConfigRule::Range { min: 1, max: 17 },
         &[same("compression.lz4.level")],
-        "Taken for compatibility; batches are stored as producers compressed them."),
-    row("compression.type", ConfigKind::String, "producer",
-        ConfigRule::Only { value: "producer", reason: "batches are stored as producers compressed them" },
+        "Level used when compression.type is lz4; 9 is the fast compressor, any other LZ4 HC."),
+    row("compression.type", ConfigKind::String, "producer", ConfigRule::OneOf(COMPRESSION_TYPES),
         &[same("compression.type")],
-        "Codec of stored batches: always the one that the producer chose."),
+        "Codec of stored batches. With producer they are stored as they came; with any other value \
+         the broker recompresses those that have another codec."),
     row("compression.zstd.level", ConfigKind::Int, "3", ConfigRule::Range { min: -131_072, max: 22 },
         &[same("compression.zstd.level")],
-        "Taken for compatibility; batches are stored as producers compressed them."),
+        "Level used when compression.type is zstd."),
     row("delete.retention.ms", ConfigKind::Long, "86400000", at_least(0),
         &[same("log.cleaner.delete.retention.ms")],
         "How long tombstones stay after compaction, so that readers from the start see deletions."),

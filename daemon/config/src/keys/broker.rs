@@ -40,6 +40,30 @@ pub(super) static KEYS: &[Key] = &[
         "Largest record batch, compressed; a topic's max.message.bytes wins"
     ),
     broker_key!(
+        "compression.type",
+        "producer",
+        "CODEC",
+        "Default codec of stored batches: producer (as sent), uncompressed, gzip, snappy, lz4 or zstd"
+    ),
+    broker_key!(
+        "compression.gzip.level",
+        "-1",
+        "LEVEL",
+        "Level for compression.type gzip, 1 to 9; -1 is 6"
+    ),
+    broker_key!(
+        "compression.lz4.level",
+        "9",
+        "LEVEL",
+        "Level for compression.type lz4, 1 to 17; 9 is the fast compressor"
+    ),
+    broker_key!(
+        "compression.zstd.level",
+        "3",
+        "LEVEL",
+        "Level for compression.type zstd, -131072 to 22"
+    ),
+    broker_key!(
         "log.retention.ms",
         "auto",
         "MS",

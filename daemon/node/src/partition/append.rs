@@ -13,7 +13,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
-    check_produced,
+    check_produced, recompress,
 };
 use replication::LogIndex;
 use storage::{AppendError, Entry};
@@ -62,7 +62,8 @@ pub struct AppendedBatch {
 
 /// What is to be done with a checked batch.
 enum Checked {
-    Append(BatchSummary),
+    /// To be stored as these bytes.
+    Append(Bytes, BatchSummary),
     /// In the log already: the answer waits until this index is committed.
     Duplicate(AppendedBatch, LogIndex),
 }
@@ -80,6 +81,7 @@ impl Partition {
                 && !request.batch.is_empty()
                 && self.failure().is_none();
         let append = QueuedAppend {
+            stored_bytes: request.batch.len(),
             request,
             observer,
             place,
@@ -91,8 +93,8 @@ impl Partition {
             append.observer.handle_append(append.place, Err(fault));
         } else if must_wait {
             self.enqueue(append);
-        } else {
-            self.append_now(append);
+        } else if let Some(resized) = self.append_now(append) {
+            self.enqueue(resized);
         }
     }
 
@@ -104,16 +106,29 @@ impl Partition {
             || is_message && full_since.is_some() && full_since == self.stays_full.get()
     }
 
-    /// Checks and appends; the log has room.
-    pub(super) fn append_now(&self, append: QueuedAppend) {
+    /// Checks and appends; the log has space for `stored_bytes`. Returns the append, with its real
+    /// size, if the topic's codec makes the batch one for which there is no space yet.
+    #[must_use]
+    pub(super) fn append_now(&self, append: QueuedAppend) -> Option<QueuedAppend> {
         self.stays_full.set(None);
         match self.check(&append.request) {
             Err(fault) => append.observer.handle_append(append.place, Err(fault)),
             Ok(Checked::Duplicate(appended, last_index)) => {
                 self.answer_when_committed(last_index, appended, append);
             }
-            Ok(Checked::Append(summary)) => self.append_checked(&summary, append),
+            // The rewritten bytes are dropped and made again later, so that a queue of small
+            // batches that expand a thousandfold holds no more than what the clients sent.
+            Ok(Checked::Append(bytes, _))
+                if bytes.len() != append.stored_bytes && !self.log.has_room(bytes.len()) =>
+            {
+                return Some(QueuedAppend {
+                    stored_bytes: bytes.len(),
+                    ..append
+                });
+            }
+            Ok(Checked::Append(bytes, summary)) => self.append_checked(bytes, &summary, append),
         }
+        None
     }
 
     fn check(&self, request: &AppendRequest) -> Result<Checked, AppendFault> {
@@ -123,10 +138,17 @@ impl Partition {
         if let Some(failure) = self.failure() {
             return Err(AppendFault::of_log(&failure));
         }
-        let summary = check_produced(&request.batch, &self.rules(request))
-            .map_err(|fault| self.refuse_batch(&fault))?;
+        let rules = self.rules(request);
+        let summary =
+            check_produced(&request.batch, &rules).map_err(|fault| self.refuse_batch(&fault))?;
         match self.log.check_producer(&summary.header) {
-            ProducerCheck::Append => Ok(Checked::Append(summary)),
+            ProducerCheck::Append => {
+                let (bytes, summary) = self.with_topic_codec(request, summary, &rules)?;
+                Ok(Checked::Append(
+                    stamped(bytes, &summary, request.now_ms)?,
+                    summary,
+                ))
+            }
             ProducerCheck::Duplicate {
                 base_offset,
                 last_offset,
@@ -146,6 +168,26 @@ impl Partition {
                 fault.error_code(),
                 fault.to_string(),
             )),
+        }
+    }
+
+    /// The batch with the codec that the topic's `compression.type` asks for.
+    fn with_topic_codec(
+        &self,
+        request: &AppendRequest,
+        summary: BatchSummary,
+        rules: &AppendRules,
+    ) -> Result<(Bytes, BatchSummary), AppendFault> {
+        let target = self.config.borrow().compression;
+        let target = target.filter(|target| target.applies_to(&summary));
+        match target.map(|target| recompress(&request.batch, &summary, target, rules)) {
+            Some(Ok((bytes, summary))) => Ok((bytes.into(), summary)),
+            Some(Err(fault)) if request.author == Author::Producer => {
+                Err(self.refuse_batch(&fault))
+            }
+            // Only Kafka producers split a batch that became too large. The other writers would
+            // lose it, so theirs keeps its codec.
+            Some(Err(_)) | None => Ok((request.batch.clone(), summary)),
         }
     }
 
@@ -178,11 +220,7 @@ impl Partition {
         }
     }
 
-    fn append_checked(&self, summary: &BatchSummary, append: QueuedAppend) {
-        let bytes = match stamped(summary, &append.request) {
-            Ok(bytes) => bytes,
-            Err(fault) => return append.observer.handle_append(append.place, Err(fault)),
-        };
+    fn append_checked(&self, bytes: Bytes, summary: &BatchSummary, append: QueuedAppend) {
         let count = u32::try_from(summary.header.last_offset_delta).unwrap_or(0) + 1;
         let count = NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN);
         let proposed = self.raft.borrow_mut().handle_propose(count);
@@ -249,12 +287,12 @@ impl Partition {
 }
 
 /// The bytes to store: as they came, or with the broker's time written into a copy.
-fn stamped(summary: &BatchSummary, request: &AppendRequest) -> Result<Bytes, AppendFault> {
+fn stamped(batch: Bytes, summary: &BatchSummary, now_ms: i64) -> Result<Bytes, AppendFault> {
     if !summary.needs_timestamp_patch() {
-        return Ok(request.batch.clone());
+        return Ok(batch);
     }
-    let mut bytes = BytesMut::from(request.batch.as_ref());
-    let patched = summary.patch_timestamps(&mut bytes, request.now_ms);
+    let mut bytes = BytesMut::from(batch.as_ref());
+    let patched = summary.patch_timestamps(&mut bytes, now_ms);
     let refused = |_| AppendFault::code(ErrorCode::CorruptMessage);
     patched.map_err(refused).map(|()| bytes.freeze())
 }

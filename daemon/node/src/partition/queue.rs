@@ -20,6 +20,8 @@ use crate::refusals;
 /// An append and who hears of it.
 pub(super) struct QueuedAppend {
     pub(super) request: AppendRequest,
+    /// Space that the batch needs in the log: its own size, until recompression has shown another.
+    pub(super) stored_bytes: usize,
     pub(super) observer: Rc<dyn AppendObserver>,
     pub(super) place: usize,
 }
@@ -73,8 +75,12 @@ impl Partition {
             }
             // No await between taking the front and appending it: nobody overtakes.
             let next = self.queue.borrow_mut().pop_front();
-            if let Some(waiting) = next {
-                self.append_now(waiting.append);
+            if let Some(waiting) = next
+                && let Some(append) = self.append_now(waiting.append)
+            {
+                self.queue
+                    .borrow_mut()
+                    .push_front(WaitingAppend { append, ..waiting });
             }
         }
         self.queue.borrow_mut().shrink_to_fit();
@@ -84,9 +90,7 @@ impl Partition {
     /// Size of the batch that is the next one.
     fn first_bytes(&self) -> Option<usize> {
         let queue = self.queue.borrow();
-        queue
-            .front()
-            .map(|waiting| waiting.append.request.batch.len())
+        queue.front().map(|waiting| waiting.append.stored_bytes)
     }
 
     /// Refuses the messages of MQTT clients when the disk is full and the first batch has waited

@@ -7,6 +7,7 @@ mod bombs;
 mod check;
 mod hostile;
 mod oracle;
+mod recompress;
 
 use super::*;
 
