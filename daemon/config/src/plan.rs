@@ -29,7 +29,7 @@ const APPEND_BUFFERS_PERCENT: u64 = 12; // buffers are written back early, produ
 const BATCH_CACHE_PERCENT: u64 = 2; // the oldest is evicted
 const INDEXES_PERCENT: u64 = 2; // closed segments' indexes are read from disk
 const PARTITIONS_PERCENT: u64 = 30; // topic creation is refused
-const CONNECTIONS_PERCENT: u64 = 4; // new connections are refused
+const CONNECTIONS_PERCENT: u64 = 4; // further connections keep a small read buffer
 const GROUPS_PERCENT: u64 = 2; // joining is refused
 const FETCH_SESSIONS_PERCENT: u64 = 2; // fetches name all their partitions each time
 const PRODUCERS_PERCENT: u64 = 1; // the least recently used producer id is forgotten
@@ -51,6 +51,11 @@ const _: () = assert!(
         + COMPACTION_PERCENT
         == 100
 );
+
+/// What idle Kafka connections may take, in per cent of the process's limit, whatever the number of
+/// shards and mirrors. It is not taken from the shares: it fits below the resident memory at which
+/// backpressure starts even with all partitions and MQTT clients, and requests then wait earlier.
+const IDLE_CONNECTIONS_PERCENT: u64 = 14;
 
 /// What mirrors get of a shard's part before the others share the rest, in per cent. Only where the
 /// configuration has a mirror: others pay nothing for it.
@@ -91,8 +96,10 @@ pub struct ShardPlan {
     pub indexes_bytes: u64,
     /// State of partitions that are open.
     pub partitions_bytes: u64,
-    /// Sockets with their buffers.
+    /// Large read buffers of Kafka connections.
     pub connections_bytes: u64,
+    /// Kafka connections themselves; see `IDLE_CONNECTIONS_PERCENT`.
+    idle_connections_bytes: u64,
     /// Groups and their members.
     pub groups_bytes: u64,
     /// Partitions in fetch sessions.
@@ -132,6 +139,10 @@ impl ShardPlan {
             indexes_bytes: share(INDEXES_PERCENT),
             partitions_bytes,
             connections_bytes: share(CONNECTIONS_PERCENT),
+            idle_connections_bytes: percent_of(
+                process_bytes.div_euclid(shards),
+                IDLE_CONNECTIONS_PERCENT,
+            ),
             groups_bytes: share(GROUPS_PERCENT),
             fetch_sessions_bytes: share(FETCH_SESSIONS_PERCENT),
             producers_bytes: share(PRODUCERS_PERCENT),
@@ -188,7 +199,7 @@ impl ShardPlan {
 
     /// Connections that fit their budget: [`CONNECTION_BYTES`] each.
     pub fn connections_max(&self) -> u64 {
-        self.connections_bytes.div_euclid(CONNECTION_BYTES)
+        self.idle_connections_bytes.div_euclid(CONNECTION_BYTES)
     }
 
     /// Partitions that fit their budget: [`PARTITION_BYTES`] each.
@@ -234,7 +245,7 @@ impl ShardPlan {
     }
 }
 
-/// Memory of one connection in bytes while nothing is in flight, tables included.
+/// Memory of one Kafka connection in bytes while nothing is in flight, with the small read buffer.
 pub const CONNECTION_BYTES: u64 = 8 * 1024;
 
 /// Memory of one partition of a fetch session in bytes.
@@ -267,11 +278,15 @@ mod tests {
     use crate::plan::ShardPlan;
 
     #[test]
-    fn a_gateway_has_room_for_a_default_frame_and_five_hundred_connections() {
+    fn a_gateway_has_room_for_a_default_frame_and_two_thousand_connections() {
         let plan = ShardPlan::new(130 * 1000 * 1000, 1, false);
         assert!(plan.requests_bytes >= 2 * 8 * 1024 * 1024, "{plan:?}");
         assert!(plan.responses_bytes >= 8 * 1024 * 1024, "{plan:?}");
-        assert!(plan.connections_max() >= 500, "{}", plan.connections_max());
+        assert!(
+            plan.connections_max() >= 2_000,
+            "{}",
+            plan.connections_max()
+        );
         let mqtt = plan.mqtt_connections_max();
         assert!(mqtt >= 5_000, "{mqtt}");
         let partitions = plan.partitions_max();
@@ -286,7 +301,7 @@ mod tests {
         assert!(plan.mirror_bytes <= 24_000_000, "{plan:?}");
         assert!(plan.mirror_kept_bytes() >= 5 << 20, "{plan:?}");
         assert!(plan.mirror_lanes_max() >= 3_000, "{plan:?}");
-        assert!(plan.connections_max() >= 380, "{plan:?}");
+        assert!(plan.connections_max() >= 2_000, "{plan:?}");
         assert!(plan.partitions_max() >= 7_500, "{plan:?}");
         // One answer of the largest size that the mirror takes.
         assert!(plan.mirror_responses_bytes() >= 8 << 20);

@@ -2,8 +2,15 @@
 
 use std::time::Duration;
 
-/// Read buffer of a connection in bytes while little arrives: what an idle connection costs beside
-/// its tables.
+/// Read buffer in bytes of a connection that has never filled it, or for which the `read_buffers`
+/// budget has nothing left. A frame that is larger waits for memory before it is read.
+pub(crate) const READ_BUFFER_SMALL_BYTES: usize = 1024;
+
+/// Queue slots that a connection keeps after a burst of requests: more than the five requests that
+/// Kafka's clients have in flight. The rest is freed.
+pub(crate) const IDLE_SLOTS_MAX: usize = 8;
+
+/// Read buffer in bytes of a connection with a share of `read_buffers` while little arrives.
 pub(crate) const READ_BUFFER_IDLE_BYTES: usize = 4 * 1024;
 
 /// Memory that an element of a request's arrays keeps until the answer is written, in bytes.

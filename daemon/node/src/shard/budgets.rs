@@ -34,6 +34,8 @@ pub struct ShardBudgets {
     /// Requests with far more elements than their size lets expect. Used up: the next such request
     /// waits, and its socket is not read.
     pub long_lists: Rc<MemoryBudget>,
+    /// Large read buffers of Kafka connections. Used up: further connections keep a small one.
+    pub read_buffers: Rc<MemoryBudget>,
     /// Answers that handlers build. Used up: fetches wait or return less.
     pub responses: Rc<MemoryBudget>,
     /// What answers without records may take beyond that: a client that does not read what it
@@ -81,6 +83,7 @@ impl ShardBudgets {
             requests: MemoryBudget::new("requests", plan.requests_bytes - small_bytes),
             small_requests: MemoryBudget::new("small_requests", small_bytes),
             long_polls: MemoryBudget::new("long_polls", plan.requests_bytes >> 1),
+            read_buffers: MemoryBudget::new("read_buffers", plan.connections_bytes),
             long_lists: MemoryBudget::new("long_lists", plan.requests_bytes >> 1),
             responses: MemoryBudget::new("responses", plan.responses_bytes - small_answers_bytes),
             small_responses: MemoryBudget::new("small_responses", small_answers_bytes),
@@ -153,6 +156,7 @@ impl ShardBudgets {
             &self.responses,
             &self.small_responses,
             &self.small_fetches,
+            &self.read_buffers,
             &self.incremental_fetches,
             &self.mqtt_sources,
             &self.mqtt_reads,

@@ -29,7 +29,9 @@ use runtime::memory_budget::Reservation;
 use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
 use super::{Connection, writer};
 use crate::kafka_server::handlers::{self, Reply, RequestContext};
-use crate::kafka_server::limits::{CLIENT_ID_TOLD_CHARS, READ_BUFFER_IDLE_BYTES, SLOW_FRAME_TIME};
+use crate::kafka_server::limits::{
+    CLIENT_ID_TOLD_CHARS, READ_BUFFER_IDLE_BYTES, READ_BUFFER_SMALL_BYTES, SLOW_FRAME_TIME,
+};
 use crate::kafka_server::{KafkaService, refusals};
 use crate::limits::{EOF_GRACE, READ_BUFFER_BYTES};
 
@@ -87,6 +89,8 @@ struct Reader<'a> {
     buffer: BytesMut,
     /// How large the read buffer is made when it is empty.
     wanted_bytes: usize,
+    /// Allows a read buffer above [`READ_BUFFER_SMALL_BYTES`]; kept until the connection ends.
+    large_buffer: Option<Reservation>,
 }
 
 impl<'a> Reader<'a> {
@@ -104,7 +108,16 @@ impl<'a> Reader<'a> {
                 usize::try_from(frame_bytes_max).unwrap_or(usize::MAX),
             ),
             buffer: BytesMut::new(),
-            wanted_bytes: READ_BUFFER_IDLE_BYTES,
+            wanted_bytes: READ_BUFFER_SMALL_BYTES,
+            large_buffer: None,
+        }
+    }
+
+    /// Sizes of the read buffer while little arrives and while much does.
+    fn buffer_sizes(&self) -> (usize, usize) {
+        match self.large_buffer {
+            Some(_) => (READ_BUFFER_IDLE_BYTES, READ_BUFFER_BYTES),
+            None => (READ_BUFFER_SMALL_BYTES, READ_BUFFER_SMALL_BYTES),
         }
     }
 
@@ -112,13 +125,14 @@ impl<'a> Reader<'a> {
     async fn step(&mut self) -> Result<(), End> {
         let status = self.splitter.poll_frame(&self.buffer);
         let status = status.map_err(|error| self.refuse_frame(&error))?;
+        let (idle_bytes, busy_bytes) = self.buffer_sizes();
         match status {
             FrameStatus::Complete { frame_end } => {
                 let memory = self.wait_for_room(frame_end).await?;
                 let frame = self.buffer.split_to(frame_end).freeze();
                 self.handle_frame(frame, memory).await
             }
-            FrameStatus::BodyMissing { frame_end, .. } if frame_end <= READ_BUFFER_BYTES => {
+            FrameStatus::BodyMissing { frame_end, .. } if frame_end <= busy_bytes => {
                 self.read_more(frame_end).await
             }
             FrameStatus::BodyMissing { .. } if self.buffer.len() < KEY_END => {
@@ -130,8 +144,8 @@ impl<'a> Reader<'a> {
                 Err(End::Close("unsupported API"))
             }
             // A length alone reserves nothing.
-            FrameStatus::BodyMissing { .. } if self.buffer.len() < READ_BUFFER_IDLE_BYTES => {
-                self.read_more(READ_BUFFER_IDLE_BYTES).await
+            FrameStatus::BodyMissing { .. } if self.buffer.len() < idle_bytes => {
+                self.read_more(idle_bytes).await
             }
             FrameStatus::BodyMissing { frame_end, .. } => {
                 let memory = self.wait_for_room(frame_end).await?;
@@ -184,11 +198,15 @@ impl<'a> Reader<'a> {
             ),
             false => (None, &budgets.requests),
         };
-        match borrowed.or_else(|| own.try_reserve(bytes)) {
-            Some(memory) => memory,
-            None if frame_bytes <= READ_BUFFER_BYTES => budgets.small_requests.reserve(bytes).await,
-            None => self.outwait_slow_frames(own.reserve(bytes)).await,
+        if let Some(memory) = borrowed.or_else(|| own.try_reserve(bytes)) {
+            return memory;
         }
+        let budget = match frame_bytes <= READ_BUFFER_BYTES {
+            true => &budgets.small_requests,
+            false => own,
+        };
+        // Boxed, so that connections that never wait do not carry the timer.
+        Box::pin(self.outwait_slow_frames(budget.reserve(bytes))).await
     }
 
     /// Waits for memory, and closes those who hold it for frames that never end. The place in the
@@ -245,10 +263,15 @@ impl<'a> Reader<'a> {
         let (result, slice) = self.half.read(buffer.slice_mut(start..)).await;
         self.buffer = slice.into_inner();
         let count = self.handle_read(result)?;
+        if count == spare && self.large_buffer.is_none() {
+            let budget = &self.shard.budgets().read_buffers;
+            self.large_buffer = budget.try_reserve(READ_BUFFER_BYTES as u64);
+        }
+        let (idle_bytes, busy_bytes) = self.buffer_sizes();
         if count == spare {
-            self.wanted_bytes = READ_BUFFER_BYTES;
-        } else if count < READ_BUFFER_IDLE_BYTES {
-            self.wanted_bytes = READ_BUFFER_IDLE_BYTES;
+            self.wanted_bytes = busy_bytes;
+        } else if count < idle_bytes {
+            self.wanted_bytes = idle_bytes;
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use runtime::sys::socket;
 
 use super::stall::Stall;
 use super::{Answer, AnswerSlot, Connection};
-use crate::kafka_server::limits::{READ_AHEAD_BYTES_MIN, SEND_SLICES_MAX};
+use crate::kafka_server::limits::{IDLE_SLOTS_MAX, READ_AHEAD_BYTES_MIN, SEND_SLICES_MAX};
 
 /// Answers that are being sent.
 #[derive(Default)]
@@ -44,6 +44,15 @@ pub(super) async fn run(
         if outgoing.slots.is_empty() {
             if !connection.reading.get() && connection.in_flight() == 0 {
                 break;
+            }
+            if connection.in_flight() == 0 {
+                outgoing.slots.shrink_to(IDLE_SLOTS_MAX);
+                outgoing.pieces.shrink_to(IDLE_SLOTS_MAX);
+                connection
+                    .answers
+                    .borrow_mut()
+                    .slots
+                    .shrink_to(IDLE_SLOTS_MAX);
             }
             connection.answer_ready.wait().await;
             continue;
