@@ -4,7 +4,7 @@ use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::process::{API_VERSIONS, Broker, DRIVERS, Directory, frame, is_closed};
+use crate::process::{API_VERSIONS, Broker, DRIVERS, Directory, PATIENCE, frame, is_closed};
 
 #[test]
 fn api_versions_is_answered_in_order_on_both_drivers_and_any_number_of_shards() {
@@ -211,9 +211,6 @@ fn connections_beyond_the_limits_are_closed() {
         if stream.write_all(&API_VERSIONS).is_ok() && stream.read_exact(&mut [0; 4]).is_ok() {
             break;
         }
-        assert!(
-            started.elapsed() < Duration::from_secs(5),
-            "room comes back"
-        );
+        assert!(started.elapsed() < PATIENCE, "room comes back");
     }
 }

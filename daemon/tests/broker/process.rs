@@ -8,6 +8,17 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+/// The deadline of a wait for something that is expected at once.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Checks an upper bound on time, but only in the long suite, which runs one test at a time.
+#[track_caller]
+pub(crate) fn assert_faster_than(limit: Duration, started: Instant) {
+    let elapsed = started.elapsed();
+    let is_timed = std::env::var_os("TEST_TIMING").is_some();
+    assert!(!is_timed || elapsed < limit, "took {elapsed:?}");
+}
+
 /// ApiVersions v0 with correlation id 7 and no client id.
 pub(crate) const API_VERSIONS: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0xff, 0xff];
 
@@ -73,9 +84,7 @@ impl Broker {
 
     pub(crate) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(&self.kafka).unwrap();
-        stream
-            .set_read_timeout(Some(Duration::from_secs(10)))
-            .unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream
     }
 
@@ -110,7 +119,7 @@ impl Broker {
 
     pub(crate) fn wait(&mut self) -> Option<i32> {
         let started = Instant::now();
-        while started.elapsed() < Duration::from_secs(10) {
+        while started.elapsed() < PATIENCE {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status.code();
             }

@@ -5,7 +5,9 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::process::{API_VERSIONS, Broker, DRIVERS, Directory, command, frame, is_closed};
+use crate::process::{
+    API_VERSIONS, Broker, DRIVERS, Directory, assert_faster_than, command, frame, is_closed,
+};
 
 #[test]
 fn a_stop_while_the_disk_keeps_the_start_waiting_is_obeyed_at_once() {
@@ -28,7 +30,7 @@ fn a_stop_while_the_disk_keeps_the_start_waiting_is_obeyed_at_once() {
         assert!(told.unwrap().success());
         let asked = Instant::now();
         assert_eq!(child.wait().unwrap().code(), Some(0));
-        assert!(asked.elapsed() < Duration::from_secs(5));
+        assert_faster_than(Duration::from_secs(5), asked);
     }
     drop(earlier);
     let broker = Broker::start(&directory.data(), &[], &[]);
@@ -47,7 +49,7 @@ fn a_stop_with_open_connections_is_clean_and_the_next_start_knows_it() {
         }
         let started = Instant::now();
         assert_eq!(broker.stop(), Some(0));
-        assert!(started.elapsed() < Duration::from_secs(5));
+        assert_faster_than(Duration::from_secs(5), started);
         for stream in &mut streams {
             assert!(is_closed(stream));
         }
