@@ -207,13 +207,14 @@ async fn run_inbox(
 /// Closes connections that were silent for too long, and gives memory back when all is quiet.
 async fn sweep_idle_connections(shard: Rc<Shard>) {
     let idle_max = Duration::from_millis(shard.config().connections_max_idle_ms);
+    let interval = IDLE_SWEEP_INTERVAL / shard.config().timeout_divisor();
     loop {
-        monoio::time::sleep(IDLE_SWEEP_INTERVAL).await;
+        monoio::time::sleep(interval).await;
         node::limit_events::log_suppressed();
         let mut busy = false;
         for connection in shard.service::<KafkaService>().connections() {
             let idle = connection.last_active().elapsed();
-            busy |= idle < IDLE_SWEEP_INTERVAL;
+            busy |= idle < interval;
             if !idle_max.is_zero() && idle > idle_max && connection.in_flight() == 0 {
                 IDLE_CONNECTION.reached(format_args!("client {}", connection.peer()));
                 connection.close("idle timeout (connections.max.idle.ms)");

@@ -15,6 +15,12 @@ sys.path.insert(0, str(HERE.parent))
 
 from broker_process import free_port, wait_until_ready  # noqa: E402
 
+# The usual deadline of a wait. Some cases of the long suite tell two timeouts of the broker apart by it.
+WAIT_SECONDS = 30 if os.environ.get("TEST_SUITE") == "long" else 120
+# An environment in which the broker's long timeouts take a fifth of their time.
+TIMEOUT_DIVISOR = 5
+SHORT_TIMEOUTS = {"SLUICE_TEST_TIMEOUT_DIVISOR": str(TIMEOUT_DIVISOR)}
+
 
 def sluice_binary():
     """The release build, wherever cargo puts it, or what SLUICE names."""
@@ -59,11 +65,11 @@ class Broker:
             self.process = subprocess.Popen(
                 command, stdout=sink, stderr=sink, env=dict(os.environ, **self.environment))
 
-    def start(self, seconds=120):
+    def start(self, seconds=WAIT_SECONDS):
         self.spawn()
         self.wait_until_ready(seconds)
 
-    def wait_until_ready(self, seconds=120):
+    def wait_until_ready(self, seconds=WAIT_SECONDS):
         """Waits until the process that was spawned answers."""
         if not wait_until_ready(self.host, self.port, self.process, seconds):
             raise AssertionError(f"the broker did not start:\n{self.log()}")
@@ -72,7 +78,7 @@ class Broker:
         self.process.kill()
         self.process.wait()
 
-    def stop(self, seconds=15 if os.environ.get("TEST_TIMING") else 60):
+    def stop(self, seconds=WAIT_SECONDS / 2):
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(timeout=seconds)
 

@@ -42,8 +42,9 @@ def start_broker(tmp_path):
         made.append(broker)
         return broker
 
-    def make(data=None, flags=()):
+    def make(data=None, flags=(), environment=None):
         broker = prepare(data, flags)
+        broker.environment.update(environment or {})
         broker.start()
         return broker
 

@@ -12,7 +12,7 @@ import time
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker import Broker, free_port, sluice_binary, wait_until_ready
+from broker import WAIT_SECONDS, Broker, free_port, sluice_binary, wait_until_ready
 from relay import Relay
 from workload import PARTITIONS
 
@@ -136,7 +136,7 @@ def status(gateway):
     return json.loads(mirror_command(gateway, "status", "--output", "json"))["mirrors"][0]
 
 
-def wait_for(condition, seconds=120):
+def wait_for(condition, seconds=WAIT_SECONDS):
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, "it does not happen"

@@ -9,6 +9,7 @@ from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
 import router as routers
+from broker import SHORT_TIMEOUTS, TIMEOUT_DIVISOR
 from downlink import (KEYS, TOPIC, has_topic, judge, lanes, send, start_commands,
                       wait_until_brought)
 from mirror import create_topic, delete_topic, mirror_command, read_messages, wait_for
@@ -16,7 +17,7 @@ from test_full_disk import fill
 from workload import PARTITIONS
 
 # Longer than TCP waits for a segment to be acknowledged, or for a peer that owes an answer (45 s).
-SILENCE_SECONDS = 50
+SILENCE_SECONDS = 50 / TIMEOUT_DIVISOR
 
 
 def metric(broker, name):
@@ -85,7 +86,8 @@ def test_every_command_arrives_once_after_a_silence_on_the_link(mirrored):
     router = routers.Router()
     try:
         # Nothing but fetches goes to the centre; the topic is found by a start.
-        pair = mirrored("sluice", router=router, **KEYS | {"downlink.metadata.max.age.ms": 300_000})
+        pair = mirrored("sluice", router=router, environment=SHORT_TIMEOUTS,
+                        **KEYS | {"downlink.metadata.max.age.ms": 300_000})
         gateway = pair.gateway
         workload = start_commands(pair, sizes=(120, 900), rate_pause=0.01)
         gateway.kill()
@@ -103,7 +105,7 @@ def test_every_command_arrives_once_after_a_silence_on_the_link(mirrored):
         router.pass_packets(False)
         pair.centre.freeze(False)
         time.sleep(SILENCE_SECONDS)
-        wait_for(lambda: lanes(gateway)[0][0]["link"] in ("down", "connecting"))
+        wait_for(lambda: lanes(gateway)[0][0]["link"] in ("down", "connecting"), 30)
         router.pass_packets(True)
         workload.finish()
         judge(gateway, workload)

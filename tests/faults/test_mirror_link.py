@@ -5,11 +5,12 @@ import time
 import pytest
 
 import router as routers
+from broker import SHORT_TIMEOUTS, TIMEOUT_DIVISOR
 from mirror import judge_mirror, status, wait_for, wait_until_mirrored
 from workload import Workload
 
 # Longer than TCP waits for a segment to be acknowledged, or for a peer that owes an answer (45 s).
-SILENCE_SECONDS = 50
+SILENCE_SECONDS = 50 / TIMEOUT_DIVISOR
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ def test_everything_arrives_once_over_a_link_that_is_cut_and_flaps(mirrored, kin
 def test_everything_arrives_once_after_packets_were_swallowed_without_a_word(
         mirrored, router, seeded):
     # Both centres at once: the silence is long.
-    pairs = [mirrored(kind, router=router) for kind in ("sluice", "kafka")]
+    pairs = [mirrored(kind, router=router, environment=SHORT_TIMEOUTS) for kind in ("sluice", "kafka")]
     workloads = [start_workload(pair, rate_pause=0.02) for pair in pairs]
     for _ in range(3):
         router.pass_packets(False)
@@ -70,7 +71,7 @@ def test_everything_arrives_once_after_packets_were_swallowed_without_a_word(
     time.sleep(SILENCE_SECONDS)
     for pair, workload, count in zip(pairs, workloads, before, strict=True):
         assert len(workload.acknowledged) > count, "the gateway waits for its centre"
-        wait_for(lambda gateway=pair.gateway: status(gateway)["link"] in ("down", "connecting"))
+        wait_for(lambda gateway=pair.gateway: status(gateway)["link"] in ("down", "connecting"), 30)
     router.pass_packets(True)
     for pair, workload in zip(pairs, workloads, strict=True):
         workload.finish()

@@ -14,6 +14,7 @@ TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS), str(TESTS / "clients" / "python")]
 
 from test_crowds import create, produce  # noqa: E402
+from broker import SHORT_TIMEOUTS  # noqa: E402
 from wire import Wire  # noqa: E402
 
 LARGE, SMALL = 1 << 20, 16 << 10
@@ -64,7 +65,7 @@ def read_on(wire, offset, bytes_max, count=None):
 
 
 def start_filled(start_broker):
-    broker = start_broker(flags=("--memory", "130M", "--shards", "1"))
+    broker = start_broker(flags=("--memory", "130M", "--shards", "1"), environment=SHORT_TIMEOUTS)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     for future in admin.create_topics([NewTopic("t", 1, 1)]).values():
         future.result()

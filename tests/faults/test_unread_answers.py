@@ -14,6 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS), str(TESTS / "clients" / "python")]
 
+from broker import SHORT_TIMEOUTS, TIMEOUT_DIVISOR  # noqa: E402
 from wire import Wire  # noqa: E402
 
 RECORDS, VALUE_BYTES, FETCH_BYTES = 40, 900_000, 1 << 20
@@ -25,7 +26,7 @@ CLIENT_SOCKET_BYTES = 32 << 10
 SLOW_BYTES_A_SECOND = 20_000
 # Six looks, each 2 s, and some for a busy machine.
 CROWDED_SECONDS = 14 + 4
-UNCROWDED_SECONDS = 34 + 6
+UNCROWDED_SECONDS = 30 / TIMEOUT_DIVISOR + 4 + 6
 LOG_LINE = "timeout waiting for the client to read its responses"
 
 
@@ -45,8 +46,9 @@ def fetch_bytes(wire, offset):
     return len(found.records)
 
 
-def start_filled(start_broker, *flags):
-    broker = start_broker(flags=("--memory", "130M", "--shards", "1", *flags))
+def start_filled(start_broker, *flags, environment=None):
+    broker = start_broker(flags=("--memory", "130M", "--shards", "1", *flags),
+                          environment=environment)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     topics = [NewTopic("large", 1, 1), NewTopic("quiet", 1, 1)]
     for future in admin.create_topics(topics).values():
@@ -118,7 +120,7 @@ def test_a_client_that_reads_nothing_keeps_metadata_of_nobody_and_fetches_for_a_
 
 @pytest.mark.timed
 def test_a_client_that_reads_nothing_is_closed_also_when_nobody_waits(start_broker):
-    broker = start_filled(start_broker)
+    broker = start_filled(start_broker, environment=SHORT_TIMEOUTS)
     with ask_and_read_nothing(broker, UNCROWDED_FETCHES):
         began = time.monotonic()
         while LOG_LINE not in broker.log():
@@ -126,7 +128,7 @@ def test_a_client_that_reads_nothing_is_closed_also_when_nobody_waits(start_brok
             time.sleep(0.2)
         took = time.monotonic() - began
         print(f"closed after {took:.1f} s")
-        assert took > 20, "it is given time when nobody waits"
+        assert took > 20 / TIMEOUT_DIVISOR, "it is given time when nobody waits"
     assert broker.stop() == 0
 
 

@@ -15,6 +15,8 @@ import time
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from broker import WAIT_SECONDS
+
 # An idempotent producer is told by these that it cannot know; anything else is a refusal.
 PARTITIONS = 4
 
@@ -79,7 +81,7 @@ class Workload:
         left = self.producer.flush(seconds)
         assert left == 0, f"{left} records are neither acknowledged nor refused after {seconds} s"
 
-    def wait_for_acknowledged(self, count, seconds=120):
+    def wait_for_acknowledged(self, count, seconds=WAIT_SECONDS):
         deadline = time.monotonic() + seconds
         while len(self.acknowledged) < count:
             assert time.monotonic() < deadline, (

@@ -11,6 +11,7 @@ use std::ffi::OsString;
 
 use super::ConfigError;
 use super::keys::{self, Key, most_similar};
+use super::test_timeouts::DIVISOR_VARIABLE;
 
 /// Prefix of our variables.
 const VARIABLE_PREFIX: &str = "SLUICE_";
@@ -71,7 +72,7 @@ pub fn unknown_variables(names: impl Iterator<Item = String>) -> Option<String> 
 }
 
 fn is_known(name: &str) -> bool {
-    CLIENT_VARIABLES.contains(&name) || key_of(name).is_some()
+    CLIENT_VARIABLES.contains(&name) || name == DIVISOR_VARIABLE || key_of(name).is_some()
 }
 
 /// Whether Kubernetes sets `name` for a service whose variables begin with `service`.

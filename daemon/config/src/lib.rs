@@ -26,6 +26,7 @@ pub mod tls_files;
 #[cfg(test)]
 #[path = "../../runtime/src/test_directory.rs"]
 mod test_directory;
+pub mod test_timeouts;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -119,6 +120,8 @@ pub struct Config {
     pub segment_bytes_automatic: bool,
     /// `storage.discard`: acknowledge and keep nothing.
     pub storage_discard: bool,
+    /// See [`test_timeouts`].
+    pub test_timeout_divisor: Option<std::num::NonZeroU32>,
     /// Kafka's broker configs, under Kafka's names.
     pub broker_configs: ConfigMap,
     /// The `[[mirror]]` tables.

@@ -22,7 +22,7 @@ use super::keys::{self, Key, find, most_similar};
 use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
 use super::tables::{Source, Table as _};
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, test_timeouts};
 
 /// The file that is read when it exists and none is named.
 pub const DEFAULT_FILE: &str = "/etc/sluice/sluice.toml";
@@ -59,13 +59,18 @@ pub fn load(
     for file in files(flags.file.as_deref())? {
         values.add_file(&file)?;
     }
-    values.add_environment(environment);
+    let variables: Vec<_> = environment.collect();
+    let test_timeout_divisor = test_timeouts::divisor(&variables)?;
+    values.add_environment(variables.into_iter());
     for (name, value) in &flags.values {
         if let Some(key) = find(name) {
             values.add(key, value.clone(), format!("flag --{}", key.flag()));
         }
     }
-    values.into_config()
+    Ok(Config {
+        test_timeout_divisor,
+        ..values.into_config()?
+    })
 }
 
 /// Loads one file alone, over the defaults, to check it.

@@ -186,10 +186,11 @@ async fn dial<H: Host>(host: &H, address: &Address) -> io::Result<TcpStream> {
         match monoio::time::timeout(MIRROR_DIAL_TIMEOUT, connecting).await {
             Ok(Ok(stream)) => {
                 stream.set_nodelay(true)?;
-                socket::give_up_after(stream.as_raw_fd(), MIRROR_SEGMENT_TIMEOUT)?;
+                let divisor = host.shard().config().timeout_divisor();
+                socket::give_up_after(stream.as_raw_fd(), MIRROR_SEGMENT_TIMEOUT / divisor)?;
                 let (first, next) = MIRROR_PROBE_PAUSES;
-                let first = first + host.answer_wait();
-                socket::set_probe_pauses(stream.as_raw_fd(), first, next)?;
+                let first = first / divisor + host.answer_wait();
+                socket::set_probe_pauses(stream.as_raw_fd(), first, next / divisor)?;
                 return Ok(stream);
             }
             Ok(Err(error)) => last = error,

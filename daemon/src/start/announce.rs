@@ -22,6 +22,13 @@ pub(super) fn announce(
     if config.storage_discard {
         warn!("storage.discard is set: records are acknowledged and not kept");
     }
+    if let Some(divisor) = config.test_timeout_divisor {
+        let variable = config::test_timeouts::DIVISOR_VARIABLE;
+        warn!(
+            divisor,
+            "{variable} is set: timeouts are shortened for tests"
+        );
+    }
     let mut text = format!(
         "Sluice {} is up.\n  Kafka   {kafka}\n",
         env!("CARGO_PKG_VERSION")

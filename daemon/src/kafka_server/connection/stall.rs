@@ -51,7 +51,7 @@ pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
         shard.look_at_memory();
         let looks_max = match shard.budgets().are_answers_waited_for() {
             true => ANSWER_LOOKS_MAX_CROWDED,
-            false => ANSWER_LOOKS_MAX,
+            false => ANSWER_LOOKS_MAX.div_ceil(shard.config().timeout_divisor()),
         };
         let crowded_looks = crowding.look(shard.budgets());
         let connections = shard.service::<KafkaService>().connections();
