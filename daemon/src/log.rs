@@ -2,10 +2,16 @@
 //!
 //! Invariants        1. the log never ends the broker.
 
-use std::io;
+use std::io::{self, IsTerminal};
+use std::sync::OnceLock;
 
 use config::{Config, LogFormat};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
+
+/// Replaces the filter of the running log.
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// Targets of the first release, by the prefix that replaces `daemon::` for them.
 const MOVED_TARGETS: [(&str, &[&str]); 4] = [
@@ -46,20 +52,31 @@ fn with_moved_targets(filter: &str) -> String {
 /// Starts logging for the whole process; a second call changes nothing.
 pub(crate) fn start(config: &Config) {
     let filter = EnvFilter::try_new(with_moved_targets(&config.log_level)).unwrap_or_default();
+    let (filter, handle) = reload::Layer::new(filter);
+    FILTER.get_or_init(|| handle);
+    let registry = Registry::default().with(filter);
     // A line that cannot be written (the reader of the pipe is gone, the disk of the log is full)
     // is lost; complaining about it on the same standard error would end the process.
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let lines = fmt::layer()
         .log_internal_errors(false)
         .with_writer(io::stderr);
     let result = match config.log_format {
-        LogFormat::Text => {
-            let colours = io::IsTerminal::is_terminal(&io::stderr());
-            builder.with_ansi(colours).try_init()
-        }
-        LogFormat::Json => builder.json().try_init(),
+        LogFormat::Text => registry.with(lines.with_ansi(has_colours())).try_init(),
+        LogFormat::Json => registry.with(lines.json()).try_init(),
     };
     drop(result);
+}
+
+/// Changes `log.level` while the process runs.
+pub(crate) fn set_level(level: &str) -> Result<(), String> {
+    let filter = EnvFilter::try_new(with_moved_targets(level));
+    let filter = filter.map_err(|error| format!("log.level: {error}"))?;
+    let reloaded = FILTER.get().map_or(Ok(()), |handle| handle.reload(filter));
+    reloaded.map_err(|error| format!("log.level: {error}"))
+}
+
+fn has_colours() -> bool {
+    io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 #[cfg(test)]

@@ -370,6 +370,11 @@ impl Mirror {
         self.drive(now);
     }
 
+    /// Uses the credentials of `login` for all later authentication.
+    pub fn replace_credentials(&mut self, login: &crate::Login) {
+        self.link.replace_credentials(login);
+    }
+
     /// The operator stops the mirror or lets it go on.
     pub fn handle_paused(&mut self, now: &Now, is_paused: bool) {
         if self.is_paused == is_paused {

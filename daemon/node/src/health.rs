@@ -28,6 +28,12 @@ pub fn trouble(shard: &Shard) -> Option<String> {
     ))
 }
 
+/// The journal commits completed since the start, and whether more are due.
+pub fn journal_progress(shard: &Shard) -> (u64, bool) {
+    let engine = shard.state().engine();
+    (engine.stats().journal.commits, engine.has_due_commits())
+}
+
 /// Shows the shard's troubles in `/metrics`; called once, when the engine is open.
 pub fn register(shard: &Rc<Shard>) {
     let weak = Rc::downgrade(shard);

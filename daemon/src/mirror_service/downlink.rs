@@ -53,6 +53,11 @@ pub(crate) struct DownlinkRunner {
 }
 
 impl DownlinkRunner {
+    /// Sets the password of later connections; the certificates are those of the uplink.
+    pub(super) fn replace_credentials(&self, login: &mirror::Login) {
+        self.downlink.borrow_mut().replace_credentials(login);
+    }
+
     pub(super) fn new(uplink: &Rc<Runner>, downlink: Downlink) -> Rc<Self> {
         Rc::new(Self {
             uplink: Rc::clone(uplink),

@@ -420,6 +420,19 @@ impl MirrorService {
         downlinks.iter().map(|one| one.status()).collect()
     }
 
+    /// Sets the certificates and the password of a mirror's later connections.
+    pub(crate) fn replace_security(&self, name: &str, security: &Security) {
+        let runners = self.runners.borrow();
+        for runner in runners.iter().filter(|one| one.config().name == name) {
+            runner.replace_security(security);
+        }
+        let Some(login) = &security.login else { return };
+        let downlinks = self.downlinks.borrow();
+        for downlink in downlinks.iter().filter(|one| one.config().name == name) {
+            downlink.replace_credentials(login);
+        }
+    }
+
     /// Stops a mirror on this shard or lets it go on; returns whether there is one of this name.
     pub(crate) fn set_paused(&self, name: &str, is_paused: bool) -> bool {
         let runners = self.runners.borrow().clone();

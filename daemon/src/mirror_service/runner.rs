@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::mirror::MirrorConfig;
+use config::security::Security;
 use kafka_lite::catalog::MIRROR_TOPIC;
 use mirror::{
     ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey, SourceStart,
@@ -37,7 +38,7 @@ use crate::mirror_service::limits::MIRROR_WATCH_PAUSE;
 pub(crate) struct Runner {
     shard: Rc<Shard>,
     config: MirrorConfig,
-    tls: Option<Arc<ClientConfig>>,
+    tls: RefCell<Option<Arc<ClientConfig>>>,
     mirror: RefCell<Mirror>,
     links: Links,
     lookups: Rc<Lookups>,
@@ -65,7 +66,7 @@ impl Runner {
         Rc::new(Self {
             shard: Rc::clone(shard),
             config,
-            tls,
+            tls: RefCell::new(tls),
             mirror: RefCell::new(mirror),
             links: Links::default(),
             lookups: Rc::clone(lookups),
@@ -81,6 +82,14 @@ impl Runner {
 
     pub(super) fn config(&self) -> &MirrorConfig {
         &self.config
+    }
+
+    /// Sets the certificates and the password of later connections.
+    pub(super) fn replace_security(&self, security: &Security) {
+        self.tls.borrow_mut().clone_from(&security.tls);
+        if let Some(login) = &security.login {
+            self.mirror.borrow_mut().replace_credentials(login);
+        }
     }
 
     pub(super) fn report(&self) -> MirrorReport {
@@ -324,7 +333,7 @@ impl Host for Runner {
     }
 
     fn tls(&self) -> Option<Arc<ClientConfig>> {
-        self.tls.clone()
+        self.tls.borrow().clone()
     }
 
     fn handle_connected(self: &Rc<Self>, id: ConnectionId) {

@@ -40,7 +40,8 @@ const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT
 pub(crate) struct BridgeTask {
     config: BridgeConfig,
     client_id: Arc<str>,
-    options: MqttOptions,
+    /// Those of the next connection; a reload replaces them.
+    options: Mutex<MqttOptions>,
     /// The shard that appends for it.
     shard: ShardId,
     core: Mutex<Bridge>,
@@ -70,14 +71,13 @@ pub(crate) fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>
         .map(|(number, bridge)| {
             let client_id = bridge.client_identifier();
             let packet_bytes = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
-            let options = client::options(bridge, &client_id, packet_bytes)
-                .map_err(|reason| format!("mqtt.bridge.{reason} (bridge {})", bridge.name))?;
+            let options = read_options(bridge, &client_id, packet_bytes)?;
             let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
             let number = u16::try_from(number).unwrap_or_default();
             Ok(Arc::new(BridgeTask {
                 config: bridge.clone(),
                 client_id: client_id.into(),
-                options,
+                options: Mutex::new(options),
                 shard: number % shards.max(1),
                 core: Mutex::new(Bridge::new(bridge.filters.clone(), seed)),
                 started: Instant::now(),
@@ -85,6 +85,15 @@ pub(crate) fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>
             }))
         })
         .collect()
+}
+
+fn read_options(
+    bridge: &BridgeConfig,
+    client_id: &str,
+    packet_bytes: usize,
+) -> Result<MqttOptions, String> {
+    client::options(bridge, client_id, packet_bytes)
+        .map_err(|reason| format!("mqtt.bridge.{reason} (bridge {})", bridge.name))
 }
 
 /// Starts the bridges; they end when what is returned is dropped.
@@ -97,6 +106,14 @@ pub(crate) fn start(bridges: &[Arc<BridgeTask>], control: &Arc<Control>) -> Join
 }
 
 impl BridgeTask {
+    /// Reads the password and certificates again, for the next connection.
+    pub(crate) fn reload(&self) -> Result<(), String> {
+        let packet_bytes = self.options().max_packet_size();
+        let options = read_options(&self.config, &self.client_id, packet_bytes)?;
+        *self.options() = options;
+        Ok(())
+    }
+
     /// What it is doing.
     pub(crate) fn status(&self) -> BridgeStatus {
         let core = self.core();
@@ -136,7 +153,7 @@ impl BridgeTask {
 
     /// One connection, from dialling to its end; returns why it ended.
     async fn serve(self: &Arc<Self>, control: &Arc<Control>) -> String {
-        let (_client, mut events) = AsyncClient::new(self.options.clone(), 1);
+        let (_client, mut events) = AsyncClient::new(self.options().clone(), 1);
         events.set_network_options(client::network_options());
         let mut first = true;
         loop {
@@ -217,7 +234,7 @@ impl BridgeTask {
         let event = polled.map_err(|error| {
             let is_first = self.core().state() == BridgeState::Connecting;
             let hint = client::hint(&self.config).filter(|_| is_first);
-            client::describe(&error, &self.options) + hint.unwrap_or_default()
+            client::describe(&error, &self.options()) + hint.unwrap_or_default()
         })?;
         match client::received(event, &self.config.topic_prefix) {
             Received::Connected { session_present } => {
@@ -291,6 +308,10 @@ impl BridgeTask {
             () = self.work.notified() => {}
             () = tokio::time::sleep(Duration::from_millis(left_ms)) => {}
         }
+    }
+
+    fn options(&self) -> MutexGuard<'_, MqttOptions> {
+        self.options.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn core(&self) -> MutexGuard<'_, Bridge> {

@@ -68,6 +68,22 @@ impl Login {
                 warn!(%error, "failed to start the password thread; MQTT logins with a password are refused")
             }
         }
+        // A file that breaks before the first login must not lock everybody out.
+        self.reload();
+    }
+
+    /// Reads the file on the hashing thread, ahead of all later logins.
+    pub(super) fn reload(&self) {
+        let (Some(file), Some(helper)) = (self.file.clone(), self.helper.get().cloned()) else {
+            return;
+        };
+        let loaded = Arc::clone(&self.loaded);
+        let read = move || {
+            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            loaded.stamp = None;
+            loaded.refresh(&file);
+        };
+        drop(monoio::spawn(async move { helper.run(read).await }));
     }
 
     /// Whether a client may connect.

@@ -140,6 +140,11 @@ impl MqttService {
         }
     }
 
+    /// Reads the password file again, even if it seems unchanged.
+    pub(crate) fn reload_passwords(&self) {
+        self.login.reload();
+    }
+
     /// Ends all connections.
     pub(crate) fn close_all(&self, shard: &Rc<Shard>) {
         for connection in self.connections() {

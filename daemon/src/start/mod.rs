@@ -10,6 +10,7 @@
 mod announce;
 mod not_started;
 mod prepare;
+mod reload;
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::ExitCode;
@@ -34,16 +35,19 @@ use runtime::sys::process::{self, StopSignals};
 use storage::disk_budget::DiskUse;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
 use tracing::{error, info};
 
 use self::announce::announce;
 use self::not_started::{NotStarted, failure, no_answer, refused, usage};
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
+use self::reload::Reloader;
 use crate::acceptor;
 use crate::admin;
 use crate::admin::Admin;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
 use crate::mqtt_bridge;
+use crate::service_manager::{self, StatusLine, watchdog};
 use crate::shard_thread::{self, ShardStart};
 
 /// Arenas of the allocator with little memory: one, so that freed memory is found again by all.
@@ -63,19 +67,30 @@ pub fn run(flags: &Flags) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(not_started) => {
             complain(&not_started.line);
+            service_manager::status(&format!("Failed: {}", not_started.line));
             ExitCode::from(not_started.code)
         }
     }
 }
 
 fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
-    let signals = StopSignals::block_and_open().map_err(failure("signals"))?;
+    let (signals, hang_up) = open_signals().map_err(failure("signals"))?;
     process::ignore_file_size_signal();
     let prepared = prepare(flags, &signals)?;
     let (process, receivers) = build_process(&prepared)?;
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
     let bridges = mqtt_bridge::build(&prepared.config, prepared.sizes.shards).map_err(usage)?;
     let control = Arc::new(Control::new(&process).map_err(usage)?);
+    let supervision = hang_up.map(|hang_up| Supervision {
+        hang_up,
+        reloader: Reloader {
+            flags: flags.clone(),
+            config: prepared.loaded.clone(),
+            control: Arc::clone(&control),
+            bridges: bridges.clone(),
+        },
+        serving: format!("Serving Kafka on {}", prepared.kafka_address),
+    });
     let admin = Admin {
         control,
         driver,
@@ -85,7 +100,14 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         .enable_all()
         .build()
         .map_err(failure("control thread"))?;
-    let served = serve_all(&runtime, prepared, admin, signals, &process.failure);
+    let served = serve_all(
+        &runtime,
+        prepared,
+        admin,
+        supervision,
+        signals,
+        &process.failure,
+    );
     // A bridge may still look a name up, for minutes where nobody answers.
     runtime.shutdown_background();
     served?;
@@ -93,11 +115,42 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     Ok(())
 }
 
+/// The signals that stop the broker and, under a service manager, the one that reloads.
+fn open_signals() -> std::io::Result<(StopSignals, Option<StopSignals>)> {
+    if !service_manager::is_present() {
+        return Ok((StopSignals::block_and_open()?, None));
+    }
+    let (stop, hang_up) = StopSignals::block_and_open_with_hang_up_apart()?;
+    Ok((stop, Some(hang_up)))
+}
+
+/// The additional work under a service manager.
+struct Supervision {
+    hang_up: StopSignals,
+    reloader: Reloader,
+    /// The status line of a healthy broker.
+    serving: String,
+}
+
+impl Supervision {
+    /// Reports readiness, then feeds the watchdog and reloads until the result is dropped.
+    fn start(self) -> Result<JoinSet<()>, NotStarted> {
+        let hang_up = self.hang_up.register().map_err(failure("signals"))?;
+        let status = Arc::new(StatusLine::ready(self.serving));
+        let control = Arc::clone(&self.reloader.control);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(watchdog::run(control, Arc::clone(&status)));
+        tasks.spawn(self.reloader.run(hang_up, status));
+        Ok(tasks)
+    }
+}
+
 /// Serves inside the control runtime until the end, and leaves the mark of a clean stop.
 fn serve_all(
     runtime: &Runtime,
     prepared: Prepared,
     admin: Admin,
+    supervision: Option<Supervision>,
     signals: StopSignals,
     broken: &Failure,
 ) -> Result<(), NotStarted> {
@@ -113,7 +166,14 @@ fn serve_all(
         ..
     } = prepared;
     announce(&config, kafka_address, &listeners, admin.driver, &sizes);
-    runtime.block_on(serve(admin, kafka, listeners, &signals, broken))?;
+    runtime.block_on(serve(
+        admin,
+        supervision,
+        kafka,
+        listeners,
+        &signals,
+        broken,
+    ))?;
     runtime
         .block_on(async { data.mark_clean() })
         .map_err(failure("mark the clean stop"))
@@ -208,7 +268,7 @@ fn start_shards(
     }
     let mut driver = FileDriver::Ring;
     for _ in 0..shards {
-        driver = wait_for_one(&results, signals).map_err(|not_opened| {
+        driver = wait_for_one(&results, signals, started).map_err(|not_opened| {
             let may_help = !not_opened.is_final && prepared.data.find_denied().is_none();
             refused(may_help, not_opened.line)
         })?;
@@ -220,8 +280,14 @@ fn start_shards(
 fn wait_for_one(
     results: &mpsc::Receiver<Result<FileDriver, NotOpened>>,
     signals: &StopSignals,
+    started: Instant,
 ) -> Result<FileDriver, NotOpened> {
+    let mut next_report = Instant::now();
     loop {
+        if Instant::now() >= next_report {
+            service_manager::recovering(started.elapsed());
+            next_report = Instant::now() + service_manager::report_interval();
+        }
         match results.recv_timeout(START_SIGNAL_PAUSE) {
             Ok(result) => return result,
             Err(RecvTimeoutError::Timeout) => end_if_told(signals),
@@ -235,6 +301,7 @@ fn wait_for_one(
 /// Serves until a signal or a failure, then stops everything.
 async fn serve(
     admin: Admin,
+    supervision: Option<Supervision>,
     kafka: TcpListener,
     mut listeners: Listeners,
     signals: &AsyncFd<StopSignals>,
@@ -247,11 +314,13 @@ async fn serve(
     if let Some(listener) = admin_listener {
         admin::start(listener, admin).map_err(failure("admin.listen"))?;
     }
+    let supervision = supervision.map(Supervision::start).transpose()?;
     let reason = wait_for_end(signals, broken)
         .await
         .map_err(failure("signals"))?;
     info!("stopping");
-    drop(bridges);
+    drop((bridges, supervision));
+    service_manager::stopping();
     stop(&control, signals).await?;
     reason.map_or(Ok(()), |line| Err(NotStarted { line, code: 1 }))
 }
@@ -283,8 +352,9 @@ async fn accept(
 
 /// Stops all shards. A later second signal ends the process at once.
 async fn stop(control: &Control, signals: &AsyncFd<StopSignals>) -> Result<(), NotStarted> {
+    let stopping = tokio::time::timeout(STOP_TIMEOUT, control.run_on_all(shard_thread::stop));
     tokio::select! {
-        stopped = tokio::time::timeout(STOP_TIMEOUT, control.run_on_all(shard_thread::stop)) => match stopped {
+        stopped = stopping => match stopped {
             Ok(stopped) => stopped.map_err(no_answer),
             Err(_elapsed) => {
                 error!("the shards did not stop in time; the next start recovers");

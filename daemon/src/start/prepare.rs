@@ -39,6 +39,8 @@ pub(super) struct Sizes {
 /// What is there before any thread starts.
 pub(super) struct Prepared {
     pub(super) config: Config,
+    /// The configuration as loaded, without the values that are derived from the disk.
+    pub(super) loaded: Config,
     pub(super) sizes: Sizes,
     pub(super) kafka: TcpListener,
     pub(super) kafka_address: SocketAddr,
@@ -58,6 +60,7 @@ pub(super) struct Listeners {
 /// Everything that can be refused before anything is started.
 pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, NotStarted> {
     let mut config = load_config(flags)?;
+    let loaded = config.clone();
     let sizes = choose_sizes(&config);
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
@@ -84,6 +87,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     data.begin_use().map_err(failure("data directory"))?;
     Ok(Prepared {
         config,
+        loaded,
         sizes,
         kafka,
         kafka_address,

@@ -64,6 +64,23 @@ impl Logins {
 }
 
 impl Link {
+    /// Uses the credentials of `login` from now on. The nonce key stays: links must not share one.
+    pub(crate) fn replace_credentials(&mut self, login: &Login) {
+        let Some(logins) = &mut self.logins else {
+            return;
+        };
+        if logins.login.credentials == login.credentials {
+            return;
+        }
+        logins.login.credentials = login.credentials.clone();
+        logins.salted = SaltedPassword::default();
+        // An exchange in progress would cache the old salted password again. Its connection fails
+        // at the next token and is reopened.
+        for connection in self.connections.values_mut() {
+            connection.session.exchange = None;
+        }
+    }
+
     /// The versions are known: logs in, or is ready if there is nothing to log in with.
     ///
     /// Errors: the broker does not support SASL.

@@ -75,6 +75,11 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         }
     }
 
+    /// Whether the journal is writing a commit or should be.
+    pub fn has_due_commits(&self) -> bool {
+        self.shared.journal.has_due_commits()
+    }
+
     /// Since when the disk has had no room for data, or the byte budget.
     pub fn full_since(&self) -> Option<Duration> {
         self.shared.shortages.since()

@@ -223,6 +223,12 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         state.sealed.len() + state.in_flight.len() + usize::from(state.open.entries > 0)
     }
 
+    /// Whether a commit is in flight or due; an open one that nobody waits for is neither.
+    pub(crate) fn has_due_commits(&self) -> bool {
+        let state = self.state.borrow();
+        !state.sealed.is_empty() || !state.in_flight.is_empty() || state.open.is_urgent
+    }
+
     /// Bytes of memory that the journal holds.
     pub(crate) fn memory_bytes(&self) -> usize {
         let state = self.state.borrow();

@@ -19,6 +19,7 @@ use super::mirror::MirrorCommand;
 use super::mqtt::MqttCommand;
 use super::output::{Format, Output, Table};
 use super::produce::ProduceArguments;
+use super::tools::ToolCommand;
 use super::topic::TopicCommand;
 use super::{EXIT_USAGE, complain};
 use crate::client::{Address, ClientError, Cluster, Topic};
@@ -50,6 +51,9 @@ pub enum ClientCommand {
     /// Show MQTT clients and rules, and set passwords
     #[command(subcommand)]
     Mqtt(MqttCommand),
+    /// Diagnostics, completions and the version
+    #[command(flatten)]
+    Tool(ToolCommand),
 }
 
 /// Where the brokers are.
@@ -105,6 +109,7 @@ pub fn run(command: &ClientCommand) -> ExitCode {
         ClientCommand::Mirror(mirror) => mirror.run(),
         ClientCommand::Demo(demo) => demo.run(),
         ClientCommand::Mqtt(mqtt) => mqtt.run(),
+        ClientCommand::Tool(tool) => tool.run(),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -20,6 +20,7 @@ pub mod produce;
 mod progress;
 mod secret;
 mod time;
+pub mod tools;
 pub mod topic;
 
 use std::ffi::OsString;

@@ -33,11 +33,25 @@ impl StopSignals {
     /// # Errors
     /// What the system says.
     pub fn block_and_open() -> io::Result<Self> {
+        let hang_up = (!is_hang_up_ignored()).then_some(libc::SIGHUP);
+        Self::open([libc::SIGTERM, libc::SIGINT].into_iter().chain(hang_up))
+    }
+
+    /// As [`Self::block_and_open`], for a process in which SIGHUP does not mean stop. Returns one
+    /// descriptor for SIGTERM and SIGINT, and one for SIGHUP.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub fn block_and_open_with_hang_up_apart() -> io::Result<(Self, Self)> {
+        let stop = Self::open([libc::SIGTERM, libc::SIGINT])?;
+        Ok((stop, Self::open([libc::SIGHUP])?))
+    }
+
+    fn open(numbers: impl IntoIterator<Item = i32>) -> io::Result<Self> {
         let mut signals = MaybeUninit::<libc::sigset_t>::uninit();
         // SAFETY: sigemptyset initialises the set it is given.
         unsafe { libc::sigemptyset(signals.as_mut_ptr()) };
-        let hang_up = (!is_hang_up_ignored()).then_some(libc::SIGHUP);
-        for signal in [libc::SIGTERM, libc::SIGINT].into_iter().chain(hang_up) {
+        for signal in numbers {
             // SAFETY: the set was initialised above; the signal numbers are valid.
             unsafe { libc::sigaddset(signals.as_mut_ptr(), signal) };
         }

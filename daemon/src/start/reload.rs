@@ -1,0 +1,106 @@
+//! SIGHUP under a service manager: reloads passwords, certificates and the log level.
+//!
+//! Each item is reloaded on its own. One that cannot be read keeps its old value, and the log and
+//! the status line say why. Open connections are not affected.
+
+use std::sync::Arc;
+
+use config::load::{self, Flags};
+use config::mirror::MirrorConfig;
+use config::security::Security;
+use config::{Config, environment, passwords};
+use node::shard::Shard;
+use node::shard::control::Control;
+use runtime::sys::process::StopSignals;
+use tokio::io::unix::AsyncFd;
+use tracing::{error, info, warn};
+
+use super::wait_for_signal;
+use crate::log;
+use crate::mirror_service::MirrorService;
+use crate::mqtt_bridge::BridgeTask;
+use crate::mqtt_server::MqttService;
+use crate::service_manager::{self, StatusLine};
+
+/// What a reload reads and updates.
+pub(super) struct Reloader {
+    pub(super) flags: Flags,
+    /// The configuration as it was loaded at the start. Its file names stay in force.
+    pub(super) config: Config,
+    pub(super) control: Arc<Control>,
+    pub(super) bridges: Vec<Arc<BridgeTask>>,
+}
+
+impl Reloader {
+    /// Reloads at every signal, until it is dropped.
+    pub(super) async fn run(self, hang_up: AsyncFd<StopSignals>, status: Arc<StatusLine>) {
+        while wait_for_signal(&hang_up).await.is_ok() {
+            service_manager::reloading();
+            let errors = self.reload().await;
+            for reason in &errors {
+                error!(reason, "reload failed; the previous value stays in force");
+            }
+            if errors.is_empty() {
+                info!("reloaded passwords, certificates and the log level");
+            }
+            status.reloaded(errors.into_iter().next());
+        }
+    }
+
+    async fn reload(&self) -> Vec<String> {
+        let mut results = vec![self.reload_log_level(), self.reload_mqtt_passwords().await];
+        for mirror in &self.config.mirrors {
+            results.push(self.reload_mirror(mirror).await);
+        }
+        results.extend(self.bridges.iter().map(|bridge| bridge.reload()));
+        results.into_iter().filter_map(Result::err).collect()
+    }
+
+    fn reload_log_level(&self) -> Result<(), String> {
+        let variables = environment::as_text(std::env::vars_os());
+        let loaded = variables.and_then(|variables| load::load(&self.flags, variables.into_iter()));
+        let mut config = loaded.map_err(|error| error.to_string())?;
+        log::set_level(&config.log_level)?;
+        config.log_level.clone_from(&self.config.log_level);
+        if config != self.config {
+            warn!("the configuration has changes other than log.level; they need a restart");
+        }
+        Ok(())
+    }
+
+    async fn reload_mqtt_passwords(&self) -> Result<(), String> {
+        let Some(file) = &self.config.mqtt_password_file else {
+            return Ok(());
+        };
+        drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
+        self.on_all_shards(|shard| shard.service::<MqttService>().reload_passwords())
+            .await
+    }
+
+    async fn reload_mirror(&self, mirror: &MirrorConfig) -> Result<(), String> {
+        let name = mirror.name.clone();
+        let security = Security::load(mirror);
+        let security = security.map_err(|reason| format!("mirror.{reason} (mirror {name})"))?;
+        let security = Arc::new(security);
+        self.on_all_shards(move |shard| {
+            let mirrors = shard.service::<MirrorService>();
+            mirrors.replace_security(&name, &security);
+        })
+        .await
+    }
+
+    async fn on_all_shards(
+        &self,
+        update: impl Fn(&Shard) + Clone + Send + 'static,
+    ) -> Result<(), String> {
+        let mut result = Ok(());
+        for shard in self.control.shards() {
+            let update = update.clone();
+            let updated = self.control.ask(shard, move |shard| update(shard)).await;
+            if let Err(no_answer) = updated {
+                result = Err(no_answer.to_string());
+            }
+        }
+        result
+    }
+}
