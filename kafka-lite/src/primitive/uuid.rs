@@ -2,6 +2,9 @@
 
 use core::fmt;
 
+use base64::display::Base64Display;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 use super::{Decoder, Encoder, Wire};
 use crate::error::{DecodeError, EncodeError};
 
@@ -23,13 +26,7 @@ impl Uuid {
 impl fmt::Display for Uuid {
     /// Kafka's form: URL-safe base64 without padding, 22 characters.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = u128::from_be_bytes(self.0);
-        let first = (0..21).map(|place| (value >> (122 - 6 * place)) & 0x3f);
-        let last = (value << 4) & 0x3f;
-        for sextet in first.chain([last]) {
-            fmt::Write::write_char(f, base64_character(sextet))?;
-        }
-        Ok(())
+        Base64Display::new(&self.0, &URL_SAFE_NO_PAD).fmt(f)
     }
 }
 
@@ -46,18 +43,6 @@ impl<'a> Wire<'a> for Uuid {
     fn bytes_min(_version: i16, _flexible: bool) -> usize {
         16
     }
-}
-
-/// Returns the character of six bits.
-fn base64_character(sextet: u128) -> char {
-    let [low, ..] = sextet.to_le_bytes();
-    char::from(match low {
-        0..=25 => b'A' + low,
-        26..=51 => b'a' + (low - 26),
-        52..=61 => b'0' + (low - 52),
-        62 => b'-',
-        _ => b'_',
-    })
 }
 
 #[cfg(test)]
