@@ -61,11 +61,12 @@ pub enum PasswordError {
     TooMany,
     /// The name cannot stand in the file.
     #[error(
-        "a user name has 1 to {USER_NAME_BYTES_MAX} bytes and no `:`, `#` in front or line break"
+        "invalid user name: it must have 1 to {USER_NAME_BYTES_MAX} bytes, no `:`, line break or \
+         leading `#`, and no spaces around it"
     )]
     UserName,
     /// Iterations out of range.
-    #[error("1 to {PASSWORD_ITERATIONS_MAX} iterations are expected, not {0}")]
+    #[error("expected 1 to {PASSWORD_ITERATIONS_MAX} iterations, got {0}")]
     Iterations(u32),
 }
 
@@ -80,15 +81,15 @@ impl fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// Reads the text of a password file. Empty lines and lines that begin with `#` are passed
-    /// over; of two lines for one user the last one holds.
+    /// Reads the text of a password file. Empty lines and lines that begin with `#` are skipped,
+    /// as are spaces around the fields; of two lines for one user the last one holds.
     ///
     /// # Errors
     /// [`PasswordError::Line`] or [`PasswordError::TooMany`].
     pub fn parse(text: &str) -> Result<Self, PasswordError> {
         let mut entries = BTreeMap::new();
         for (number, line) in text.lines().enumerate() {
-            let line = line.trim_end_matches('\r');
+            let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -127,8 +128,9 @@ impl Passwords {
 
 impl Entry {
     fn parse(line: &str) -> Result<(&str, Self), &'static str> {
-        const FORM: &str = "`user:$7$iterations$salt$hash` is expected";
+        const FORM: &str = "expected `user:$7$iterations$salt$hash`";
         let (user, rest) = line.split_once(':').ok_or(FORM)?;
+        let (user, rest) = (user.trim(), rest.trim());
         if check_user(user).is_err() {
             return Err("the user name is empty or too long");
         }
@@ -138,7 +140,7 @@ impl Entry {
         match (parts.next(), parts.next()) {
             (Some(""), Some("7")) => {}
             (Some(""), Some(_)) => {
-                return Err("only hashes of the form $7$ (PBKDF2-SHA512) are known");
+                return Err("unsupported hash: only $7$ (PBKDF2-SHA512) is supported");
             }
             _ => return Err("the password is not hashed; use `sluice mqtt password`"),
         }
@@ -153,7 +155,9 @@ impl Entry {
         if salt.len() < SALT_BYTES_MIN {
             return Err("the salt is too short");
         }
-        let hash = hash.try_into().map_err(|_| "the hash has not 64 bytes")?;
+        let hash = hash
+            .try_into()
+            .map_err(|_| "the hash is not 64 bytes long")?;
         if parts.next().is_some() {
             return Err(FORM);
         }
@@ -192,7 +196,10 @@ pub fn entry(
 /// a line the user is dropped. Everything else stays as it is.
 #[must_use]
 pub fn replace_entry(text: &str, user: &str, line: Option<&str>) -> String {
-    let is_of_user = |line: &str| line.split_once(':').is_some_and(|(name, _)| name == user);
+    let is_of_user = |line: &str| {
+        line.split_once(':')
+            .is_some_and(|(name, _)| name.trim() == user)
+    };
     let mut kept: Vec<&str> = text.lines().filter(|line| !is_of_user(line)).collect();
     let place = text.lines().take_while(|line| !is_of_user(line)).count();
     if let Some(line) = line {
@@ -208,6 +215,7 @@ pub fn replace_entry(text: &str, user: &str, line: Option<&str>) -> String {
 fn check_user(user: &str) -> Result<(), PasswordError> {
     let is_bad = user.is_empty()
         || user.len() > USER_NAME_BYTES_MAX
+        || user.trim() != user
         || user.starts_with('#')
         || user.contains([':', '\n', '\r', '\0']);
     if is_bad {
@@ -292,7 +300,10 @@ mod tests {
             line.starts_with("a b:$7$3$MDEyMzQ1Njc4OWFiY2RlZg==$"),
             "{line}"
         );
-        let text = format!("# users\n\n{OF_MOSQUITTO}\r\n{line}\n");
+        let text = format!(
+            " # users\n \n{OF_MOSQUITTO}\r\n\t{} \n",
+            line.replace(':', " : ")
+        );
         let passwords = Passwords::parse(&text).unwrap();
         assert_eq!(passwords.count(), 2);
         assert!(passwords.verify("a b", b"p\xff"));
