@@ -8,6 +8,7 @@ use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 
 use super::{Config, HostPort};
 use crate::plan::ShardPlan;
+use crate::value::format_size;
 
 /// A value that does not fit another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +75,7 @@ fn check_listeners(config: &Config) -> Result<(), Fault> {
         if let Some((other, _)) = taken.iter().find(|(_, one)| *one == listen) {
             return Err(Fault {
                 key,
-                reason: format!("{listen} is taken by {other}"),
+                reason: format!("{listen} is already used by {other}"),
             });
         }
         taken.push((key, listen));
@@ -94,8 +95,8 @@ fn check_mqtt_access(config: &Config) -> Result<(), Fault> {
             return Err(Fault {
                 key,
                 reason: format!(
-                    "clients of other machines could connect to {listen} without a password; name \
-                     an mqtt.password.file, or say mqtt.anonymous = true"
+                    "clients of other machines could connect to {listen} without a password; set \
+                     mqtt.password.file, or mqtt.anonymous = true"
                 ),
             });
         }
@@ -106,7 +107,7 @@ fn check_mqtt_access(config: &Config) -> Result<(), Fault> {
     if config.mqtt_anonymous == Some(false) && config.mqtt_password_file.is_none() {
         return Err(Fault {
             key: "mqtt.anonymous",
-            reason: "without an mqtt.password.file nobody could connect".to_owned(),
+            reason: "no client could connect without mqtt.password.file".to_owned(),
         });
     }
     Ok(())
@@ -118,13 +119,12 @@ fn check_mqtt_access(config: &Config) -> Result<(), Fault> {
 /// [`Fault`] for `shards` or `socket.request.max.bytes`.
 pub fn check_memory(config: &Config, memory_bytes: u64, shards: u16) -> Result<(), Fault> {
     let memory_bytes = memory_bytes.saturating_sub(config.mqtt_bridge_bytes());
+    let memory = format_size(memory_bytes);
     let fitting = ShardPlan::shards_max(memory_bytes);
     if u64::from(shards) > fitting {
         return Err(Fault {
             key: "shards",
-            reason: format!(
-                "{memory_bytes} bytes of memory are enough for {fitting}, not {shards}"
-            ),
+            reason: format!("{memory} of memory is enough for {fitting} shard(s), not {shards}"),
         });
     }
     let largest =
@@ -134,8 +134,9 @@ pub fn check_memory(config: &Config, memory_bytes: u64, shards: u16) -> Result<(
         return Err(Fault {
             key: "socket.request.max.bytes",
             reason: format!(
-                "{memory_bytes} bytes of memory on {shards} shard(s) have room for requests of \
-                 {largest} bytes, not {wanted}"
+                "{memory} of memory on {shards} shard(s) allows requests of up to {}, not {}",
+                format_size(largest),
+                format_size(wanted)
             ),
         });
     }

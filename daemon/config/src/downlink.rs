@@ -8,7 +8,8 @@ use std::time::Duration;
 use mirror::downlink::{DownlinkTopics, Start};
 use mirror::{TargetName, limits};
 
-use super::mirror::{MirrorConfig, expected};
+use super::mirror::{MirrorConfig, each, expected};
+use super::value::{self, LogEnd, clean, log_end};
 
 /// The downlink of a mirror as the operator wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,28 +52,25 @@ impl DownlinkConfig {
     /// What is expected; `None` for an unknown key.
     pub(super) fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
         if key == "topics" {
-            for pattern in values {
-                check_pattern(pattern)?;
-            }
-            self.topics = values.to_vec();
+            self.topics = each(values, pattern)?;
             return Ok(());
         }
         let [value] = values else {
-            return Err(Some("a single value is expected".to_owned()));
+            return Err(Some("expected a single value".to_owned()));
         };
         match key {
             "target" => {
-                let target = TargetName::new(value).map_err(Some)?;
+                let target = TargetName::new(clean(value)).map_err(Some)?;
                 if !target.is_reversible() {
-                    return Err(expected("a pattern with {topic} in it once", value));
+                    return Err(expected("a pattern that contains {topic} once", value));
                 }
                 self.target = target;
             }
             "start" => {
-                self.start = match value.as_str() {
-                    "earliest" => Start::Earliest,
-                    "latest" => Start::Latest,
-                    _ => return Err(expected("earliest or latest", value)),
+                self.start = match log_end(value) {
+                    Some(LogEnd::Earliest) => Start::Earliest,
+                    Some(LogEnd::Latest) => Start::Latest,
+                    None => return Err(expected("earliest or latest", value)),
                 }
             }
             "metadata.max.age.ms" => self.metadata_age = milliseconds(value, METADATA_AGE_MS)?,
@@ -126,8 +124,8 @@ pub(super) fn settle_directions(mirrors: &mut [MirrorConfig]) -> Result<(), Stri
             for (_, (other, theirs)) in others {
                 if theirs.centre_of(&local).is_some() {
                     return Err(format!(
-                        "mirror.downlink.topics of mirror {name}: mirror {other} brings records \
-                         into {local} too; set downlink.target apart"
+                        "mirror.downlink.topics of mirror {name}: mirror {other} also writes to \
+                         {local}; give them different downlink.target values"
                     ));
                 }
             }
@@ -139,7 +137,7 @@ pub(super) fn settle_directions(mirrors: &mut [MirrorConfig]) -> Result<(), Stri
                 .find(|topic| topics.centre_of(topic).is_some());
             if let Some(topic) = named.filter(|topic| !topic.contains('*')) {
                 return Err(format!(
-                    "mirror.topics of mirror {}: {topic} is brought from the centre by mirror \
+                    "mirror.topics of mirror {}: {topic} is written by the downlink of mirror \
                      {name} and cannot be forwarded",
                     one.name
                 ));
@@ -165,8 +163,8 @@ pub fn idle_patterns(mirrors: &[MirrorConfig]) -> Vec<String> {
             if let Some(other) = mirrors.iter().find(brings) {
                 lines.push(format!(
                     "mirror.topics of mirror {}: `{pattern}` forwards nothing, since \
-                     mirror.downlink.topics of mirror {} brings all that it names; a mirror that \
-                     only brings has topics = []",
+                     mirror.downlink.topics of mirror {} matches all of its topics; for a \
+                     downlink only, set topics = []",
                     one.name, other.name
                 ));
             }
@@ -175,19 +173,17 @@ pub fn idle_patterns(mirrors: &[MirrorConfig]) -> Vec<String> {
     lines
 }
 
-fn check_pattern(pattern: &str) -> Result<(), Option<String>> {
+fn pattern(pattern: &str) -> Result<String, Option<String>> {
     let rest = pattern.replace("{site}", "");
     let is_legal =
         |character: char| character.is_ascii_alphanumeric() || "._-*".contains(character);
     let fits = !pattern.is_empty() && rest.chars().all(is_legal);
-    let refused = || expected("a name of a topic with `*` or {site} in it", pattern);
-    fits.then_some(()).ok_or_else(refused)
+    let refused = || expected("a topic name, which may contain `*` or {site}", pattern);
+    fits.then(|| pattern.to_owned()).ok_or_else(refused)
 }
 
-fn milliseconds(value: &str, (least, most): (u64, u64)) -> Result<Duration, Option<String>> {
-    let ms: Option<u64> = value.parse().ok().filter(|ms| (least..=most).contains(ms));
-    let refused = || expected(&format!("a number from {least} to {most}"), value);
-    ms.map(Duration::from_millis).ok_or_else(refused)
+fn milliseconds(text: &str, (least, most): (u64, u64)) -> Result<Duration, String> {
+    value::milliseconds(text, least, most).map(Duration::from_millis)
 }
 
 #[cfg(test)]
@@ -231,7 +227,7 @@ mod tests {
             told(&["*"], &["*"]),
             [
                 "mirror.topics of mirror m: `*` forwards nothing, since mirror.downlink.topics of \
-                 mirror m brings all that it names; a mirror that only brings has topics = []"
+                 mirror m matches all of its topics; for a downlink only, set topics = []"
             ]
         );
         assert_eq!(told(&["to.a*", "events*"], &["to.*"]).len(), 1);
@@ -245,14 +241,14 @@ mod tests {
         let up = config("up", &[("topics", &["commands.a"])]);
         assert_eq!(
             settle_directions(&mut [up, down()]).unwrap_err(),
-            "mirror.topics of mirror up: commands.a is brought from the centre by mirror down and \
+            "mirror.topics of mirror up: commands.a is written by the downlink of mirror down and \
              cannot be forwarded"
         );
         let second = config("second", &[("downlink.topics", &["commands.b"])]);
         assert_eq!(
             settle_directions(&mut [down(), second]).unwrap_err(),
-            "mirror.downlink.topics of mirror second: mirror down brings records into commands.b \
-             too; set downlink.target apart"
+            "mirror.downlink.topics of mirror second: mirror down also writes to commands.b; give \
+             them different downlink.target values"
         );
         let apart = config(
             "second",
@@ -270,24 +266,20 @@ mod tests {
             (
                 "topics",
                 "a b",
-                "a name of a topic with `*` or {site} in it is expected, not `a b`",
+                "expected a topic name, which may contain `*` or {site}, got `a b`",
             ),
             (
                 "target",
                 "all",
-                "a pattern with {topic} in it once is expected, not `all`",
+                "expected a pattern that contains {topic} once, got `all`",
             ),
-            ("start", "now", "earliest or latest is expected, not `now`"),
+            ("start", "now", "expected earliest or latest, got `now`"),
             (
                 "fetch.max.wait.ms",
                 "9",
-                "a number from 100 to 300000 is expected, not `9`",
+                "expected at least 100ms, got `9` (a number without a unit is milliseconds)",
             ),
-            (
-                "metadata.max.age.ms",
-                "x",
-                "a number from 100 to 86400000 is expected, not `x`",
-            ),
+            ("metadata.max.age.ms", "2d", "expected at most 1d, got `2d`"),
         ] {
             let mut config = MirrorConfig::default();
             let refused = config.apply(&format!("downlink.{key}"), &[value.to_owned()]);
@@ -299,7 +291,7 @@ mod tests {
         );
         assert_eq!(
             lonely.check().unwrap_err(),
-            "mirror.downlink.topics is missing: other keys of the downlink are set of mirror m"
+            "mirror.downlink.topics is missing: other keys of the downlink are set (mirror m)"
         );
         assert!(topics_of(&lonely).is_none());
     }

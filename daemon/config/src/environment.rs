@@ -9,8 +9,11 @@
 
 use std::ffi::OsString;
 
+use kafka_lite::topic_config::broker_config;
+
 use super::ConfigError;
-use super::keys::{self, Key, most_similar};
+use super::hint;
+use super::keys::{self, Key};
 use super::test_timeouts::DIVISOR_VARIABLE;
 
 /// Prefix of our variables.
@@ -36,7 +39,7 @@ pub fn as_text(
         };
         let value = value.into_string().or_else(|value| match key_of(&name) {
             Some(key) => Err(ConfigError(format!(
-                "{} in variable {name}: UTF-8 is expected, not `{}`",
+                "{} in variable {name}: expected UTF-8, got `{}`",
                 key.name,
                 value.display()
             ))),
@@ -49,14 +52,15 @@ pub fn as_text(
 
 /// The key that a variable stands for.
 pub(super) fn key_of(variable: &str) -> Option<&'static Key> {
-    keys::all().find(|key| key.variable() == variable)
+    let name = variable.strip_prefix(VARIABLE_PREFIX)?;
+    keys::find(&hint::dotted(name)).filter(|_| name == name.to_uppercase().replace(['.', '-'], "_"))
 }
 
 /// Names of variables that begin like ours and mean nothing here, each with the known one that is
 /// most like it; `None` when there are none.
 pub fn unknown_variables(names: impl Iterator<Item = String>) -> Option<String> {
     let mut names: Vec<String> = names
-        .filter(|name| name.starts_with(VARIABLE_PREFIX))
+        .filter(|name| name.to_uppercase().starts_with(VARIABLE_PREFIX) || is_of_kafka(name))
         .collect();
     names.sort();
     let services = names
@@ -85,10 +89,23 @@ fn sets(service: &str, name: &str) -> bool {
     begins("_SERVICE_HOST") || begins("_SERVICE_PORT") || begins("_PORT")
 }
 
+/// Whether it configures the broker in Kafka's container images, as `KAFKA_LOG_DIRS` does.
+fn is_of_kafka(name: &str) -> bool {
+    name.starts_with("KAFKA_") && broker_config(&key_name(name)).is_some()
+}
+
+/// The name of a variable without its prefix, written as a key.
+fn key_name(variable: &str) -> String {
+    let name = hint::dotted(variable);
+    let prefixes = ["sluice.", "kafka.cfg.", "kafka."];
+    let rest = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix));
+    rest.unwrap_or(&name).to_owned()
+}
+
 fn with_hint(name: &str) -> String {
-    let short = name.strip_prefix(VARIABLE_PREFIX).unwrap_or(name);
-    match most_similar(&short.to_lowercase().replace('_', ".")) {
-        Some(similar) => format!("{name} (did you mean {}?)", similar.variable()),
+    let hint = hint::for_key(&key_name(name), None);
+    match hint.and_then(|hint| Some(hint.ask(&keys::find(hint.key)?.variable()))) {
+        Some(question) => format!("{name} ({question})"),
         None => name.to_owned(),
     }
 }
@@ -110,7 +127,22 @@ mod tests {
             told(&["SLUICE_ZZZ", "SLUICE_KAFKA_LISEN"]).unwrap(),
             "SLUICE_KAFKA_LISEN (did you mean SLUICE_KAFKA_LISTEN?), SLUICE_ZZZ"
         );
-        let known = ["HOME", "SLUICE_MEMORY", "SLUICE_BROKERS", "SLUICE_ADMIN"];
+        assert_eq!(
+            told(&["KAFKA_ADVERTISED_LISTENERS", "KAFKA_HOME"]).unwrap(),
+            "KAFKA_ADVERTISED_LISTENERS (did you mean SLUICE_KAFKA_ADVERTISE?)"
+        );
+        assert!(
+            told(&["SLUICE_LOG_RETENTION_HOURS"])
+                .unwrap()
+                .contains("write the unit")
+        );
+        let known = [
+            "HOME",
+            "SLUICE_LOCK_MEMORY",
+            "SLUICE_MEMORY",
+            "SLUICE_BROKERS",
+            "SLUICE_ADMIN",
+        ];
         assert_eq!(told(&known), None);
     }
 
@@ -120,7 +152,7 @@ mod tests {
         let read = |name: &str| as_text([(OsString::from(name), broken())].into_iter());
         assert_eq!(
             read("SLUICE_DATA_DIR").unwrap_err().to_string(),
-            "data.dir in variable SLUICE_DATA_DIR: UTF-8 is expected, not `/tmp/\u{fffd}`"
+            "data.dir in variable SLUICE_DATA_DIR: expected UTF-8, got `/tmp/\u{fffd}`"
         );
         assert_eq!(read("SLUICE_ZZZ").unwrap()[0].0, "SLUICE_ZZZ");
         assert_eq!(read("HOME").unwrap()[0].1, "/tmp/\u{fffd}");
@@ -140,7 +172,7 @@ mod tests {
         ];
         assert_eq!(told(&service), None);
         // Without the service itself it is a mistake.
-        assert_eq!(told(&["SLUICE_PORT"]).as_deref(), Some("SLUICE_PORT"));
+        assert!(told(&["SLUICE_PORT"]).unwrap().starts_with("SLUICE_PORT "));
         let beside = ["SLUICE_SERVICE_HOST", "SLUICE_PORTS"];
         assert_eq!(told(&beside).as_deref(), Some("SLUICE_PORTS"));
     }

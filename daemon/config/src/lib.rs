@@ -10,6 +10,7 @@ pub mod address;
 pub mod check;
 pub mod downlink;
 pub mod environment;
+pub mod hint;
 mod in_force;
 pub mod keys;
 pub mod limits;
@@ -21,7 +22,11 @@ pub mod passwords;
 pub mod plan;
 pub mod security;
 mod tables;
+pub mod text_file;
 pub mod tls_files;
+mod toml_text;
+pub mod value;
+pub mod warnings;
 
 #[cfg(test)]
 #[path = "../../runtime/src/test_directory.rs"]
@@ -38,7 +43,7 @@ use ::mqtt::limits::{BRIDGE_HELD_BYTES_MAX, BRIDGE_PACKETS_AHEAD};
 use kafka_lite::topic_config::ConfigMap;
 
 /// A host name or address, and a port.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
     /// Name or address, without brackets.
     pub host: String,
@@ -64,6 +69,8 @@ pub enum LogFormat {
 )]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
+    /// The configuration files that were read, in order.
+    pub files: Vec<PathBuf>,
     /// `data.dir`
     pub data_dir: PathBuf,
     /// `node.id`
@@ -147,7 +154,8 @@ impl HostPort {
     /// Whether only this machine can reach it.
     pub fn is_loopback(&self) -> bool {
         let address: Result<IpAddr, _> = self.host.parse();
-        address.map_or(self.host == "localhost", |address| address.is_loopback())
+        let is_localhost = self.host.eq_ignore_ascii_case("localhost");
+        address.map_or(is_localhost, |address| address.is_loopback())
     }
 
     /// Whether whoever dials `dialled` reaches what listens here, as far as that is certain: names

@@ -26,6 +26,10 @@ pub const FETCH_RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of a file with a password or a private key of a mirror. A longer one is refused.
 pub const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
 
+/// Bytes of a PEM file with certificates; a system's whole bundle has about 250 kB. A larger one is
+/// refused.
+pub const CERTIFICATE_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
 /// Bytes of the file with MQTT passwords. A larger one is refused.
 pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 

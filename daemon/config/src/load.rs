@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -18,11 +18,12 @@ use toml::de::{DeTable, DeValue};
 use super::check::check_together;
 use super::downlink::settle_directions;
 use super::environment::key_of;
-use super::keys::{self, Key, find, most_similar};
+use super::keys::{self, Key, find};
 use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
 use super::tables::{Source, Table as _};
-use super::{Config, ConfigError, test_timeouts};
+use super::toml_text::valid_toml;
+use super::{Config, ConfigError, hint, test_timeouts, text_file};
 
 /// The file that is read when it exists and none is named.
 pub const DEFAULT_FILE: &str = "/etc/sluice/sluice.toml";
@@ -34,6 +35,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Default)]
 struct Values {
     by_key: BTreeMap<&'static str, (String, String)>,
+    files: Vec<PathBuf>,
     mirrors: Vec<MirrorConfig>,
     bridges: Vec<BridgeConfig>,
 }
@@ -123,16 +125,13 @@ fn is_there(path: &Path) -> Result<bool, ConfigError> {
     there.map_err(|error| ConfigError(format!("{}: {error}", path.display())))
 }
 
-/// The text of a file, which has an end: a device may be named by mistake.
-fn read(file: &Path) -> io::Result<String> {
-    let mut text = String::new();
-    let mut limited = fs::File::open(file)?.take(FILE_BYTES_MAX + 1);
-    limited.read_to_string(&mut text)?;
-    if limited.limit() == 0 {
-        let message = format!("a configuration has at most {FILE_BYTES_MAX} bytes");
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
-    }
-    Ok(text)
+/// The text of a file as valid TOML.
+fn read(file: &Path) -> Result<String, ConfigError> {
+    let name = file.display();
+    let bytes = text_file::open(file).and_then(|file| text_file::read_bytes(file, FILE_BYTES_MAX));
+    let bytes = bytes.map_err(|reason| ConfigError(format!("{name}: {reason}")))?;
+    valid_toml(&bytes)
+        .map_err(|(line, cause)| ConfigError(format!("file {name} line {line}: {cause}")))
 }
 
 impl Values {
@@ -142,11 +141,10 @@ impl Values {
 
     fn add_file(&mut self, file: &Path) -> Result<(), ConfigError> {
         let name = file.display();
-        let text = read(file).map_err(|error| ConfigError(format!("{name}: {error}")))?;
-        let table = DeTable::parse(&text).map_err(|error| {
-            let line = error.span().map_or(1, |span| line_of(&text, &span));
-            ConfigError(format!("file {name} line {line}: {}", error.message()))
-        })?;
+        let text = read(file)?;
+        let table =
+            DeTable::parse(&text).map_err(|error| ConfigError(format!("{name}: {error}")))?;
+        self.files.push(file.to_owned());
         let source = Source {
             file: &name.to_string(),
             text: &text,
@@ -174,15 +172,18 @@ impl Values {
         for (name, value, span) in found {
             let line = line_of(text, &span);
             let place = format!("file {file} line {line}");
-            let key = find(&name).ok_or_else(|| unknown(&name, &place))?;
+            let key = find(&name).ok_or_else(|| unknown(&name, value.as_deref(), &place))?;
             if let Some(first) = seen.insert(key.name, line) {
                 return Err(ConfigError(format!(
-                    "{name} in {place}: it stands in line {first} already"
+                    "{name} in {place}: duplicate key, first set in line {first}"
                 )));
             }
+            let value =
+                value.filter(|items| items.len() == 1 || key.is_list() && !items.is_empty());
             let value = value.ok_or_else(|| {
-                ConfigError(format!("{name} in {place}: a single value is expected"))
+                ConfigError(format!("{name} in {place}: expected a single value"))
             })?;
+            let value = value.join("\n");
             self.add(key, value, place);
         }
         Ok(())
@@ -207,6 +208,7 @@ impl Values {
             (key.apply)(&mut config, value)
                 .map_err(|reason| ConfigError(format!("{} in {place}: {reason}", key.name)))?;
         }
+        config.files = self.files;
         config.mqtt_bridges = self.bridges;
         check_together(&config).map_err(|fault| {
             let given = self.by_key.get(fault.key);
@@ -220,19 +222,30 @@ impl Values {
     }
 }
 
-fn unknown(name: &str, place: &str) -> ConfigError {
-    let line = format!("unknown key `{name}` in {place}");
-    match most_similar(name) {
-        Some(similar) => ConfigError(format!("{line}; did you mean `{}`?", similar.name)),
-        None => ConfigError(format!("{line}; `sluice start --help` lists all keys")),
-    }
+fn unknown(name: &str, values: Option<&[String]>, place: &str) -> ConfigError {
+    let value = values.and_then(<[String]>::first).map(String::as_str);
+    let mut endings = name
+        .match_indices('.')
+        .filter_map(|(dot, _)| name.get(dot + 1..));
+    let table = match name.split('.').find(|word| *word != "mqtt") {
+        Some("mirrors" | "Mirror") => Some(MirrorConfig::TABLE),
+        Some("bridge" | "bridges") => Some(BridgeConfig::TABLE),
+        _ => None,
+    };
+    let advice = table.map(|table| format!("did you mean [[{table}]]?"));
+    let advice = advice.or_else(|| endings.find_map(hint::for_misplaced_key));
+    let advice = advice.or_else(|| hint::for_foreign_key(name, value));
+    let advice = advice
+        .as_deref()
+        .unwrap_or("`sluice start --help` lists all keys");
+    ConfigError(format!("unknown key `{name}` in {place}; {advice}"))
 }
 
-/// Full name, value (`None` for what is not a single one), and place.
-type Found = (String, Option<String>, Range<usize>);
+/// Full name, values (`None` for what is neither a value nor an array of values), and position.
+pub(super) type Found = (String, Option<Vec<String>>, Range<usize>);
 
-/// All values of a table with their full names; `None` for what is not a single value.
-fn flatten(prefix: &str, table: &DeTable<'_>, found: &mut Vec<Found>) {
+/// All values of a table with their full names.
+pub(super) fn flatten(prefix: &str, table: &DeTable<'_>, found: &mut Vec<Found>) {
     for (key, value) in table {
         let name = if prefix.is_empty() {
             key.get_ref().to_string()
@@ -241,16 +254,21 @@ fn flatten(prefix: &str, table: &DeTable<'_>, found: &mut Vec<Found>) {
         };
         if let DeValue::Table(inner) = value.get_ref() {
             flatten(&name, inner, found);
+        } else if let DeValue::Array(items) = value.get_ref() {
+            found.push((name, items.iter().map(single_value).collect(), key.span()));
         } else {
-            found.push((name, single_value(value), key.span()));
+            found.push((name, single_value(value).map(|one| vec![one]), key.span()));
         }
     }
 }
 
-pub(super) fn single_value(value: &Spanned<DeValue<'_>>) -> Option<String> {
+fn single_value(value: &Spanned<DeValue<'_>>) -> Option<String> {
     match value.get_ref() {
         DeValue::String(text) => Some(text.to_string()),
-        DeValue::Integer(number) => Some(number.to_string()),
+        DeValue::Integer(number) => {
+            let value = i128::from_str_radix(number.as_str(), number.radix());
+            Some(value.map_or_else(|_| number.to_string(), |value| value.to_string()))
+        }
         DeValue::Float(number) => Some(number.to_string()),
         DeValue::Boolean(truth) => Some(truth.to_string()),
         DeValue::Datetime(_) | DeValue::Array(_) | DeValue::Table(_) => None,
@@ -305,15 +323,15 @@ mod tests {
         );
         check(
             "\n\nshards = \"many\"\n",
-            "shards in file F line 3: a number from 1 to 250 is expected, not `many`",
+            "shards in file F line 3: expected a number from 1 to 250, got `many`",
         );
         check(
-            "kafka.listen = [1]\n",
-            "kafka.listen in file F line 1: a single value is expected",
+            "kafka.listen = [1, 2]\n",
+            "kafka.listen in file F line 1: expected a single value",
         );
         check(
             "\"kafka.listen\" = \"a:1\"\n[kafka]\nlisten = \"b:1\"\n",
-            "kafka.listen in file F line 3: it stands in line 1 already",
+            "kafka.listen in file F line 3: duplicate key, first set in line 1",
         );
         check(
             "zzz = 1\n",
@@ -342,7 +360,7 @@ mod tests {
         assert_eq!(default_files(&main).unwrap(), [main.clone(), part]);
         let endless = check_file(std::path::Path::new("/dev/zero"));
         let error = endless.unwrap_err().to_string();
-        assert!(error.contains("at most 1048576 bytes"), "{error}");
+        assert!(error.contains("larger than 1 MiB"), "{error}");
         // Below a file nothing can be looked up, whoever asks.
         let below = main.join("sluice.toml");
         let error = default_files(&below).unwrap_err().to_string();
@@ -363,7 +381,8 @@ mod tests {
         assert_eq!(config.mirrors[0].topics, ["s.*"]);
         check(
             "[[mirror]]\nname = \"hq\"\nbootstrap = \"a:1\"\nlinger.ms = \"x\"\n",
-            "mirror.linger.ms in file F line 4: a number from 0 to 3600000 is expected, not `x`",
+            "mirror.linger.ms in file F line 4: expected a duration such as 30s, 1h30m or 7d, \
+             or a number of milliseconds, got `x`",
         );
         check(
             "[[mirror]]\nname = \"hq\"\nbotstrap = \"a:1\"\n",
@@ -380,7 +399,7 @@ mod tests {
         );
         check(
             "[mirror]\nname = \"hq\"\n",
-            "mirror in file F line 1: tables [[mirror]] are expected",
+            "mirror in file F line 1: write [[mirror]], with double brackets",
         );
     }
 
@@ -408,7 +427,7 @@ mod tests {
         );
         check(
             &format!("{good}filters = \"a/#/b\"\n"),
-            "mqtt.bridge.filters in file F line 4: a topic filter is expected, not `a/#/b`",
+            "mqtt.bridge.filters in file F line 4: expected a topic filter, got `a/#/b`",
         );
         check(
             &format!("{good}filter = \"a\"\n"),
@@ -416,7 +435,7 @@ mod tests {
         );
         check(
             &format!("{good}{filters}{good}{filters}"),
-            "mqtt.bridge.name in file F line 5: plant is there twice",
+            "mqtt.bridge.name in file F line 5: duplicate name plant",
         );
         check(
             &format!(
@@ -428,14 +447,14 @@ mod tests {
         );
         check(
             "[mqtt.bridge]\nname = \"plant\"\n",
-            "mqtt.bridge in file F line 1: tables [[mqtt.bridge]] are expected",
+            "mqtt.bridge in file F line 1: write [[mqtt.bridge]], with double brackets",
         );
         let many: String = (0..9)
             .map(|number| second.replace("two", &format!("b{number}")))
             .collect();
         check(
             &many,
-            "mqtt.bridge in file F line 33: at most 8 are possible",
+            "mqtt.bridge in file F line 33: at most 8 are allowed",
         );
     }
 
@@ -466,16 +485,16 @@ mod tests {
         );
         check(
             "kafka.listen = \"10.0.0.1:7\"\nadmin.listen = \"10.0.0.1:7\"\n",
-            "admin.listen in file F line 2: 10.0.0.1:7 is taken by kafka.listen",
+            "admin.listen in file F line 2: 10.0.0.1:7 is already used by kafka.listen",
         );
         check(
             "memory = \"130M\"\nshards = 5\n",
-            "shards in file F line 2: 130000000 bytes of memory are enough for 4, not 5",
+            "shards in file F line 2: 130 MB of memory is enough for 4 shard(s), not 5",
         );
         check(
             "memory = \"130M\"\nsocket.request.max.bytes = 64000000\n",
-            "socket.request.max.bytes in file F line 2: 130000000 bytes of memory on 1 shard(s) \
-             have room for requests of 51368512 bytes, not 64000000",
+            "socket.request.max.bytes in file F line 2: 130 MB of memory on 1 shard(s) allows \
+             requests of up to 51.3 MB (51368512 bytes), not 64 MB",
         );
     }
 
@@ -484,18 +503,18 @@ mod tests {
         check(
             "mqtt.listen = \"10.0.0.7:1883\"\n",
             "mqtt.listen in file F line 1: clients of other machines could connect to \
-             10.0.0.7:1883 without a password; name an mqtt.password.file, or say \
+             10.0.0.7:1883 without a password; set mqtt.password.file, or \
              mqtt.anonymous = true",
         );
         check(
             "mqtt.listen = \"off\"\nmqtt.websocket.listen = \"0.0.0.0:8083\"\n",
             "mqtt.websocket.listen in file F line 2: clients of other machines could connect to \
-             0.0.0.0:8083 without a password; name an mqtt.password.file, or say \
+             0.0.0.0:8083 without a password; set mqtt.password.file, or \
              mqtt.anonymous = true",
         );
         check(
             "mqtt.anonymous = false\n",
-            "mqtt.anonymous in file F line 1: without an mqtt.password.file nobody could connect",
+            "mqtt.anonymous in file F line 1: no client could connect without mqtt.password.file",
         );
         for (fine, is_anonymous) in [
             ("mqtt.listen = \"[::1]:1883\"", true),
@@ -528,6 +547,41 @@ mod tests {
         assert_eq!(config.node_id, 6);
         assert_eq!(config.memory_bytes, Some(130_000_000));
         assert_eq!(config.data_dir, PathBuf::from("./sluice-data"));
+    }
+
+    #[test]
+    fn a_key_in_the_wrong_place_or_of_kafka_points_to_the_right_one() {
+        let mirror = "[[mirror]]\nname = \"hq\"\nbootstrap = \"a:1\"\n";
+        let misplaced = "`memory` is a broker key: move it above the first [table], or it belongs \
+                         to that table";
+        check(
+            &format!("{mirror}memory = 1\n"),
+            &format!("unknown key `mirror.memory` in file F line 4; {misplaced}"),
+        );
+        check(
+            "[kafka]\nmemory = 1\n",
+            &format!("unknown key `kafka.memory` in file F line 2; {misplaced}"),
+        );
+        check(
+            &format!("{mirror}bootstrap_servers = \"a:1\"\n"),
+            "unknown key `mirror.bootstrap_servers` in file F line 4; did you mean `mirror.bootstrap`?",
+        );
+        check(
+            &format!("{mirror}topics = [[\"a\"]]\n"),
+            "mirror.topics in file F line 4: expected a quoted value or an array of them",
+        );
+    }
+
+    #[test]
+    fn arrays_aliases_and_keys_that_extend_others_are_read() {
+        let rules = loaded(&[("mqtt.rules", "a/+ -> a; b/# -> b")], &[], "").mqtt_rules;
+        let file =
+            "memory = \"130M\"\nmemory.lock = true\nmqtt.rules = [\"a/+ -> a\", \"b/# -> b\"]";
+        for file in [file, &file.replace("memory.lock", "lock.memory")] {
+            let config = loaded(&[], &[], file);
+            assert!(config.memory_lock && config.memory_bytes == Some(130_000_000));
+            assert_eq!(config.mqtt_rules, rules);
+        }
     }
 
     #[test]

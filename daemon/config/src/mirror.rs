@@ -13,10 +13,11 @@ use mirror::downlink::{DownlinkTopics, matches};
 use mirror::{Address, PartitionMapping, TargetName};
 
 use super::downlink::DownlinkConfig;
-use super::keys::{most_similar_name, size};
+use super::hint::{self, Hint};
 use super::machine_name;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
+use super::value::{self, boolean, broker_addresses, clean, list, one_of, path, size, unless};
 
 /// Every key of a mirror.
 const KEYS: [&str; 28] = [
@@ -50,6 +51,38 @@ const KEYS: [&str; 28] = [
     "downlink.fetch.max.wait.ms",
 ];
 
+/// Names in Kafka clients and MirrorMaker, with our key for the same purpose and unit.
+const FOREIGN_KEYS: [(&str, &str); 18] = [
+    ("bootstrap.servers", "bootstrap"),
+    ("bootstrap.server", "bootstrap"),
+    ("metadata.broker.list", "bootstrap"),
+    ("brokers", "bootstrap"),
+    ("address", "bootstrap"),
+    ("whitelist", "topics"),
+    ("include", "topics"),
+    ("compression.type", "compression"),
+    ("compression.codec", "compression"),
+    ("batch.size", "batch.bytes"),
+    ("username", "sasl.username"),
+    ("password", "sasl.password.file"),
+    ("password.file", "sasl.password.file"),
+    ("sasl.jaas.config", "sasl.username"),
+    ("cafile", "ssl.ca.location"),
+    ("ssl.truststore.location", "ssl.ca.location"),
+    ("ssl.keystore.location", "ssl.certificate.location"),
+    ("auto.offset.reset", "downlink.start"),
+];
+
+/// Schemes of a bootstrap address: Kafka's security protocols, and two that say nothing about it.
+const SCHEMES: [&str; 6] = [
+    "plaintext",
+    "ssl",
+    "sasl_plaintext",
+    "sasl_ssl",
+    "kafka",
+    "tcp",
+];
+
 /// A mirror as the operator wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MirrorConfig {
@@ -59,6 +92,8 @@ pub struct MirrorConfig {
     pub site: Option<String>,
     /// `bootstrap`
     pub bootstrap: Vec<Address>,
+    /// The security protocols that addresses in `bootstrap` begin with, as in `SSL://host:9093`.
+    pub bootstrap_protocols: Vec<SecurityProtocol>,
     /// `security.protocol`
     pub security_protocol: SecurityProtocol,
     /// `sasl.mechanism`
@@ -131,8 +166,8 @@ impl SecurityProtocol {
         }
     }
 
-    fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.name() == name)
+    fn parse(text: &str) -> Result<Self, String> {
+        one_of(text, &Self::ALL.map(|one| (one.name(), one)))
     }
 
     /// Whether it logs in.
@@ -158,6 +193,7 @@ impl Default for MirrorConfig {
             name: String::new(),
             site: None,
             bootstrap: Vec::new(),
+            bootstrap_protocols: Vec::new(),
             security_protocol: SecurityProtocol::Plaintext,
             sasl_mechanism: None,
             sasl_username: None,
@@ -200,8 +236,8 @@ impl Table for MirrorConfig {
         &self.name
     }
 
-    fn most_similar_key(name: &str) -> Option<&'static str> {
-        most_similar_name(name, KEYS.into_iter())
+    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
+        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
     }
 }
 
@@ -213,7 +249,7 @@ impl MirrorConfig {
     pub fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
         match key {
             "sasl.password" => {
-                let reason = "passwords stand in files: name one with mirror.sasl.password.file";
+                let reason = "put the password in a file and set sasl.password.file";
                 return Err(Some(reason.to_owned()));
             }
             _ if !KEYS.contains(&key) => return Err(None),
@@ -221,14 +257,29 @@ impl MirrorConfig {
                 let key = key.trim_start_matches("downlink.");
                 return self.downlink.apply(key, values);
             }
-            "bootstrap" => self.bootstrap = each(values, address)?,
+            "bootstrap" => self.apply_bootstrap(values)?,
             "topics" => self.topics = each(values, pattern)?,
             "windows" => self.windows = each(values, window)?,
             _ => {
                 let [value] = values else {
-                    return Err(Some("a single value is expected".to_owned()));
+                    return Err(Some("expected a single value".to_owned()));
                 };
                 return self.apply_single(key, value);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_bootstrap(&mut self, values: &[String]) -> Result<(), String> {
+        self.bootstrap.clear();
+        self.bootstrap_protocols.clear();
+        for value in values {
+            for url in broker_addresses(value, &SCHEMES)? {
+                let protocol = url.scheme.as_deref().map(SecurityProtocol::parse);
+                self.bootstrap_protocols
+                    .extend(protocol.and_then(Result::ok));
+                let super::HostPort { host, port } = url.remote(value::KAFKA.port)?;
+                self.bootstrap.push(Address { host, port });
             }
         }
         Ok(())
@@ -241,23 +292,26 @@ impl MirrorConfig {
         match key {
             "name" => self.name = name(value)?,
             "site" => {
-                mirror::Site::new(value, [0; 8]).map_err(Some)?;
+                mirror::Site::new(filled_in(value)?, [0; 8]).map_err(Some)?;
                 self.site = Some(value.to_owned());
             }
-            "target" => self.target = TargetName::new(value).map_err(Some)?,
+            "target" => self.target = TargetName::new(clean(value)).map_err(Some)?,
             "partitions" => {
-                self.mapping = match value {
-                    "sticky" => PartitionMapping::Sticky,
-                    "preserve" => PartitionMapping::Preserve,
-                    "key" => PartitionMapping::Key,
-                    _ => return Err(expected("sticky, preserve or key", value)),
-                }
+                let mappings = [
+                    ("sticky", PartitionMapping::Sticky),
+                    ("preserve", PartitionMapping::Preserve),
+                    ("key", PartitionMapping::Key),
+                ];
+                self.mapping = one_of(value, &mappings)?;
             }
             "create.topics" => self.create_topics = boolean(value)?,
             "compression" => {
-                let known = Compression::from_name(value);
-                self.compression =
-                    known.ok_or_else(|| expected("none, gzip, snappy, lz4 or zstd", value))?;
+                let codecs = Compression::ALL.map(|codec| (codec.name(), codec));
+                let is_none = value::is_word(value, "uncompressed");
+                let codec = unless("off", if is_none { "off" } else { value }, |text| {
+                    one_of(text, &codecs)
+                })?;
+                self.compression = codec.unwrap_or(Compression::None);
             }
             "batch.bytes" => {
                 let (least, most) = BATCH_BYTES;
@@ -269,23 +323,15 @@ impl MirrorConfig {
                 self.keep_after_mirrored = milliseconds(value, KEEP_MS_MAX)?;
             }
             "rate.bytes.per.second" => {
-                self.rate_bytes_per_second = match value {
-                    "off" => None,
-                    _ => Some(size(value, 100, u64::MAX).map_err(Some)?),
-                }
+                let per_second = clean(value).trim_end_matches("/s");
+                self.rate_bytes_per_second =
+                    unless("off", per_second, |text| size(text, 100, u64::MAX))?;
             }
             "month.bytes.max" => {
-                self.month_bytes_max = match value {
-                    "off" => None,
-                    _ => Some(size(value, 1 << 20, u64::MAX).map_err(Some)?),
-                }
+                self.month_bytes_max = unless("off", value, |text| size(text, 1 << 20, u64::MAX))?;
             }
             "when.full" => {
-                self.drops_oldest = match value {
-                    "drop_oldest" => true,
-                    "reject" => false,
-                    _ => return Err(expected("drop_oldest or reject", value)),
-                }
+                self.drops_oldest = one_of(value, &[("drop_oldest", true), ("reject", false)])?;
             }
             _ => return Err(None),
         }
@@ -293,21 +339,13 @@ impl MirrorConfig {
     }
 
     fn apply_security(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
-        let text = || match value.is_empty() {
-            true => Err(Some("a text is expected".to_owned())),
-            false => Ok(Some(value.to_owned())),
-        };
-        let file = || text().map(|text| text.map(PathBuf::from));
+        let text = || filled_in(value.trim()).map(|text| Some(text.to_owned()));
+        let file = || path(value).map(Some);
         match key {
-            "security.protocol" => {
-                let known = SecurityProtocol::from_name(value);
-                let names = "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
-                self.security_protocol = known.ok_or_else(|| expected(names, value))?;
-            }
+            "security.protocol" => self.security_protocol = SecurityProtocol::parse(value)?,
             "sasl.mechanism" => {
-                let names = "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512";
-                let known = Mechanism::from_name(value);
-                self.sasl_mechanism = Some(known.ok_or_else(|| expected(names, value))?);
+                let mechanisms = Mechanism::ALL.map(|one| (one.name(), one));
+                self.sasl_mechanism = Some(one_of(value, &mechanisms)?);
             }
             "sasl.username" => self.sasl_username = text()?,
             "sasl.password.file" => self.sasl_password_file = file()?,
@@ -336,7 +374,7 @@ impl MirrorConfig {
         }
         self.check_security()
             .and_then(|()| self.downlink.check())
-            .map_err(|reason| format!("mirror.{reason} of mirror {}", self.name))
+            .map_err(|reason| format!("mirror.{reason} (mirror {})", self.name))
     }
 
     /// Keys that contradict `security.protocol` or each other.
@@ -355,6 +393,16 @@ impl MirrorConfig {
             ("ssl.server.name", self.ssl_server_name.is_some()),
         ];
         let name = protocol.name();
+        if let Some(other) = self
+            .bootstrap_protocols
+            .iter()
+            .find(|one| **one != protocol)
+        {
+            let other = other.name();
+            return Err(format!(
+                "bootstrap has {other}://, but security.protocol is {name}"
+            ));
+        }
         let has = protocol.has_sasl();
         if let Some((key, _)) = sasl.iter().find(|(_, is_set)| *is_set != has) {
             let what = if has { "is missing" } else { "is of no use" };
@@ -387,25 +435,39 @@ impl MirrorConfig {
     }
 }
 
-fn each<T>(
+/// Parses the items of an array, each of which may be a list with commas.
+pub(super) fn each<T>(
     values: &[String],
     parse: impl Fn(&str) -> Result<T, Option<String>>,
 ) -> Result<Vec<T>, Option<String>> {
-    values.iter().map(|value| parse(value)).collect()
+    let mut all = Vec::new();
+    for value in values {
+        let mut items = list(value).peekable();
+        if items.peek().is_none() {
+            return Err(expected("a value or an array of values", value));
+        }
+        for item in items {
+            all.push(parse(item)?);
+        }
+    }
+    Ok(all)
 }
 
 pub(super) fn expected(what: &str, got: &str) -> Option<String> {
-    Some(format!("{what} is expected, not `{got}`"))
+    Some(value::expected(what, got))
 }
 
-fn milliseconds(value: &str, most: u64) -> Result<Duration, Option<String>> {
-    let ms: Option<u64> = value.parse().ok().filter(|ms| *ms <= most);
-    let ms = ms.ok_or_else(|| expected(&format!("a number from 0 to {most}"), value))?;
-    Ok(Duration::from_millis(ms))
+/// Free text that is neither empty nor an unexpanded template. `$ConnectionString`, the user name
+/// of Azure Event Hubs, is not a variable.
+pub(super) fn filled_in(text: &str) -> Result<&str, Option<String>> {
+    if clean(text).is_empty() || ["${", "$(", "{{"].iter().any(|start| text.contains(start)) {
+        return Err(expected("text", text));
+    }
+    Ok(text)
 }
 
-fn boolean(value: &str) -> Result<bool, Option<String>> {
-    value.parse().map_err(|_| expected("true or false", value))
+fn milliseconds(text: &str, most: u64) -> Result<Duration, String> {
+    value::milliseconds(text, 0, most).map(Duration::from_millis)
 }
 
 /// Reads the name of a mirror or a bridge.
@@ -413,18 +475,11 @@ fn boolean(value: &str) -> Result<bool, Option<String>> {
 /// # Errors
 /// What a name is expected to look like.
 pub fn name(value: &str) -> Result<String, Option<String>> {
+    let value = clean(value);
     let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let fits = !value.is_empty() && value.len() <= 100 && value.chars().all(is_legal);
     let refused = || expected("a name of letters, digits, `.`, `_` and `-`", value);
     fits.then(|| value.to_owned()).ok_or_else(refused)
-}
-
-fn address(value: &str) -> Result<Address, Option<String>> {
-    let parsed: super::address::Address = value.parse().map_err(Some)?;
-    Ok(Address {
-        host: parsed.host,
-        port: parsed.port,
-    })
 }
 
 /// A name of a topic, with `*` for any characters.
@@ -432,22 +487,38 @@ fn pattern(value: &str) -> Result<String, Option<String>> {
     let is_legal =
         |character: char| character.is_ascii_alphanumeric() || "._-*".contains(character);
     let fits = !value.is_empty() && value.chars().all(is_legal);
-    let refused = || expected("a name of a topic, with `*` for any characters,", value);
+    let refused = || expected("a topic name with `*` as the only wildcard", value);
     fits.then(|| value.to_owned()).ok_or_else(refused)
 }
 
-/// `HH:MM-HH:MM`, with some time between.
+/// `HH:MM-HH:MM` or `HH-HH` as minutes of the day. The end may be 24:00.
 fn window(value: &str) -> Result<(u16, u16), Option<String>> {
+    const DAY: u16 = 24 * 60;
     let minute = |text: &str| {
-        let (hour, minute) = text.split_once(':')?;
-        let hour: u16 = hour.parse().ok().filter(|hour| *hour < 24)?;
-        let minute: u16 = minute.parse().ok().filter(|minute| *minute < 60)?;
-        Some(hour * 60 + minute)
+        let text = text
+            .trim()
+            .trim_end_matches("UTC")
+            .trim_end_matches('Z')
+            .trim_end();
+        let mut parts = text.split(':').map(|part| part.parse::<u16>().ok());
+        let hour = parts.next()?.filter(|hour| *hour <= 24)?;
+        let minute = parts
+            .next()
+            .unwrap_or(Some(0))
+            .filter(|minute| *minute < 60)?;
+        let has_no_seconds = parts.all(|seconds| seconds == Some(0));
+        Some(hour * 60 + minute).filter(|minute| has_no_seconds && *minute <= DAY)
     };
-    let both = value.split_once('-');
-    let parsed = both.and_then(|(start, end)| Some((minute(start)?, minute(end)?)));
-    let parsed = parsed.filter(|(start, end)| start != end);
-    parsed.ok_or_else(|| expected("HH:MM-HH:MM (UTC)", value))
+    let upper = value.to_ascii_uppercase();
+    let both = upper.split_once(['-', '–', '—']);
+    let parsed = both.and_then(|(start, end)| Some((minute(start)? % DAY, minute(end)?)));
+    match parsed {
+        Some((start, end)) if start == end => Err(Some(format!(
+            "the window `{value}` is empty; the whole day is 00:00-24:00"
+        ))),
+        Some(window) => Ok(window),
+        None => Err(expected("HH:MM-HH:MM in UTC, with a 24-hour clock", value)),
+    }
 }
 
 #[cfg(test)]
@@ -465,6 +536,37 @@ mod tests {
     }
 
     #[test]
+    fn ordinary_spellings_give_the_same_mirror() {
+        let read = |key: &str, values: &[&str]| {
+            let values: Vec<String> = values.iter().map(|one| (*one).to_owned()).collect();
+            let mut config = MirrorConfig::default();
+            config.apply(key, &values).unwrap();
+            config
+        };
+        let rows: [(&str, &str, &[&str]); 9] = [
+            ("bootstrap", "kafka://a:1, b", &["a:1", "b:9092"]),
+            ("topics", "alarms, sensors.*", &["alarms", "sensors.*"]),
+            ("downlink.topics", "a,b", &["a", "b"]),
+            (
+                "windows",
+                "1 – 3, 22:00-23:30 UTC",
+                &["01:00-03:00", "22:00-23:30"],
+            ),
+            ("compression", "GZIP", &["gzip"]),
+            ("sasl.mechanism", "scram_sha_256", &["SCRAM-SHA-256"]),
+            ("keep.after.mirrored.ms", "7d", &["604800000"]),
+            ("rate.bytes.per.second", "1.5 kB/s", &["1500"]),
+            ("downlink.start", "Newest", &["latest"]),
+        ];
+        for (key, typed, plain) in rows {
+            assert_eq!(read(key, &[typed]), read(key, plain), "{key}");
+        }
+        assert_eq!(read("windows", &["22:00-24:00"]).windows, [(1320, 1440)]);
+        let user = read("sasl.username", &["$ConnectionString"]).sasl_username;
+        assert_eq!(user.as_deref(), Some("$ConnectionString"));
+    }
+
+    #[test]
     fn security_keys_fit_together() {
         let check = |rows: &[(&str, &str)]| {
             let mut config = MirrorConfig::default();
@@ -474,18 +576,22 @@ mod tests {
             config.check().err().unwrap_or_default()
         };
         assert_eq!(check(&[]), "");
+        assert_eq!(
+            check(&[("bootstrap", "SASL_SSL://a:1")]),
+            "mirror.bootstrap has SASL_SSL://, but security.protocol is PLAINTEXT (mirror hq)"
+        );
         assert_eq!(check(&[("security.protocol", "SSL")]), "");
         assert_eq!(
             check(&[("security.protocol", "SASL_SSL")]),
-            "mirror.sasl.mechanism is missing with security.protocol SASL_SSL of mirror hq"
+            "mirror.sasl.mechanism is missing with security.protocol SASL_SSL (mirror hq)"
         );
         assert_eq!(
             check(&[("sasl.username", "u")]),
-            "mirror.sasl.username is of no use with security.protocol PLAINTEXT of mirror hq"
+            "mirror.sasl.username is of no use with security.protocol PLAINTEXT (mirror hq)"
         );
         assert_eq!(
             check(&[("ssl.ca.location", "f")]),
-            "mirror.ssl.ca.location is of no use with security.protocol PLAINTEXT of mirror hq"
+            "mirror.ssl.ca.location is of no use with security.protocol PLAINTEXT (mirror hq)"
         );
         let one = [
             ("security.protocol", "SSL"),
@@ -493,7 +599,7 @@ mod tests {
         ];
         assert_eq!(
             check(&one),
-            "mirror.ssl.key.location is missing of mirror hq"
+            "mirror.ssl.key.location is missing (mirror hq)"
         );
     }
 
@@ -521,7 +627,9 @@ mod tests {
         let mut config = MirrorConfig::default();
         for (key, value) in [
             ("linger.ms", "soon"),
-            ("keep.after.mirrored.ms", "1h"),
+            ("keep.after.mirrored.ms", "1M"),
+            ("site", "${HOSTNAME}"),
+            ("windows", "22:00-24:01"),
             ("keep.after.mirrored.ms", "31536000001"),
             ("month.bytes.max", "10"),
             ("windows", "25:00-01:00"),

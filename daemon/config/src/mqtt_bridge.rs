@@ -13,10 +13,11 @@ use mqtt::filter::{is_topic_filter, is_topic_name};
 use mqtt::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX, BRIDGES_MAX, CLIENT_ID_BYTES_MAX};
 use mqtt::message::Qos;
 
-use super::keys::most_similar_name;
-use super::mirror::{expected, name};
+use super::hint::{self, Hint};
+use super::mirror::{expected, filled_in, name};
 use super::tables::Table;
 use super::tls_files::TlsFiles;
+use super::value::{self, TimeUnit, duration, list, path};
 use super::{Config, HostPort, machine_name};
 
 /// Every key of a bridge.
@@ -34,9 +35,32 @@ const KEYS: [&str; 11] = [
     "keep.alive.seconds",
 ];
 
-/// Schemes of `address` with their ports.
-const PLAIN: (&str, u16) = ("mqtt://", 1883);
-const TLS: (&str, u16) = ("mqtts://", 8883);
+/// Names in Mosquitto's bridges, with our key for the same purpose and unit.
+const FOREIGN_KEYS: [(&str, &str); 17] = [
+    ("connection", "name"),
+    ("host", "address"),
+    ("port", "address"),
+    ("url", "address"),
+    ("broker", "address"),
+    ("topic", "filters"),
+    ("topics", "filters"),
+    ("remote.clientid", "client.id"),
+    ("remote.username", "username"),
+    ("remote.password", "password.file"),
+    ("keepalive.interval", "keep.alive.seconds"),
+    ("cafile", "ssl.ca.location"),
+    ("certfile", "ssl.certificate.location"),
+    ("keyfile", "ssl.key.location"),
+    ("bridge.cafile", "ssl.ca.location"),
+    ("bridge.certfile", "ssl.certificate.location"),
+    ("bridge.keyfile", "ssl.key.location"),
+];
+
+/// Schemes of `address`: ours, then those of the Paho clients.
+const SCHEMES: [&str; 5] = ["mqtt", "mqtts", "tcp", "ssl", "tls"];
+
+/// The registered port of MQTT over TLS.
+const TLS_PORT: u16 = 8883;
 
 /// A bridge as the operator wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,14 +113,14 @@ impl Table for BridgeConfig {
     fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
         match key {
             "password" => {
-                let reason = "passwords stand in files: name one with mqtt.bridge.password.file";
+                let reason = "put the password in a file and set password.file";
                 return Err(Some(reason.to_owned()));
             }
             _ if !KEYS.contains(&key) => return Err(None),
             "filters" => self.filters = filters(values)?,
             _ => {
                 let [value] = values else {
-                    return Err(Some("a single value is expected".to_owned()));
+                    return Err(Some("expected a single value".to_owned()));
                 };
                 return self.apply_single(key, value);
             }
@@ -136,8 +160,8 @@ impl Table for BridgeConfig {
         &self.name
     }
 
-    fn most_similar_key(name: &str) -> Option<&'static str> {
-        most_similar_name(name, KEYS.into_iter())
+    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
+        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
     }
 }
 
@@ -162,7 +186,7 @@ pub(super) fn check_bridges(config: &Config) -> Result<(), String> {
         if let Some(other) = same {
             return Err(format!(
                 "mqtt.bridge.client.id of bridge {name}: bridge {} connects to {address} as \
-                 {client_id} too, and each would end the other's connection",
+                 {client_id} too, so they would keep disconnecting each other",
                 other.name
             ));
         }
@@ -184,13 +208,11 @@ impl BridgeConfig {
     }
 
     fn apply_single(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
-        let file = || match value {
-            "" => Err(expected("a file", value)),
-            _ => Ok(Some(PathBuf::from(value))),
-        };
+        let file = || path(value).map(Some);
         let text = |most: usize| {
-            let fits = !value.is_empty() && value.len() <= most && !value.contains('\0');
-            let refused = || expected(&format!("a text of 1 to {most} bytes"), value);
+            let value = filled_in(value)?;
+            let fits = value.len() <= most && !value.contains('\0');
+            let refused = || expected(&format!("text of 1 to {most} bytes"), value);
             fits.then(|| Some(value.to_owned())).ok_or_else(refused)
         };
         match key {
@@ -203,7 +225,9 @@ impl BridgeConfig {
             "ssl.certificate.location" => self.tls_files.certificate = file()?,
             "ssl.key.location" => self.tls_files.key = file()?,
             "topic.prefix" => {
-                let is_fine = is_topic_name(value) && value.len() <= BRIDGE_PREFIX_BYTES_MAX;
+                let is_fine = is_topic_name(value)
+                    && filled_in(value).is_ok()
+                    && value.len() <= BRIDGE_PREFIX_BYTES_MAX;
                 if !is_fine || value.starts_with('$') {
                     let most = BRIDGE_PREFIX_BYTES_MAX;
                     let wanted = format!("the beginning of a topic, at most {most} bytes");
@@ -212,10 +236,8 @@ impl BridgeConfig {
                 value.clone_into(&mut self.topic_prefix);
             }
             "keep.alive.seconds" => {
-                let seconds: Option<u64> = value.parse().ok();
-                let seconds = seconds.filter(|seconds| (5..=3600).contains(seconds));
-                let refused = || expected("a number from 5 to 3600", value);
-                self.keep_alive = Duration::from_secs(seconds.ok_or_else(refused)?);
+                let seconds = duration(value, TimeUnit::Seconds, 5, 3600)?;
+                self.keep_alive = Duration::from_secs(seconds);
             }
             _ => return Err(None),
         }
@@ -223,27 +245,15 @@ impl BridgeConfig {
     }
 }
 
-/// `mqtt://HOST[:PORT]` or `mqtts://HOST[:PORT]`
-fn address(value: &str) -> Result<(HostPort, bool), Option<String>> {
-    let refused = || expected("mqtt://HOST:PORT or mqtts://HOST:PORT", value);
-    let of_scheme = |(scheme, port): (&str, u16)| Some((value.strip_prefix(scheme)?, port));
-    let has_tls = value.starts_with(TLS.0);
-    let (rest, port) = of_scheme(TLS)
-        .or_else(|| of_scheme(PLAIN))
-        .ok_or_else(refused)?;
-    let rest = rest.strip_suffix('/').unwrap_or(rest);
-    if rest.contains(['/', '@', '?', '#']) {
-        return Err(refused());
+/// `mqtt://HOST[:PORT]` or `mqtts://HOST[:PORT]`; without a scheme it has no TLS, as in Mosquitto.
+fn address(text: &str) -> Result<(HostPort, bool), Option<String>> {
+    let url = value::url(text, &SCHEMES)?;
+    if url.scheme.is_none() && url.port == Some(TLS_PORT) {
+        let reason = "port 8883 is usually TLS: begin the address with mqtts:// or mqtt://";
+        return Err(Some(reason.to_owned()));
     }
-    let is_bare = !rest.contains(':') || rest.ends_with(']');
-    let text = match is_bare {
-        true => format!("{rest}:{port}"),
-        false => rest.to_owned(),
-    };
-    let parsed = super::keys::host_port(&text).map_err(|_| refused())?;
-    if parsed.port == 0 {
-        return Err(refused());
-    }
+    let has_tls = matches!(url.scheme.as_deref(), Some("mqtts" | "ssl" | "tls"));
+    let parsed = url.remote(if has_tls { TLS_PORT } else { value::MQTT.port })?;
     if has_tls && parsed.host.contains(':') {
         let reason = "TLS needs the name of the broker, or an IPv4 address";
         return Err(Some(reason.to_owned()));
@@ -253,12 +263,17 @@ fn address(value: &str) -> Result<(HostPort, bool), Option<String>> {
 
 /// `FILTER [qos=0|1]`, each
 fn filters(values: &[String]) -> Result<Vec<BridgeFilter>, Option<String>> {
+    // A topic may contain a comma, so only what is not one filter is a list.
+    let items = values.iter().flat_map(|value| match filter(value.trim()) {
+        Err(_) if list(value).count() > 1 => list(value).collect(),
+        _ => vec![value.trim()],
+    });
+    let values: Vec<&str> = items.collect();
     if values.is_empty() || values.len() > BRIDGE_FILTERS_MAX {
         let most = BRIDGE_FILTERS_MAX;
-        return Err(Some(format!("1 to {most} topic filters are expected")));
+        return Err(Some(format!("expected 1 to {most} topic filters")));
     }
-    let parsed = values.iter().map(|value| filter(value.trim()));
-    parsed.collect()
+    values.into_iter().map(filter).collect()
 }
 
 fn filter(value: &str) -> Result<BridgeFilter, Option<String>> {
@@ -286,7 +301,6 @@ mod tests {
 
     use super::{BridgeConfig, KEYS, check_bridges};
     use crate::Config;
-    use crate::keys::host_port;
     use crate::tables::Table as _;
 
     fn with(rows: &[(&str, &str)]) -> Result<BridgeConfig, String> {
@@ -305,6 +319,9 @@ mod tests {
             ("mqtt://broker:1884/", "broker:1884", false),
             ("mqtts://broker", "broker:8883", true),
             ("mqtts://10.0.0.7:1", "10.0.0.7:1", true),
+            ("broker:1884", "broker:1884", false),
+            ("tcp://broker", "broker:1883", false),
+            ("SSL://broker", "broker:8883", true),
             ("mqtt://[::1]", "[::1]:1883", false),
             ("mqtt://[::1]:5", "[::1]:5", false),
         ] {
@@ -313,8 +330,9 @@ mod tests {
             assert_eq!(config.has_tls, has_tls, "{value}");
         }
         for value in [
-            "broker:1883",
-            "tcp://broker",
+            "broker:8883",
+            "ws://broker",
+            "mqtt://${HOST}",
             "mqtt://",
             "mqtt://u:p@broker",
             "mqtt://broker:0",
@@ -331,6 +349,9 @@ mod tests {
         let config = with(&[("filters", "a b/# qos=0")]).unwrap();
         assert_eq!(config.filters[0].filter, "a b/#");
         assert_eq!(config.filters[0].qos, Qos::AtMostOnce);
+        for (text, count) in [("a/#, b/+ qos=0", 2), ("a,b", 1)] {
+            assert_eq!(with(&[("filters", text)]).unwrap().filters.len(), count);
+        }
         assert_eq!(
             with(&[("filters", "a qos=2")]),
             Err("qos=0 or qos=1 is expected, not `qos=2`".to_owned())
@@ -387,7 +408,7 @@ mod tests {
                     with(&rows).unwrap()
                 });
             let config = Config {
-                mqtt_listen: Some(host_port(listen).unwrap()),
+                mqtt_listen: Some(listen.parse().unwrap()),
                 mqtt_bridges: bridges.collect(),
                 ..Config::default()
             };

@@ -4,14 +4,14 @@
 //! What it is not    the form of its lines: that is `mqtt::password`.
 //! Invariants        1. a file that others than its owner and group can read is refused.
 
-use std::fs::{self, File, Metadata};
-use std::io::Read;
+use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use mqtt::password::Passwords;
 
 use crate::limits::PASSWORD_FILE_BYTES_MAX;
+use crate::text_file;
 
 /// Tells two states of a file apart: device, inode, length, time of the last change in ns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,24 +35,11 @@ pub fn stamp(path: &Path) -> Option<Stamp> {
 /// One line for the operator, which continues "mqtt.password.file: ".
 pub fn read(path: &Path) -> Result<(Passwords, Stamp), String> {
     let refused = |reason: String| format!("{}: {reason}", path.display());
-    let cannot = |error: std::io::Error| refused(error.to_string());
-    let file = File::open(path).map_err(cannot)?;
-    let metadata = file.metadata().map_err(cannot)?;
-    if metadata.mode() & 0o007 != 0 {
-        return Err(refused(format!(
-            "everybody on this machine can read or write it; chmod o= {}",
-            path.display()
-        )));
-    }
-    let mut text = String::new();
-    let most = PASSWORD_FILE_BYTES_MAX;
-    let length = file
-        .take(most + 1)
-        .read_to_string(&mut text)
-        .map_err(cannot)?;
-    if u64::try_from(length).is_ok_and(|length| length > most) {
-        return Err(refused(format!("more than {most} bytes")));
-    }
+    let file = text_file::open_secret(path).map_err(refused)?;
+    let metadata = file
+        .metadata()
+        .map_err(|error| refused(error.to_string()))?;
+    let text = text_file::read(file, PASSWORD_FILE_BYTES_MAX).map_err(refused)?;
     let passwords = Passwords::parse(&text).map_err(|error| refused(error.to_string()))?;
     Ok((passwords, Stamp::of(&metadata)))
 }

@@ -7,7 +7,6 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,8 +16,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::limits::SECRET_FILE_BYTES_MAX;
+use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
+use crate::text_file;
 use crate::tls_files::TlsFiles;
 
 /// What the files say.
@@ -58,7 +58,8 @@ fn login(config: &MirrorConfig) -> Result<Login, String> {
     let refused = |reason: &str| format!("sasl.password.file {}: {reason}", file.display());
     let password = read_password(file).map_err(|reason| refused(&reason))?;
     let credentials = Credentials::new(mechanism, username, &password).map_err(refused)?;
-    let nonce_key = random_bytes().map_err(|error| format!("random numbers: {error}"))?;
+    let nonce_key =
+        random_bytes().map_err(|error| format!("failed to read /dev/urandom: {error}"))?;
     Ok(Login {
         credentials,
         nonce_key,
@@ -81,8 +82,14 @@ pub fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
     let chain = certificates("ssl.certificate.location", certificate)?;
     let refused = |reason: &str| format!("ssl.key.location {}: {reason}", key.display());
     let bytes = read_secret(key).map_err(|reason| refused(&reason))?;
-    let private = PrivateKeyDer::from_pem_slice(&bytes);
-    let private = private.map_err(|_| refused("no private key in PEM, unencrypted, is in it"))?;
+    let pem = text_file::pem(&bytes).map_err(|reason| refused(&reason))?;
+    if pem.contains("BEGIN ENCRYPTED") || pem.contains("DEK-Info:") {
+        return Err(refused(
+            "the key is encrypted; decrypt it with `openssl pkey`",
+        ));
+    }
+    let private = PrivateKeyDer::from_pem_slice(pem.as_bytes());
+    let private = private.map_err(|_| refused("the file has no PEM private key"))?;
     builder
         .with_client_auth_cert(chain, private)
         .map_err(|error| refused(&error.to_string()))
@@ -102,59 +109,37 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        return Err(
-            "this machine has no certificates of authorities; name a file with \
-                    ssl.ca.location"
-                .to_owned(),
-        );
+        return Err("no CA certificates found on this system; set ssl.ca.location".to_owned());
     }
     Ok(roots)
 }
 
 fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
-    let opened = File::open(file).map_err(|error| refused(&error.to_string()))?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_reader_iter(opened).collect();
-    let all = all.map_err(|_| refused("it is not PEM"))?;
+    let pem = text_file::open(file)
+        .and_then(|opened| text_file::read_bytes(opened, CERTIFICATE_FILE_BYTES_MAX))
+        .and_then(|bytes| text_file::pem(&bytes));
+    let pem = pem.map_err(|reason| refused(&reason))?;
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let all = all.map_err(|_| refused("the PEM data is corrupt"))?;
     if all.is_empty() {
-        return Err(refused("no certificate in PEM is in it"));
+        return Err(refused("the file has no PEM certificate"));
     }
     Ok(all)
 }
 
-/// Reads a password from a file of its own; a line end behind it does not count.
+/// Reads a password from a file of its own; see [`text_file::password`].
 ///
 /// # Errors
 /// What is wrong with the file.
 pub fn read_password(file: &Path) -> Result<String, String> {
-    let bytes = read_secret(file)?;
-    let text = String::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
-    // An editor ends the line.
-    let password = text.strip_suffix('\n').unwrap_or(&text);
-    let password = password.strip_suffix('\r').unwrap_or(password);
-    Ok(password.to_owned())
+    let text = text_file::decode(&read_secret(file)?)?;
+    Ok(text_file::password(&text).to_owned())
 }
 
 /// A file that only its owner and group may read.
 fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
-    let cannot = |error: std::io::Error| error.to_string();
-    let file = File::open(path).map_err(cannot)?;
-    if file.metadata().map_err(cannot)?.mode() & 0o007 != 0 {
-        return Err(format!(
-            "everybody on this machine can read or write it; chmod o= {}",
-            path.display()
-        ));
-    }
-    let mut bytes = Vec::new();
-    let most = SECRET_FILE_BYTES_MAX;
-    let length = file
-        .take(most + 1)
-        .read_to_end(&mut bytes)
-        .map_err(cannot)?;
-    if u64::try_from(length).is_ok_and(|length| length > most) {
-        return Err(format!("more than {most} bytes"));
-    }
-    Ok(bytes)
+    text_file::read_bytes(text_file::open_secret(path)?, SECRET_FILE_BYTES_MAX)
 }
 
 fn random_bytes() -> std::io::Result<[u8; 32]> {
@@ -215,7 +200,7 @@ mod tests {
         let place = path.to_str().unwrap();
         let config = config(&[("security.protocol", "SSL"), ("ssl.ca.location", place)]);
         let error = Security::load(&config).unwrap_err();
-        let expected = format!("ssl.ca.location {place}: no certificate in PEM is in it");
+        let expected = format!("ssl.ca.location {place}: the file has no PEM certificate");
         assert_eq!(error, expected);
     }
 }

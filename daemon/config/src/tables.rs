@@ -11,7 +11,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::ConfigError;
-use super::load::{line_of, single_value};
+use super::hint::{self, Hint};
+use super::load::{flatten, line_of};
 
 /// A kind of table.
 pub(super) trait Table: Default {
@@ -34,8 +35,8 @@ pub(super) trait Table: Default {
     /// By which it differs from the others.
     fn name(&self) -> &str;
 
-    /// The key that is most like `name`, if any is at all.
-    fn most_similar_key(name: &str) -> Option<&'static str>;
+    /// The key that an unknown one may stand for.
+    fn suggest(name: &str, value: Option<&str>) -> Option<Hint>;
 }
 
 /// A file with its text.
@@ -57,7 +58,9 @@ impl Source<'_> {
         let name = T::TABLE;
         let refused = || {
             let place = self.place(&found.span());
-            ConfigError(format!("{name} in {place}: tables [[{name}]] are expected"))
+            ConfigError(format!(
+                "{name} in {place}: write [[{name}]], with double brackets"
+            ))
         };
         let DeValue::Array(tables) = found.get_ref() else {
             return Err(refused());
@@ -71,13 +74,13 @@ impl Source<'_> {
             if all.iter().any(|other| other.name() == one.name()) {
                 let twice = one.name();
                 return Err(ConfigError(format!(
-                    "{name}.name in {place}: {twice} is there twice"
+                    "{name}.name in {place}: duplicate name {twice}"
                 )));
             }
             if all.len() >= T::COUNT_MAX {
                 let most = T::COUNT_MAX;
                 return Err(ConfigError(format!(
-                    "{name} in {place}: at most {most} are possible"
+                    "{name} in {place}: at most {most} are allowed"
                 )));
             }
             all.push(one);
@@ -91,11 +94,17 @@ impl Source<'_> {
         flatten("", keys, &mut found);
         for (key, values, span) in found {
             let place = self.place(&span);
-            let values = values.unwrap_or_default();
-            one.apply(&key, &values).map_err(|reason| {
+            let applied = match &values {
+                Some(values) => one.apply(&key, values),
+                None => Err(Some(
+                    "expected a quoted value or an array of them".to_owned(),
+                )),
+            };
+            let first = values.as_deref().and_then(<[String]>::first);
+            applied.map_err(|reason| {
                 ConfigError(match reason {
                     Some(reason) => format!("{}.{key} in {place}: {reason}", T::TABLE),
-                    None => unknown::<T>(&key, &place),
+                    None => unknown::<T>(&key, first.map(String::as_str), &place),
                 })
             })?;
         }
@@ -122,38 +131,18 @@ fn find<'a, 'de>(root: &'a DeTable<'de>, name: &str) -> Option<&'a Spanned<DeVal
     Some(found)
 }
 
-fn unknown<T: Table>(name: &str, place: &str) -> String {
+fn unknown<T: Table>(name: &str, value: Option<&str>, place: &str) -> String {
     let table = T::TABLE;
-    let hint = match T::most_similar_key(name) {
-        Some(similar) => format!("did you mean `{table}.{similar}`?"),
-        None => format!("{} lists all keys of a {}", T::GUIDE, T::NOUN),
-    };
-    format!("unknown key `{table}.{name}` in {place}; {hint}")
-}
-
-/// Full name, values (`None` for what is neither a value nor an array of values), and place.
-type Listed = (String, Option<Vec<String>>, Range<usize>);
-
-/// All values of a table with their full names, with the values of an array of single values.
-fn flatten(prefix: &str, table: &DeTable<'_>, found: &mut Vec<Listed>) {
-    for (key, value) in table {
-        let name = if prefix.is_empty() {
-            key.get_ref().to_string()
-        } else {
-            format!("{prefix}.{}", key.get_ref())
-        };
-        match value.get_ref() {
-            DeValue::Table(inner) => flatten(&name, inner, found),
-            DeValue::Array(items) => {
-                found.push((name, items.iter().map(single_value).collect(), key.span()));
-            }
-            DeValue::String(_)
-            | DeValue::Integer(_)
-            | DeValue::Float(_)
-            | DeValue::Boolean(_)
-            | DeValue::Datetime(_) => {
-                found.push((name, single_value(value).map(|one| vec![one]), key.span()));
-            }
-        }
-    }
+    // `mirror.topics` inside `[[mirror]]` repeats the table's name.
+    let advice = name
+        .strip_prefix(table)
+        .and_then(|rest| rest.strip_prefix('.'));
+    let advice = advice.map(|short| format!("inside [[{table}]] write `{short}`"));
+    let advice = advice
+        .or_else(|| hint::for_misplaced_key(name))
+        .or_else(|| {
+            T::suggest(name, value).map(|hint| hint.ask(&format!("`{table}.{}`", hint.key)))
+        });
+    let advice = advice.unwrap_or_else(|| format!("{} lists all keys of a {}", T::GUIDE, T::NOUN));
+    format!("unknown key `{table}.{name}` in {place}; {advice}")
 }

@@ -497,7 +497,7 @@ def test_a_group_seeks_to_the_offsets_of_a_file(sluice, table, topic, tmp_path):
     offsets.write_text(f"{name} 1 4000\n")
     moved = sluice("group", "seek", group, "--to-file", offsets, "--output", "json")
     assert [row["now"] for row in json.loads(moved.stdout)] == [3]
-    assert "offset 4000 is not there, 3 is taken" in moved.stderr
+    assert "offset 4000 is out of range; using 3" in moved.stderr
     offsets.write_text("nonsense\n")
     assert "line 1" in sluice("group", "seek", group, "--to-file", offsets, code=2).stderr
     # One partition that is not there: none is moved.

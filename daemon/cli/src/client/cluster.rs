@@ -228,7 +228,7 @@ impl Cluster {
         let is_good = |one: &Connection| !one.is_broken() && *one.address() == broker.address;
         let connection = match kept.filter(is_good) {
             Some(connection) => connection,
-            None => Connection::open(&broker.address)?,
+            None => Connection::open(&broker.address).map_err(ClientError::of_advertised)?,
         };
         Ok(self.connections.entry(id).or_insert(connection))
     }

@@ -291,7 +291,7 @@ impl Answer {
             decode_response_header(R::API, self.version, &self.frame).map_err(failed)?;
         if correlation_id != self.correlation_id {
             return Err(ClientError::Other(format!(
-                "{} from {}: the answer belongs to request {correlation_id}, not to {}",
+                "{} from {}: the response has correlation id {correlation_id}, expected {}",
                 R::API.key.name(),
                 self.address,
                 self.correlation_id
@@ -312,7 +312,10 @@ impl Answer {
 /// # Errors
 /// The error of the last address.
 pub fn dial(name: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last = io::Error::new(
+        io::ErrorKind::NotFound,
+        "the host name resolves to no address",
+    );
     for target in name.to_socket_addrs()? {
         match TcpStream::connect_timeout(&target, CONNECT_TIMEOUT) {
             Ok(stream) => {

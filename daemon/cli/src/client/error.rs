@@ -36,7 +36,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The broker does not speak a version that we do.
-    #[error("{address} does not support {api} in a version that sluice speaks")]
+    #[error("{address} does not support {api} in a version that sluice supports")]
     Version {
         /// The broker.
         address: Address,
@@ -44,7 +44,7 @@ pub enum ClientError {
         api: &'static str,
     },
     /// The broker sent something that is not the answer.
-    #[error("{api} from {address}: the answer is not understood: {error}")]
+    #[error("{api} from {address}: failed to decode the response: {error}")]
     Decode {
         /// The broker.
         address: Address,
@@ -54,7 +54,7 @@ pub enum ClientError {
         error: DecodeError,
     },
     /// A value has no form on the wire.
-    #[error("{api}: {error}")]
+    #[error("failed to encode the {api} request: {error}")]
     Encode {
         /// Name of the request.
         api: &'static str,
@@ -94,6 +94,15 @@ impl ClientError {
             api: api.name(),
             reason: system_words(error),
         }
+    }
+
+    /// The error for an address that came from the cluster's metadata, not from the user.
+    pub(super) fn of_advertised(mut self) -> Self {
+        if let Self::Unreachable { hint, .. } = &mut self {
+            *hint = "; the cluster advertises this address: is the broker running, and is its \
+                     kafka.advertise reachable from here?";
+        }
+        self
     }
 
     /// The code of a refusal.
@@ -185,8 +194,11 @@ const SYSTEM_WORDS: [(io::ErrorKind, &str); 8] = [
         io::ErrorKind::UnexpectedEof,
         "the broker closed the connection",
     ),
-    (io::ErrorKind::TimedOut, "no answer in time"),
-    (io::ErrorKind::WouldBlock, "no answer in time"),
+    (io::ErrorKind::TimedOut, "timeout waiting for the response"),
+    (
+        io::ErrorKind::WouldBlock,
+        "timeout waiting for the response",
+    ),
     (io::ErrorKind::HostUnreachable, "no route to host"),
     (io::ErrorKind::NetworkUnreachable, "no route to host"),
 ];
@@ -209,7 +221,7 @@ const MEANINGS: [(ErrorCode, &str); 34] = [
     ),
     (
         ErrorCode::CorruptMessage,
-        "a record failed its checks or has no valid key",
+        "a record is corrupt, or lacks the key that a compacted topic needs",
     ),
     (
         ErrorCode::UnknownTopicOrPartition,
@@ -223,10 +235,7 @@ const MEANINGS: [(ErrorCode, &str); 34] = [
         ErrorCode::NotLeaderOrFollower,
         "the broker does not lead the partition any more",
     ),
-    (
-        ErrorCode::RequestTimedOut,
-        "the broker did not finish in time",
-    ),
+    (ErrorCode::RequestTimedOut, "timeout in the broker"),
     (
         ErrorCode::MessageTooLarge,
         "the batch is larger than max.message.bytes of the topic",
@@ -275,7 +284,7 @@ const MEANINGS: [(ErrorCode, &str); 34] = [
     ),
     (
         ErrorCode::InvalidReplicationFactor,
-        "not as many brokers as replicas",
+        "the replication factor is above the number of brokers",
     ),
     (ErrorCode::InvalidConfig, "the configuration is not valid"),
     (ErrorCode::NotController, "the broker is not the controller"),
@@ -293,12 +302,12 @@ const MEANINGS: [(ErrorCode, &str); 34] = [
     ),
     (
         ErrorCode::InvalidCommitOffsetSize,
-        "the broker's memory for groups is used up (delete unused groups or raise its --memory), \
+        "the broker's memory for groups is exhausted (delete unused groups or raise its --memory), \
          or the commit is too large; see its log",
     ),
     (
         ErrorCode::GroupMaxSizeReached,
-        "the broker's memory for groups is used up, or the group is full; see its log",
+        "the broker's memory for groups is exhausted, or the group is full; see its log",
     ),
     (ErrorCode::NonEmptyGroup, "the group has members"),
     (ErrorCode::GroupIdNotFound, "there is no such group"),
@@ -314,7 +323,7 @@ const MEANINGS: [(ErrorCode, &str); 34] = [
         ErrorCode::GroupSubscribedToTopic,
         "a member of the group consumes the topic",
     ),
-    (ErrorCode::ThrottlingQuotaExceeded, "a quota is used up"),
+    (ErrorCode::ThrottlingQuotaExceeded, "a quota is exceeded"),
     (
         ErrorCode::UnknownServerError,
         "the broker failed unexpectedly; see its log",

@@ -198,7 +198,7 @@ impl Fetcher {
                 (position.next, position.first_wanted) = (start, start);
             }
         }
-        let notice = format!("topic {topic} was deleted and made again, going on at its start");
+        let notice = format!("topic {topic} was deleted and recreated; continuing at its start");
         self.notices.push(notice);
         Ok(())
     }
@@ -345,7 +345,7 @@ impl Fetcher {
             };
             position.go_on_at(now);
             self.notices.push(format!(
-                "{source}: offset {left} is not there, going on at {now}"
+                "{source}: offset {left} is out of range; continuing at {now}"
             ));
         }
         // Perhaps the topic is another one by now.

@@ -80,6 +80,13 @@ pub const LINGER: Duration = Duration::from_millis(5);
 /// Largest record of the input in bytes; more is an error. Brokers accept far less by default.
 pub const INPUT_RECORD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// Largest file of `group seek --to-file` in bytes, enough for a million partitions; a larger one
+/// is an error.
+pub const OFFSETS_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Largest response of the admin listener in bytes; a larger one is an error.
+pub const ADMIN_RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
 /// Bytes of one batch after decompression; a larger one is an error. Whatever `sluice produce`
 /// writes can be read.
 pub const DECOMPRESSED_BATCH_BYTES_MAX: usize = 128 * 1024 * 1024;

@@ -5,14 +5,20 @@ use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use clap::Args;
+use config::value::{ADMIN, printable, remote_address};
 use serde_json::Value;
 
 use super::client::CommandError;
 use crate::client::ClientError;
 use crate::client::connection::dial;
+use crate::client::error::system_words;
+use crate::client::limits::ADMIN_RESPONSE_BYTES_MAX;
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Headers of a response that are parsed; the admin listener sends three.
+const HEADERS_MAX: usize = 64;
 
 /// Where the broker's admin listener is.
 #[derive(Debug, Args)]
@@ -39,50 +45,78 @@ impl AdminOptions {
         let text = self.ask("GET", path)?;
         serde_json::from_str(&text).map_err(|error| {
             let address = &self.admin;
-            ClientError::Other(format!("{address}: not an answer of Sluice: {error}")).into()
+            ClientError::Other(format!(
+                "{address}: invalid response, is this Sluice? {error}"
+            ))
+            .into()
         })
     }
 }
 
 /// Reads `HOST:PORT`, or the address of a page as `sluice start` prints it.
 fn admin_address(text: &str) -> Result<String, String> {
-    let address = text.strip_prefix("http://").unwrap_or(text);
-    let address = address.split('/').next().unwrap_or_default();
-    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
-    match address.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && is_port(port) => Ok(address.to_owned()),
-        _ => Err("HOST:PORT is expected, as in 127.0.0.1:9644".to_owned()),
-    }
+    remote_address(text, ADMIN).map(|address| address.to_string())
 }
 
 /// One HTTP request to an admin listener; returns the body of a good answer.
 pub(super) fn ask_admin(address: &str, method: &str, path: &str) -> Result<String, CommandError> {
-    let failed = |error: io::Error| {
-        ClientError::Other(format!(
-            "cannot reach the admin listener {address}: {error}; is the broker running?"
-        ))
-    };
     // HTTP/1.0: the answer ends with the connection and comes in one piece.
     let request =
         format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: 0\r\n\r\n");
-    let answer = exchange(address, &request).map_err(failed)?;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    let code = head.split(' ').nth(1).unwrap_or_default();
-    if code == "200" {
-        return Ok(body.to_owned());
+    let failed = |error: io::Error| {
+        let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
+        let hint = if is_reset {
+            NOT_ADMIN
+        } else {
+            "is the broker running?"
+        };
+        let reason = system_words(&error);
+        ClientError::Other(format!(
+            "cannot reach the admin listener {address}: {reason}; {hint}"
+        ))
+    };
+    let response = exchange(address, &request).map_err(failed)?;
+    Ok(body_of(address, &response).map_err(ClientError::Other)?)
+}
+
+const NOT_ADMIN: &str =
+    "is this the Kafka or MQTT port? --admin takes the address of admin.listen (port 9644)";
+
+/// The body of a response with status 200; otherwise one line that says what came instead.
+fn body_of(address: &str, bytes: &[u8]) -> Result<String, String> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut response = httparse::Response::new(&mut headers);
+    let Ok(httparse::Status::Complete(head_bytes)) = response.parse(bytes) else {
+        return Err(format!("{address} sent no HTTP response; {NOT_ADMIN}"));
+    };
+    let body = String::from_utf8_lossy(bytes.get(head_bytes..).unwrap_or_default());
+    let (code, reason) = (
+        response.code.unwrap_or(0),
+        response.reason.unwrap_or_default(),
+    );
+    match body.trim() {
+        _ if code == 200 => Ok(body.into_owned()),
+        // The broker explains a refusal in plain text; HTML comes from another server.
+        text if !text.is_empty() && !text.starts_with('<') => Err(printable(text)),
+        _ => Err(format!(
+            "request to {address} failed: HTTP {code} {}",
+            printable(reason)
+        )),
     }
-    let reason = if body.trim().is_empty() { head } else { body };
-    Err(ClientError::Other(reason.trim().to_owned()).into())
 }
 
 /// Sends a request to the first address of the name that answers; returns all that comes.
-fn exchange(name: impl ToSocketAddrs, request: &str) -> io::Result<String> {
+fn exchange(name: impl ToSocketAddrs, request: &str) -> io::Result<Vec<u8>> {
     let mut stream = dial(name)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = Vec::new();
+    let mut limited = stream.take(ADMIN_RESPONSE_BYTES_MAX);
+    limited.read_to_end(&mut response)?;
+    if limited.limit() == 0 {
+        return Err(io::Error::other("the response is too large"));
+    }
+    Ok(response)
 }
 
 /// The values of these names, in their order; null for what is not there.
@@ -96,7 +130,7 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    use super::{admin_address, exchange};
+    use super::{admin_address, body_of, exchange};
 
     /// `localhost` is ::1 first on many machines, and the listener is at 127.0.0.1.
     #[test]
@@ -110,8 +144,28 @@ mod tests {
             stream.write_all(b"fine").unwrap();
         });
         let answer = exchange([closed, good].as_slice(), "GET ");
-        assert_eq!(answer.unwrap(), "fine");
+        assert_eq!(answer.unwrap(), b"fine");
         broker.join().unwrap();
+    }
+
+    #[test]
+    fn what_is_not_a_good_response_is_named() {
+        let body = |text: &str| body_of("a:1", text.as_bytes());
+        assert_eq!(
+            body("HTTP/1.0 200 OK\r\na: b\r\n\r\n{}"),
+            Ok("{}".to_owned())
+        );
+        for (response, cause) in [
+            ("", "Kafka or MQTT port"),
+            ("SSH-2.0-OpenSSH\r\n", "no HTTP response"),
+            (
+                "HTTP/1.0 404 Not Found\r\n\r\nno such mirror\n",
+                "no such mirror",
+            ),
+            ("HTTP/1.1 404 Not Found\r\n\r\n<html>", "HTTP 404 Not Found"),
+        ] {
+            assert!(body(response).unwrap_err().contains(cause), "{response}");
+        }
     }
 
     #[test]
@@ -120,13 +174,13 @@ mod tests {
             "gateway:9644",
             "http://gateway:9644/metrics",
             "http://gateway:9644",
+            "gateway",
         ] {
             assert_eq!(admin_address(text).as_deref(), Ok("gateway:9644"), "{text}");
         }
         assert_eq!(admin_address("[::1]:9644").as_deref(), Ok("[::1]:9644"));
         for text in [
             "",
-            "gateway",
             ":9644",
             "gateway:",
             "gateway:0",

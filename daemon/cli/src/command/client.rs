@@ -8,6 +8,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use config::value::{KAFKA, broker_addresses, number};
 use serde_json::json;
 use thiserror::Error;
 
@@ -40,13 +41,13 @@ pub enum ClientCommand {
     /// List, describe, seek and delete consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Show the cluster
+    /// Show the cluster and its brokers
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Show, pause and resume the mirrors to the centre
+    /// Show, pause and resume the mirrors to remote clusters
     #[command(subcommand)]
     Mirror(MirrorCommand),
-    /// Show a gateway, a link that is cut, and the centre, on this machine
+    /// Run a gateway and a central broker on this machine, and interrupt the link between them
     Demo(DemoArguments),
     /// Show MQTT clients and rules, and set passwords
     #[command(subcommand)]
@@ -59,16 +60,29 @@ pub enum ClientCommand {
 /// Where the brokers are.
 #[derive(Debug, Args)]
 pub struct BrokerOptions {
-    /// Addresses of brokers, comma separated; one that answers is enough
+    /// Bootstrap addresses, comma separated; one reachable broker is enough
     #[arg(
         short,
         long,
         value_name = "HOST:PORT",
         env = "SLUICE_BROKERS",
         default_value = "127.0.0.1:9092",
-        value_delimiter = ','
+        aliases = ["bootstrap-server", "bootstrap-servers", "bootstrap", "broker-list", "broker"],
+        value_parser = BrokerList::parse
     )]
-    pub brokers: Vec<Address>,
+    brokers: Vec<BrokerList>,
+}
+
+/// The addresses of one `--brokers`.
+#[derive(Clone, Debug)]
+struct BrokerList(Vec<Address>);
+
+impl BrokerList {
+    fn parse(text: &str) -> Result<Self, String> {
+        let urls = broker_addresses(text, KAFKA.schemes)?.into_iter();
+        let addresses: Result<_, _> = urls.map(|url| url.remote(KAFKA.port)).collect();
+        addresses.map(Self)
+    }
 }
 
 /// Where the brokers are, and how a table is shown.
@@ -76,8 +90,8 @@ pub struct BrokerOptions {
 pub struct TableOptions {
     #[command(flatten)]
     pub(super) brokers: BrokerOptions,
-    /// How to print
-    #[arg(long, value_enum, default_value_t = Format::Text)]
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     pub(super) output: Format,
 }
 
@@ -133,7 +147,8 @@ pub fn run(command: &ClientCommand) -> ExitCode {
 
 impl BrokerOptions {
     pub(super) fn connect(&self) -> Result<Cluster, ClientError> {
-        Cluster::connect(&self.brokers)
+        let lists = self.brokers.iter();
+        Cluster::connect(&lists.flat_map(|list| list.0.clone()).collect::<Vec<_>>())
     }
 }
 
@@ -185,6 +200,21 @@ pub(super) fn no_partition(topic: &Topic, numbers: &[i32]) -> Option<CommandErro
     Some(CommandError::Usage(format!(
         "topic {name}: there is no partition {number}, only 0 to {last}"
     )))
+}
+
+/// Reads the number of a partition.
+pub(super) fn partition_number(text: &str) -> Result<i32, String> {
+    number(text, 0, i32::MAX)
+}
+
+/// Reads a number of partitions.
+pub(super) fn partition_count(text: &str) -> Result<i32, String> {
+    number(text, 1, i32::MAX)
+}
+
+/// Reads the name of a topic in a list with commas, which may have spaces after them.
+pub(super) fn topic_name(text: &str) -> Result<String, String> {
+    Ok(config::value::clean(text).to_owned())
 }
 
 /// Splits `key=value`.

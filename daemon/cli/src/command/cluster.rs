@@ -14,7 +14,8 @@ Examples:
 /// The commands of `sluice cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the cluster, its brokers, and how much it holds
+    /// Show the cluster ID, the brokers, and the number of topics and partitions
+    #[command(aliases = ["metadata", "status"])]
     Info(InfoArguments),
 }
 

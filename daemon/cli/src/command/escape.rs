@@ -23,12 +23,21 @@ impl Verb {
     pub(super) fn unknown(&self, known: &str) -> String {
         match &self.modifier {
             Some(modifier) => format!(
-                "`%{}{{{modifier}}}` has no meaning here; there are: {known}",
+                "`%{}{{{modifier}}}` is not supported here; expected one of: {known}",
                 self.letter
             ),
-            None => format!("`%{}` has no meaning here; there are: {known}", self.letter),
+            None => format!(
+                "`%{}` is not supported here; expected one of: {known}",
+                self.letter
+            ),
         }
     }
+}
+
+/// Whether the format is one JSON object per line.
+pub(super) fn is_json(text: &str) -> bool {
+    let names = ["json", "jsonl", "ndjson"];
+    names.iter().any(|name| config::value::is_word(text, name))
 }
 
 /// Cuts a format into pieces.
@@ -82,7 +91,7 @@ fn escaped(signs: &mut std::str::Chars<'_>, text: &str) -> Result<u8, String> {
             byte.ok_or_else(|| format!("`\\x{digits}` in `{text}` needs two hexadecimal digits"))
         }
         Some(other) => Err(format!(
-            "`\\{other}` has no meaning here; there are: \\n \\t \\r \\0 \\\\ \\xNN"
+            "`\\{other}` is not supported here; expected one of: \\n \\t \\r \\0 \\\\ \\xNN"
         )),
         None => Err(format!(
             "`{text}` ends with a lone backslash; write \\\\ for one"

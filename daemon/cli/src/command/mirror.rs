@@ -78,13 +78,13 @@ const PARTITION_FIELDS: &[&str] = &[
 /// The commands of `sluice mirror`.
 #[derive(Debug, Subcommand)]
 pub enum MirrorCommand {
-    /// Show what every mirror does: link, lag, counters, and each partition
+    /// Show link state, lag and counters of every mirror and its partitions
     Status(TableArguments),
     /// List the mirrors
     List(TableArguments),
-    /// Stop a mirror; it stays stopped over restarts
+    /// Pause a mirror; it stays paused across restarts
     Pause(NameArguments),
-    /// Let a mirror go on
+    /// Resume a paused mirror
     Resume(NameArguments),
 }
 
@@ -94,8 +94,8 @@ pub enum MirrorCommand {
 pub struct TableArguments {
     #[command(flatten)]
     admin: AdminOptions,
-    /// How to print
-    #[arg(long, value_enum, default_value_t = Format::Text)]
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
 }
 

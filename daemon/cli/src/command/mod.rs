@@ -12,6 +12,7 @@ pub mod consume;
 pub mod demo;
 mod escape;
 pub mod group;
+mod habit;
 mod interrupt;
 pub mod mirror;
 pub mod mqtt;
@@ -28,6 +29,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, FromArgMatches, Subcommand};
 use config::environment::CLIENT_VARIABLES;
@@ -58,7 +60,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, c
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let matches = tree()
         .try_get_matches_from(&arguments)
-        .map_err(|error| name_what_is_no_text(error, &arguments))?;
+        .map_err(|error| habit::point(name_what_is_no_text(error, &arguments), &arguments))?;
     match matches.subcommand() {
         Some(("config", config)) => {
             let check = config.subcommand_matches("check");
@@ -131,9 +133,7 @@ pub fn show(text: impl std::fmt::Display) {
 }
 
 fn tree() -> clap::Command {
-    let file = Arg::new("FILE")
-        .required(true)
-        .value_parser(clap::value_parser!(PathBuf));
+    let file = Arg::new("FILE").required(true).value_parser(path_parser());
     let sluice = clap::Command::new("sluice")
         .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
@@ -151,45 +151,97 @@ fn tree() -> clap::Command {
                 ),
         );
     // What is below brings a description of its own.
-    ClientCommand::augment_subcommands(sluice)
+    ignore_case(ClientCommand::augment_subcommands(sluice))
         .about("A Kafka-compatible durable event broker for the edge")
 }
 
+/// Lets every flag that takes one of a few words take them in any letter case.
+fn ignore_case(command: clap::Command) -> clap::Command {
+    let flags = command.mut_args(|flag| {
+        let takes_values = flag.get_action().takes_values();
+        flag.ignore_case(takes_values)
+    });
+    flags.mut_subcommands(ignore_case)
+}
+
+/// The parser of every path. A shell does not expand `--config=~/file`.
+fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| match path.to_str() {
+        Some(text) => config::value::path(text),
+        None => Ok(path),
+    })
+}
+
+const START_HELP: &str = "\
+Every flag is also a key of the configuration file and an environment variable. Flags override
+variables, and variables override files.
+
+Values:
+  SIZE        130M, 512Mi, 1.5G; a bare number is bytes
+  DURATION    500ms, 30s, 1h30m, 7d; a bare number has the unit that ends the flag's name
+  HOST:PORT   gateway:9092, PLAINTEXT://10.0.0.7:9092, [::1]:9092
+
+Examples:
+  sluice start
+  sluice start --data-dir /var/lib/sluice --memory 130M --log-retention-ms 30d
+  sluice start --kafka-listen 0.0.0.0:9092 --advertise gateway.example:9092
+  sluice start -c /etc/sluice/sluice.toml";
+
 fn start_command() -> clap::Command {
+    const COMMON: &str = "Common options";
     let config = Arg::new("config")
+        .short('c')
         .long("config")
         .value_name("FILE")
-        .value_parser(clap::value_parser!(PathBuf))
-        .help(
-            "Configuration file [default: /etc/sluice/sluice.toml and conf.d beside it, if there]",
-        );
-    let keys = keys::all().map(|key| {
-        let Key {
-            name,
-            default,
-            value,
-            help,
-            ..
-        } = key;
-        let note = format!(
-            "{help} [default: {default}] [key: {name}] [env: {}]",
-            key.variable()
-        );
-        let flag = Arg::new(*name)
-            .long(key.flag())
-            .value_name(*value)
-            .help(note);
-        if key.is_boolean() {
-            // `--lock-memory` alone says true.
-            return flag.num_args(0..=1).default_missing_value("true");
-        }
-        // Kafka's word for no limit is -1.
-        flag.allow_negative_numbers(true)
+        .value_parser(path_parser())
+        .help_heading(COMMON)
+        .help("Configuration file [default: /etc/sluice/sluice.toml and conf.d beside it, if present]");
+    let help = Arg::new("help")
+        .short('h')
+        .long("help")
+        .action(clap::ArgAction::Help)
+        .help_heading(COMMON)
+        .help("Print help");
+    let common = keys::COMMON.into_iter().filter_map(keys::find);
+    let others = keys::areas().flat_map(|(heading, keys)| {
+        let rest = keys.iter().filter(|key| !keys::COMMON.contains(&key.name));
+        rest.map(move |key| flag_of(key).help_heading(heading))
     });
     clap::Command::new("start")
         .about("Run the broker")
+        .after_help(START_HELP)
+        .disable_help_flag(true)
         .arg(config)
-        .args(keys)
+        .args(common.map(|key| flag_of(key).help_heading(COMMON)))
+        .arg(help)
+        .args(others)
+}
+
+fn flag_of(key: &Key) -> Arg {
+    let Key {
+        name,
+        default,
+        value,
+        help,
+        ..
+    } = key;
+    let aliases = keys::ALIASES.iter().filter(|(_, of)| of == name);
+    let aliases: Vec<String> = aliases
+        .map(|(alias, _)| format!(" [also: {alias}]"))
+        .collect();
+    let (aliases, variable) = (aliases.concat(), key.variable());
+    let flag = Arg::new(*name)
+        .long(key.flag())
+        .value_name(*value)
+        .help(format!(
+            "{help} [default: {default}] [key: {name}]{aliases} [env: {variable}]"
+        ));
+    if key.is_boolean() {
+        // `--lock-memory` alone says true.
+        return flag.num_args(0..=1).default_missing_value("true");
+    }
+    // Kafka's word for no limit is -1.
+    flag.allow_negative_numbers(true)
 }
 
 fn flags_of(start: &ArgMatches) -> Flags {
@@ -235,6 +287,23 @@ mod tests {
     }
 
     #[test]
+    fn the_help_of_start_has_headings_with_the_common_flags_first() {
+        let help = parsed("sluice start --help").unwrap_err();
+        let order = [
+            "Common options:",
+            "--data-dir",
+            "--memory",
+            "Network:",
+            "MQTT:",
+            "Examples:",
+        ];
+        assert!(
+            order.map(|text| help.find(text).unwrap()).is_sorted(),
+            "{help}"
+        );
+    }
+
+    #[test]
     fn a_value_may_be_negative_and_a_switch_may_be_spelled_out() {
         let line =
             "sluice start --log-retention-bytes -1 --auto-create-topics-enable false --lock-memory";
@@ -257,7 +326,7 @@ mod tests {
         let line = |call: &str| one_line(&parsed(call).unwrap_err());
         assert_eq!(
             line("sluice start --kafka-lisen x"),
-            "unexpected argument '--kafka-lisen' found; a similar argument exists: '--kafka-listen'"
+            "unexpected argument '--kafka-lisen' found; did you mean '--kafka-listen'?"
         );
         assert_eq!(
             line("sluice topic create"),
@@ -286,7 +355,7 @@ mod tests {
         }
         assert_eq!(
             line("sluice topic create t -p -1"),
-            "invalid value '-1' for '--partitions <COUNT>': -1 is not in 1..=2147483647"
+            "invalid value '-1' for '--partitions <COUNT>': expected a number from 1 to 2147483647, got `-1`"
         );
     }
 

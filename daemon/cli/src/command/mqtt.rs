@@ -6,6 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use config::limits::PASSWORD_FILE_BYTES_MAX;
+use config::text_file;
 use mqtt::limits::PASSWORD_ITERATIONS_DEFAULT;
 use mqtt::password;
 use serde_json::Value;
@@ -33,8 +35,7 @@ const FILE_MODE: u32 = 0o600;
 /// The commands of `sluice mqtt`.
 #[derive(Debug, Subcommand)]
 pub enum MqttCommand {
-    /// Show who is connected over MQTT, how often each rule was used, the bridges, and the groups
-    /// that share a subscription
+    /// Show MQTT clients, rule counters, bridges and shared subscriptions
     Status(StatusArguments),
     /// Set or delete the password of a user in a password file
     Password(PasswordArguments),
@@ -46,8 +47,8 @@ pub enum MqttCommand {
 pub struct StatusArguments {
     #[command(flatten)]
     admin: AdminOptions,
-    /// How to print
-    #[arg(long, value_enum, default_value_t = Format::Text)]
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
 }
 
@@ -55,7 +56,8 @@ pub struct StatusArguments {
 #[derive(Debug, Args)]
 #[command(after_help = PASSWORD_EXAMPLES)]
 pub struct PasswordArguments {
-    /// The file, as in mqtt.password.file; made if it is not there
+    /// The file, as in mqtt.password.file; created if it does not exist
+    #[arg(value_parser = super::path_parser())]
     file: PathBuf,
     /// The user name
     user: String,
@@ -63,8 +65,9 @@ pub struct PasswordArguments {
     /// line of standard input
     #[arg(long)]
     delete: bool,
-    /// Rounds of PBKDF2: more make guessing slower, and connecting
-    #[arg(long, value_name = "N", default_value_t = PASSWORD_ITERATIONS_DEFAULT)]
+    /// PBKDF2 iterations: more slow down both guessing and connecting
+    #[arg(long, value_name = "N", default_value_t = PASSWORD_ITERATIONS_DEFAULT,
+          value_parser = |text: &str| config::value::number(text, 0, u32::MAX))]
     iterations: u32,
 }
 
@@ -204,8 +207,9 @@ impl PasswordArguments {
             let file = self.file.display();
             CommandError::from(ClientError::Other(format!("{file}: {error}")))
         };
-        let text = match fs::read_to_string(&self.file) {
-            Ok(text) => text,
+        let text = match fs::File::open(&self.file) {
+            Ok(file) => text_file::read(file, PASSWORD_FILE_BYTES_MAX)
+                .map_err(|reason| cannot(io::Error::other(reason)))?,
             Err(error) if error.kind() == ErrorKind::NotFound && !self.delete => String::new(),
             Err(error) => return Err(cannot(error)),
         };
@@ -215,7 +219,7 @@ impl PasswordArguments {
             Some(self.line()?)
         };
         let changed = password::replace_entry(&text, &self.user, line.as_deref());
-        if line.is_none() && changed.len() == text.len() {
+        if line.is_none() && changed.lines().count() == text.lines().count() {
             let line = format!("{}: there is no user {}", self.file.display(), self.user);
             return Err(ClientError::Other(line).into());
         }

@@ -4,6 +4,8 @@
 
 use std::io::{self, BufRead, Write};
 
+use config::limits::SECRET_FILE_BYTES_MAX;
+use config::text_file;
 use rustix::termios::{LocalModes, OptionalActions, isatty, tcgetattr, tcsetattr};
 
 /// Reads a line. On a terminal it is asked for twice, and both must be the same.
@@ -22,7 +24,7 @@ pub(super) fn read(prompt: &str) -> io::Result<String> {
     if first == second {
         Ok(first)
     } else {
-        Err(io::Error::other("the two passwords are not the same"))
+        Err(io::Error::other("the passwords do not match"))
     }
 }
 
@@ -35,10 +37,25 @@ fn ask(prompt: &str) -> io::Result<String> {
     line
 }
 
+/// The first line, in the encodings of a text file: standard input may be one.
 fn read_line() -> io::Result<String> {
-    let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
-    let end = line.trim_end_matches(['\n', '\r']).len();
-    line.truncate(end);
-    Ok(line)
+    let mut line = Vec::new();
+    let mut input = io::Read::take(io::stdin().lock(), SECRET_FILE_BYTES_MAX);
+    input.read_until(b'\n', &mut line)?;
+    if input.limit() == 0 {
+        return Err(io::Error::other("the password is too long"));
+    }
+    // Half of a UTF-16 line end may be left over; decoding drops it. `#` begins no comment here.
+    let text = text_file::decode_lossy(&line);
+    if text.contains(text_file::INVALID) && std::str::from_utf8(&line).is_err() {
+        return Err(io::Error::other(format!(
+            "the password {}",
+            text_file::NOT_UTF8
+        )));
+    }
+    let password = text.trim_end_matches('\n');
+    if password.trim() != password {
+        super::complain("the password begins or ends with a space, which counts as part of it");
+    }
+    Ok(password.to_owned())
 }

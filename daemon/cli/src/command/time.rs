@@ -1,21 +1,18 @@
 //! Points in time as users write and read them.
 //!
-//! What it is        milliseconds since 1970, RFC 3339, dates, and times before now.
-//! What it is not    a calendar of any zone but UTC and fixed offsets.
-//! Source            RFC 3339 §5.6; the calendar rule is that of the proleptic Gregorian calendar.
+//! A number counts from 1970, and its length gives the unit. A date is midnight UTC. A time of day
+//! needs its zone: the command may run on a laptop or on a gateway, whose zones differ.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-const MS_PER_SECOND: i64 = 1_000;
-const MS_PER_MINUTE: i64 = 60 * MS_PER_SECOND;
-const MS_PER_HOUR: i64 = 60 * MS_PER_MINUTE;
-const MS_PER_DAY: i64 = 24 * MS_PER_HOUR;
+use config::value::{clean, milliseconds, placeholder, printable};
+use jiff::Timestamp;
+use jiff::civil::Time;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 
-/// Days of 400 years, after which the calendar repeats.
-const DAYS_PER_CYCLE: i64 = 146_097;
-
-/// Days from 0000-03-01 to 1970-01-01.
-const DAYS_TO_EPOCH: i64 = 719_468;
+/// A number that also reads as a date is taken as a number only this close to now: one year.
+const NEAR_NOW_MS: u64 = 365 * 86_400_000;
 
 /// Now, in ms since 1970.
 pub(super) fn now_ms() -> i64 {
@@ -25,158 +22,118 @@ pub(super) fn now_ms() -> i64 {
     })
 }
 
-/// Reads a time: `1732352400000` (ms), `2026-11-23T10:00:00Z`, `2026-11-23`, `-1h30m`, `now`.
+/// Reads a time as ms since 1970: `1732352400` (seconds), `1732352400000` (ms; also µs and ns),
+/// `2026-11-23T10:00:00Z`, `2026-11-23`, `-1h30m`, `2 days ago`, `now`.
 pub(super) fn parse_time(text: &str, now: i64) -> Result<i64, String> {
-    if text == "now" {
-        return Ok(now);
-    }
-    let parsed = if let Some(ago) = text.strip_prefix('-') {
-        parse_duration(ago).and_then(|ago| now.checked_sub(ago))
-    } else if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        text.parse().ok()
+    let text = clean(text);
+    let ago = text
+        .strip_prefix("now")
+        .unwrap_or(text)
+        .trim_start()
+        .strip_prefix('-');
+    let parsed = if text.eq_ignore_ascii_case("now") {
+        Ok(now)
+    } else if let Some(ago) = ago.or_else(|| text.strip_suffix("ago")) {
+        before_now(ago.trim(), now)
+    } else if !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.')
+    {
+        since_1970(text, now)
     } else {
-        parse_rfc3339(text)
+        calendar_time(text)
     };
-    parsed.ok_or_else(|| {
-        format!(
-            "`{text}` is not a time: give ms since 1970, 2026-11-23T10:00:00Z, 2026-11-23 or -1h30m"
-        )
+    parsed.map_err(|cause| {
+        let cause = cause.or_else(|| placeholder(text).map(str::to_owned));
+        let forms = "give seconds or ms since 1970, 2026-11-23T10:00:00Z, 2026-11-23 or -1h30m";
+        let cause = cause.as_deref().unwrap_or(forms);
+        format!("`{}` is not a time: {cause}", printable(text))
     })
 }
 
-/// Writes a time as `2026-11-23T10:00:00.000Z`.
+/// Writes a time as `2026-11-23T10:00:00.000Z`; beyond the year 9999, as its number.
 pub(super) fn rfc3339(ms: i64) -> String {
-    let (days, in_day) = (ms.div_euclid(MS_PER_DAY), ms.rem_euclid(MS_PER_DAY));
-    let (year, month, day) = date_of(days);
-    let hour = in_day.div_euclid(MS_PER_HOUR);
-    let minute = in_day.rem_euclid(MS_PER_HOUR).div_euclid(MS_PER_MINUTE);
-    let second = in_day.rem_euclid(MS_PER_MINUTE).div_euclid(MS_PER_SECOND);
-    let fraction = in_day.rem_euclid(MS_PER_SECOND);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:03}Z")
+    Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| format!("{time:.3}"))
 }
 
-/// Reads `1h30m`, `90s`, `500ms`, `2d`; at least one number with its unit.
-fn parse_duration(text: &str) -> Option<i64> {
-    let mut rest = text;
-    let mut total = 0_i64;
-    if rest.is_empty() {
-        return None;
+/// A time in ms since 1970, or the cause if there is a more specific one than a wrong form.
+type Parsed = Result<i64, Option<String>>;
+
+fn before_now(ago: &str, now: i64) -> Parsed {
+    if ago.parse::<f64>().is_ok() {
+        return Err(Some("the unit is missing, as in -90s or -1h".to_owned()));
     }
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, after) = rest.split_at_checked(digits)?;
-        let letters = after.bytes().take_while(u8::is_ascii_alphabetic).count();
-        let (unit, after) = after.split_at_checked(letters)?;
-        let unit = match unit {
-            "ms" => 1,
-            "s" => MS_PER_SECOND,
-            "m" => MS_PER_MINUTE,
-            "h" => MS_PER_HOUR,
-            "d" => MS_PER_DAY,
-            "w" => 7 * MS_PER_DAY,
-            _ => return None,
-        };
-        total = total.checked_add(number.parse::<i64>().ok()?.checked_mul(unit)?)?;
-        rest = after;
-    }
-    Some(total)
+    let ms = milliseconds(ago, 0, i64::MAX.unsigned_abs())?;
+    // The protocol gives negative timestamps other meanings: -1 is the end of the log.
+    Ok(now.saturating_sub_unsigned(ms).max(0))
 }
 
-fn parse_rfc3339(text: &str) -> Option<i64> {
-    let (date, time) = match text.split_once(['T', 't', ' ']) {
-        Some((date, time)) => (date, Some(time)),
-        None => (text, None),
+/// From 2001 to 2286, seconds have 10 digits, ms 13, µs 16 and ns 19. Fewer than 13 digits are
+/// otherwise ms: a gateway without a clock stamps its records from 1970 on.
+fn since_1970(text: &str, now: i64) -> Parsed {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let number: i64 = whole.parse().map_err(|_| None)?;
+    let digits = number.checked_ilog10().map_or(1, |log| log + 1);
+    if fraction.contains('.') || digits < 10 && !fraction.is_empty() {
+        return Err(None);
+    }
+    let ms = match digits {
+        10 => {
+            let thousandths: String = fraction.chars().chain("000".chars()).take(3).collect();
+            number * 1_000 + thousandths.parse::<i64>().map_err(|_| None)?
+        }
+        0..=13 => number,
+        16 => number.div_euclid(1_000),
+        19 => number.div_euclid(1_000_000),
+        _ => {
+            return Err(Some(format!(
+                "{digits} digits are not seconds (10), ms (13), µs (16) or ns (19) since 1970; \
+                 write a date as 2026-11-23T10:00:00Z"
+            )));
+        }
     };
-    let mut parts = date.split('-');
-    let year = number(parts.next()?, 4)?;
-    let month = number(parts.next()?, 2).filter(|month| (1..=12).contains(month))?;
-    let day = number(parts.next()?, 2).filter(|day| *day >= 1)?;
-    if parts.next().is_some() {
-        return None;
+    let date = whole.get(..8).filter(|date| date.starts_with("20"));
+    let is_date =
+        matches!(digits, 8 | 10 | 12) && date.is_some_and(|date| Pieces::parse(date).is_ok());
+    if is_date && ms.abs_diff(now) > NEAR_NOW_MS {
+        let cause = "it is ambiguous; write a date with dashes, as in 2026-11-23T10:00:00Z";
+        return Err(Some(cause.to_owned()));
     }
-    let days = days_of(year, month, day);
-    // A day that the month does not have comes back as another date.
-    if date_of(days) != (year, month, day) {
-        return None;
-    }
-    let in_day = time.map_or(Some(0), parse_time_of_day)?;
-    days.checked_mul(MS_PER_DAY)?.checked_add(in_day)
+    Ok(ms)
 }
 
-/// Reads `10:00:00[.fraction](Z|+HH:MM|-HH:MM)` as ms after midnight UTC; may be negative.
-fn parse_time_of_day(text: &str) -> Option<i64> {
-    let zone_at = text.find(['Z', 'z', '+', '-'])?;
-    let (clock, zone) = text.split_at_checked(zone_at)?;
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let mut parts = clock.split(':');
-    let hour = number(parts.next()?, 2).filter(|hour| *hour < 24)?;
-    let minute = number(parts.next()?, 2).filter(|minute| *minute < 60)?;
-    let second = number(parts.next()?, 2).filter(|second| *second < 60)?;
-    if parts.next().is_some() || fraction.is_empty() {
-        return None;
+/// RFC 3339 and ISO 8601, also as `date`, Git and databases print them.
+fn calendar_time(text: &str) -> Parsed {
+    let text = text.to_ascii_uppercase().replace('/', "-");
+    let text = text.replace("UTC", "Z").replace("GMT", "Z");
+    let text = text
+        .replace(" Z", "Z")
+        .replace(" +", "+")
+        .replace(" -", "-");
+    let pieces = Pieces::parse(&text).map_err(|_| None)?;
+    // In `+02:00:30` the last number is the stop offset of `consume -o`.
+    let zone = text.rsplit(['+', '-']).next().unwrap_or_default();
+    let has_zone_seconds = zone.matches(':').count() > 1 && !zone.contains(['T', ' ']);
+    if has_zone_seconds {
+        return Err(None);
     }
-    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let thousandths: String = fraction.chars().chain("00".chars()).take(3).collect();
-    let fraction: i64 = thousandths.parse().ok()?;
-    let local = hour * MS_PER_HOUR + minute * MS_PER_MINUTE + second * MS_PER_SECOND + fraction;
-    Some(local - zone_offset(zone)?)
-}
-
-fn zone_offset(zone: &str) -> Option<i64> {
-    let (sign, digits) = if let Some(digits) = zone.strip_prefix('+') {
-        (1, digits)
-    } else if let Some(digits) = zone.strip_prefix('-') {
-        (-1, digits)
-    } else {
-        return matches!(zone, "Z" | "z").then_some(0);
+    let offset = match (pieces.to_numeric_offset(), pieces.time()) {
+        (Some(offset), _) => offset,
+        (None, None) if pieces.time_zone_annotation().is_none() => Offset::UTC,
+        (None, _) => {
+            let cause = "the time zone is missing; add Z for UTC, or an offset such as +01:00";
+            return Err(Some(cause.to_owned()));
+        }
     };
-    let (hour, minute) = digits.split_once(':')?;
-    let hour = number(hour, 2).filter(|hour| *hour < 24)?;
-    let minute = number(minute, 2).filter(|minute| *minute < 60)?;
-    Some(sign * (hour * MS_PER_HOUR + minute * MS_PER_MINUTE))
-}
-
-/// Reads exactly `digits` digits.
-fn number(text: &str, digits: usize) -> Option<i64> {
-    let is_number = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| text.parse().ok()).flatten()
-}
-
-/// Days since 1970 of a date. The year starts in March, so that the leap day is its last.
-fn days_of(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let cycle = year.div_euclid(400);
-    let year_of_cycle = year.rem_euclid(400);
-    let month_of_year = (month + 9).rem_euclid(12);
-    let day_of_year = (153 * month_of_year + 2).div_euclid(5) + day - 1;
-    let leap_days = year_of_cycle.div_euclid(4) - year_of_cycle.div_euclid(100);
-    cycle * DAYS_PER_CYCLE + year_of_cycle * 365 + leap_days + day_of_year - DAYS_TO_EPOCH
-}
-
-/// Year, month and day of days since 1970.
-fn date_of(days: i64) -> (i64, i64, i64) {
-    let days = days.saturating_add(DAYS_TO_EPOCH);
-    let cycle = days.div_euclid(DAYS_PER_CYCLE);
-    let day_of_cycle = days.rem_euclid(DAYS_PER_CYCLE);
-    // Leap days before this one are taken out: of 4, of 100 and of 400 years.
-    let leap_days = day_of_cycle.div_euclid(1_460) - day_of_cycle.div_euclid(36_524)
-        + day_of_cycle.div_euclid(146_096);
-    let year_of_cycle = (day_of_cycle - leap_days).div_euclid(365);
-    let year_start =
-        365 * year_of_cycle + year_of_cycle.div_euclid(4) - year_of_cycle.div_euclid(100);
-    let day_of_year = day_of_cycle - year_start;
-    let month_of_year = (5 * day_of_year + 2).div_euclid(153);
-    let day = day_of_year - (153 * month_of_year + 2).div_euclid(5) + 1;
-    let month = (month_of_year + 2).rem_euclid(12) + 1;
-    let year = cycle * 400 + year_of_cycle + i64::from(month <= 2);
-    (year, month, day)
+    let time = pieces.time().unwrap_or_else(Time::midnight);
+    let timestamp = offset.to_timestamp(pieces.date().to_datetime(time));
+    Ok(timestamp.map_err(|_| None)?.as_millisecond().max(0))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{date_of, days_of, parse_time, rfc3339};
+    use super::{parse_time, rfc3339};
 
     /// 2026-11-23T10:00:00Z
     const NOW: i64 = 1_795_428_000_000;
@@ -185,20 +142,32 @@ mod tests {
     fn the_forms_of_a_time() {
         let rows = [
             ("0", 0),
-            ("1732352400000", 1_732_352_400_000),
+            ("86400000", 86_400_000),
+            ("1795428000", NOW),
+            ("1795428000.25", NOW + 250),
+            ("1795428000007", NOW + 7),
+            ("1795428000007000", NOW + 7),
+            ("1795428000007000000", NOW + 7),
             ("now", NOW),
             ("-1h", NOW - 3_600_000),
+            ("now-1H", NOW - 3_600_000),
             ("-1h30m", NOW - 5_400_000),
             ("-2d", NOW - 172_800_000),
+            ("2 days ago", NOW - 172_800_000),
             ("-1w", NOW - 604_800_000),
             ("-90s", NOW - 90_000),
             ("-500ms", NOW - 500),
+            ("-9999w", 0),
             ("1970-01-01", 0),
+            ("1969-12-31T23:59:59.999Z", 0),
             ("1970-01-01T00:00:01Z", 1_000),
             ("2026-11-23T10:00:00Z", NOW),
+            ("2026-11-23t10:00z", NOW),
+            ("2026/11/23 10:00:00 UTC", NOW),
             ("2026-11-23 10:00:00.25Z", NOW + 250),
             ("2026-11-23T10:00:00.123456Z", NOW + 123),
             ("2026-11-23T12:00:00+02:00", NOW),
+            ("2026-11-23 12:00:00 +0200", NOW),
             ("2026-11-23T08:30:00-01:30", NOW),
             ("2000-02-29", 951_782_400_000),
         ];
@@ -209,36 +178,41 @@ mod tests {
 
     #[test]
     fn what_is_not_a_time_is_refused() {
-        for text in [
-            "",
-            "-",
-            "-1",
-            "-h",
-            "-1y",
-            "yesterday",
-            "2026-13-01",
-            "2026-02-29",
-            "2026-00-10",
-            "2026-11-23T10:00Z",
-            "2026-11-23T24:00:00Z",
-            "2026-11-23T10:00:00",
-            "2026-1-1",
-            "2026-11-23T10:00:00.Z",
-            "99999999999999999999",
-            "-99999999999999w",
+        for (text, cause) in [
+            ("", "give"),
+            ("-", "empty"),
+            ("-1", "unit"),
+            ("-h", "duration"),
+            ("-1y", "days"),
+            ("24h", "-1h30m"),
+            ("yesterday", "give"),
+            ("2026-13-01", "give"),
+            ("2026-02-29", "give"),
+            ("2026-00-10", "give"),
+            ("2026-11-23T24:00:00Z", "give"),
+            ("2026-11-23T10:00:00", "time zone"),
+            ("2026-1-1", "give"),
+            ("23.11.2026", "give"),
+            ("01/02/2026", "give"),
+            ("2026-11-23T10:00:00.Z", "give"),
+            ("20261123", "ambiguous"),
+            ("2026112310", "ambiguous"),
+            ("20261123100000", "14 digits"),
+            ("99999999999999999999", "give"),
+            ("-99999999999999w", "at most"),
         ] {
-            parse_time(text, NOW).unwrap_err();
+            let error = parse_time(text, NOW).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
         }
     }
 
     #[test]
     fn every_day_of_four_centuries_goes_there_and_back() {
-        for days in days_of(1_900, 1, 1)..days_of(2_300, 1, 1) {
-            let (year, month, day) = date_of(days);
-            assert_eq!(days_of(year, month, day), days);
+        for ms in (0..146_097).map(|day| day * 86_400_000 + 7) {
+            assert_eq!(parse_time(&rfc3339(ms), NOW), Ok(ms));
         }
-        assert_eq!(date_of(0), (1970, 1, 1));
         assert_eq!(rfc3339(NOW + 7), "2026-11-23T10:00:00.007Z");
         assert_eq!(rfc3339(-1), "1969-12-31T23:59:59.999Z");
+        assert_eq!(rfc3339(i64::MAX), i64::MAX.to_string());
     }
 }

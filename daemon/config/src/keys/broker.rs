@@ -4,6 +4,7 @@ use kafka_lite::topic_config::broker_config;
 
 use super::Key;
 use crate::Config;
+use crate::value::{is_word, kafka_value};
 
 /// A broker config of Kafka: its name is the key, its check is Kafka's.
 macro_rules! broker_key {
@@ -25,19 +26,20 @@ pub(super) static KEYS: &[Key] = &[
         "auto.create.topics.enable",
         "true",
         "true|false",
-        "Make a topic when a client asks for it by name"
+        "Create a topic automatically when a client requests it"
     ),
     broker_key!(
         "num.partitions",
         "1",
         "N",
-        "Partitions of a topic whose creator names no number"
+        "Default number of partitions of a new topic"
     ),
     broker_key!(
         "message.max.bytes",
         "1048588",
-        "BYTES",
-        "Largest record batch, compressed; a topic's max.message.bytes wins"
+        "SIZE",
+        "Maximum size of a record batch after compression; a topic's max.message.bytes \
+         overrides it"
     ),
     broker_key!(
         "compression.type",
@@ -66,31 +68,32 @@ pub(super) static KEYS: &[Key] = &[
     broker_key!(
         "log.retention.ms",
         "auto",
-        "MS",
-        "Age at which segments are removed; auto is 7 days, -1 is never; a topic's retention.ms wins"
+        "DURATION",
+        "Age at which segments are deleted; auto is 7d, -1 is never; a topic's \
+         retention.ms overrides it"
     ),
     broker_key!(
         "log.retention.bytes",
         "-1",
-        "BYTES",
-        "Bytes of a partition beyond which its oldest segments are removed; -1 is no limit; a topic's \
-         retention.bytes wins"
+        "SIZE",
+        "Size of a partition above which its oldest segments are deleted; -1 is no limit; \
+         a topic's retention.bytes overrides it"
     ),
     broker_key!(
         "log.retention.check.interval.ms",
         "300000",
-        "MS",
-        "Pause between two looks for segments that are too old or too much"
+        "DURATION",
+        "Interval between retention checks"
     ),
     Key {
         name: "log.segment.bytes",
         flag: None,
         default: "auto",
-        value: "BYTES|auto",
-        help: "Size of a segment file at which the next one begins; auto is 16777216 on disks below \
-               64 GB, else 134217728; a topic's segment.bytes wins",
+        value: "SIZE|auto",
+        help: "Maximum size of a segment file; auto is 16 MiB on disks below 64 GB, else 128 \
+               MiB; a topic's segment.bytes overrides it",
         apply: |config, text| {
-            config.segment_bytes_automatic = text == "auto";
+            config.segment_bytes_automatic = is_word(text, "auto");
             set_broker_config(config, "log.segment.bytes", text)
         },
     },
@@ -98,41 +101,44 @@ pub(super) static KEYS: &[Key] = &[
         "offsets.topic.num.partitions",
         "4",
         "N",
-        "Partitions of __consumer_offsets when it is made"
+        "Number of partitions of __consumer_offsets when it is created"
     ),
     broker_key!(
         "offsets.retention.minutes",
         "10080",
-        "MINUTES",
-        "Time after which offsets of a group without members are forgotten"
+        "DURATION",
+        "Time after which the committed offsets of an empty group expire"
     ),
     broker_key!(
         "group.initial.rebalance.delay.ms",
         "3000",
-        "MS",
-        "Time that the first rebalance of a group waits for further members"
+        "DURATION",
+        "Time that the first rebalance of a group waits for more members"
     ),
     broker_key!(
         "group.min.session.timeout.ms",
         "6000",
-        "MS",
-        "Shortest session timeout that a member of a group may ask for"
+        "DURATION",
+        "Minimum session timeout that a group member may request"
     ),
     broker_key!(
         "group.max.session.timeout.ms",
         "1800000",
-        "MS",
-        "Longest session timeout that a member of a group may ask for"
+        "DURATION",
+        "Maximum session timeout that a group member may request"
     ),
 ];
 
 fn set_broker_config(config: &mut Config, name: &str, text: &str) -> Result<(), String> {
-    let definition = broker_config(name).ok_or("no broker config of that name")?;
+    let definition = broker_config(name).ok_or("unknown broker config")?;
     let has_auto = |key: &Key| key.name == name && key.default == "auto";
-    if text == "auto" && KEYS.iter().any(has_auto) {
+    if is_word(text, "auto") && KEYS.iter().any(has_auto) {
         return Ok(());
     }
-    definition.check(text)?;
+    let value = kafka_value(definition, text)?;
+    let text = value.as_str();
+    let checked = definition.check(text);
+    checked.map_err(|reason| format!("invalid value {text}: {reason}"))?;
     // Kafka shows only what was chosen as chosen: its own default is no entry.
     if definition.default == Some(text) {
         config.broker_configs.remove(name);

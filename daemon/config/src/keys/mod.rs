@@ -13,10 +13,25 @@ mod process;
 mod storage;
 mod values;
 
-pub(super) use values::host_port;
-pub use values::size;
-
 use super::Config;
+
+/// The keys that most installations set, in the order in which the help shows them first.
+pub const COMMON: [&str; 8] = [
+    "data.dir",
+    "memory",
+    "kafka.listen",
+    "kafka.advertise",
+    "mqtt.listen",
+    "admin.listen",
+    "storage.bytes.max",
+    "log.retention.ms",
+];
+
+/// Second names of keys that strict TOML does not allow beside the key that they extend.
+pub const ALIASES: [(&str, &str); 2] = [
+    ("lock.memory", "memory.lock"),
+    ("connections.per.ip.max", "max.connections.per.ip"),
+];
 
 /// One key.
 #[derive(Debug)]
@@ -47,6 +62,11 @@ impl Key {
         self.value == "true|false"
     }
 
+    /// Whether a file may give the value as an array.
+    pub fn is_list(&self) -> bool {
+        self.value.starts_with("RULES") || self.value.starts_with("ORIGINS")
+    }
+
     /// The environment variable.
     pub fn variable(&self) -> String {
         let name = self.name.replace(['.', '-'], "_");
@@ -54,65 +74,39 @@ impl Key {
     }
 }
 
-/// Every key, in the order of the help.
-pub fn all() -> impl Iterator<Item = &'static Key> {
+/// The keys by area, each area with its heading in the help.
+pub fn areas() -> impl Iterator<Item = (&'static str, &'static [Key])> {
     let areas = [
-        network::KEYS,
-        mqtt::KEYS,
-        storage::KEYS,
-        broker::KEYS,
-        process::KEYS,
+        ("Network", network::KEYS),
+        ("MQTT", mqtt::KEYS),
+        ("Storage", storage::KEYS),
+        ("Topics and consumer groups", broker::KEYS),
+        ("Process and logging", process::KEYS),
     ];
-    areas.into_iter().flatten()
+    areas.into_iter()
 }
 
-/// The key of this name.
+/// Every key, area by area.
+pub fn all() -> impl Iterator<Item = &'static Key> {
+    areas().flat_map(|(_, keys)| keys)
+}
+
+/// The key of this name or alias.
 pub fn find(name: &str) -> Option<&'static Key> {
+    let alias = ALIASES.iter().find(|(alias, _)| *alias == name);
+    let name = alias.map_or(name, |(_, name)| name);
     all().find(|key| key.name == name)
-}
-
-/// The known key that is most like `name`, if any is at all.
-pub fn most_similar(name: &str) -> Option<&'static Key> {
-    find(most_similar_name(name, all().map(|key| key.name))?)
-}
-
-/// The one of `names` that is most like `name`, if any is at all.
-pub(super) fn most_similar_name(
-    name: &str,
-    names: impl Iterator<Item = &'static str>,
-) -> Option<&'static str> {
-    let (distance, similar) = names
-        .map(|known| (edit_distance(name, known), known))
-        .min_by_key(|(distance, _)| *distance)?;
-    (distance <= 4 && distance * 2 < similar.len()).then_some(similar)
-}
-
-/// Insertions, deletions and replacements between two names.
-fn edit_distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (line, character) in left.chars().enumerate() {
-        let mut diagonal = line;
-        let mut previous = line + 1;
-        let mut next = vec![previous];
-        for (above, other) in row.iter().skip(1).zip(&right) {
-            let replaced = diagonal + usize::from(character != *other);
-            previous = replaced.min(previous + 1).min(above + 1);
-            diagonal = *above;
-            next.push(previous);
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::values::{host_port, reachable};
-    use super::{all, edit_distance, most_similar, size};
+    use super::values::reachable;
+    use super::{ALIASES, COMMON, all, find};
     use crate::Config;
+    use crate::hint::for_key;
+    use crate::value::{KAFKA, listen_address, size};
 
     #[test]
     fn every_default_is_accepted_and_every_flag_and_variable_is_its_own() {
@@ -136,7 +130,7 @@ mod tests {
         assert_eq!(size("130M", 0, u64::MAX), Ok(130_000_000));
         assert_eq!(size("2GiB", 0, u64::MAX), Ok(2 << 30));
         assert_eq!(size("77", 0, 100), Ok(77));
-        for bad in ["", "M", "1.5G", "-1", "1T", "99999999999G"] {
+        for bad in ["", "M", "1.5", "-1", "99999999999G"] {
             assert!(size(bad, 0, u64::MAX).is_err(), "{bad}");
         }
         assert!(size("10M", 48 << 20, u64::MAX).is_err());
@@ -144,9 +138,10 @@ mod tests {
 
     #[test]
     fn addresses_may_be_names_and_six_byte_groups_need_brackets() {
+        let host_port = |text| listen_address(text, KAFKA);
         assert_eq!(host_port("[::1]:9092").unwrap().to_string(), "[::1]:9092");
         assert_eq!(host_port("gateway:0").unwrap().to_string(), "gateway:0");
-        for bad in ["9092", ":9092", "::1:9092", "host:", "host:70000", "host:x"] {
+        for bad in ["9092", "::1:9092", "host:", "host:70000", "host:x"] {
             assert!(host_port(bad).is_err(), "{bad}");
         }
     }
@@ -154,36 +149,82 @@ mod tests {
     #[test]
     fn a_log_filter_that_would_silence_everything_is_refused() {
         let apply = |text: &str| {
-            let key = super::find("log.level").unwrap();
+            let key = find("log.level").unwrap();
             (key.apply)(&mut Config::default(), text)
         };
-        for good in ["info", "warn,daemon::connection=debug", "off", "DEBUG"] {
+        for good in [
+            "info",
+            "warn,daemon::connection=debug",
+            "off",
+            "DEBUG",
+            "Warning",
+            "info, ",
+        ] {
             assert_eq!(apply(good), Ok(()), "{good}");
         }
-        for bad in ["nonsense", "daemon", "daemon=loud", "", "info,"] {
+        for bad in ["nonsense", "daemon", "daemon=loud", "", ","] {
             apply(bad).unwrap_err();
         }
     }
 
     #[test]
     fn clients_are_not_sent_to_addresses_that_nobody_has() {
-        for bad in ["0.0.0.0:9092", "[::]:9092", "gateway:0", "gateway"] {
-            reachable(bad).unwrap_err();
+        for bad in ["0.0.0.0:9092", "[::]:9092", "gateway:0", "false"] {
+            reachable(bad, 9092).unwrap_err();
         }
-        reachable("10.0.0.1:9092").unwrap();
+        assert_eq!(reachable("10.0.0.1:9092", 1).unwrap().port, 9092);
+        assert_eq!(reachable("gateway", 19092).unwrap().port, 19092);
     }
 
     #[test]
     fn a_mistyped_key_finds_its_neighbour() {
-        assert_eq!(
-            most_similar("kafka.lisen").map(|key| key.name),
-            Some("kafka.listen")
-        );
-        assert_eq!(
-            most_similar("data-dir").map(|key| key.name),
-            Some("data.dir")
-        );
-        assert!(most_similar("something.else.entirely").is_none());
-        assert_eq!(edit_distance("kitten", "sitting"), 3);
+        for key in all().filter(|key| key.name.len() > 6) {
+            let mistyped = key.name.replacen(['a', 'e', 'o', 'i'], "", 1);
+            assert_eq!(
+                for_key(&mistyped, None).unwrap().key,
+                key.name,
+                "{mistyped}"
+            );
+        }
+    }
+
+    #[test]
+    fn every_key_reads_its_kind_of_value_as_people_type_it() {
+        for key in all() {
+            let read = |text: &str| {
+                let mut config = Config::default();
+                (key.apply)(&mut config, text).map(|()| config)
+            };
+            let spellings = if key.name.ends_with(".ms") {
+                ["1000", "1s"]
+            } else if key.name.split('.').any(|word| word == "bytes") {
+                ["1048576", "1Mi"]
+            } else if key.is_boolean() {
+                ["false", "No"]
+            } else {
+                [key.default; 2]
+            };
+            let plain = read(spellings[0]).unwrap_or_else(|error| panic!("{}: {error}", key.name));
+            assert_eq!(
+                read(&format!(" \"{}\"\r", spellings[1])),
+                Ok(plain),
+                "{}",
+                key.name
+            );
+        }
+    }
+
+    #[test]
+    fn a_key_that_extends_another_has_an_alias_and_common_keys_exist() {
+        for key in all() {
+            let extends = all().any(|other| key.name.starts_with(&format!("{}.", other.name)));
+            assert_eq!(
+                extends,
+                ALIASES.iter().any(|(_, name)| *name == key.name),
+                "{}",
+                key.name
+            );
+        }
+        assert!(COMMON.iter().all(|name| find(name).is_some()));
     }
 }

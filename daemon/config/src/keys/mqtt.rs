@@ -1,27 +1,48 @@
 //! Keys of the MQTT listener.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use mqtt::mapping::{Mapping, Outgoing};
 
 use super::Key;
-use super::values::{boolean, host_port, number, set, size, unless};
+use super::values::{boolean, number, set, size, unless};
+use crate::value::{MQTT, WEBSOCKET, clean, expected, list, listen_address, path};
 
 /// `SCHEME://HOST[:PORT]`, separated by commas.
 fn origins(text: &str) -> Result<Arc<[String]>, String> {
+    const WHAT: &str = "an origin, SCHEME://HOST or SCHEME://HOST:PORT";
     let origin = |text: &str| {
+        // Browsers send neither a final slash nor the default port.
+        let lower = text.trim_end_matches('/').to_ascii_lowercase();
+        let default_port = if lower.starts_with("https:") {
+            ":443"
+        } else {
+            ":80"
+        };
+        let text = lower.strip_suffix(default_port).unwrap_or(&lower);
         let rest = text.split_once("://").filter(|(scheme, _)| {
             !scheme.is_empty() && scheme.bytes().all(|sign| sign.is_ascii_alphanumeric())
         });
         let is_origin = rest.is_some_and(|(_, host)| {
-            let is_sign = |sign: u8| sign.is_ascii_graphic() && !b"/?#@*".contains(&sign);
+            let is_sign = |sign: u8| sign.is_ascii_graphic() && !b"/?#@*${<".contains(&sign);
             !host.is_empty() && host.bytes().all(is_sign)
         });
-        let refused = || format!("`{text}`: an origin is SCHEME://HOST or SCHEME://HOST:PORT");
+        let refused = || expected(WHAT, text);
         is_origin.then(|| text.to_owned()).ok_or_else(refused)
     };
-    text.split(',').map(|one| origin(one.trim())).collect()
+    if list(text).next().is_none() {
+        return Err(expected(WHAT, text));
+    }
+    list(text).map(origin).collect()
+}
+
+/// The text of rules; empty for the word that stands for no rules.
+fn rules<'a>(word: &str, form: &str, text: &'a str) -> Result<&'a str, String> {
+    if clean(text).is_empty() {
+        return Err(expected(form, text));
+    }
+    let given = unless(word, text, |_| Ok(clean(text)))?;
+    Ok(given.unwrap_or_default())
 }
 
 /// In the order of the help.
@@ -31,17 +52,20 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "127.0.0.1:1883",
         value: "HOST:PORT|off",
-        help: "Where MQTT clients connect",
-        apply: |config, text| set(&mut config.mqtt_listen, unless("off", text, host_port)),
+        help: "Address of the MQTT listener; 0.0.0.0:1883 accepts other machines",
+        apply: |config, text| {
+            let parsed = unless("off", text, |text| listen_address(text, MQTT));
+            set(&mut config.mqtt_listen, parsed)
+        },
     },
     Key {
         name: "mqtt.websocket.listen",
         flag: None,
         default: "off",
         value: "HOST:PORT|off",
-        help: "Where MQTT clients connect over WebSocket, as browsers do",
+        help: "Address of the listener for MQTT over WebSocket, as browsers use it",
         apply: |config, text| {
-            let parsed = unless("off", text, host_port);
+            let parsed = unless("off", text, |text| listen_address(text, WEBSOCKET));
             set(&mut config.mqtt_websocket_listen, parsed)
         },
     },
@@ -50,8 +74,9 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "any",
         value: "ORIGINS|any",
-        help: "Whose pages may connect over WebSocket, as https://plant.example, separated by commas; \
-               clients that are no browser may always",
+        help: "Origins of the web pages that may connect over WebSocket, such as \
+               https://plant.example, separated by commas; clients that are not browsers are \
+               always allowed",
         apply: |config, text| {
             let parsed = unless("any", text, origins);
             set(&mut config.mqtt_websocket_origins, parsed)
@@ -62,13 +87,10 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "off",
         value: "FILE|off",
-        help: "Users who may connect over MQTT, with hashes of their passwords; `sluice mqtt password` \
-               and mosquitto_passwd write such files",
+        help: "File with MQTT users and their password hashes, as written by `sluice mqtt \
+               password` or mosquitto_passwd",
         apply: |config, text| {
-            if text.is_empty() {
-                return Err("a file is expected".to_owned());
-            }
-            let parsed = unless("off", text, |text| Ok(PathBuf::from(text)));
+            let parsed = unless("off", text, path);
             set(&mut config.mqtt_password_file, parsed)
         },
     },
@@ -92,10 +114,7 @@ pub(super) static KEYS: &[Key] = &[
         help: "Which MQTT topic goes to which Kafka topic: `FILTER -> TOPIC key=TEMPLATE`, one rule per \
                line; auto sends everything to the topic mqtt",
         apply: |config, text| {
-            if text.is_empty() {
-                return Err("a rule `FILTER -> TOPIC` is expected".to_owned());
-            }
-            let rules = if text == "auto" { "" } else { text };
+            let rules = rules("auto", "a rule `FILTER -> TOPIC`", text)?;
             config.mqtt_rules = Mapping::parse(rules).map_err(|error| error.to_string())?;
             Ok(())
         },
@@ -108,10 +127,7 @@ pub(super) static KEYS: &[Key] = &[
         help: "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC qos=1`, one rule per \
                line; the MQTT topic may hold {topic} and {key}",
         apply: |config, text| {
-            if text.is_empty() {
-                return Err("a rule `KAFKA-TOPIC -> MQTT-TOPIC` is expected".to_owned());
-            }
-            let rules = if text == "off" { "" } else { text };
+            let rules = rules("off", "a rule `KAFKA-TOPIC -> MQTT-TOPIC`", text)?;
             let parsed = Outgoing::parse(rules).map_err(|error| error.to_string());
             set(&mut config.mqtt_publish_rules, parsed)
         },
@@ -121,7 +137,8 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "1000",
         value: "N",
-        help: "Rules make no further topic when there are so many; messages go to the topic mqtt then",
+        help: "Number of topics from which rules create no more; their messages then go to the \
+               topic mqtt",
         apply: |config, text| set(&mut config.mqtt_topics_max, number(text, 0, 1_000_000)),
     },
     Key {

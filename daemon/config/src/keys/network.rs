@@ -3,7 +3,8 @@
 use kafka_lite::limits::{FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST, FRAME_BYTES_MAX_DEFAULT};
 
 use super::Key;
-use super::values::{host_port, number, reachable, set, size, unless};
+use super::values::{milliseconds, number, reachable, set, size, unless};
+use crate::value::{ADMIN, KAFKA, listen_address};
 
 /// In the order of the help.
 pub(super) static KEYS: &[Key] = &[
@@ -12,31 +13,40 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "127.0.0.1:9092",
         value: "HOST:PORT",
-        help: "Where Kafka clients connect",
-        apply: |config, text| set(&mut config.kafka_listen, host_port(text)),
+        help: "Address of the Kafka listener; 0.0.0.0:9092 accepts other machines",
+        apply: |config, text| set(&mut config.kafka_listen, listen_address(text, KAFKA)),
     },
     Key {
         name: "kafka.advertise",
         flag: Some("advertise"),
         default: "auto",
         value: "HOST:PORT",
-        help: "The address that Kafka clients are told to use; auto is kafka.listen",
-        apply: |config, text| set(&mut config.kafka_advertise, unless("auto", text, reachable)),
+        help: "Address that Kafka clients are sent to after their first request; auto is \
+               kafka.listen, with this machine's host name in place of 0.0.0.0",
+        apply: |config, text| {
+            let port = config.kafka_listen.port;
+            let parsed = unless("auto", text, |text| reachable(text, port));
+            set(&mut config.kafka_advertise, parsed)
+        },
     },
     Key {
         name: "admin.listen",
         flag: None,
         default: "127.0.0.1:9644",
         value: "HOST:PORT|off",
-        help: "Where /healthz, /readyz, /metrics, /mirrors and /mqtt are served",
-        apply: |config, text| set(&mut config.admin_listen, unless("off", text, host_port)),
+        help: "Address of the admin HTTP listener: /healthz, /readyz, /metrics, /mirrors and \
+               /mqtt",
+        apply: |config, text| {
+            let parsed = unless("off", text, |text| listen_address(text, ADMIN));
+            set(&mut config.admin_listen, parsed)
+        },
     },
     Key {
         name: "socket.request.max.bytes",
         flag: None,
         default: "8388608",
         value: "SIZE",
-        help: "Largest request; a larger one closes the connection",
+        help: "Maximum size of a request; a larger one closes the connection",
         apply: |config, text| {
             let least = u64::try_from(FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST).unwrap_or(0);
             let parsed = size(text, least, 1 << 30);
@@ -51,7 +61,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "auto",
         value: "N",
-        help: "Connections open at once; auto is what the memory has room for",
+        help: "Maximum number of Kafka connections; auto follows from the memory limit",
         apply: |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.max_connections, parsed)
@@ -62,11 +72,12 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "0",
         value: "N",
-        help: "Connections open at once from one address; 0 is no limit",
+        help: "Maximum number of connections from one IP address; 0 is no limit",
         apply: |config, text| {
+            let parsed = unless("off", text, |text| number(text, 0, 1_000_000));
             set(
                 &mut config.max_connections_per_ip,
-                number(text, 0, 1_000_000),
+                parsed.map(Option::unwrap_or_default),
             )
         },
     },
@@ -74,11 +85,16 @@ pub(super) static KEYS: &[Key] = &[
         name: "connections.max.idle.ms",
         flag: None,
         default: "600000",
-        value: "MS",
-        help: "A connection that is silent for longer is closed within 15 s; 0 is never",
+        value: "DURATION",
+        help: "Idle timeout of a connection, checked every 15 s; 0 is never",
         apply: |config, text| {
-            let parsed = number(text, 0, u64::from(u32::MAX));
-            set(&mut config.connections_max_idle_ms, parsed)
+            let parsed = unless("off", text, |text| {
+                milliseconds(text, 0, u64::from(u32::MAX))
+            });
+            set(
+                &mut config.connections_max_idle_ms,
+                parsed.map(Option::unwrap_or_default),
+            )
         },
     },
 ];

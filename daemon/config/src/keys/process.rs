@@ -6,6 +6,7 @@ use super::Key;
 use super::values::{boolean, number, set, size, unless};
 use crate::LogFormat;
 use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, SHARDS_MAX};
+use crate::value::{expected, list, one_of};
 
 /// In the order of the help.
 pub(super) static KEYS: &[Key] = &[
@@ -14,7 +15,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "1",
         value: "N",
-        help: "Number of this broker in its cluster",
+        help: "ID of this broker in its cluster",
         apply: |config, text| set(&mut config.node_id, number(text, 0, 0x7fff_ffff)),
     },
     Key {
@@ -36,7 +37,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "auto",
         value: "N",
-        help: "Threads that share the work; auto is one per processor, but one on SD cards, on eMMC and \
+        help: "Number of worker threads; auto is one per CPU, but one on SD cards, on eMMC and \
                with less than 512 MiB of memory",
         apply: |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, SHARDS_MAX));
@@ -48,7 +49,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "true",
         value: "true|false",
-        help: "Keep each shard on one processor when there are several shards",
+        help: "Pin each shard to one CPU when there are several shards",
         apply: |config, text| set(&mut config.threads_pin, boolean(text)),
     },
     Key {
@@ -65,40 +66,43 @@ pub(super) static KEYS: &[Key] = &[
         default: "info",
         value: "LEVEL",
         help: "error, warn, info, debug or trace, or a filter such as info,daemon::connection=debug",
-        apply: |config, text| {
-            check_log_filter(text)?;
-            text.clone_into(&mut config.log_level);
-            Ok(())
-        },
+        apply: |config, text| set(&mut config.log_level, log_filter(text)),
     },
     Key {
         name: "log.format",
         flag: None,
         default: "text",
         value: "text|json",
-        help: "How log lines on standard error look",
+        help: "Format of the log on standard error",
         apply: |config, text| {
-            config.log_format = match text {
-                "text" => LogFormat::Text,
-                "json" => LogFormat::Json,
-                _ => return Err(format!("text or json is expected, not `{text}`")),
-            };
-            Ok(())
+            let formats = [("text", LogFormat::Text), ("json", LogFormat::Json)];
+            set(&mut config.log_format, one_of(text, &formats))
         },
     },
 ];
 
 /// A word without `=` would be taken for the name of a module and silence all others.
-fn check_log_filter(text: &str) -> Result<(), String> {
-    const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-    for directive in text.split(',') {
-        let level = directive.rsplit('=').next().unwrap_or(directive);
-        if !LEVELS.iter().any(|known| level.eq_ignore_ascii_case(known)) {
-            return Err(format!(
-                "error, warn, info, debug or trace is expected, not `{level}`"
-            ));
-        }
+fn log_filter(text: &str) -> Result<String, String> {
+    const WHAT: &str = "error, warn, info, debug or trace";
+    let mut directives = Vec::new();
+    for directive in list(text) {
+        let (module, word) = directive.rsplit_once('=').unwrap_or(("", directive));
+        let word = word.trim().to_ascii_lowercase();
+        let level = match word.as_str() {
+            "off" | "error" | "warn" | "info" | "debug" | "trace" => word.as_str(),
+            "warning" => "warn",
+            "err" => "error",
+            _ => return Err(expected(WHAT, &word)),
+        };
+        directives.push(match module.trim() {
+            "" => level.to_owned(),
+            module => format!("{module}={level}"),
+        });
     }
-    let filter: Result<EnvFilter, _> = text.parse();
-    filter.map(|_| ()).map_err(|error| error.to_string())
+    if directives.is_empty() {
+        return Err(expected(WHAT, text));
+    }
+    let filter = directives.join(",");
+    let parsed: Result<EnvFilter, _> = filter.parse();
+    parsed.map(|_| filter).map_err(|error| error.to_string())
 }

@@ -1,10 +1,10 @@
 //! Keys of what is stored: where, how and how much.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Key;
-use super::values::{boolean, number, set, size, unless};
+use super::values::{boolean, milliseconds, set, size, unless};
+use crate::value::path;
 
 /// More than any disk has, and little enough to be added to.
 const DISK_BYTES_MAX: u64 = 1 << 60;
@@ -21,32 +21,27 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "./sluice-data",
         value: "DIR",
-        help: "Where the broker keeps everything",
-        apply: |config, text| {
-            if text.is_empty() {
-                return Err("a directory is expected".to_owned());
-            }
-            config.data_dir = PathBuf::from(text);
-            Ok(())
-        },
+        help: "Directory for all data of the broker",
+        apply: |config, text| set(&mut config.data_dir, path(text)),
     },
     Key {
         name: "storage.direct.io",
         flag: None,
         default: "true",
         value: "true|false",
-        help: "Bypass the page cache where the file system can; otherwise every write is flushed by fdatasync",
+        help: "Bypass the page cache (O_DIRECT) if the file system supports it; otherwise every \
+               write is flushed with fdatasync",
         apply: |config, text| set(&mut config.storage_direct_io, boolean(text)),
     },
     Key {
         name: "storage.commit.interval.ms",
         flag: None,
         default: "auto",
-        value: "MS",
-        help: "Least time between two flushes of the journal, 0 to 1000: longer wears flash less and \
-               answers later; auto is 5 on SD cards and eMMC, else 0",
+        value: "DURATION",
+        help: "Minimum interval between journal flushes, 0 to 1000 ms: a longer one reduces \
+               flash wear and adds latency; auto is 5 ms on SD cards and eMMC, else 0",
         apply: |config, text| {
-            let parsed = unless("auto", text, |text| number(text, 0, 1000));
+            let parsed = unless("auto", text, |text| milliseconds(text, 0, 1000));
             let interval = parsed.map(|ms| ms.map(Duration::from_millis));
             set(&mut config.storage_commit_interval, interval)
         },
@@ -56,8 +51,8 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "off",
         value: "SIZE|off",
-        help: "Bytes that records may take on the disk; beyond it the oldest are removed, whatever the \
-               topics say",
+        help: "Disk limit for all records; above it the oldest are deleted, whatever the \
+               retention of their topics",
         apply: |config, text| {
             let parsed = unless("off", text, |text| disk_size(text, 1 << 20));
             set(&mut config.storage_bytes_max, parsed)
@@ -68,7 +63,8 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "auto",
         value: "SIZE",
-        help: "Bytes of the disk that records leave free; auto is 2 %, at least 64 MiB, at most a quarter",
+        help: "Disk space to keep free; auto is 2 %, at least 64 MiB, at most a quarter of the \
+               disk",
         apply: |config, text| {
             let parsed = unless("auto", text, |text| disk_size(text, 0));
             set(&mut config.storage_reserve_bytes, parsed)
@@ -78,10 +74,10 @@ pub(super) static KEYS: &[Key] = &[
         name: "storage.scrub.interval.ms",
         flag: None,
         default: "604800000",
-        value: "MS|off",
-        help: "Time in which everything stored is read once to find damage",
+        value: "DURATION|off",
+        help: "Interval in which all stored data is read once to detect corruption",
         apply: |config, text| {
-            let parsed = unless("off", text, |text| number(text, 1000, u64::MAX));
+            let parsed = unless("off", text, |text| milliseconds(text, 1000, u64::MAX));
             let interval = parsed.map(|ms| ms.map(Duration::from_millis));
             set(&mut config.storage_scrub_interval, interval)
         },
@@ -91,7 +87,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "false",
         value: "true|false",
-        help: "For benchmarks only: acknowledge records and keep nothing",
+        help: "For benchmarks only: acknowledge records and discard them",
         apply: |config, text| set(&mut config.storage_discard, boolean(text)),
     },
 ];

@@ -6,6 +6,9 @@
 
 use std::io::{self, Write};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use config::value::is_word;
 use kafka_lite::record_batch::Record;
 
 use super::json::{write_bytes, write_text};
@@ -55,8 +58,15 @@ pub(super) enum Encoding {
 impl RecordFormat {
     /// Reads a format.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        if text == "json" {
+        if escape::is_json(text) {
             return Ok(Self::Json);
+        }
+        // These would be printed as they are, once for each record.
+        let names = [
+            "text", "raw", "plain", "value", "string", "csv", "tsv", "yaml",
+        ];
+        if names.iter().any(|name| is_word(text, name)) {
+            return Err("expected json or a pattern; -f '%v\\n' prints the values".to_owned());
         }
         let parts = escape::parse(text)?.into_iter().map(part_of);
         Ok(Self::Parts(parts.collect::<Result<_, _>>()?))
@@ -195,25 +205,7 @@ fn write_json(from: &Delivery<'_>, out: &mut impl Write) -> io::Result<()> {
 
 /// RFC 4648 §4 with padding.
 pub(super) fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let sign = |bits: u32| {
-        let place = usize::try_from(bits & 0x3f).unwrap_or(0);
-        ALPHABET.get(place).map_or('=', |byte| char::from(*byte))
-    };
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let byte = |place: usize| chunk.get(place).copied().map_or(0, u32::from);
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        text.push(sign(bits >> 18));
-        text.push(sign(bits >> 12));
-        text.push(if chunk.len() > 1 {
-            sign(bits >> 6)
-        } else {
-            '='
-        });
-        text.push(if chunk.len() > 2 { sign(bits) } else { '=' });
-    }
-    text
+    BASE64.encode(bytes)
 }
 
 #[cfg(test)]

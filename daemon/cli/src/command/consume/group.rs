@@ -26,7 +26,7 @@ pub(super) struct GroupReader<'a> {
     member: Member,
     /// As the coordinator saw it last.
     standing: Standing,
-    /// Where reading goes on behind what was printed, or begins; not committed yet.
+    /// Where reading goes on after what was printed, or begins; not committed yet.
     printed: BTreeMap<TopicPartition, i64>,
     /// Records that are not written whole, by where they end in the text: what to commit then.
     unwritten: BTreeMap<usize, (TopicPartition, i64)>,
@@ -183,14 +183,14 @@ impl<'a> GroupReader<'a> {
         match self.member.commit(cluster, &self.printed)? {
             Standing::Member => Ok(()),
             Standing::Rebalancing | Standing::Lost => Err(ClientError::Other(format!(
-                "group {} has changed before the last commit: it will read some records again",
+                "group {} rebalanced before the last commit: some records will be read again",
                 self.group
             ))),
         }
     }
 
     /// Positions of our partitions: what the group committed, else where the arguments say. That
-    /// is committed too: at the next start the end, for one, is behind what has come meanwhile.
+    /// is committed too: at the next start the end, for one, is after what has come meanwhile.
     fn assign(
         &mut self,
         cluster: &mut Cluster,

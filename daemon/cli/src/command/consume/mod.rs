@@ -21,7 +21,7 @@ use self::format::RecordFormat;
 use self::group::GroupReader;
 use self::range::{OffsetRange, StartAt};
 use self::writer::Writer;
-use super::client::{BrokerOptions, CommandError, no_partition};
+use super::client::{BrokerOptions, CommandError, no_partition, partition_number, topic_name};
 use super::complain;
 use super::interrupt::Interrupt;
 use super::progress::Progress;
@@ -33,15 +33,15 @@ use crate::client::offsets::TopicPartition;
 
 const HELP: &str = "\
 Offsets (-o START[:STOP]):
-  start, end       the first record that is there; only what comes from now on
+  start, end       the oldest record (also earliest); only new records (also latest)
   N                the record with offset N
-  +N, -N           N records after the first; the last N records of each partition
-  @TIME            the first record of that time or later: ms since 1970, 2026-11-23,
-                   2026-11-23T10:00:00Z, or before now: @-1h30m
-  :end :N :@TIME   stop before the present end, an offset, a time
+  +N, -N           N records after the oldest; the last N records of each partition
+  @TIME            the first record at or after a time: seconds, ms, µs or ns since 1970,
+                   2026-11-23 (UTC), 2026-11-23T10:00:00Z, or before now: @-1h30m
+  :end :N :@TIME   stop before the current end, an offset, a time
 
 Formats (-f):
-  json             one object per line; bytes that are not UTF-8 stand in key_base64, value_base64
+  json             one object per line; bytes that are not UTF-8 are in key_base64, value_base64
   %t %p %o         topic, partition, offset
   %k %v %h         key, value (also %s), headers as name=value,name=value
   %K %V %H         length of key, length of value (also %S), number of headers
@@ -57,18 +57,18 @@ Examples:
   sluice consume orders -o @-1h -n 1 -p 0
   sluice consume orders -g billing
 
-With -g, reading goes on where the group has committed; -o says where it starts without a commit.
+With -g, reading resumes at the group's committed offsets; -o applies to partitions without one.
 Take a few records with -n: what a reader such as `head` leaves in the pipe is not committed.
-Without -e or a STOP, reading goes on until Ctrl-C.";
+Without -e or a STOP, reading continues until Ctrl-C.";
 
 /// Arguments of `sluice consume`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ConsumeArguments {
     /// Topics to read
-    #[arg(required = true, value_name = "TOPIC")]
+    #[arg(required = true, value_name = "TOPIC", value_delimiter = ',', value_parser = topic_name)]
     topics: Vec<String>,
-    /// How to print a record, see below
+    /// Output format of a record, see below
     #[arg(short, long, default_value = "json", value_parser = RecordFormat::parse)]
     format: RecordFormat,
     /// Where to start and to stop, see below
@@ -81,8 +81,18 @@ pub struct ConsumeArguments {
         value_parser = OffsetRange::parse
     )]
     offset: OffsetRange,
-    /// Stop after so many records
-    #[arg(short, long, value_name = "COUNT", allow_negative_numbers = true)]
+    /// Kafka's flag for what is the default here
+    #[arg(long = "from-beginning", hide = true, conflicts_with = "offset")]
+    _from_beginning: bool,
+    /// Exit after this many records
+    #[arg(
+        short,
+        long,
+        alias = "max-messages",
+        value_name = "COUNT",
+        allow_negative_numbers = true,
+        value_parser = |text: &str| config::value::number(text, 0, u64::MAX)
+    )]
     num: Option<u64>,
     /// Only these partitions, comma separated
     #[arg(
@@ -91,10 +101,11 @@ pub struct ConsumeArguments {
         value_name = "PARTITION",
         value_delimiter = ',',
         allow_negative_numbers = true,
-        value_parser = clap::value_parser!(i32).range(0..)
+        alias = "partition",
+        value_parser = partition_number
     )]
     partitions: Vec<i32>,
-    /// Stop where nothing more is there
+    /// Exit at the end of all partitions
     #[arg(short, long)]
     exit: bool,
     /// Share the partitions with other consumers of this group, and commit what was printed
@@ -119,7 +130,7 @@ impl ConsumeArguments {
             return member.run(&mut cluster, &mut fetcher, &mut printer);
         }
         let positions = self.offset.positions(&mut cluster, &partitions)?;
-        tell_if_behind_the_end(&positions);
+        report_if_above_the_end(&positions);
         fetcher.assign(positions);
         let mut counted_at = Instant::now();
         while !fetcher.is_done() && !interrupt.is_raised() {
@@ -177,12 +188,12 @@ impl ConsumeArguments {
 }
 
 /// Says why nothing comes, when every partition ends before the first offset that is wanted.
-fn tell_if_behind_the_end(positions: &BTreeMap<TopicPartition, Position>) {
-    let is_behind = |position: &Position| position.first_wanted > position.next;
+fn report_if_above_the_end(positions: &BTreeMap<TopicPartition, Position>) {
+    let is_above = |position: &Position| position.first_wanted > position.next;
     let Some((partition, position)) = positions.first_key_value() else {
         return;
     };
-    if positions.values().all(is_behind) {
+    if positions.values().all(is_above) {
         complain(format_args!(
             "{partition}: ends at offset {}, there is nothing from offset {} on yet",
             position.next, position.first_wanted
@@ -297,7 +308,7 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    /// Takes back so many records, those that stand behind this place in the text.
+    /// Takes back so many records, those that stand after this position in the text.
     fn take_back(&mut self, count: usize, text_bytes: usize) {
         self.writer.text().truncate(text_bytes);
         self.printed -= u64::try_from(count).unwrap_or(0);

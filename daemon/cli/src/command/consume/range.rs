@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use config::value::{LogEnd, clean, log_end, number};
+
 use crate::client::fetch::Position;
 use crate::client::offsets::{TopicPartition, Wanted, list_offsets, list_same};
 use crate::client::{ClientError, Cluster};
@@ -54,11 +56,25 @@ impl OffsetRange {
     }
 
     fn parse_at(text: &str, now: i64) -> Result<Self, String> {
-        let whole = parse_start(text, now);
-        if let Ok(start) = whole {
-            let stop = StopAt::Never;
+        let text = clean(text);
+        // kcat writes a start time as `s@` and a stop time as `e@`.
+        if let Some(time) = text.strip_prefix("e@") {
+            let (start, stop) = (StartAt::Start, StopAt::Time(parse_time(time, now)?));
             return Ok(Self { start, stop });
         }
+        let text = text
+            .strip_prefix('s')
+            .filter(|rest| rest.starts_with('@'))
+            .unwrap_or(text);
+        let mut cause = match parse_start(text, now) {
+            Ok(start) => {
+                return Ok(Self {
+                    start,
+                    stop: StopAt::Never,
+                });
+            }
+            Err(cause) => text.starts_with('@').then_some(cause),
+        };
         // A time has colons of its own, so every colon may be the one between.
         for (place, _) in text.match_indices(':') {
             let (Some(before), Some(after)) = (text.get(..place), text.get(place + 1..)) else {
@@ -69,14 +85,20 @@ impl OffsetRange {
             } else {
                 parse_start(before, now)
             };
-            if let (Ok(start), Ok(stop)) = (start, parse_stop(after, now)) {
-                return Self { start, stop }.in_order(text);
+            let is_boundary = after.starts_with('@') || log_end(after).is_some();
+            match (start, parse_stop(before, after, now)) {
+                (Ok(start), Ok(stop)) => return Self { start, stop }.in_order(text),
+                (Err(reason), _) if is_boundary && before.starts_with('@') => cause = Some(reason),
+                (Ok(_), Err(reason)) if after.starts_with('@') => cause = Some(reason),
+                _ => {}
             }
         }
-        Err(format!(
-            "`{text}` is not an offset: give start, end, N, +N, -N or @TIME, \
-             then if wanted :end, :N or :@TIME"
-        ))
+        Err(cause.unwrap_or_else(|| {
+            format!(
+                "`{text}` is not an offset: give start, end, N, +N, -N or @TIME, optionally \
+                 followed by :end, :N or :@TIME; for committed offsets use -g GROUP"
+            )
+        }))
     }
 
     /// Refuses what can hold no record, whatever is in the topic.
@@ -151,10 +173,10 @@ impl OffsetRange {
 }
 
 fn parse_start(text: &str, now: i64) -> Result<StartAt, String> {
-    match text {
-        "start" | "oldest" | "beginning" => return Ok(StartAt::Start),
-        "end" | "newest" => return Ok(StartAt::End),
-        _ => {}
+    match log_end(text) {
+        Some(LogEnd::Earliest) => return Ok(StartAt::Start),
+        Some(LogEnd::Latest) => return Ok(StartAt::End),
+        None => {}
     }
     if let Some(time) = text.strip_prefix('@') {
         parse_time(time, now).map(StartAt::Time)
@@ -167,20 +189,28 @@ fn parse_start(text: &str, now: i64) -> Result<StartAt, String> {
     }
 }
 
-fn parse_stop(text: &str, now: i64) -> Result<StopAt, String> {
-    if text == "end" {
+fn parse_stop(start: &str, text: &str, now: i64) -> Result<StopAt, String> {
+    if log_end(text) == Some(LogEnd::Latest) {
         return Ok(StopAt::End);
     }
-    match text.strip_prefix('@') {
+    // rpk writes `@T1:T2`. A date, or a number as long as the start time, is not an offset.
+    let is_time = start.strip_prefix('@').is_some_and(|start| {
+        let is_number = start.bytes().all(|byte| byte.is_ascii_digit());
+        text.len() >= 10 && (text.contains('-') || is_number && text.len() == start.len())
+    });
+    match text.strip_prefix('@').or_else(|| is_time.then_some(text)) {
         Some(time) => parse_time(time, now).map(StopAt::Time),
         None => parse_offset(text).map(StopAt::Offset),
     }
 }
 
 fn parse_offset(text: &str) -> Result<i64, String> {
-    // The standard library would take a sign as well.
-    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-    let offset = text.parse().ok().filter(|_| is_number);
+    // A sign has its own meaning here, and `1,2` may be meant as a list.
+    let is_number = text
+        .trim()
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'_');
+    let offset = number(text, 0, i64::MAX).ok().filter(|_| is_number);
     offset.ok_or_else(|| format!("`{text}` is not an offset"))
 }
 
@@ -195,6 +225,19 @@ mod tests {
         let rows = [
             ("start", StartAt::Start, StopAt::Never),
             ("end", StartAt::End, StopAt::Never),
+            ("EARLIEST:latest ", StartAt::Start, StopAt::End),
+            ("s@1795428000", StartAt::Time(NOW), StopAt::Never),
+            ("e@1795428000", StartAt::Start, StopAt::Time(NOW)),
+            (
+                "@1795428000:1795428001",
+                StartAt::Time(NOW),
+                StopAt::Time(NOW + 1_000),
+            ),
+            (
+                "@2026-11-23T12:00:00+02:00:30",
+                StartAt::Time(NOW),
+                StopAt::Offset(30),
+            ),
             ("0", StartAt::Offset(0), StopAt::Never),
             ("17", StartAt::Offset(17), StopAt::Never),
             ("+3", StartAt::AfterStart(3), StopAt::Never),
@@ -220,9 +263,17 @@ mod tests {
             assert_eq!(OffsetRange::parse_at(text, NOW), Ok(expected), "{text}");
         }
         for text in [
-            "", "x", "@", "@x", "+", "-", "++1", "1:", "1:x", "end:+1", "1:2:3", "5 ",
+            "", "x", "@", "@x", "+", "-", "++1", "1:", "1:x", "end:+1", "1:2:3", "5 5",
         ] {
             OffsetRange::parse_at(text, NOW).unwrap_err();
+        }
+        for text in [
+            "@2026-11-23T10:00",
+            "@2026-11-23T10:00:end",
+            "0:@2026-11-23 10:00",
+        ] {
+            let error = OffsetRange::parse_at(text, NOW).unwrap_err();
+            assert!(error.contains("time zone"), "{text}: {error}");
         }
     }
 

@@ -46,7 +46,7 @@ impl Consumer {
     /// Why it has ended, if it has.
     pub(super) fn failure(&mut self) -> Option<ClientError> {
         let ended = self.thread.take_if(|thread| thread.is_finished())?;
-        let died = || ClientError::Other("the consumer at the centre has died".to_owned());
+        let died = || ClientError::Other("the consumer thread failed".to_owned());
         Some(match ended.join() {
             Ok(Err(error)) => error,
             Ok(Ok(())) | Err(_) => died(),

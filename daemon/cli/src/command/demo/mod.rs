@@ -23,6 +23,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use config::value::{TimeUnit, duration, number};
 use serde_json::Value;
 
 use self::broker::Broker;
@@ -62,16 +63,17 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DemoArguments {
-    /// End by itself: the sensors stop after so many seconds, the link is cut in the middle third,
-    /// and everything must arrive [default: until Ctrl-C, cut every other 10 seconds]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(3..=86_400))]
+    /// Stop the sensors after this time, cut the link in the middle third, and check that every
+    /// record arrives [default: until Ctrl-C, cut every other 10 seconds]
+    #[arg(long, value_name = "N",
+          value_parser = |text: &str| duration(text, TimeUnit::Seconds, 3, 86_400))]
     seconds: Option<u64>,
     /// Records per second of all sensors
     #[arg(long, value_name = "N", default_value_t = 200,
-          value_parser = clap::value_parser!(u32).range(1..=20_000))]
+          value_parser = |text: &str| number(text, 1_u32, 20_000))]
     rate: u32,
-    /// How to print
-    #[arg(long, value_enum, default_value_t = Format::Text)]
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
 }
 
@@ -220,7 +222,7 @@ impl Stage {
         let brokers = [("gateway", &mut self.gateway), ("centre", &mut self.centre)];
         for (name, broker) in brokers {
             if let Some(fault) = broker.fault() {
-                let line = format!("the {name} has ended: {fault}");
+                let line = format!("the {name} exited: {fault}");
                 return Err(ClientError::Other(line).into());
             }
         }

@@ -58,7 +58,7 @@ impl Sensors {
         let Some(thread) = self.thread.take() else {
             return Ok(());
         };
-        let died = || ClientError::Other("the sensors have died".to_owned());
+        let died = || ClientError::Other("the sensor thread failed".to_owned());
         thread.join().map_err(|_panic| died())?
     }
 

@@ -4,6 +4,7 @@ mod delete;
 mod describe;
 mod list;
 mod lookup;
+mod offsets_file;
 mod seek;
 
 use clap::Subcommand;
@@ -18,6 +19,7 @@ use super::client::CommandError;
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// List consumer groups
+    #[command(alias = "ls")]
     List(ListArguments),
     /// Show members, committed offsets and lag of groups
     Describe(DescribeArguments),

@@ -4,23 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use config::value::{LogEnd, clean, log_end};
 use serde_json::json;
 
 use super::lookup::Group;
+use super::offsets_file;
 use crate::client::committed::{Committer, commit_offsets, committed_offsets};
 use crate::client::offsets::{TopicPartition, Wanted, list_same};
 use crate::client::{ClientError, Cluster};
-use crate::command::client::{CommandError, TableOptions};
-use crate::command::complain;
+use crate::command::client::{CommandError, TableOptions, topic_name};
 use crate::command::output::Table;
 use crate::command::time::{now_ms, parse_time};
+use crate::command::{complain, path_parser};
 
 /// State in which offsets may be moved from outside.
 const STATE_EMPTY: &str = "Empty";
 
 const EXAMPLES: &str = "\
-A group that does not exist is made by its first offsets; it needs --topics or --to-file.
-The file of --to-file has one line per partition: TOPIC PARTITION OFFSET.
+A group that does not exist is created by its first offsets; it needs --topics or --to-file.
+The file of --to-file has one line per partition: TOPIC PARTITION OFFSET, with spaces or commas.
 
 Examples:
   sluice group seek billing --to start
@@ -36,14 +38,21 @@ pub struct SeekArguments {
     /// Name of the group; it must have no members
     #[arg(value_name = "GROUP")]
     name: String,
-    /// start, end, or @TIME: ms since 1970, 2026-11-23T10:00:00Z, or before now, as @-1h
+    /// start (earliest), end (latest), or @TIME: seconds or ms since 1970, 2026-11-23T10:00:00Z,
+    /// or before now, as in @-1h
     #[arg(long, value_name = "WHERE", value_parser = parse_target)]
     to: Option<Target>,
     /// Read the offsets from a file
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, alias = "from-file", value_name = "FILE", value_parser = path_parser())]
     to_file: Option<PathBuf>,
     /// Only these topics, all their partitions [default: what the group has committed]
-    #[arg(long, value_name = "TOPIC", value_delimiter = ',')]
+    #[arg(
+        long,
+        alias = "topic",
+        value_name = "TOPIC",
+        value_delimiter = ',',
+        value_parser = topic_name
+    )]
     topics: Vec<String>,
     #[command(flatten)]
     options: TableOptions,
@@ -128,9 +137,17 @@ impl SeekArguments {
 
     fn read_file(&self, file: &Path) -> Result<BTreeMap<TopicPartition, i64>, CommandError> {
         let named = |reason: String| CommandError::Usage(format!("{}: {reason}", file.display()));
-        let text = std::fs::read_to_string(file).map_err(|error| named(error.to_string()))?;
-        let mut offsets = parse_offsets(&text).map_err(named)?;
+        let mut offsets = offsets_file::read(file).map_err(named)?;
         offsets.retain(|one, _| self.topics.is_empty() || self.topics.contains(&one.topic));
+        if offsets.is_empty() {
+            let which = if self.topics.is_empty() {
+                ""
+            } else {
+                " for these topics"
+            };
+            let line = format!("{}: the file has no offsets{which}", file.display());
+            return Err(ClientError::Other(line).into());
+        }
         Ok(offsets)
     }
 }
@@ -167,7 +184,7 @@ fn keep_inside(
         let kept = (*offset).min(*end).max(*start);
         if kept != *offset {
             complain(format_args!(
-                "{one}: offset {offset} is not there, {kept} is taken"
+                "{one}: offset {offset} is out of range; using {kept}"
             ));
             *offset = kept;
         }
@@ -176,70 +193,37 @@ fn keep_inside(
 }
 
 fn parse_target(text: &str) -> Result<Target, String> {
-    match text {
-        "start" => Ok(Target(Wanted::Start)),
-        "end" => Ok(Target(Wanted::End)),
-        _ => {
-            let time = text
-                .strip_prefix('@')
-                .ok_or("expected start, end or @TIME")?;
-            parse_time(time, now_ms()).map(|time| Target(Wanted::Time(time)))
+    let text = clean(text);
+    // rpk takes a time without `@`; a short number is more likely meant as an offset.
+    let is_time = text.len() >= 10 && text.starts_with(|sign: char| sign.is_ascii_digit());
+    let is_time = is_time && (text.len() >= 13 || text.contains('-'));
+    let wanted = match (log_end(text), text.strip_prefix('@')) {
+        (Some(LogEnd::Earliest), _) => Wanted::Start,
+        (Some(LogEnd::Latest), _) => Wanted::End,
+        (None, Some(time)) => Wanted::Time(parse_time(time, now_ms())?),
+        (None, None) if is_time => Wanted::Time(parse_time(text, now_ms())?),
+        (None, None) => {
+            return Err("expected start, end or @TIME; offsets go with --to-file".into());
         }
-    }
-}
-
-/// Reads `TOPIC PARTITION OFFSET` lines; empty lines do not count.
-fn parse_offsets(text: &str) -> Result<BTreeMap<TopicPartition, i64>, String> {
-    let mut offsets = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let row = match words.as_slice() {
-            [] => continue,
-            [topic, partition, offset] => partition
-                .parse()
-                .ok()
-                .zip(offset.parse().ok())
-                .filter(|(partition, offset): &(i32, i64)| *partition >= 0 && *offset >= 0)
-                .map(|(partition, offset)| (TopicPartition::new(topic, partition), offset)),
-            _ => None,
-        };
-        let (one, offset) =
-            row.ok_or_else(|| format!("line {number} is not TOPIC PARTITION OFFSET"))?;
-        offsets.insert(one, offset);
-    }
-    Ok(offsets)
+    };
+    Ok(Target(wanted))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Target, TopicPartition, Wanted, parse_offsets, parse_target};
-
-    #[test]
-    fn a_file_of_offsets() {
-        let offsets = parse_offsets("orders 0 17\n\norders\t1  0\n").unwrap();
-        let expected = [
-            (TopicPartition::new("orders", 0), 17),
-            (TopicPartition::new("orders", 1), 0),
-        ];
-        assert!(offsets.into_iter().eq(expected));
-        for text in [
-            "orders 0",
-            "orders x 1",
-            "orders 0 -1",
-            "orders -1 0",
-            "a 0 1 2",
-        ] {
-            let error = parse_offsets(&format!("a 0 1\n{text}")).unwrap_err();
-            assert!(error.contains("line 2"), "{error}");
-        }
-    }
+    use super::{Target, Wanted, parse_target};
 
     #[test]
     fn targets() {
         assert_eq!(parse_target("start"), Ok(Target(Wanted::Start)));
         assert_eq!(parse_target("end"), Ok(Target(Wanted::End)));
         assert_eq!(parse_target("@5"), Ok(Target(Wanted::Time(5))));
-        for text in ["", "5", "@", "begin"] {
+        assert_eq!(parse_target("Latest"), Ok(Target(Wanted::End)));
+        assert_eq!(
+            parse_target("1970-01-02"),
+            Ok(Target(Wanted::Time(86_400_000)))
+        );
+        for text in ["", "5", "1795428000", "@", "begin"] {
             parse_target(text).unwrap_err();
         }
     }

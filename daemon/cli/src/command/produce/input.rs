@@ -7,12 +7,17 @@
 
 use std::io::{self, BufRead};
 
+use config::value::format_size;
+
+use super::json;
 use crate::client::limits::INPUT_RECORD_BYTES_MAX;
 use crate::command::escape::{self, Piece};
 
 /// A format of input records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InputFormat {
+    /// Each record is a JSON object; there are no fields then.
+    is_json: bool,
     /// Text before the first field.
     prefix: Vec<u8>,
     /// Fields, each with the text after it; the last text ends the record.
@@ -27,22 +32,28 @@ enum Field {
     Partition,
 }
 
-/// Name and value of a header.
-type Header = (Vec<u8>, Vec<u8>);
+/// Name and value of a header; the value may be null.
+pub(super) type Header = (Vec<u8>, Option<Vec<u8>>);
 
 /// A record as it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct InputRecord {
     pub(super) key: Option<Vec<u8>>,
+    /// `None` is a tombstone.
     pub(super) value: Option<Vec<u8>>,
     pub(super) headers: Vec<Header>,
     pub(super) partition: Option<i32>,
+    /// In ms since 1970; `None` is the time of sending.
+    pub(super) timestamp: Option<i64>,
 }
 
 impl InputRecord {
     /// Bytes of key, value and headers.
     pub(super) fn size_bytes(&self) -> usize {
-        let headers = self.headers.iter().flat_map(|(name, value)| [name, value]);
+        let headers = self
+            .headers
+            .iter()
+            .flat_map(|(name, value)| value.iter().chain([name]));
         let parts = self.key.iter().chain(&self.value).chain(headers);
         parts.map(Vec::len).sum()
     }
@@ -55,15 +66,23 @@ pub(super) struct InputReader<'f, R> {
     source: R,
     number: u64,
     buffer: Vec<u8>,
+    /// Whether a carriage return at the end of a line of text is dropped.
+    drops_carriage_returns: bool,
+    /// What the user should know about the input; each text comes once.
+    pub(super) notices: Vec<&'static str>,
 }
 
 impl InputFormat {
     /// Reads a format.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut format = Self {
+            is_json: escape::is_json(text),
             prefix: Vec::new(),
             fields: Vec::new(),
         };
+        if format.is_json {
+            return Ok(format);
+        }
         for piece in escape::parse(text)? {
             match piece {
                 Piece::Literal(bytes) => match format.fields.last_mut() {
@@ -86,7 +105,9 @@ impl InputFormat {
             }
         }
         if format.fields.is_empty() {
-            return Err(format!("`{text}` has no field; there are: %k %v %h %p"));
+            return Err(format!(
+                "`{text}` has no field; expected json, or a pattern with %k %v %h %p"
+            ));
         }
         if format.fields.iter().any(|(_, after)| after.is_empty()) {
             return Err(format!(
@@ -101,7 +122,10 @@ impl InputFormat {
         let mut rest = text
             .strip_prefix(self.prefix.as_slice())
             .ok_or_else(|| format!("it does not start with {}", quoted(&self.prefix)))?;
-        let mut record = InputRecord::default();
+        let mut record = InputRecord {
+            value: Some(Vec::new()),
+            ..InputRecord::default()
+        };
         let last = self.fields.len().saturating_sub(1);
         for (place, (field, after)) in self.fields.iter().enumerate() {
             let bytes = if place == last {
@@ -123,35 +147,107 @@ impl InputFormat {
         Ok(record)
     }
 
+    pub(super) const fn is_json(&self) -> bool {
+        self.is_json
+    }
+
+    /// Whether records are lines, so that the input is probably text.
+    pub(super) fn has_lines(&self) -> bool {
+        self.end().ends_with(b"\n")
+    }
+
     fn end(&self) -> &[u8] {
         self.fields.last().map_or(b"\n", |(_, after)| after)
     }
 }
 
 impl<'f, R: BufRead> InputReader<'f, R> {
-    pub(super) const fn new(format: &'f InputFormat, source: R) -> Self {
+    pub(super) fn new(format: &'f InputFormat, source: R, is_raw: bool) -> Self {
         Self {
             format,
             source,
             number: 0,
             buffer: Vec::new(),
+            drops_carriage_returns: !is_raw && !format.is_json && format.end() == b"\n",
+            notices: Vec::new(),
         }
     }
 
     /// The next record; `None` at the end of the input. What stands after the last end text is a
-    /// record too if it is not empty.
+    /// record too if it is not empty. A blank line that does not fit the format is skipped.
     pub(super) fn read(&mut self) -> Result<Option<InputRecord>, String> {
-        self.buffer.clear();
-        self.number += 1;
-        let failed = |number: u64, reason: &str| format!("input record {number}: {reason}");
-        let end = self.format.end();
-        let found = read_until(&mut self.source, end, &mut self.buffer)
-            .map_err(|error| failed(self.number, &error.to_string()))?;
-        if !found && self.buffer.is_empty() {
-            return Ok(None);
+        loop {
+            self.buffer.clear();
+            self.number += 1;
+            let number = self.number;
+            let failed = |reason: &str| format!("input record {number}: {reason}");
+            let found = read_until(&mut self.source, self.format.end(), &mut self.buffer)
+                .map_err(|error| failed(&error.to_string()))?;
+            if !found && self.buffer.is_empty() {
+                return Ok(None);
+            }
+            self.handle_carriage_returns(found);
+            let record = match self.format.is_json {
+                true => self.read_json(),
+                false => self.format.cut(&self.buffer),
+            };
+            if record.is_ok() || !self.buffer.trim_ascii().is_empty() {
+                return record.map(Some).map_err(|reason| failed(&reason));
+            }
         }
-        let cut = self.format.cut(&self.buffer);
-        cut.map(Some).map_err(|reason| failed(self.number, &reason))
+    }
+
+    /// The number of the line or record that was read last, from 1.
+    pub(super) const fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Drops the CR of CRLF, but not from binary data, where it is a byte like any other.
+    fn handle_carriage_returns(&mut self, has_line_feed: bool) {
+        let Some(line) = self.buffer.strip_suffix(b"\r") else {
+            return;
+        };
+        let is_text = line
+            .iter()
+            .all(|byte| *byte >= b' ' || b"\t\r\x1b".contains(byte));
+        if !self.drops_carriage_returns || !is_text {
+            return;
+        }
+        if !has_line_feed {
+            if line.contains(&b'\r') {
+                self.notify("lines end in CR only and are sent as one record; use -f '%v\\r'");
+            }
+        } else if std::str::from_utf8(line).is_ok() {
+            self.buffer.pop();
+            self.notify("lines end in CRLF; the CR is not sent (--raw keeps it)");
+        } else {
+            self.notify("a line that is not UTF-8 ends in CRLF; it is sent with its CR");
+        }
+    }
+
+    pub(super) fn notify(&mut self, notice: &'static str) {
+        if !self.notices.contains(&notice) {
+            self.notices.push(notice);
+        }
+    }
+
+    /// Parses the line in the buffer. An object that is pretty-printed, as by rpk and jq, continues
+    /// up to a line that begins with its closing bracket.
+    fn read_json(&mut self) -> Result<InputRecord, String> {
+        let mut parsed = serde_json::from_slice(&self.buffer);
+        if matches!(self.buffer.trim_ascii(), b"{" | b"[") {
+            loop {
+                self.buffer.push(b'\n');
+                let start = self.buffer.len();
+                let more = read_until(&mut self.source, b"\n", &mut self.buffer);
+                let more = more.map_err(|error| error.to_string())?;
+                if !more || matches!(self.buffer.get(start), Some(b'}' | b']')) {
+                    break;
+                }
+            }
+            parsed = serde_json::from_slice(&self.buffer);
+        }
+        json::record_of(&parsed.map_err(|error| format!("invalid JSON: {error}"))?)
     }
 }
 
@@ -161,7 +257,10 @@ fn read_until(source: &mut impl BufRead, end: &[u8], buffer: &mut Vec<u8>) -> io
     loop {
         let room = INPUT_RECORD_BYTES_MAX.saturating_sub(buffer.len());
         if room == 0 {
-            let text = format!("longer than {INPUT_RECORD_BYTES_MAX} bytes");
+            let text = format!(
+                "longer than {}",
+                format_size(u64::try_from(INPUT_RECORD_BYTES_MAX).unwrap_or(u64::MAX))
+            );
             return Err(io::Error::other(text));
         }
         let mut bounded = io::Read::take(&mut *source, u64::try_from(room).unwrap_or(u64::MAX));
@@ -189,16 +288,14 @@ fn headers(bytes: &[u8]) -> Result<Vec<Header>, String> {
         let at =
             find(pair, b"=").ok_or_else(|| format!("header {} is not name=value", quoted(pair)))?;
         let (name, value) = pair.split_at_checked(at).unwrap_or_default();
-        Ok((name.to_vec(), value.get(1..).unwrap_or_default().to_vec()))
+        Ok((name.to_vec(), value.get(1..).map(<[u8]>::to_vec)))
     };
     bytes.split(|byte| *byte == b',').map(pair).collect()
 }
 
 fn number(bytes: &[u8]) -> Result<i32, String> {
     let text = std::str::from_utf8(bytes).ok();
-    let number = text
-        .and_then(|text| text.parse().ok())
-        .filter(|number| *number >= 0);
+    let number = text.and_then(|text| config::value::number(text, 0, i32::MAX).ok());
     number.ok_or_else(|| format!("partition {} is not a number", quoted(bytes)))
 }
 
@@ -212,7 +309,7 @@ mod tests {
 
     fn read_all(format: &str, input: &str) -> Result<Vec<InputRecord>, String> {
         let format = InputFormat::parse(format)?;
-        let mut reader = InputReader::new(&format, input.as_bytes());
+        let mut reader = InputReader::new(&format, input.as_bytes(), false);
         let mut records = Vec::new();
         while let Some(record) = reader.read()? {
             records.push(record);
@@ -237,6 +334,29 @@ mod tests {
     }
 
     #[test]
+    fn crlf_and_blank_lines_give_the_same_records() {
+        let expected = vec![pair(Some("k"), "v"), pair(Some("l"), "")];
+        assert_eq!(read_all("%k,%v\\n", "k,v\r\n\r\nl,\r\n \n"), Ok(expected));
+        assert_eq!(read_all("%v\\n", "\0\r\n"), Ok(vec![pair(None, "\0\r")]));
+        let format = InputFormat::parse("%v\\n").unwrap();
+        let mut raw = InputReader::new(&format, b"a\r\n".as_slice(), true);
+        assert_eq!(raw.read(), Ok(Some(pair(None, "a\r"))));
+    }
+
+    #[test]
+    fn json_has_one_object_on_a_line_or_is_pretty_printed() {
+        let input = "{\"key\":\"k\",\"value\":\"v\"}\r\n\n{\n  \"value\": \"w\"\n}\n";
+        assert_eq!(
+            read_all("JSON", input),
+            Ok(vec![pair(Some("k"), "v"), pair(None, "w")])
+        );
+        for input in ["plain\n", "{\n \"value\": \"w\"\n"] {
+            let error = read_all("json", input).unwrap_err();
+            assert!(error.starts_with("input record 1: invalid JSON"), "{error}");
+        }
+    }
+
+    #[test]
     fn a_key_ends_at_the_first_separator() {
         let expected = vec![pair(Some("k"), "v w"), pair(Some(""), "x")];
         assert_eq!(read_all("%k %v\\n", "k v w\n x\n"), Ok(expected));
@@ -248,8 +368,8 @@ mod tests {
     fn headers_partition_and_prefix() {
         let record = InputRecord {
             headers: vec![
-                (b"a".to_vec(), b"1=2".to_vec()),
-                (b"b".to_vec(), Vec::new()),
+                (b"a".to_vec(), Some(b"1=2".to_vec())),
+                (b"b".to_vec(), Some(Vec::new())),
             ],
             partition: Some(3),
             ..pair(Some("k"), "v")

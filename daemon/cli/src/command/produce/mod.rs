@@ -4,7 +4,9 @@
 //!                   been read into rounds: a line at a terminal is sent at once, a pipe in
 //!                   batches.
 
+mod encoding;
 mod input;
+mod json;
 mod queue;
 
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, StdoutLock, Write};
@@ -16,7 +18,8 @@ use serde_json::json;
 
 use self::input::{InputFormat, InputReader, InputRecord};
 use self::queue::{Receiver, Sender, queue};
-use super::client::{BrokerOptions, CommandError, key_value, no_partition};
+use super::client::{BrokerOptions, CommandError, key_value, no_partition, partition_number};
+use super::complain;
 use super::output::Format;
 use super::progress::Progress;
 use super::time::now_ms;
@@ -35,6 +38,9 @@ Formats (-f): fields with text between them; the text after the last field ends 
   %h               headers as name=value,name=value
   %p               partition
   \\n \\t \\r \\0 \\\\ \\xNN %%
+  json             what `sluice consume` prints: key, value, headers, timestamp and partition
+
+Lines of text may have a byte order mark, CRLF line ends, or be UTF-16; they are sent as UTF-8.
 
 Records with a key go to the partition that Kafka's own clients choose for it (murmur2); others to
 one partition after another, a batch at a time.
@@ -43,7 +49,8 @@ Examples:
   echo hello | sluice produce orders
   echo 'customer-1 paid' | sluice produce orders -f '%k %v\\n'
   sluice produce orders -k customer-1 -H source=till-3 -z zstd < lines.txt
-  echo 'customer-1,' | sluice produce state -f '%k,%v\\n' --tombstone";
+  echo 'customer-1,' | sluice produce state -f '%k,%v\\n' --tombstone
+  sluice consume orders -e | sluice produce orders-copy -f json";
 
 /// Codecs as Kafka names them.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -62,27 +69,27 @@ pub struct ProduceArguments {
     /// Topic to write to
     #[arg(value_name = "TOPIC")]
     topic: String,
-    /// How to read records, see below
+    /// Input format, see below
     #[arg(short, long, default_value = "%v\\n", value_parser = InputFormat::parse)]
     format: InputFormat,
-    /// Key of every record that brings none
+    /// Key for records that have none
     #[arg(short, long)]
     key: Option<String>,
-    /// A header of every record; may be given again
+    /// A header for every record; can be repeated
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE", value_parser = key_value)]
     headers: Vec<(String, String)>,
-    /// Partition of every record that brings none
+    /// Partition for records that have none; with -f json, for all records
     #[arg(
         short,
         long,
         allow_negative_numbers = true,
-        value_parser = clap::value_parser!(i32).range(0..)
+        value_parser = partition_number
     )]
     partition: Option<i32>,
-    /// Codec of the batches
-    #[arg(short = 'z', long, value_enum, default_value_t = Codec::None)]
+    /// Compression codec
+    #[arg(short = 'z', long, alias = "compression-codec", value_enum, default_value_t = Codec::None)]
     compression: Codec,
-    /// Who must have stored a record: all replicas in sync (all, -1), the leader (1), nobody (0)
+    /// Acknowledgements to wait for: all in-sync replicas (all, -1), the leader (1), none (0)
     #[arg(
         long,
         default_value = "all",
@@ -93,10 +100,13 @@ pub struct ProduceArguments {
     /// An empty value is null: on a compacted topic it deletes the key
     #[arg(short = 'Z', long)]
     tombstone: bool,
+    /// Send the bytes unchanged: keep a byte order mark, UTF-16 and carriage returns
+    #[arg(long)]
+    raw: bool,
     /// Print nothing for records that are stored
     #[arg(short, long)]
     quiet: bool,
-    /// How to print where records went
+    /// Output format of the partition and offset of each record
     #[arg(long, value_enum, default_value_t = Format::Text)]
     output: Format,
     #[command(flatten)]
@@ -122,24 +132,47 @@ impl ProduceArguments {
             // What is typed has its echo.
             progress: Progress::new(!self.quiet && !io::stdin().is_terminal()),
             number: 0,
+            has_reassigned: false,
         };
         let (sender, receiver) = queue();
-        let format = self.format.clone();
+        let (format, is_raw) = (self.format.clone(), self.raw);
         std::thread::Builder::new()
             .name("input".to_owned())
-            .spawn(move || read_input(&format, &sender))?;
+            .spawn(move || read_input(&format, is_raw, &sender))?;
         rounds.run(&receiver, &mut cluster)
     }
 }
 
+/// A record with its number in the input, or why the input ends.
+type Input = Result<(u64, InputRecord), String>;
+
 /// Sends records until the input ends; the receiver may go away first.
-fn read_input(format: &InputFormat, sender: &Sender<Result<InputRecord, String>>) {
+fn read_input(format: &InputFormat, is_raw: bool, sender: &Sender<Input>) {
     let source = io::BufReader::with_capacity(INPUT_BUFFER_BYTES, io::stdin());
-    let mut reader = InputReader::new(format, source);
+    let source = match format.has_lines() && !is_raw {
+        true => encoding::as_utf8(source),
+        false => Ok((Box::new(source) as Box<dyn io::BufRead>, None)),
+    };
+    let (source, notice) = match source {
+        Ok(converted) => converted,
+        Err(error) => {
+            sender.send(Err(format!("failed to read standard input: {error}")), 0);
+            return;
+        }
+    };
+    notice.into_iter().for_each(complain);
+    let mut reader = InputReader::new(format, source, is_raw);
+    let mut shown = 0;
     while let Some(record) = reader.read().transpose() {
+        let timestamp = record.as_ref().ok().and_then(|record| record.timestamp);
+        if timestamp.is_some_and(|ms| (1_000_000_000..10_000_000_000).contains(&ms)) {
+            reader.notify("`timestamp` is read as ms since 1970, but looks like seconds");
+        }
+        reader.notices.iter().skip(shown).for_each(complain);
+        shown = reader.notices.len();
         let is_last = record.is_err();
         let bytes = record.as_ref().map_or(0, InputRecord::size_bytes);
-        if !sender.send(record, bytes) || is_last {
+        if !sender.send(record.map(|record| (reader.number(), record)), bytes) || is_last {
             return;
         }
     }
@@ -156,12 +189,14 @@ struct Rounds<'a> {
     progress: Progress,
     /// Of the record that was read last, from 1.
     number: u64,
+    /// A record of JSON input named a partition that the topic lacks, and that was reported.
+    has_reassigned: bool,
 }
 
 impl Rounds<'_> {
     fn run(
         &mut self,
-        records: &Receiver<Result<InputRecord, String>>,
+        records: &Receiver<Input>,
         cluster: &mut Cluster,
     ) -> Result<(), CommandError> {
         while let Some(first) = records.receive() {
@@ -169,9 +204,11 @@ impl Rounds<'_> {
             let mut next = Some(first);
             let mut failure = None;
             while let Some(record) = next.take() {
-                self.number += 1;
                 let record = record.map_err(|reason| ClientError::Other(reason).into());
-                match record.and_then(|record| self.append(record, cluster)) {
+                match record.and_then(|(number, record)| {
+                    self.number = number;
+                    self.append(record, cluster)
+                }) {
                     Ok(Room::Taken) => next = records.receive_before(deadline),
                     Ok(Room::Full) => {}
                     Err(error) => failure = Some(error),
@@ -190,18 +227,17 @@ impl Rounds<'_> {
         let arguments = self.arguments;
         let fallback = arguments.key.as_deref().map(str::as_bytes);
         let key = record.key.as_deref().or(fallback);
-        let value = record.value.as_deref().unwrap_or_default();
-        let is_null = arguments.tombstone && value.is_empty();
-        let value = (!is_null).then_some(value);
-        let partition = self.partition(record.partition, key)?;
+        let value = record.value.as_deref();
+        let value = value.filter(|value| !(arguments.tombstone && value.is_empty()));
+        let own_partition = self.own_partition(&record);
+        let partition = self.partition(own_partition, key)?;
         let own = record.headers.iter();
-        let own = own.map(|(name, value)| (name.as_slice(), value.as_slice()));
+        let own = own.map(|(name, value)| (name.as_slice(), value.as_deref()));
         let all = arguments.headers.iter();
-        let all = all.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        let headers = all.chain(own).map(|(key, value)| RecordHeader {
-            key,
-            value: Some(value),
-        });
+        let all = all.map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
+        let headers = all
+            .chain(own)
+            .map(|(key, value)| RecordHeader { key, value });
         let headers: Vec<RecordHeader<'_>> = headers.collect();
         let payload = (key, value);
         let bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
@@ -209,9 +245,34 @@ impl Rounds<'_> {
         if self.producer.would_overflow(partition, payload, &headers) {
             self.send(cluster)?;
         }
-        Ok(self
-            .producer
-            .append(partition, now_ms(), payload, &headers)?)
+        Ok(self.producer.append(
+            partition,
+            record.timestamp.unwrap_or_else(now_ms),
+            payload,
+            &headers,
+        )?)
+    }
+
+    /// The partition that a record asks for. In JSON it is where the record came from, and the
+    /// topic that it is copied to may have fewer.
+    fn own_partition(&mut self, record: &InputRecord) -> Option<i32> {
+        let partition = record.partition?;
+        if !self.arguments.format.is_json() {
+            return Some(partition);
+        }
+        if self.arguments.partition.is_some() {
+            return None;
+        }
+        let missing = no_partition(self.producer.topic(), &[partition]);
+        let Some(missing) = missing else {
+            return Some(partition);
+        };
+        if !std::mem::replace(&mut self.has_reassigned, true) {
+            complain(format_args!(
+                "{missing}; such records are partitioned by key"
+            ));
+        }
+        None
     }
 
     fn partition(&self, own: Option<i32>, key: Option<&[u8]>) -> Result<i32, CommandError> {
@@ -290,7 +351,7 @@ impl From<Codec> for Compression {
 }
 
 fn parse_acks(text: &str) -> Result<i16, String> {
-    match text {
+    match config::value::clean(text).to_ascii_lowercase().as_str() {
         "all" | "-1" => Ok(-1),
         "1" => Ok(1),
         "0" => Ok(0),

@@ -12,11 +12,12 @@ use kafka_lite::api::incremental_alter_configs::{
     IncrementalAlterConfigsResponse,
 };
 
+use super::setting::{self, Settings};
 use crate::client::cluster::{RESOURCE_TOPIC, missing_topic};
 use crate::client::error::check;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
-use crate::command::client::{CommandError, TableOptions, key_value};
+use crate::command::client::{CommandError, TableOptions, partition_count};
 
 /// Kafka's numbers of what happens to a config.
 const OPERATION_SET: i8 = 0;
@@ -24,7 +25,7 @@ const OPERATION_DELETE: i8 = 1;
 
 const EXAMPLES: &str = "\
 Examples:
-  sluice topic alter orders -s retention.ms=3600000 -s max.message.bytes=2000000
+  sluice topic alter orders -s retention.ms=1h -s max.message.bytes=2M
   sluice topic alter orders --delete retention.ms
   sluice topic alter orders audit --partitions 12";
 
@@ -35,18 +36,26 @@ pub struct AlterArguments {
     /// Names of the topics
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
-    /// Change a setting; may be given again
+    /// Change a setting; can be repeated
     #[arg(
         short,
         long,
         value_name = "NAME=VALUE",
-        value_parser = key_value,
+        value_parser = Settings::parse,
+        alias = "add-config",
         visible_alias = "config",
         visible_short_alias = 'c'
     )]
-    set: Vec<(String, String)>,
-    /// Let a setting fall back to that of the broker; may be given again
-    #[arg(short, long, value_name = "NAME")]
+    set: Vec<Settings>,
+    /// Reset a setting to the broker's default; can be repeated
+    #[arg(
+        short,
+        long,
+        alias = "delete-config",
+        value_name = "NAME",
+        value_delimiter = ',',
+        value_parser = |text: &str| Ok::<_, String>(setting::name_of(text))
+    )]
     delete: Vec<String>,
     /// Raise the number of partitions to this
     #[arg(
@@ -54,7 +63,7 @@ pub struct AlterArguments {
         long,
         value_name = "COUNT",
         allow_negative_numbers = true,
-        value_parser = clap::value_parser!(i32).range(1..)
+        value_parser = partition_count
     )]
     partitions: Option<i32>,
     #[command(flatten)]
@@ -68,13 +77,15 @@ impl AlterArguments {
             let line = "nothing to alter: give --set, --delete or --partitions".to_owned();
             return Err(CommandError::Usage(line));
         }
+        let set = setting::for_broker(&self.set)?;
         let columns = &["TOPIC", "STATUS"];
         self.options
             .for_each(&self.names, columns, "altered", |cluster, name| {
                 cluster.at_controller(|controller| {
                     if has_configs {
                         self.check_deleted(controller, name)?;
-                        self.alter_configs(controller, name)?;
+                        self.alter_configs(controller, name, &set)
+                            .map_err(|error| setting::with_hint(error, &set))?;
                     }
                     self.partitions
                         .map_or(Ok(()), |count| create_partitions(controller, name, count))
@@ -111,8 +122,13 @@ impl AlterArguments {
         })
     }
 
-    fn alter_configs(&self, controller: &mut Connection, name: &str) -> Result<(), ClientError> {
-        let set = self.set.iter().map(|(key, value)| AlterableConfig {
+    fn alter_configs(
+        &self,
+        controller: &mut Connection,
+        name: &str,
+        set: &[(String, String)],
+    ) -> Result<(), ClientError> {
+        let set = set.iter().map(|(key, value)| AlterableConfig {
             name: key.as_str().into(),
             config_operation: OPERATION_SET,
             value: Some(value.as_str().into()),

@@ -8,10 +8,11 @@ use kafka_lite::api::{ApiKey, ApiTable};
 use kafka_lite::error_code::ErrorCode;
 use serde_json::{Value, json};
 
+use super::setting::{self, Settings};
 use crate::client::error::check;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
-use crate::command::client::{CommandError, TableOptions, finish, key_value};
+use crate::command::client::{CommandError, TableOptions, finish, partition_count};
 use crate::command::output::Table;
 
 /// First version in which the broker's default counts may be asked for (KIP-464).
@@ -20,7 +21,7 @@ const DEFAULTS_VERSION: i16 = 4;
 const EXAMPLES: &str = "\
 Examples:
   sluice topic create orders
-  sluice topic create orders audit -p 6 -c retention.ms=86400000
+  sluice topic create orders audit -p 6 -c retention.ms=1d
   sluice topic create state -c cleanup.policy=compact --if-not-exists";
 
 /// Arguments of `sluice topic create`.
@@ -30,28 +31,35 @@ pub struct CreateArguments {
     /// Names of the topics
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
-    /// Partitions of each topic [default: what the broker is configured for]
+    /// Partitions of each topic [default: the broker's default]
     #[arg(
         short,
         long,
         value_name = "COUNT",
         allow_negative_numbers = true,
-        value_parser = clap::value_parser!(i32).range(1..)
+        value_parser = partition_count
     )]
     partitions: Option<i32>,
-    /// Replicas of each partition [default: what the broker is configured for]
+    /// Replicas of each partition [default: the broker's default]
     #[arg(
         short,
         long,
         value_name = "COUNT",
         allow_negative_numbers = true,
-        value_parser = clap::value_parser!(i16).range(1..)
+        alias = "replication-factor",
+        value_parser = |text: &str| config::value::number(text, 1, i16::MAX)
     )]
     replicas: Option<i16>,
-    /// A setting of the topic; may be given again
-    #[arg(short = 'c', long = "config", value_name = "NAME=VALUE", value_parser = key_value)]
-    configs: Vec<(String, String)>,
-    /// A topic that exists is fine, whatever its settings
+    /// A setting of the topic; can be repeated
+    #[arg(
+        short = 'c',
+        long = "config",
+        alias = "topic-config",
+        value_name = "NAME=VALUE",
+        value_parser = Settings::parse
+    )]
+    configs: Vec<Settings>,
+    /// Succeed if a topic already exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
     #[command(flatten)]
@@ -60,8 +68,9 @@ pub struct CreateArguments {
 
 impl CreateArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
+        let configs = setting::for_broker(&self.configs)?;
         let mut cluster = self.options.connect()?;
-        let results = cluster.at_controller(|controller| self.create(controller))?;
+        let results = cluster.at_controller(|controller| self.create(controller, &configs))?;
         let mut table = Table::new(&["TOPIC", "STATUS", "PARTITIONS", "REPLICAS"]);
         let mut errors = Vec::new();
         for created in results {
@@ -72,16 +81,20 @@ impl CreateArguments {
                 json!(created.partitions),
                 json!(created.replicas),
             ]);
-            errors.extend(error);
+            errors.extend(error.map(|error| setting::with_hint(error, &configs)));
         }
         self.options.output().table(&table)?;
         finish(errors)
     }
 
-    fn create(&self, controller: &mut Connection) -> Result<Vec<Created>, ClientError> {
+    fn create(
+        &self,
+        controller: &mut Connection,
+        configs: &[(String, String)],
+    ) -> Result<Vec<Created>, ClientError> {
         let table: &ApiTable = ApiKey::CreateTopics.table();
         let knows_defaults = controller.version_of(table, i16::MAX)? >= DEFAULTS_VERSION;
-        let request = self.request(knows_defaults);
+        let request = self.request(knows_defaults, configs);
         let answer = controller.call(&request)?;
         let response: CreateTopicsResponse<'_> = answer.read()?;
         let results = response.topics.iter().map(|topic| {
@@ -104,7 +117,11 @@ impl CreateArguments {
         Ok(results)
     }
 
-    fn request(&self, knows_defaults: bool) -> CreateTopicsRequest<'_> {
+    fn request(
+        &self,
+        knows_defaults: bool,
+        configs: &[(String, String)],
+    ) -> CreateTopicsRequest<'_> {
         let config = |(name, value): &'_ (String, String)| CreatableTopicConfig {
             name: name.clone().into(),
             value: Some(value.clone().into()),
@@ -113,7 +130,7 @@ impl CreateArguments {
             name: name.clone().into(),
             num_partitions: self.partitions.or_else(|| (!knows_defaults).then_some(1)),
             replication_factor: self.replicas.or_else(|| (!knows_defaults).then_some(1)),
-            configs: self.configs.iter().map(config).collect(),
+            configs: configs.iter().map(config).collect(),
             ..CreatableTopic::default()
         };
         CreateTopicsRequest {

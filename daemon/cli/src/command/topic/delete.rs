@@ -17,7 +17,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DeleteArguments {
-    /// Names of the topics; they are deleted without a question
+    /// Names of the topics; they are deleted without confirmation
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
     #[command(flatten)]

@@ -15,7 +15,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ListArguments {
-    /// Also topics that the broker keeps for itself
+    /// Include internal topics
     #[arg(short, long)]
     internal: bool,
     #[command(flatten)]

@@ -5,6 +5,7 @@ mod create;
 mod delete;
 mod describe;
 mod list;
+mod setting;
 mod trim;
 
 use clap::Subcommand;
@@ -23,14 +24,17 @@ pub enum TopicCommand {
     /// Create topics
     Create(CreateArguments),
     /// List topics
+    #[command(alias = "ls")]
     List(ListArguments),
     /// Show settings, partitions, offsets and sizes of topics
+    #[command(alias = "info")]
     Describe(DescribeArguments),
     /// Change settings of topics, or raise the number of their partitions
     Alter(AlterArguments),
     /// Delete topics with all their records
     Delete(DeleteArguments),
     /// Delete the records of a topic before an offset or a time
+    #[command(alias = "trim-prefix")]
     Trim(TrimArguments),
 }
 

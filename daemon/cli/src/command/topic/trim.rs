@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use config::value::{LogEnd, clean, expected, log_end, number};
 use kafka_lite::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
 };
@@ -12,7 +13,7 @@ use crate::client::error::{check, internal_topic_words};
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::offsets::{TopicPartition, Wanted, by_leader, list_same};
 use crate::client::{ClientError, Cluster};
-use crate::command::client::{CommandError, TableOptions, finish, no_partition};
+use crate::command::client::{CommandError, TableOptions, finish, no_partition, partition_number};
 use crate::command::output::Table;
 use crate::command::time::{now_ms, parse_time};
 
@@ -34,20 +35,21 @@ pub struct TrimArguments {
     /// Name of the topic
     #[arg(value_name = "TOPIC")]
     name: String,
-    /// Delete what is before this offset; `end` deletes all
+    /// Delete the records below this offset; `end` deletes all
     #[arg(short, long, value_name = "N|end", value_parser = parse_offset)]
     offset: Option<i64>,
-    /// Delete what is before the first record of this time or later
-    #[arg(long, value_name = "@TIME", value_parser = parse_before)]
+    /// Delete the records before the first one at or after this time
+    #[arg(long, value_name = "@TIME", allow_hyphen_values = true, value_parser = parse_before)]
     before: Option<i64>,
     /// Only these partitions, comma separated
     #[arg(
         short,
         long = "partition",
+        alias = "partitions",
         value_name = "PARTITION",
         value_delimiter = ',',
         allow_negative_numbers = true,
-        value_parser = clap::value_parser!(i32).range(0..)
+        value_parser = partition_number
     )]
     partitions: Vec<i32>,
     #[command(flatten)]
@@ -125,13 +127,14 @@ fn trim(cluster: &mut Cluster, one: &TopicPartition, offset: i64) -> Result<i64,
 }
 
 fn parse_offset(text: &str) -> Result<i64, String> {
-    if text == "end" {
+    if log_end(text) == Some(LogEnd::Latest) {
         return Ok(OFFSET_END);
     }
-    let offset = text.parse().ok().filter(|offset| *offset >= 0);
-    offset.ok_or_else(|| "expected an offset or `end`".to_owned())
+    let offset = number(text, 0, i64::MAX);
+    offset.map_err(|_| expected("an offset or `end` (a time goes with --before)", text))
 }
 
 fn parse_before(text: &str) -> Result<i64, String> {
+    let text = clean(text);
     parse_time(text.strip_prefix('@').unwrap_or(text), now_ms())
 }

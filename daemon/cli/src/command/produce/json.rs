@@ -1,0 +1,170 @@
+//! `produce -f json`: a record from the object that `consume`, `rpk topic consume` or `kcat -J`
+//! prints for it.
+//!
+//! An unknown field is an error. Otherwise `{"temperature": 21}` would become an empty record.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use config::value::printable;
+use serde_json::{Map, Value};
+
+use super::input::{Header, InputRecord};
+use crate::command::time::{now_ms, parse_time};
+
+/// What is read, under our names and kcat's, and what only says where the record came from.
+const FIELDS: [&str; 13] = [
+    "key",
+    "key_base64",
+    "value",
+    "value_base64",
+    "payload",
+    "headers",
+    "timestamp",
+    "ts",
+    "partition",
+    "topic",
+    "offset",
+    "tstype",
+    "broker",
+];
+
+const AS_VALUES: &str = "to send each line as a value, leave out -f json";
+
+/// The record of one JSON value.
+pub(super) fn record_of(value: &Value) -> Result<InputRecord, String> {
+    let Value::Object(object) = value else {
+        return Err(format!(
+            "expected a JSON object for each record (`jq -c '.[]'` splits an array); {AS_VALUES}"
+        ));
+    };
+    if let Some(name) = object.keys().find(|name| !FIELDS.contains(&name.as_str())) {
+        return Err(format!(
+            "unknown field `{}`; expected key, value, headers, timestamp or partition; {AS_VALUES}",
+            printable(name)
+        ));
+    }
+    let name = if object.contains_key("payload") {
+        "payload"
+    } else {
+        "value"
+    };
+    if !object.contains_key(name) && !object.contains_key("value_base64") {
+        return Err("`value` is missing; a tombstone has \"value\": null".to_owned());
+    }
+    let field = |name: &str| object.get(name).filter(|value| !value.is_null());
+    let partition = field("partition").map(|value| {
+        let number = value.as_u64().and_then(|number| i32::try_from(number).ok());
+        number.ok_or("`partition` must be a number from 0")
+    });
+    let timestamp = field("timestamp").or_else(|| field("ts")).map(|value| {
+        match (value.as_i64(), value.as_str()) {
+            (Some(ms), _) => Ok(ms),
+            (None, Some(text)) => parse_time(text, now_ms()),
+            (None, None) => {
+                Err("`timestamp` must be whole ms since 1970, or a time in quotes".into())
+            }
+        }
+    });
+    Ok(InputRecord {
+        key: bytes(object, "key")?,
+        value: bytes(object, name)?,
+        headers: field("headers").map_or_else(|| Ok(Vec::new()), headers)?,
+        partition: partition.transpose()?,
+        // Kafka writes -1 for a record without a timestamp.
+        timestamp: timestamp.transpose()?.filter(|ms| *ms >= 0),
+    })
+}
+
+/// The field `NAME` or `NAME_base64`; `None` for null.
+fn bytes(object: &Map<String, Value>, name: &str) -> Result<Option<Vec<u8>>, String> {
+    let encoded = format!("{name}_base64");
+    match (
+        text(object.get(name), name)?,
+        text(object.get(&encoded), &encoded)?,
+    ) {
+        (plain, None) => Ok(plain),
+        (None, Some(text)) => match BASE64.decode(text) {
+            Ok(decoded) => Ok(Some(decoded)),
+            Err(error) => Err(format!("`{encoded}` is not valid base64: {error}")),
+        },
+        (Some(_), Some(_)) => Err(format!("only one of `{name}` and `{encoded}` is allowed")),
+    }
+}
+
+fn text(value: Option<&Value>, name: &str) -> Result<Option<Vec<u8>>, String> {
+    match value {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::String(text)) => Ok(Some(text.clone().into_bytes())),
+        Some(_) => Err(format!(
+            "`{name}` must be a string or null (`jq -c '.{name} |= tojson'` makes it one)"
+        )),
+    }
+}
+
+/// `[{"key": K, "value": V}]`, kcat's `[K, V, K, V]`, or `{K: V}`.
+fn headers(value: &Value) -> Result<Vec<Header>, String> {
+    let invalid = || "`headers` must be an array of {\"key\": …, \"value\": …}".to_owned();
+    let pair = |name: &str, value| Ok((name.as_bytes().to_vec(), text(Some(value), "value")?));
+    if let Some(object) = value.as_object() {
+        return object
+            .iter()
+            .map(|(name, value)| pair(name, value))
+            .collect();
+    }
+    let items = value.as_array().ok_or_else(invalid)?;
+    if let (pairs @ [[Value::String(_), _], ..], []) = items.as_chunks() {
+        let pairs = pairs.iter();
+        return pairs
+            .map(|[name, value]| pair(name.as_str().ok_or_else(invalid)?, value))
+            .collect();
+    }
+    let header = |item: &Value| {
+        let object = item.as_object().ok_or_else(invalid)?;
+        Ok((
+            bytes(object, "key")?.ok_or_else(invalid)?,
+            bytes(object, "value")?,
+        ))
+    };
+    items.iter().map(header).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{InputRecord, record_of};
+
+    #[test]
+    fn the_output_of_consume_and_of_kcat_gives_the_same_record() {
+        let expected = InputRecord {
+            key: Some(b"k".to_vec()),
+            value: None,
+            headers: vec![(b"a".to_vec(), Some(b"1".to_vec())), (b"b".to_vec(), None)],
+            partition: Some(3),
+            timestamp: Some(1000),
+        };
+        let ours = json!({"topic": "t", "key_base64": "aw==", "value": null, "timestamp": 1000,
+            "headers": [{"key": "a", "value": "1"}, {"key": "b", "value": null}],
+            "partition": 3, "offset": 41});
+        let of_kcat = json!({"topic": "t", "partition": 3, "offset": 41, "tstype": "create",
+            "ts": 1000, "broker": 1, "headers": ["a", "1", "b", null], "key": "k", "payload": null});
+        assert_eq!(record_of(&ours), Ok(expected.clone()));
+        assert_eq!(record_of(&of_kcat), Ok(expected));
+    }
+
+    #[test]
+    fn other_json_is_refused_with_the_cause() {
+        for (value, cause) in [
+            (json!({"temperature": 21}), "unknown field `temperature`"),
+            (json!([{"value": "a"}]), "array"),
+            (json!({"key": "k"}), "`value` is missing"),
+            (json!({"value": {"a": 1}}), "string or null"),
+            (json!({"value_base64": "!"}), "base64"),
+            (json!({"value": "a", "headers": ["a"]}), "`headers`"),
+            (json!({"value": "a", "partition": -1}), "`partition`"),
+        ] {
+            let error = record_of(&value).unwrap_err();
+            assert!(error.contains(cause), "{value}: {error}");
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! From the bytes of a configuration file to valid TOML, or to the reason why it is not.
+//!
+//! A file that is valid TOML is never changed. Two faults that cannot change the meaning are
+//! repaired: invisible spaces, and a dotted key that extends another key (`memory.lock` beside
+//! `memory`). Other syntax errors get a message in terms of what the user probably did.
+
+use toml::de::{DeTable, DeValue};
+
+use super::hint;
+use super::keys;
+use super::load::line_of;
+use super::text_file::{INVALID, NOT_UTF8, decode_lossy};
+use super::value::is_blank;
+
+/// The text as valid TOML, with its lines where they were.
+///
+/// Errors: the number of a line, and what is wrong with it.
+pub(super) fn valid_toml(bytes: &[u8]) -> Result<String, (usize, String)> {
+    let mut text = decode_lossy(bytes);
+    if DeTable::parse(&text).is_err() {
+        text = text.lines().map(|line| repair(line) + "\n").collect();
+    }
+    let table = DeTable::parse(&text).map_err(|error| {
+        let number = error.span().map_or(1, |span| line_of(&text, &span));
+        let line = text.lines().nth(number - 1).unwrap_or_default();
+        let cause = explain(line.trim());
+        (
+            number,
+            cause.unwrap_or_else(|| format!("invalid TOML: {}", error.message())),
+        )
+    })?;
+    let is_utf8 = std::str::from_utf8(bytes).is_ok();
+    let mut pending: Vec<_> = table.get_ref().values().filter(|_| !is_utf8).collect();
+    while let Some(value) = pending.pop() {
+        let inner = value.get_ref();
+        if inner.as_str().is_some_and(|text| text.contains(INVALID)) {
+            return Err((
+                line_of(&text, &value.span()),
+                format!("the value {NOT_UTF8}"),
+            ));
+        } else if let DeValue::Table(table) = inner {
+            pending.extend(table.values());
+        } else if let DeValue::Array(items) = inner {
+            pending.extend(items.iter());
+        }
+    }
+    drop(table);
+    Ok(text)
+}
+
+fn repair(line: &str) -> String {
+    let visible = line
+        .chars()
+        .filter(|sign| sign.is_whitespace() || !is_blank(*sign));
+    let line: String = visible
+        .map(|sign| if sign.is_whitespace() { ' ' } else { sign })
+        .collect();
+    let extends_a_key = |name: &str| {
+        let mut prefixes = name
+            .match_indices('.')
+            .filter_map(|(end, _)| name.get(..end));
+        keys::find(name).is_some() && prefixes.any(|prefix| keys::find(prefix).is_some())
+    };
+    match line.split_once('=') {
+        Some((name, value)) if extends_a_key(name.trim()) => {
+            format!("\"{}\" ={value}", name.trim())
+        }
+        _ => line,
+    }
+}
+
+/// What is wrong with a line that is not TOML. Its value is not repeated: it may be a password.
+fn explain(line: &str) -> Option<String> {
+    let is_of_key = |sign: char| sign.is_ascii_alphanumeric() || "._-".contains(sign);
+    let rest = line.trim_start_matches(is_of_key);
+    let key = line.strip_suffix(rest).unwrap_or_default();
+    let rest = rest.trim_start();
+    let value = rest.strip_prefix('=').map(str::trim);
+    let pointer =
+        hint::for_foreign_key(key, None).map_or_else(String::new, |hint| format!("; {hint}"));
+    let code = line.split(" #").next().unwrap_or(line);
+    Some(if code.contains(INVALID) {
+        format!("the line {NOT_UTF8}")
+    } else if code.contains(['“', '”', '„', '‘', '’', '«', '»']) {
+        "typographic (curly) quotes are not TOML; use straight quotes: \"".to_owned()
+    } else if line.starts_with(';') || line.starts_with("//") {
+        "a comment in TOML begins with #".to_owned()
+    } else if line.starts_with('{') || line == "---" || !key.is_empty() && rest.starts_with(':') {
+        format!("this looks like YAML or JSON; the file is TOML: key = \"value\"{pointer}")
+    } else if key.starts_with("SLUICE_") || key == "export" {
+        "this looks like an environment variable; the file is TOML: key = \"value\"".to_owned()
+    } else if let Some(value) = value {
+        let is_alone_valid = DeTable::parse(&format!("key = {value}")).is_ok();
+        if is_alone_valid || value.starts_with(['[', '{', '\'']) {
+            return None;
+        } else if value.is_empty() {
+            format!("`{key}` has no value")
+        } else if !value.starts_with('"') {
+            format!(
+                "the value of `{key}` needs quotes, as in {key} = \"…\"; the file is TOML, not a \
+                 properties file{pointer}"
+            )
+        } else if value.contains('\\') {
+            "a backslash begins an escape inside \"…\"; use single quotes".to_owned()
+        } else {
+            return None;
+        }
+    } else if !key.is_empty() && !rest.is_empty() && !line.contains('=') {
+        format!("`=` is missing; the file is TOML: key = \"value\"{pointer}")
+    } else {
+        return None;
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::valid_toml;
+
+    #[test]
+    fn invisible_spaces_and_keys_that_extend_others_are_repaired() {
+        let repaired = |text: &str| valid_toml(text.as_bytes()).unwrap();
+        assert_eq!(repaired("shards\u{a0}=\u{200b} 1\n"), "shards = 1\n");
+        assert_eq!(repaired("a = \"\u{a0}\"\n"), "a = \"\u{a0}\"\n");
+        assert_eq!(
+            repaired("memory.lock = true\nmemory = 1\n"),
+            "\"memory.lock\" = true\nmemory = 1\n"
+        );
+        repaired("max.connections = 9\nmax.connections.per.ip = 3\n");
+        valid_toml(b"shards = 1 # K\xf6ln\n").unwrap();
+    }
+
+    #[test]
+    fn a_syntax_error_names_its_line_and_its_cause() {
+        let rows: [(&[u8], &str); 10] = [
+            ("memory = “130M”".as_bytes(), "curly"),
+            (b"memory = 130M", "needs quotes"),
+            (b"log.dirs=/var/lib/kafka", "`data.dir`"),
+            (b"memory: 130M", "YAML"),
+            (b"allow_anonymous true", "`mqtt.anonymous`"),
+            (b"; comment", "begins with #"),
+            (b"data.dir = \"C:\\data\"", "backslash"),
+            (b"memory =", "no value"),
+            (b"data.dir = \"K\xf6ln\"", "UTF-8"),
+            (b"shards = 2", "duplicate key"),
+        ];
+        for (line, cause) in rows {
+            let (number, error) = valid_toml(&[b"shards = 1\n", line, b"\n"].concat()).unwrap_err();
+            assert!(
+                number == 2 && error.contains(cause),
+                "line {number}: {error}"
+            );
+        }
+    }
+}
