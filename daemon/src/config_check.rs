@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use cli::command::{EXIT_USAGE, complain, show};
-use config::downlink::idle_patterns;
 use config::load::check_file;
 use config::security::Security;
+use config::warnings::warnings;
 use config::{Config, passwords};
 
 use crate::mqtt_bridge;
@@ -16,7 +16,7 @@ pub fn run(file: &Path) -> ExitCode {
     let config = check_file(file).map_err(|error| error.to_string());
     match config.and_then(|config| check_named_files(&config).map(|()| config)) {
         Ok(config) => {
-            for line in idle_patterns(&config.mirrors) {
+            for line in warnings(&config) {
                 complain(line);
             }
             show(format_args!("{}: ok\n", file.display()));

@@ -35,6 +35,8 @@ use crate::mqtt_bridge::BridgeTask;
 pub(crate) struct Admin {
     /// The way to the shards.
     pub(crate) control: Arc<Control>,
+    /// `storage.discard`
+    pub(crate) discards_records: bool,
     /// How the shards reach files.
     pub(crate) driver: FileDriver,
     /// The bridges to other MQTT brokers.
@@ -60,6 +62,7 @@ impl Admin {
             bridge.collect(&mut process);
         }
         node::limit_events::collect(&mut process);
+        process.number(&DISCARD, &[], u64::from(self.discards_records));
         process.number(&SILENT, &[], silent);
         process.number(&DRIVER, &[("driver", self.driver.name())], 1);
         if let Some(bytes) = ResidentMemory::default().bytes() {
@@ -158,6 +161,11 @@ static SILENT: Family = Family {
 static RESIDENT: Family = Family {
     name: "sluice_resident_memory_bytes",
     help: "Resident memory of the process.",
+    kind: Kind::Gauge,
+};
+static DISCARD: Family = Family {
+    name: "sluice_storage_discard",
+    help: "1 if storage.discard is on: records are acknowledged and not stored.",
     kind: Kind::Gauge,
 };
 static DRIVER: Family = Family {

@@ -1,9 +1,9 @@
 //! What the broker says when it is up.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use cli::command::show;
-use config::Config;
+use config::{Config, HostPort};
 use runtime::io::disk::FileDriver;
 use tracing::{info, warn};
 
@@ -18,10 +18,11 @@ pub(super) fn announce(
     sizes: &Sizes,
 ) {
     let driver = driver.name();
-    info!(%kafka, driver, shards = sizes.shards, memory_bytes = sizes.memory_bytes, "started");
-    if config.storage_discard {
-        warn!("storage.discard is set: records are acknowledged and not kept");
-    }
+    let advertised = super::advertised(config, kafka);
+    info!(
+        %kafka, %advertised, driver, shards = sizes.shards, memory_bytes = sizes.memory_bytes,
+        "started"
+    );
     if let Some(divisor) = config.test_timeout_divisor {
         let variable = config::test_timeouts::DIVISOR_VARIABLE;
         warn!(
@@ -30,8 +31,9 @@ pub(super) fn announce(
         );
     }
     let mut text = format!(
-        "Sluice {} is up.\n  Kafka   {kafka}\n",
-        env!("CARGO_PKG_VERSION")
+        "Sluice {} is up.\n  Kafka   {kafka}\n          clients are sent to {advertised}{}\n",
+        env!("CARGO_PKG_VERSION"),
+        advertised_note(config, kafka, &advertised),
     );
     let address = |listener: &Option<TcpListener>| {
         let listener = listener.as_ref();
@@ -47,6 +49,8 @@ pub(super) fn announce(
     if let Some(admin) = address(&listeners.admin) {
         text.push_str(&format!("  Admin   http://{admin}/metrics\n"));
     }
+    text.push_str(&configuration_lines(config));
+    let kafka = dialable(kafka);
     text.push_str(&format!(
         "  Data    {}\n  Driver  {driver}, {} shard(s), {} MB of memory\nTry:\n  \
          echo hello | kcat -b {kafka} -P -t greetings\n  kcat -b {kafka} -C -t greetings -e\n",
@@ -54,12 +58,65 @@ pub(super) fn announce(
         sizes.shards,
         sizes.memory_bytes.div_euclid(1_000_000),
     ));
-    if let Some(mqtt) = mqtt {
+    if let Some(mqtt) = mqtt.map(dialable) {
         let (host, port) = (mqtt.ip(), mqtt.port());
         text.push_str(&format!(
             "  mosquitto_pub -h {host} -p {port} -q 1 -t boiler/temperature -m 21.5\n  \
              kcat -b {kafka} -C -t mqtt -e -K ' '\n"
         ));
     }
+    if config.storage_discard {
+        warn!("{DISCARD}");
+        text.push_str(&format!("WARNING: {DISCARD}.\n"));
+    }
     show(text);
+}
+
+const DISCARD: &str = "storage.discard is on: records are acknowledged and NOT stored";
+
+/// What a client that connects and then fails needs to know about the advertised address.
+fn advertised_note(config: &Config, kafka: SocketAddr, advertised: &HostPort) -> &'static str {
+    if kafka.ip().is_loopback() {
+        ""
+    } else if advertised.is_loopback() {
+        " (other machines cannot reach that; change it with --advertise)"
+    } else if config.kafka_advertise.is_none() && kafka.ip().is_unspecified() {
+        " (they must resolve this name; change it with --advertise)"
+    } else {
+        ""
+    }
+}
+
+/// The mirrors and bridges, and the files that were read.
+fn configuration_lines(config: &Config) -> String {
+    let mut text = String::new();
+    for mirror in &config.mirrors {
+        let addresses = mirror.bootstrap.iter().map(|one| {
+            let (host, port) = (one.host.clone(), one.port);
+            HostPort { host, port }.to_string()
+        });
+        let addresses = addresses.collect::<Vec<_>>().join(",");
+        text.push_str(&format!("  Mirror  {} to {addresses}\n", mirror.name));
+    }
+    for bridge in &config.mqtt_bridges {
+        text.push_str(&format!(
+            "  Bridge  {} from {}\n",
+            bridge.name, bridge.address
+        ));
+    }
+    for file in &config.files {
+        text.push_str(&format!("  Config  {}\n", file.display()));
+    }
+    if config.files.is_empty() {
+        text.push_str("  Config  no file\n");
+    }
+    text
+}
+
+/// The address for an example command on this machine; nobody connects to 0.0.0.0.
+fn dialable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    address
 }

@@ -74,7 +74,7 @@ pub fn run(flags: &Flags) -> ExitCode {
 }
 
 fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
-    let (signals, hang_up) = open_signals().map_err(failure("signals"))?;
+    let (signals, hang_up) = open_signals().map_err(failure("failed to handle signals"))?;
     process::ignore_file_size_signal();
     let prepared = prepare(flags, &signals)?;
     let (process, receivers) = build_process(&prepared)?;
@@ -92,6 +92,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         serving: format!("Serving Kafka on {}", prepared.kafka_address),
     });
     let admin = Admin {
+        discards_records: prepared.config.storage_discard,
         control,
         driver,
         bridges,
@@ -99,7 +100,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(failure("control thread"))?;
+        .map_err(failure("failed to start the control thread"))?;
     let served = serve_all(
         &runtime,
         prepared,
@@ -155,7 +156,9 @@ fn serve_all(
     broken: &Failure,
 ) -> Result<(), NotStarted> {
     let _inside = runtime.enter();
-    let signals = signals.register().map_err(failure("signals"))?;
+    let signals = signals
+        .register()
+        .map_err(failure("failed to handle signals"))?;
     let Prepared {
         config,
         sizes,
@@ -176,7 +179,7 @@ fn serve_all(
     ))?;
     runtime
         .block_on(async { data.mark_clean() })
-        .map_err(failure("mark the clean stop"))
+        .map_err(failure("failed to record the clean shutdown"))
 }
 
 fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), NotStarted> {
@@ -190,7 +193,8 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
     let mut mailboxes = Vec::new();
     let mut ends = Vec::new();
     for id in 0..sizes.shards {
-        let (receiver, bell) = mailbox::<Message>().map_err(failure("shards"))?;
+        let (receiver, bell) =
+            mailbox::<Message>().map_err(failure("failed to start the shards"))?;
         mailboxes.push(receiver.mailbox());
         ends.push(ShardEnds { id, receiver, bell });
     }
@@ -264,7 +268,7 @@ fn start_shards(
             started,
             opened: opened.clone(),
         })
-        .map_err(failure("shards"))?;
+        .map_err(failure("failed to start the shards"))?;
     }
     let mut driver = FileDriver::Ring;
     for _ in 0..shards {
@@ -292,7 +296,7 @@ fn wait_for_one(
             Ok(result) => return result,
             Err(RecvTimeoutError::Timeout) => end_if_told(signals),
             Err(RecvTimeoutError::Disconnected) => {
-                return Err("a shard ended while it opened".to_owned().into());
+                return Err("a shard exited during startup".to_owned().into());
             }
         }
     }
@@ -317,7 +321,7 @@ async fn serve(
     let supervision = supervision.map(Supervision::start).transpose()?;
     let reason = wait_for_end(signals, broken)
         .await
-        .map_err(failure("signals"))?;
+        .map_err(failure("failed to handle signals"))?;
     info!("stopping");
     drop((bridges, supervision));
     service_manager::stopping();
@@ -357,7 +361,7 @@ async fn stop(control: &Control, signals: &AsyncFd<StopSignals>) -> Result<(), N
         stopped = stopping => match stopped {
             Ok(stopped) => stopped.map_err(no_answer),
             Err(_elapsed) => {
-                error!("the shards did not stop in time; the next start recovers");
+                error!("timeout while stopping the shards; the next start will recover the logs");
                 process::end_now(1)
             }
         },

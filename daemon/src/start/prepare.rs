@@ -5,14 +5,14 @@
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Instant;
 
 use config::check::check_memory;
-use config::downlink::idle_patterns;
 use config::load::{self, Flags};
-use config::{Config, HostPort, environment, memory};
+use config::warnings::warnings;
+use config::{Config, HostPort, environment, keys, memory};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::probe::{self, Abilities};
@@ -65,7 +65,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
     check_named_files(&config).map_err(usage)?;
-    for line in idle_patterns(&config.mirrors) {
+    for line in warnings(&config) {
         warn!("{line}");
     }
     let kafka = bind("kafka.listen", &config.kafka_listen, signals)?;
@@ -105,7 +105,12 @@ fn load_config(flags: &Flags) -> Result<Config, NotStarted> {
     let config = load::load(flags, variables.into_iter()).map_err(usage)?;
     log::start(&config);
     if let Some(names) = environment::unknown_variables(names.into_iter()) {
-        warn!("the environment has variables that are not known and change nothing: {names}");
+        warn!("ignoring unknown environment variables: {names}");
+    }
+    let local = Path::new("sluice.toml");
+    let is_local = |file: &PathBuf| file.canonicalize().ok() == local.canonicalize().ok();
+    if flags.file.is_none() && local.is_file() && !config.files.iter().any(is_local) {
+        warn!("ignoring ./sluice.toml; to use it, run sluice start --config sluice.toml");
     }
     Ok(config)
 }
@@ -128,7 +133,7 @@ impl Listeners {
 fn lock_memory() -> Result<(), NotStarted> {
     system_memory::lock_all_memory().map_err(|error| {
         usage(format!(
-            "memory.lock: {error}; raise the limit of locked memory (ulimit -l)"
+            "memory.lock: failed to lock memory: {error}; raise the limit of locked memory (ulimit -l)"
         ))
     })
 }
@@ -138,11 +143,11 @@ fn tell_last_stop(data: &DataDirectory) {
     if data.lacks_journals() {
         warn!(
             directory = %data.path().join("journal").display(),
-            "the data directory is not new and has no journal: if it held records, they are gone"
+            "the journal of an existing data directory is missing: any records in it are lost"
         );
     }
     if !data.was_clean() {
-        info!("the last stop was not clean; the logs are recovered");
+        info!("unclean shutdown detected; recovering the logs");
     }
 }
 
@@ -192,7 +197,7 @@ fn disk_bytes(directory: &Path) -> Result<u64, NotStarted> {
     let bytes = figures.f_blocks.saturating_mul(figures.f_frsize);
     if bytes < DISK_BYTES_MIN {
         return Err(refused(format!(
-            "its disk has {} MiB, at least {} MiB are needed",
+            "the disk is too small: it has {} MiB, at least {} MiB are needed",
             bytes >> 20,
             DISK_BYTES_MIN >> 20
         )));
@@ -214,7 +219,8 @@ fn bind(key: &str, address: &HostPort, signals: &StopSignals) -> Result<TcpListe
             error.kind(),
             ErrorKind::AddrInUse | ErrorKind::PermissionDenied
         );
-        refused(!is_final, format!("{key} {address}: {error}"))
+        let advice = bind_advice(key, address, error.kind());
+        refused(!is_final, format!("{key} {address}: {error}; {advice}"))
     };
     let resolved = (address.host.as_str(), address.port)
         .to_socket_addrs()
@@ -233,11 +239,33 @@ fn bind(key: &str, address: &HostPort, signals: &StopSignals) -> Result<TcpListe
     }
 }
 
+/// What to do about a listener that failed to bind.
+fn bind_advice(key: &str, address: &HostPort, kind: ErrorKind) -> String {
+    let flag = keys::find(key).map_or_else(|| key.to_owned(), keys::Key::flag);
+    let cause = if kind == ErrorKind::AddrInUse {
+        match key {
+            "mqtt.listen" => "Mosquitto or another Sluice may be using the port",
+            "kafka.listen" => "another Sluice or Kafka may be using the port",
+            _ => "another Sluice or another program may be using the port",
+        }
+    } else if kind == ErrorKind::PermissionDenied && address.port < 1024 {
+        "ports below 1024 need CAP_NET_BIND_SERVICE"
+    } else {
+        "failed to listen: the host must be a name or an address of this machine, or 0.0.0.0"
+    };
+    let off = if key == "kafka.listen" {
+        ""
+    } else {
+        ", or turn it off with the value off"
+    };
+    format!("{cause}; choose another address with --{flag} HOST:PORT{off}")
+}
+
 /// Ends the process if it was told to stop before it was up: it has acknowledged nothing, and a
 /// recovery that was cut off begins anew.
 pub(super) fn end_if_told(signals: &StopSignals) {
     if signals.take().is_ok() {
-        info!("stopped before it was up");
+        info!("stopped during startup");
         process::end_now(0);
     }
 }
