@@ -212,7 +212,7 @@ pub(super) fn partition_count(text: &str) -> Result<i32, String> {
     number(text, 1, i32::MAX)
 }
 
-/// Reads the name of a topic in a list with commas, which may have spaces after them.
+/// Reads the name of a topic, which never has spaces or quotes around it; the broker checks it.
 pub(super) fn topic_name(text: &str) -> Result<String, String> {
     Ok(config::value::clean(text).to_owned())
 }

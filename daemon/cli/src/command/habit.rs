@@ -12,8 +12,6 @@ use config::value::printable;
 /// The command that a row is for (empty for all), the rejected words, and the advice.
 #[rustfmt::skip]
 const POINTERS: &[(&str, &[&str], &str)] = &[
-    ("topic", &["produce"], "use `sluice produce TOPIC`"),
-    ("topic", &["consume"], "use `sluice consume TOPIC`"),
     ("topic", &["alter-config", "--alter"], "use `sluice topic alter TOPIC --set NAME=VALUE`"),
     ("topic", &["add-partitions"], "use `sluice topic alter TOPIC --partitions TOTAL`"),
     ("topic", &["--create"], "use `sluice topic create TOPIC`"),
@@ -74,7 +72,10 @@ pub(super) fn point(error: clap::Error, arguments: &[OsString]) -> clap::Error {
         .skip(1)
         .filter_map(|one| one.to_str())
         .collect();
-    let command = words.first().copied().unwrap_or_default();
+    let command = match words.as_slice() {
+        ["topic", command @ ("produce" | "consume"), ..] | [command, ..] => *command,
+        [] => "",
+    };
     let advice = match command {
         "start" => for_start(&word, &words),
         "produce" if !word.starts_with('-') => Some(format!(
@@ -155,6 +156,8 @@ mod tests {
             "produce t --broker-list a:1 -z ZSTD --acks ALL",
             "group seek g --topic t --to earliest",
             "cluster metadata",
+            "topic produce t -k key",
+            "topic consume t -n 1",
         ] {
             assert_eq!(parsed(call), Ok(()), "{call}");
         }
@@ -163,9 +166,8 @@ mod tests {
     #[test]
     fn other_habits_point_to_ours() {
         for (call, pointer) in [
-            ("topic produce t", "sluice produce"),
-            ("topic consume t", "sluice consume"),
             ("topic --bootstrap-server a:1 --list", "sluice topic list"),
+            ("topic consume t -c 5", "-n COUNT"),
             ("topic list -X brokers=a:1", "--brokers"),
             ("cluster health", "sluice cluster info"),
             ("produce t lines.txt", "< lines.txt"),

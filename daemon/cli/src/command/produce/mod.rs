@@ -18,7 +18,9 @@ use serde_json::json;
 
 use self::input::{InputFormat, InputReader, InputRecord};
 use self::queue::{Receiver, Sender, queue};
-use super::client::{BrokerOptions, CommandError, key_value, no_partition, partition_number};
+use super::client::{
+    BrokerOptions, CommandError, key_value, no_partition, partition_number, topic_name,
+};
 use super::complain;
 use super::output::Format;
 use super::progress::Progress;
@@ -67,7 +69,7 @@ enum Codec {
 #[command(after_help = HELP)]
 pub struct ProduceArguments {
     /// Topic to write to
-    #[arg(value_name = "TOPIC")]
+    #[arg(value_name = "TOPIC", value_parser = topic_name)]
     topic: String,
     /// Input format, see below
     #[arg(short, long, default_value = "%v\\n", value_parser = InputFormat::parse)]

@@ -17,7 +17,7 @@ use crate::client::cluster::{RESOURCE_TOPIC, missing_topic};
 use crate::client::error::check;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
-use crate::command::client::{CommandError, TableOptions, partition_count};
+use crate::command::client::{CommandError, TableOptions, partition_count, topic_name};
 
 /// Kafka's numbers of what happens to a config.
 const OPERATION_SET: i8 = 0;
@@ -34,7 +34,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub struct AlterArguments {
     /// Names of the topics
-    #[arg(required = true, value_name = "TOPIC")]
+    #[arg(required = true, value_name = "TOPIC", value_parser = topic_name)]
     names: Vec<String>,
     /// Change a setting; can be repeated
     #[arg(

@@ -12,7 +12,7 @@ use super::setting::{self, Settings};
 use crate::client::error::check;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
-use crate::command::client::{CommandError, TableOptions, finish, partition_count};
+use crate::command::client::{CommandError, TableOptions, finish, partition_count, topic_name};
 use crate::command::output::Table;
 
 /// First version in which the broker's default counts may be asked for (KIP-464).
@@ -29,7 +29,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub struct CreateArguments {
     /// Names of the topics
-    #[arg(required = true, value_name = "TOPIC")]
+    #[arg(required = true, value_name = "TOPIC", value_parser = topic_name)]
     names: Vec<String>,
     /// Partitions of each topic [default: the broker's default]
     #[arg(

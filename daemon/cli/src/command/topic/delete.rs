@@ -7,7 +7,7 @@ use crate::client::cluster::missing_topic;
 use crate::client::error::check;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
-use crate::command::client::{CommandError, TableOptions};
+use crate::command::client::{CommandError, TableOptions, topic_name};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -18,7 +18,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub struct DeleteArguments {
     /// Names of the topics; they are deleted without confirmation
-    #[arg(required = true, value_name = "TOPIC")]
+    #[arg(required = true, value_name = "TOPIC", value_parser = topic_name)]
     names: Vec<String>,
     #[command(flatten)]
     options: TableOptions,

@@ -16,7 +16,7 @@ use crate::client::cluster::RESOURCE_TOPIC;
 use crate::client::error::check;
 use crate::client::offsets::{TopicPartition, Wanted, list_same};
 use crate::client::{ClientError, Cluster, Topic};
-use crate::command::client::{CommandError, TableOptions, finish};
+use crate::command::client::{CommandError, TableOptions, finish, topic_name};
 use crate::command::output::{Report, Table};
 
 const EXAMPLES: &str = "\
@@ -29,7 +29,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub struct DescribeArguments {
     /// Names of the topics
-    #[arg(required = true, value_name = "TOPIC")]
+    #[arg(required = true, value_name = "TOPIC", value_parser = topic_name)]
     names: Vec<String>,
     #[command(flatten)]
     options: TableOptions,

@@ -17,6 +17,8 @@ use self::describe::DescribeArguments;
 use self::list::ListArguments;
 use self::trim::TrimArguments;
 use super::client::CommandError;
+use super::consume::ConsumeArguments;
+use super::produce::ProduceArguments;
 
 /// The commands of `sluice topic`.
 #[derive(Debug, Subcommand)]
@@ -36,6 +38,12 @@ pub enum TopicCommand {
     /// Delete the records of a topic before an offset or a time
     #[command(alias = "trim-prefix")]
     Trim(TrimArguments),
+    /// The same as `sluice produce`, where rpk has it
+    #[command(hide = true)]
+    Produce(ProduceArguments),
+    /// The same as `sluice consume`, where rpk has it
+    #[command(hide = true)]
+    Consume(ConsumeArguments),
 }
 
 impl TopicCommand {
@@ -47,6 +55,8 @@ impl TopicCommand {
             Self::Alter(arguments) => arguments.run(),
             Self::Delete(arguments) => arguments.run(),
             Self::Trim(arguments) => arguments.run(),
+            Self::Produce(arguments) => arguments.run(),
+            Self::Consume(arguments) => arguments.run(),
         }
     }
 }

@@ -13,7 +13,9 @@ use crate::client::error::{check, internal_topic_words};
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::offsets::{TopicPartition, Wanted, by_leader, list_same};
 use crate::client::{ClientError, Cluster};
-use crate::command::client::{CommandError, TableOptions, finish, no_partition, partition_number};
+use crate::command::client::{
+    CommandError, TableOptions, finish, no_partition, partition_number, topic_name,
+};
 use crate::command::output::Table;
 use crate::command::time::{now_ms, parse_time};
 
@@ -33,7 +35,7 @@ Examples:
 #[group(id = "where", required = true, multiple = false, args = ["offset", "before"])]
 pub struct TrimArguments {
     /// Name of the topic
-    #[arg(value_name = "TOPIC")]
+    #[arg(value_name = "TOPIC", value_parser = topic_name)]
     name: String,
     /// Delete the records below this offset; `end` deletes all
     #[arg(short, long, value_name = "N|end", value_parser = parse_offset)]
