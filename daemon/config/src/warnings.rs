@@ -1,9 +1,11 @@
 //! What is valid in a configuration but probably not meant. `config check` and `start` report it.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use super::Config;
 use super::downlink::idle_patterns;
+use super::load::DEFAULT_FILE;
 use super::security::read_password;
 use super::value::is_blank;
 
@@ -27,6 +29,40 @@ pub fn warnings(config: &Config) -> Vec<String> {
     lines
 }
 
+/// Files that look like configuration but are not read by a start without `--config`.
+pub fn ignored_files(config: &Config) -> Vec<String> {
+    let mut lines = ignored_in(&Path::new(DEFAULT_FILE).with_file_name("conf.d"));
+    let local = Path::new("sluice.toml");
+    let is_local = |file: &PathBuf| file.canonicalize().ok() == local.canonicalize().ok();
+    if local.is_file() && !config.files.iter().any(is_local) {
+        lines.push("ignoring ./sluice.toml; to use it, add --config sluice.toml".to_owned());
+    }
+    lines
+}
+
+/// Backups and disabled files have other endings and are not reported.
+fn ignored_in(directory: &Path) -> Vec<String> {
+    const ENDINGS: [&str; 8] = [
+        "TOML",
+        "Toml",
+        "txt",
+        "conf",
+        "ini",
+        "properties",
+        "yaml",
+        "yml",
+    ];
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path());
+    let ignored = paths.filter(|path| {
+        path.extension()
+            .is_some_and(|own| ENDINGS.iter().any(|ending| own == *ending))
+    });
+    ignored
+        .map(|path| format!("ignoring {}: only *.toml is read", path.display()))
+        .collect()
+}
+
 /// A password may contain anything, so what an editor or a shell may have added is kept.
 fn stray_characters(file: &Path) -> Option<String> {
     let password = read_password(file).ok()?;
@@ -44,4 +80,41 @@ fn stray_characters(file: &Path) -> Option<String> {
     Some(format!(
         "the password in {file} {finding}; it is sent exactly as written"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::{ignored_in, stray_characters};
+    use crate::test_directory::TestDirectory;
+
+    #[test]
+    fn files_with_a_wrong_ending_are_reported_and_backups_are_not() {
+        let directory = TestDirectory::new("ignored-files");
+        for name in ["a.toml", "a.toml.bak", "b.toml.txt"] {
+            fs::write(directory.path().join(name), "").unwrap();
+        }
+        let lines = ignored_in(directory.path());
+        assert!(
+            lines.len() == 1 && lines[0].contains("b.toml.txt"),
+            "{lines:?}"
+        );
+    }
+
+    #[test]
+    fn a_space_after_a_password_is_reported_without_the_password() {
+        let directory = TestDirectory::new("stray-characters");
+        let file = directory.path().join("password");
+        fs::write(&file, "\u{feff}hunter2\r\n\r\n").unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+        assert_eq!(stray_characters(&file), None);
+        fs::write(&file, "hunter2 \n").unwrap();
+        let line = stray_characters(&file).unwrap();
+        assert!(
+            line.contains("space") && !line.contains("hunter2"),
+            "{line}"
+        );
+    }
 }

@@ -5,13 +5,13 @@
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
 use config::check::check_memory;
 use config::load::{self, Flags};
-use config::warnings::warnings;
+use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, memory};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
@@ -107,10 +107,10 @@ fn load_config(flags: &Flags) -> Result<Config, NotStarted> {
     if let Some(names) = environment::unknown_variables(names.into_iter()) {
         warn!("ignoring unknown environment variables: {names}");
     }
-    let local = Path::new("sluice.toml");
-    let is_local = |file: &PathBuf| file.canonicalize().ok() == local.canonicalize().ok();
-    if flags.file.is_none() && local.is_file() && !config.files.iter().any(is_local) {
-        warn!("ignoring ./sluice.toml; to use it, run sluice start --config sluice.toml");
+    if flags.file.is_none() {
+        for line in ignored_files(&config) {
+            warn!("{line}");
+        }
     }
     Ok(config)
 }
