@@ -62,6 +62,7 @@ impl Reloader {
         let mut config = loaded.map_err(|error| error.to_string())?;
         log::set_level(&config.log_level)?;
         config.log_level.clone_from(&self.config.log_level);
+        config.files.clone_from(&self.config.files);
         if config != self.config {
             warn!("the configuration has changes other than log.level; they need a restart");
         }
