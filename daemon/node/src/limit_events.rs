@@ -66,7 +66,7 @@ impl Limit {
         }
     }
 
-    /// Counts one event without logging it, for a caller that writes a rate-limited line of its own.
+    /// Counts one event without logging it, for a caller with its own rate-limited line.
     pub fn count(&'static self) {
         self.register();
         lock(&self.events).total += 1;

@@ -329,12 +329,16 @@ fn partitions_of_all_sessions_are_bounded() {
     };
     let mut sessions = FetchSessions::new(options);
     assert_eq!(start(&mut sessions, NOW, 11), 0);
+    assert!(sessions.poll_limit_reached());
     let id = start(&mut sessions, NOW, 8);
+    assert!(!sessions.poll_limit_reached());
     assert_eq!(start(&mut sessions, NOW, 3), 0);
+    assert!(sessions.poll_limit_reached());
     let more = (0..3)
         .map(|partition| wanted("more", partition, 0))
         .collect();
     assert_eq!(code(sessions.handle_request(NOW, request(id, 1, more))), 70);
+    assert!(sessions.poll_limit_reached());
     assert_eq!((sessions.len(), sessions.partitions_count()), (0, 0));
 }
 

@@ -235,7 +235,7 @@ impl AppendBuffer {
         (pieces, total, next)
     }
 
-    /// Bytes of the first batch at or behind `offset`.
+    /// Bytes of the first batch at or above `offset`.
     pub(crate) fn first_batch_bytes(&self, offset: i64) -> Option<usize> {
         let first = self
             .batches

@@ -70,6 +70,14 @@ impl AppendFault {
         )
     }
 
+    /// The same retriable code for a disk that has space but is too slow.
+    pub(super) fn backpressure() -> Self {
+        Self::with_message(
+            ErrorCode::NotEnoughReplicas,
+            AppendError::NoRoom.to_string(),
+        )
+    }
+
     /// What a client is told of a batch that breaks a rule.
     pub(crate) fn of_batch(fault: &ProduceFault) -> Self {
         let errors = fault.record_faults().iter();

@@ -38,12 +38,11 @@ impl Partition {
         let size_bytes = u64::try_from(append.request.batch.len()).unwrap_or(u64::MAX);
         let memory = self.waiting_appends.try_reserve(size_bytes);
         if memory.is_none() && append.request.author == Author::Producer {
-            let limit = match self.engine.full_since() {
-                Some(_) => &refusals::DISK_SPACE,
-                None => &refusals::APPEND_QUEUE,
+            let (limit, fault) = match self.engine.full_since() {
+                Some(_) => (&refusals::DISK_SPACE, AppendFault::disk_full()),
+                None => (&refusals::APPEND_QUEUE, AppendFault::backpressure()),
             };
             limit.reached(format_args!("partition {self:?}"));
-            let fault = AppendFault::disk_full();
             return append.observer.handle_append(append.place, Err(fault));
         }
         let mut queue = self.queue.borrow_mut();
