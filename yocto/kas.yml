@@ -1,0 +1,27 @@
+# A minimal image with Sluice for qemuarm64: kas build yocto/kas.yml
+header:
+  version: 14
+
+machine: qemuarm64
+distro: nodistro
+target: core-image-minimal
+
+repos:
+  sluice:
+    layers:
+      yocto/meta-sluice:
+  bitbake:
+    url: https://git.openembedded.org/bitbake
+    branch: "2.18"
+    layers:
+      .: disabled
+  openembedded-core:
+    url: https://git.openembedded.org/openembedded-core
+    branch: wrynose
+    layers:
+      meta:
+
+local_conf_header:
+  sluice: |
+    INIT_MANAGER = "systemd"
+    IMAGE_INSTALL:append = " sluice"
