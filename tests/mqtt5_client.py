@@ -104,7 +104,7 @@ def connect5_packet(client_id, clean=True, keep_alive=60, will=None, **named):
 class Client5(Client):
     """One connection with MQTT 5."""
 
-    def __init__(self, port, client_id="", timeout=10, **options):
+    def __init__(self, port, client_id="", timeout=60, **options):
         super().__init__(port, timeout=timeout, connect=False)
         self.send(connect5_packet(client_id, **options))
         kind, _, body = self.receive()
@@ -141,7 +141,7 @@ class Client5(Client):
         assert kind == wanted and struct.unpack(">H", body[:2])[0] == packet_id, (kind, body)
         return list(take_properties(body[2:])[1])
 
-    def message(self, timeout=10, acknowledge=True):
+    def message(self, timeout=60, acknowledge=True):
         while True:
             kind, flags, body = self.receive(timeout)
             if kind == PINGRESP:

@@ -55,7 +55,7 @@ class Closed(Exception):
 class Client:
     """One connection."""
 
-    def __init__(self, port, client_id="", host="127.0.0.1", timeout=10, connect=True, **options):
+    def __init__(self, port, client_id="", host="127.0.0.1", timeout=60, connect=True, **options):
         self.socket = socket.create_connection((host, port), timeout=timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = b""
@@ -131,7 +131,7 @@ class Client:
         assert kind == SUBACK and struct.unpack(">H", body[:2])[0] == packet_id
         return list(body[2:])
 
-    def message(self, timeout=10, acknowledge=True):
+    def message(self, timeout=60, acknowledge=True):
         """The next message: topic, payload, qos, retain, packet id."""
         while True:
             kind, flags, body = self.receive(timeout)

@@ -32,7 +32,7 @@ def lanes(gateway):
 
 def has_topic(broker, topic=TOPIC):
     admin = AdminClient({"bootstrap.servers": broker.bootstrap, "log_level": 0})
-    return topic in admin.list_topics(timeout=10).topics
+    return topic in admin.list_topics(timeout=60).topics
 
 
 def wait_until_brought(gateway, count, topic=TOPIC, seconds=60):

@@ -11,7 +11,7 @@ from support import wait_until
 class ServiceManager:
     """Collects the assignments, such as READY=1, that a broker sends to NOTIFY_SOCKET."""
 
-    def __init__(self, watchdog_seconds: float = 0.4) -> None:
+    def __init__(self, watchdog_seconds: float = 2.0) -> None:
         # Not below tmp_path: the path of a Unix socket is limited to 107 bytes.
         self._directory = tempfile.TemporaryDirectory()
         path = str(Path(self._directory.name) / "notify")

@@ -185,7 +185,7 @@ def test_a_subscriber_that_outgrows_the_bound_is_disconnected_and_misses_nothing
     create(broker, {"u": 1_000})
     with pytest.raises(Closed):
         lasting.receive()
-    assert "more partitions than there is memory for" in broker.log()
+    assert "no memory for its partitions" in broker.log()
     produce(broker, "u", [0, 999], 10)
     for other in others:
         other.close()

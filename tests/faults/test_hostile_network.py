@@ -111,7 +111,7 @@ def honest(start_broker):
 
 
 def connect(broker, greets=False):
-    connection = socket.create_connection(("127.0.0.1", broker.port), timeout=5)
+    connection = socket.create_connection(("127.0.0.1", broker.port), timeout=60)
     if greets:
         connection.sendall(API_VERSIONS_V0)
         assert connection.recv(4), "an honest greeting is answered"

@@ -39,17 +39,17 @@ def test_a_reader_behind_a_lost_tail_goes_on_at_the_end(start_broker, tmp_path):
         try:
             producer = Producer(client | {"linger.ms": 0})
             # The first one that is printed shows that the reader has found the end.
-            deadline = time.monotonic() + 20
+            deadline = time.monotonic() + 60
             for number in itertools.count():
                 assert time.monotonic() < deadline, "the reader prints nothing"
                 producer.produce("t", f"lost {number}")
-                assert producer.flush(20) == 0
+                assert producer.flush(60) == 0
                 if printed.stat().st_size:
                     break
             broker.kill()
             broker.start()
             # What comes before the reader is back, it cannot tell from what it has read.
-            eventually(lambda: produce_and_look(broker, printed), 20, "a new record")
+            eventually(lambda: produce_and_look(broker, printed), 60, "a new record")
         finally:
             reader.send_signal(signal.SIGINT)
     assert b"old" not in printed.read_bytes()

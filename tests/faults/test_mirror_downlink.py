@@ -19,7 +19,9 @@ def test_every_command_arrives_once_though_the_gateway_dies(mirrored, kind, seed
     workload = start_commands(pair, sizes=(120, 900, 20_000), rate_pause=0.002)
     wait_for(lambda: has_topic(gateway))
     brought = 0
-    for _ in range(kills):
+    for number in range(kills):
+        if number == kills // 2:
+            wait_for(lambda: read_messages(gateway.bootstrap, TOPIC))
         # Somewhere between the start, the search for the cursor, a fetch and an append.
         time.sleep(seeded.random() * 0.6)
         gateway.kill()

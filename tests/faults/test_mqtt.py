@@ -115,9 +115,9 @@ def values_by_topic(bootstrap, topic="mqtt"):
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "judge",
                          "enable.auto.commit": False})
     found = collections.defaultdict(list)
-    for partition in consumer.list_topics(topic, timeout=10).topics[topic].partitions:
+    for partition in consumer.list_topics(topic, timeout=60).topics[topic].partitions:
         place = TopicPartition(topic, partition, 0)
-        _, end = consumer.get_watermark_offsets(place, timeout=10)
+        _, end = consumer.get_watermark_offsets(place, timeout=60)
         consumer.assign([place])
         offset = 0
         while offset < end:

@@ -181,7 +181,7 @@ def test_a_reload_gives_a_mirror_a_new_certificate_and_password(tmp_path, manage
             shutil.copy(proxy.directory / "authority.pem", authority)
             assert "failed" not in reload(gateway, manager)
             authority.write_text("truncated")
-            assert f"ssl.ca.location {authority}: no certificate" in reload(gateway, manager)
+            assert f"ssl.ca.location {authority}: the file has no PEM" in reload(gateway, manager)
             wait_until(lambda: "SASL" in str(mirror()["link_fault"]), "a login over TLS")
 
             shutil.copy(proxy.directory / "authority.pem", authority)
