@@ -173,7 +173,7 @@ fn services(shard: &Shard) -> Services {
     Services::default()
         .with(KafkaService::new(shard))
         .with(GroupService::new(shard))
-        .with(MqttService::new(shard.config()))
+        .with(MqttService::new(shard))
         .with(Rc::new(MirrorService::default()))
 }
 

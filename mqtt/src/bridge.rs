@@ -14,8 +14,8 @@
 use std::collections::VecDeque;
 
 use crate::limits::{
-    BRIDGE_BATCH_BYTES_MAX, BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX,
-    BRIDGE_PAUSE_MS_MIN, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS,
+    BRIDGE_BATCH_BYTES_MAX, BRIDGE_FILTERS_PER_PACKET_MAX, BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_MAX,
+    BRIDGE_PAUSE_MS_MAX, BRIDGE_PAUSE_MS_MIN, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS,
 };
 use crate::message::{Message, Qos};
 
@@ -72,6 +72,8 @@ pub struct Bridge {
     link: Link,
     is_subscribed: bool,
     subscribe_due: bool,
+    /// Filters that the broker has granted on this connection, from the first one on.
+    granted_count: usize,
     held: VecDeque<Held>,
     held_bytes: usize,
     on_its_way: Option<OnItsWay>,
@@ -119,6 +121,7 @@ impl Bridge {
             },
             is_subscribed: false,
             subscribe_due: false,
+            granted_count: 0,
             held: VecDeque::new(),
             held_bytes: 0,
             on_its_way: None,
@@ -152,6 +155,7 @@ impl Bridge {
             self.is_subscribed = false;
         }
         self.subscribe_due = !self.is_subscribed;
+        self.granted_count = 0;
         self.forget_held();
         if self.is_subscribed {
             self.link_error = None;
@@ -163,14 +167,25 @@ impl Bridge {
     /// # Errors
     /// A sentence that names what was refused; the connection is to be given up.
     pub fn handle_subscribed(&mut self, granted: &[bool]) -> Result<(), String> {
-        let refused = (0..self.filters.len()).find(|place| granted.get(*place) != Some(&true));
-        if let Some(filter) = refused.and_then(|place| self.filters.get(place)) {
+        let asked = self.next_filters();
+        let mut numbered = asked.iter().enumerate();
+        if let Some((_, filter)) = numbered.find(|(index, _)| granted.get(*index) != Some(&true)) {
             let filter = &filter.filter;
             return Err(format!("the broker refuses the subscription to {filter}"));
         }
-        self.is_subscribed = true;
-        self.link_error = None;
+        self.granted_count += asked.len();
+        self.subscribe_due = self.granted_count < self.filters.len();
+        if !self.subscribe_due {
+            self.is_subscribed = true;
+            self.link_error = None;
+        }
         Ok(())
+    }
+
+    /// The filters of the SUBSCRIBE that is next, or waits for its SUBACK.
+    fn next_filters(&self) -> &[BridgeFilter] {
+        let rest = self.filters.get(self.granted_count..).unwrap_or_default();
+        rest.get(..BRIDGE_FILTERS_PER_PACKET_MAX).unwrap_or(rest)
     }
 
     /// A message came; `packet_id` is `None` with QoS 0.
@@ -234,13 +249,14 @@ impl Bridge {
         self.forget_held();
     }
 
-    /// The filters to subscribe to, once for each connection that needs it.
+    /// The filters of the next SUBSCRIBE, on a connection that needs one. A further one is due
+    /// after its SUBACK.
     pub fn poll_subscribe(&mut self) -> Option<Vec<BridgeFilter>> {
         let is_up = matches!(self.link, Link::Up { .. });
         if !is_up || !std::mem::take(&mut self.subscribe_due) {
             return None;
         }
-        Some(self.filters.clone())
+        Some(self.next_filters().to_vec())
     }
 
     /// The next batch for the log, at most [`BRIDGE_BATCH_BYTES_MAX`] or one larger message; `None`
@@ -374,6 +390,53 @@ impl Bridge {
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
         self.random
+    }
+}
+
+/// The keep-alive of a connection to a bridged broker. Any received byte shows that the broker is
+/// alive: on a slow link a PINGRESP may queue behind one message for many periods.
+#[derive(Clone, Copy, Debug)]
+pub struct KeepAlive {
+    period_ms: u64,
+    pinged_ms: u64,
+    heard_ms: u64,
+}
+
+impl KeepAlive {
+    /// For a connection that was accepted at `now_ms`.
+    #[must_use]
+    pub fn new(period_ms: u64, now_ms: u64) -> Self {
+        Self {
+            period_ms,
+            pinged_ms: now_ms,
+            heard_ms: now_ms,
+        }
+    }
+
+    /// Bytes have arrived, or backpressure keeps the bridge from reading.
+    pub fn handle_progress(&mut self, now_ms: u64) {
+        self.heard_ms = now_ms;
+    }
+
+    /// Whether to send a PINGREQ now.
+    pub fn poll_ping(&mut self, now_ms: u64) -> bool {
+        let is_due = now_ms >= self.pinged_ms + self.period_ms;
+        if is_due {
+            self.pinged_ms = now_ms;
+        }
+        is_due
+    }
+
+    /// Whether the broker has been silent for two periods.
+    #[must_use]
+    pub fn has_timed_out(&self, now_ms: u64) -> bool {
+        now_ms >= self.heard_ms + 2 * self.period_ms
+    }
+
+    /// When the next ping or the timeout is due.
+    #[must_use]
+    pub fn poll_timeout(&self) -> u64 {
+        self.pinged_ms.min(self.heard_ms + self.period_ms) + self.period_ms
     }
 }
 

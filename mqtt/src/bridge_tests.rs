@@ -1,6 +1,6 @@
 //! The bridge's rules, without a broker and without a log.
 
-use super::{Bridge, BridgeFilter, BridgeState};
+use super::{Bridge, BridgeFilter, BridgeState, KeepAlive};
 use crate::limits::{BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS};
 use crate::message::{Message, Qos};
 
@@ -218,4 +218,52 @@ fn what_is_held_is_bounded_by_count_and_by_bytes() {
     assert!(!bridge.can_receive());
     let batch = bridge.poll_batch(0).unwrap();
     assert_eq!(batch.messages.len(), 1);
+}
+
+#[test]
+fn filters_are_subscribed_to_eight_at_a_time() {
+    let filter = |number| BridgeFilter {
+        filter: format!("f{number}"),
+        qos: Qos::AtLeastOnce,
+    };
+    let filters: Vec<_> = (0..17).map(filter).collect();
+    let mut bridge = Bridge::new(filters.clone(), 7);
+    bridge.handle_connected(0, false);
+    bridge.poll_subscribe().unwrap();
+    bridge.handle_subscribed(&[true; 8]).unwrap();
+    bridge.poll_subscribe().unwrap();
+    assert!(
+        bridge
+            .handle_subscribed(&[true, false])
+            .unwrap_err()
+            .ends_with("f9")
+    );
+    // A session that holds only some of them is subscribed to again.
+    bridge.handle_lost(0, String::new());
+    bridge.handle_connected(0, true);
+    for expected in filters.chunks(8) {
+        assert_eq!(bridge.state(), BridgeState::Connecting);
+        assert_eq!(bridge.poll_subscribe().unwrap(), expected);
+        assert_eq!(bridge.poll_subscribe(), None, "SUBACK comes first");
+        bridge
+            .handle_subscribed(&vec![true; expected.len()])
+            .unwrap();
+    }
+    assert_eq!(
+        (bridge.state(), bridge.poll_subscribe()),
+        (BridgeState::Running, None)
+    );
+}
+
+#[test]
+fn a_broker_that_sends_bytes_is_alive_without_a_pingresp() {
+    let mut keep_alive = KeepAlive::new(5_000, 0);
+    let mut pings = 0;
+    for now_ms in (1_000..=60_000).step_by(1_000) {
+        assert!(!keep_alive.has_timed_out(now_ms));
+        keep_alive.handle_progress(now_ms);
+        pings += usize::from(keep_alive.poll_ping(now_ms));
+    }
+    assert_eq!((pings, keep_alive.poll_timeout()), (12, 65_000));
+    assert!(!keep_alive.has_timed_out(69_999) && keep_alive.has_timed_out(70_000));
 }

@@ -50,7 +50,7 @@ pub enum Acknowledgement {
 pub struct Delivery {
     /// Quality for this subscriber.
     pub qos: Qos,
-    /// Packet identifier with QoS 1.
+    /// Packet identifier with QoS 1 and 2.
     pub packet_id: u16,
     /// Sent before.
     pub dup: bool,
@@ -178,6 +178,17 @@ pub fn disconnect(out: &mut Vec<u8>, version: Version, reason: ReasonCode) {
 
 /// PUBLISH.
 pub fn publish(out: &mut Vec<u8>, version: Version, message: &Message, delivery: &Delivery) {
+    publish_head(out, version, message, delivery, 0);
+}
+
+/// The start of a PUBLISH whose payload continues for `tail_bytes` after that of the message.
+pub fn publish_head(
+    out: &mut Vec<u8>,
+    version: Version,
+    message: &Message,
+    delivery: &Delivery,
+    tail_bytes: usize,
+) {
     let first = 0x30
         | (u8::from(delivery.dup) << 3)
         | (delivery.qos.level() << 1)
@@ -193,7 +204,7 @@ pub fn publish(out: &mut Vec<u8>, version: Version, message: &Message, delivery:
         });
     }
     out.push(first);
-    put_variable(out, head.len() + message.payload.len());
+    put_variable(out, head.len() + message.payload.len() + tail_bytes);
     out.extend_from_slice(&head);
     out.extend_from_slice(&message.payload);
 }

@@ -8,13 +8,26 @@ use crate::limits::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX};
 /// Returns whether `name` may be published to.
 #[must_use]
 pub fn is_topic_name(name: &str) -> bool {
-    is_measured(name) && !name.contains(['+', '#', '\0'])
+    is_measured(name) && !name.contains(['+', '#']) && is_clean(name)
+}
+
+/// Whether a string is free of control characters and Unicode noncharacters (MQTT 5.0 §1.5.4).
+/// libmosquitto and Paho Java drop the connection when they receive one, so subscribers must never
+/// be sent any (§5.4.9).
+#[must_use]
+pub fn is_clean(text: &str) -> bool {
+    !text.contains(is_disallowed)
+}
+
+pub(crate) fn is_disallowed(character: char) -> bool {
+    let code = u32::from(character);
+    character.is_control() || (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe
 }
 
 /// Returns whether `filter`, without a `$share` prefix, may be subscribed to.
 #[must_use]
 pub fn is_topic_filter(filter: &str) -> bool {
-    is_measured(filter) && is_well_formed(filter)
+    is_measured(filter) && is_well_formed(filter) && is_clean(filter)
 }
 
 /// Whether `filter`, without a `$share` prefix, is one by the rules of MQTT 5.0 §4.7, of whatever
@@ -158,7 +171,16 @@ mod tests {
 
     #[test]
     fn names_and_filters_are_told_apart() {
-        for name in ["a", "/", "/a", "a/b", "$SYS/x", "a//b", "ü/β"] {
+        for name in [
+            "a",
+            "/",
+            "/a",
+            "a/b",
+            "$SYS/x",
+            "a//b",
+            "ü/β",
+            "\u{feff}a b\u{a0}\u{fffd}",
+        ] {
             assert!(is_topic_name(name), "{name}");
             assert!(is_topic_filter(name), "{name}");
         }
@@ -169,7 +191,24 @@ mod tests {
         let deep = "a/".repeat(40);
         let long = "a".repeat(600);
         for bad in [
-            "", "#a", "a#", "+a", "a+", "a/#/b", "##", "a/b#", "a\0", &deep, &long,
+            "",
+            "#a",
+            "a#",
+            "+a",
+            "a+",
+            "a/#/b",
+            "##",
+            "a/b#",
+            "a\0",
+            &deep,
+            &long,
+            "a\r",
+            "\ta",
+            "a\u{7f}",
+            "a\u{9f}",
+            "\u{fdd0}",
+            "\u{ffff}",
+            "\u{1fffe}",
         ] {
             assert!(!is_topic_filter(bad), "{bad}");
             assert!(!is_topic_name(bad), "{bad}");

@@ -128,6 +128,22 @@ fn name_and_level(frame: &[u8]) -> Option<(&[u8], u8)> {
     Some((name, *rest.first()?))
 }
 
+/// Refuses Will Retain without a will [MQTT-3.1.2-13], which `mqtt-proto` accepts.
+pub(crate) fn check_connect_flags(frame: &[u8]) -> Result<(), FramingError> {
+    const WILL: u8 = 0x04;
+    const WILL_RETAIN: u8 = 0x20;
+    let (name, _) = name_and_level(frame).ok_or(NO_CONNECT)?;
+    let flags = frame.get(header_bytes(frame) + 2 + name.len() + 1);
+    // MQTT 3.1 ignores the flag without a will.
+    if name == b"MQTT" && flags.is_some_and(|flags| flags & (WILL | WILL_RETAIN) == WILL_RETAIN) {
+        return Err(FramingError::Rule(
+            "Will Retain is set without a will",
+            ReasonCode::MalformedPacket,
+        ));
+    }
+    Ok(())
+}
+
 /// The version that a CONNECT packet asks for, or the reason for refusing it.
 ///
 /// # Errors

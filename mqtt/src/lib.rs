@@ -10,7 +10,7 @@
 //!                   2. nothing is allocated by a length that was not checked against a limit.
 //! Source            MQTT 3.1.1 and MQTT 5.0 (OASIS); numbers in brackets are its statements.
 //! Reading order     [`framing`], [`packet`], [`connection`], then [`filter`], [`mapping`],
-//!                   [`record`].
+//!                   [`record`]; [`store`], [`outbound`] and [`retained`] for state that lasts.
 #![forbid(unsafe_code)]
 
 pub mod bridge;
@@ -27,6 +27,12 @@ pub mod packet;
 pub mod password;
 pub mod reason;
 pub mod record;
+pub mod retained;
 pub mod session;
 pub mod share;
+#[cfg(test)]
+mod simulation;
+pub mod store;
+pub mod subscriptions;
+pub mod sys;
 pub mod websocket;

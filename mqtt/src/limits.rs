@@ -4,9 +4,28 @@
 /// closes.
 pub const CONNECT_BYTES_MAX: usize = 8 * 1024;
 
-/// Default of the largest packet in bytes after CONNECT. Announced to MQTT 5 clients; a larger one
-/// closes the connection.
-pub const PACKET_BYTES_MAX_DEFAULT: usize = 256 * 1024;
+/// Bytes of all properties of one message. Unlike a large payload they are copied for each
+/// subscriber. More: the connection closes.
+pub const PROPERTY_BYTES_MAX: usize = 256 * 1024;
+
+/// Memory in bytes of one topic in the retained index, beside its name: tree node, allocator
+/// header, offset, timestamp and expiry.
+pub const RETAINED_ENTRY_BYTES: usize = 64;
+
+/// Largest retained payload in bytes that is cached in memory. Larger ones are read from the log.
+pub const RETAINED_CACHED_PAYLOAD_BYTES_MAX: usize = 1024;
+
+/// Persistent sessions of one shard. More are refused in CONNACK.
+pub const SESSIONS_MAX: usize = 10_000;
+
+/// Memory in bytes for the persistent sessions of one shard: about 100 per subscription and 32 per
+/// partition that they read. Beyond it their new subscriptions are refused in SUBACK. One session
+/// that takes all of it, plus one SUBSCRIBE, still fits a record of 8 MiB.
+pub const SESSION_BYTES_MAX: usize = 6 * 1024 * 1024;
+
+/// Start offsets that one client keeps for subscriptions made while its cursors lag, 40 bytes each.
+/// Beyond it a new subscription also gets some older messages.
+pub const BEGINS_MAX: usize = 2_000;
 
 /// Bytes of a topic name or filter. Longer: the connection closes (publish) or the filter is
 /// refused.
@@ -17,6 +36,10 @@ pub const TOPIC_LEVELS_MAX: usize = 32;
 
 /// Bytes of a client identifier. Longer: CONNACK 0x85 or 0x02.
 pub const CLIENT_ID_BYTES_MAX: usize = 256;
+
+/// Bytes of a client identifier that the server assigns: `auto-` and 32 hexadecimal digits. A
+/// client whose Maximum Packet Size does not allow such a CONNACK is refused.
+pub const ASSIGNED_CLIENT_ID_BYTES: usize = 37;
 
 /// User properties of one packet: a packet may name thousands in few bytes. More: the connection
 /// closes.
@@ -84,10 +107,11 @@ pub const BRIDGE_HELD_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of messages that a bridge gives to the log at once. A larger message goes alone.
 pub const BRIDGE_BATCH_BYTES_MAX: usize = 128 * 1024;
 
-/// Packets that `rumqttc` reads ahead of what a bridge takes; each may have the largest size.
-pub const BRIDGE_PACKETS_AHEAD: usize = 10;
+/// Filters in one SUBSCRIBE of a bridge; AWS IoT Core disconnects a client that sends more. The
+/// others follow in further packets.
+pub const BRIDGE_FILTERS_PER_PACKET_MAX: usize = 8;
 
-/// Filters of one bridge: they go in one SUBSCRIBE. More are refused at start.
+/// Filters of one bridge. More are refused at start.
 pub const BRIDGE_FILTERS_MAX: usize = 64;
 
 /// Bytes that a bridge puts in front of the topics of its messages. A longer prefix is refused at
@@ -114,4 +138,3 @@ pub const BRIDGE_RETRY_MS: u64 = 1_000;
 const _: () = assert!(BRIDGE_BATCH_BYTES_MAX <= BRIDGE_HELD_BYTES_MAX);
 const _: () = assert!(PASSWORD_ITERATIONS_DEFAULT <= PASSWORD_ITERATIONS_MAX);
 const _: () = assert!(RECEIVE_MAXIMUM as usize <= RECEIVED_IDS_MAX);
-const _: () = assert!(CONNECT_BYTES_MAX <= PACKET_BYTES_MAX_DEFAULT);

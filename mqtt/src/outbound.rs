@@ -3,11 +3,16 @@
 //! Invariants        1. an identifier stands for one message at a time. 2. at most `window`
 //!                      messages are not acknowledged. 3. a message of an earlier connection gets
 //!                      its identifier again, and DUP [MQTT-4.4.0-1].
+//!
+//! A delivery with QoS 2 is exactly once over crashes if the caller stores [`Outbound::window`]
+//! before it sends the PUBLISH, and again before it sends the PUBREL. The client holds the
+//! identifier in between and would discard another message that came with it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::limits::SEND_WINDOW_MAX;
-use crate::session::{InFlight, PartitionName};
+use crate::message::Qos;
+use crate::session::{Cursor, ExactDeliveries, InFlight, PartitionName, SendWindow, Session};
 
 /// The window of one subscriber.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +21,12 @@ pub struct Outbound {
     in_flight: VecDeque<InFlight>,
     /// Messages of an earlier connection that are to be sent again.
     again: BTreeMap<(PartitionName, i64), u16>,
+    /// Identifiers in `in_flight` or `again` that have QoS 2.
+    awaiting_pubrec: BTreeSet<u16>,
+    /// In the order of their PUBRECs [MQTT-4.6.0-4].
+    awaiting_pubcomp: Vec<u16>,
+    /// See [`ExactDeliveries::sent`].
+    sent: BTreeMap<PartitionName, i64>,
     last_id: u16,
 }
 
@@ -34,10 +45,93 @@ impl Outbound {
         }
     }
 
+    /// The window of a session that is resumed. PUBREL is due for [`Outbound::awaiting_pubcomp`].
+    #[must_use]
+    pub fn resume(receive_maximum: u16, session: &Session) -> Self {
+        let is_passed = |sent: &Cursor| {
+            let mut cursors = session.cursors.iter();
+            cursors.any(|cursor| cursor.name == sent.name && cursor.offset >= sent.offset)
+        };
+        let sent = session.exact.sent.iter().filter(|sent| !is_passed(sent));
+        Self {
+            awaiting_pubrec: session.exact.awaiting_pubrec.iter().copied().collect(),
+            awaiting_pubcomp: session.exact.awaiting_pubcomp.clone(),
+            sent: sent.map(|sent| (sent.name, sent.offset)).collect(),
+            ..Self::new(receive_maximum, session.in_flight.iter().copied())
+        }
+    }
+
+    /// Whether an earlier connection completed this message, although the cursor is below it.
+    #[must_use]
+    pub fn was_delivered(&self, name: PartitionName, offset: i64) -> bool {
+        let is_below = self.sent.get(&name).is_some_and(|end| offset < *end);
+        is_below && !self.again.contains_key(&(name, offset))
+    }
+
+    /// Starts a delivery with QoS 1 or 2. Returns its QoS, identifier and DUP flag. A message that
+    /// is sent again keeps the QoS that it had.
+    pub fn handle_send(&mut self, name: PartitionName, offset: i64, qos: Qos) -> (Qos, u16, bool) {
+        let (packet_id, dup) = self.handle_delivery(name, offset);
+        if !dup && qos == Qos::ExactlyOnce {
+            self.awaiting_pubrec.insert(packet_id);
+        }
+        if !self.awaiting_pubrec.contains(&packet_id) {
+            return (Qos::AtLeastOnce, packet_id, dup);
+        }
+        if name.is_partition() {
+            let end = self.sent.entry(name).or_default();
+            *end = (offset + 1).max(*end);
+        }
+        (Qos::ExactlyOnce, packet_id, dup)
+    }
+
+    /// PUBREC: the client has the message and PUBREL is due. False for an unknown identifier.
+    pub fn handle_pubrec(&mut self, packet_id: u16) -> bool {
+        if self.awaiting_pubrec.remove(&packet_id) {
+            self.in_flight.retain(|one| one.packet_id != packet_id);
+            self.again.retain(|_, other| *other != packet_id);
+            self.awaiting_pubcomp.push(packet_id);
+        }
+        self.awaiting_pubcomp.contains(&packet_id)
+    }
+
+    /// PUBCOMP: the identifier is free.
+    pub fn handle_pubcomp(&mut self, packet_id: u16) {
+        self.awaiting_pubcomp.retain(|other| *other != packet_id);
+    }
+
+    /// Identifiers between PUBREC and PUBCOMP.
+    #[must_use]
+    pub fn awaiting_pubcomp(&self) -> &[u16] {
+        &self.awaiting_pubcomp
+    }
+
+    /// What to store. Retained and shared messages are not sent again under their identifier, so
+    /// the next connection only releases it.
+    #[must_use]
+    pub fn window(&self) -> SendWindow {
+        let mut window = SendWindow::default();
+        let exact: &mut ExactDeliveries = &mut window.exact;
+        exact.awaiting_pubcomp.clone_from(&self.awaiting_pubcomp);
+        for one in self.unacknowledged() {
+            let is_exact = self.awaiting_pubrec.contains(&one.packet_id);
+            let exact_id = is_exact.then_some(one.packet_id);
+            if one.name.is_partition() {
+                window.in_flight.push(one);
+                exact.awaiting_pubrec.extend(exact_id);
+            } else {
+                exact.awaiting_pubcomp.extend(exact_id);
+            }
+        }
+        let cursor = |(&name, &offset)| Cursor { name, offset };
+        exact.sent = self.sent.iter().map(cursor).collect();
+        window
+    }
+
     /// Whether another message may be sent.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.in_flight.len() < self.window
+        self.in_flight.len() + self.awaiting_pubcomp.len() < self.window
     }
 
     /// The identifier for a message, and whether it was sent before.
@@ -57,6 +151,7 @@ impl Outbound {
             self.last_id = self.last_id.checked_add(1).unwrap_or(1);
             let id = self.last_id;
             let is_used = self.in_flight.iter().any(|one| one.packet_id == id)
+                || self.awaiting_pubcomp.contains(&id)
                 || self.again.values().any(|one| *one == id);
             if !is_used {
                 return id;
@@ -70,15 +165,26 @@ impl Outbound {
             .in_flight
             .iter()
             .position(|one| one.packet_id == packet_id);
-        place
-            .and_then(|place| self.in_flight.remove(place))
-            .is_some()
+        let removed = place.and_then(|place| self.in_flight.remove(place));
+        if removed.is_some() {
+            self.awaiting_pubrec.remove(&packet_id);
+        }
+        removed.is_some()
     }
 
     /// Everything before `next` was looked at: what is still to be sent again is gone from the log.
-    pub fn handle_passed(&mut self, name: PartitionName, next: i64) {
-        self.again
-            .retain(|(other, offset), _| *other != name || *offset >= next);
+    /// Returns the identifiers among these that the client may hold: PUBREL is due for them.
+    pub fn handle_passed(&mut self, name: PartitionName, next: i64) -> Vec<u16> {
+        let mut released = Vec::new();
+        self.again.retain(|(other, offset), packet_id| {
+            let is_gone = *other == name && *offset < next;
+            if is_gone && self.awaiting_pubrec.remove(packet_id) {
+                released.push(*packet_id);
+            }
+            !is_gone
+        });
+        self.awaiting_pubcomp.extend(&released);
+        released
     }
 
     /// The first offset of a partition that is not acknowledged, if any is not.

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mqtt_proto::{Pid, QoS, QosPid, v3, v5};
 
-use crate::filter::{is_shared, is_topic_filter, is_topic_name, is_well_formed, split_shared};
+use crate::filter::{
+    is_clean, is_shared, is_topic_filter, is_topic_name, is_well_formed, split_shared,
+};
 use crate::framing::FramingError;
-use crate::limits::{FILTERS_PER_PACKET_MAX, USER_PROPERTIES_MAX};
+use crate::limits::{FILTERS_PER_PACKET_MAX, PROPERTY_BYTES_MAX, USER_PROPERTIES_MAX};
 use crate::message::{Message, MessageProperties, Qos};
 use crate::reason::ReasonCode;
 
@@ -46,7 +48,7 @@ pub enum Incoming {
     Connect(Box<Connect>),
     /// PUBLISH.
     Publish(Publish),
-    /// PUBACK.
+    /// PUBACK, or a PUBREC with an error, which also ends the exchange [MQTT-4.4.0-2].
     Puback(u16),
     /// PUBREC.
     Pubrec(u16),
@@ -202,12 +204,15 @@ impl Incoming {
             v5::Packet::Connect(connect) => Self::Connect(Box::new(Connect::from_v5(connect)?)),
             v5::Packet::Publish(publish) => Self::Publish(Publish::from_v5(publish)?),
             v5::Packet::Puback(puback) => Self::Puback(puback.pid.value()),
+            v5::Packet::Pubrec(pubrec) if pubrec.reason_code as u8 >= 0x80 => {
+                Self::Puback(pubrec.pid.value())
+            }
             v5::Packet::Pubrec(pubrec) => Self::Pubrec(pubrec.pid.value()),
             v5::Packet::Pubrel(pubrel) => Self::Pubrel(pubrel.pid.value()),
             v5::Packet::Pubcomp(pubcomp) => Self::Pubcomp(pubcomp.pid.value()),
             v5::Packet::Subscribe(subscribe) => Self::Subscribe(Subscribe::from_v5(&subscribe)?),
             v5::Packet::Unsubscribe(unsubscribe) => {
-                check_user_properties(unsubscribe.properties.user_properties.len())?;
+                check_user_properties(&unsubscribe.properties.user_properties)?;
                 Self::Unsubscribe(Unsubscribe::new(unsubscribe.pid, &unsubscribe.topics)?)
             }
             v5::Packet::Pingreq => Self::Pingreq,
@@ -236,6 +241,7 @@ impl Connect {
                 ReasonCode::ProtocolError,
             ));
         }
+        check_strings(connect.username.as_deref())?;
         let will = connect.last_will.map(|will| {
             let message = Message {
                 topic: (*will.topic_name).into(),
@@ -268,13 +274,20 @@ impl Connect {
 
     fn from_v5(connect: v5::Connect) -> Result<Self, FramingError> {
         let properties = connect.properties;
-        check_user_properties(properties.user_properties.len())?;
+        check_user_properties(&properties.user_properties)?;
         if properties.receive_max == Some(0) || properties.max_packet_size == Some(0) {
             return Err(FramingError::Rule(
                 "receive maximum and maximum packet size are not zero",
                 ReasonCode::ProtocolError,
             ));
         }
+        if properties.auth_data.is_some() && properties.auth_method.is_none() {
+            return Err(FramingError::Rule(
+                "authentication data without an authentication method",
+                ReasonCode::ProtocolError,
+            ));
+        }
+        check_strings(connect.username.as_deref())?;
         let will = connect.last_will.map(will_from_v5).transpose()?;
         Ok(Self {
             client_id: connect.client_id,
@@ -294,7 +307,7 @@ impl Connect {
 
 fn will_from_v5(will: v5::LastWill) -> Result<Will, FramingError> {
     let properties = will.properties;
-    check_user_properties(properties.user_properties.len())?;
+    check_user_properties(&properties.user_properties)?;
     check_name(&will.topic_name)?;
     let message_properties = MessageProperties {
         payload_is_utf8: properties.payload_is_utf8,
@@ -304,6 +317,7 @@ fn will_from_v5(will: v5::LastWill) -> Result<Will, FramingError> {
         correlation_data: properties.correlation_data,
         user_properties: user_properties(&properties.user_properties),
     };
+    check_properties(&message_properties)?;
     Ok(Will {
         message: Message {
             topic: (*will.topic_name).into(),
@@ -337,7 +351,7 @@ impl Publish {
     fn from_v5(publish: v5::Publish) -> Result<Self, FramingError> {
         let properties = publish.properties;
         check_dup(publish.dup, publish.qos_pid)?;
-        check_user_properties(properties.user_properties.len())?;
+        check_user_properties(&properties.user_properties)?;
         if !publish.topic_name.is_empty() || properties.topic_alias.is_none() {
             check_name(&publish.topic_name)?;
         }
@@ -347,9 +361,6 @@ impl Publish {
                 ReasonCode::ProtocolError,
             ));
         }
-        if let Some(topic) = &properties.response_topic {
-            check_name(topic)?;
-        }
         let message_properties = MessageProperties {
             payload_is_utf8: properties.payload_is_utf8,
             expiry_seconds: properties.message_expiry_interval,
@@ -358,6 +369,7 @@ impl Publish {
             correlation_data: properties.correlation_data,
             user_properties: user_properties(&properties.user_properties),
         };
+        check_properties(&message_properties)?;
         Ok(Self {
             message: Message {
                 topic: (*publish.topic_name).into(),
@@ -414,7 +426,7 @@ impl Subscribe {
 
     fn from_v5(subscribe: &v5::Subscribe) -> Result<Self, FramingError> {
         check_filter_count(subscribe.topics.len())?;
-        check_user_properties(subscribe.properties.user_properties.len())?;
+        check_user_properties(&subscribe.properties.user_properties)?;
         let identifier = subscribe
             .properties
             .subscription_id
@@ -484,10 +496,48 @@ fn check_name(name: &str) -> Result<(), FramingError> {
     if is_topic_name(name) {
         return Ok(());
     }
-    Err(FramingError::Rule(
-        "the topic name is not valid",
-        ReasonCode::TopicNameInvalid,
-    ))
+    let reason = if !is_clean(name) {
+        "the topic name contains a control character or a Unicode noncharacter"
+    } else if name.is_empty() || name.contains(['+', '#']) {
+        "the topic name is empty or contains a wildcard"
+    } else {
+        "the topic name exceeds the fixed limit of 512 bytes or 32 levels"
+    };
+    Err(FramingError::Rule(reason, ReasonCode::TopicNameInvalid))
+}
+
+/// No string of a packet may contain U+0000 [MQTT-1.5.4-2].
+fn check_strings<'a>(strings: impl IntoIterator<Item = &'a str>) -> Result<(), FramingError> {
+    if strings.into_iter().any(|text| text.contains('\0')) {
+        return Err(FramingError::Rule(
+            "a string contains U+0000",
+            ReasonCode::MalformedPacket,
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the properties that are passed on to subscribers.
+fn check_properties(properties: &MessageProperties) -> Result<(), FramingError> {
+    if let Some(topic) = &properties.response_topic {
+        check_name(topic)?;
+    }
+    let pairs = properties.user_properties.iter();
+    let strings = pairs.flat_map(|(name, value)| [name, value]);
+    let strings = strings.chain(&properties.content_type);
+    if !strings.clone().all(|text| is_clean(text)) {
+        return Err(FramingError::Rule(
+            "a property contains a control character or a Unicode noncharacter",
+            ReasonCode::MalformedPacket,
+        ));
+    }
+    if strings.map(|text| text.len()).sum::<usize>() > PROPERTY_BYTES_MAX {
+        return Err(FramingError::Rule(
+            "the properties of a message exceed the fixed limit of 256 KiB",
+            ReasonCode::QuotaExceeded,
+        ));
+    }
+    Ok(())
 }
 
 fn check_filter(filter: &str) -> Result<(), FramingError> {
@@ -511,20 +561,20 @@ fn check_dup(dup: bool, qos: QosPid) -> Result<(), FramingError> {
     Ok(())
 }
 
-fn check_user_properties(count: usize) -> Result<(), FramingError> {
-    if count > USER_PROPERTIES_MAX {
+fn check_user_properties(properties: &[v5::UserProperty]) -> Result<(), FramingError> {
+    if properties.len() > USER_PROPERTIES_MAX {
         return Err(FramingError::Rule(
-            "too many user properties",
+            "a packet exceeds the fixed limit of 64 user properties",
             ReasonCode::QuotaExceeded,
         ));
     }
-    Ok(())
+    check_strings(properties.iter().flat_map(|one| [&*one.name, &*one.value]))
 }
 
 fn check_filter_count(count: usize) -> Result<(), FramingError> {
     if count > FILTERS_PER_PACKET_MAX {
         return Err(FramingError::Rule(
-            "too many filters in a packet",
+            "a packet exceeds the fixed limit of 1000 filters",
             ReasonCode::QuotaExceeded,
         ));
     }

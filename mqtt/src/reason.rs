@@ -10,6 +10,8 @@ pub enum ReasonCode {
     Success = 0x00,
     /// QoS 1 granted.
     GrantedQos1 = 0x01,
+    /// QoS 2 granted.
+    GrantedQos2 = 0x02,
     /// There was no such subscription.
     NoSubscriptionExisted = 0x11,
     /// An error without a code of its own.
@@ -82,6 +84,7 @@ impl ReasonCode {
             Self::BadUserNameOrPassword => Some(4),
             Self::NotAuthorized => Some(5),
             Self::GrantedQos1
+            | Self::GrantedQos2
             | Self::NoSubscriptionExisted
             | Self::Unspecified
             | Self::MalformedPacket

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kafka_lite::record_batch::{Record, RecordHeader};
 use kafka_lite::wall_clock::elapsed_ms;
 
-use crate::filter::is_topic_name;
+use crate::filter::{is_clean, is_topic_name};
 use crate::message::{Message, MessageProperties, Qos};
 
 /// Full MQTT topic.
@@ -165,6 +165,11 @@ impl StoredMessage {
 
     fn read_header(&mut self, properties: &mut MessageProperties, name: &[u8], value: &[u8]) {
         let text = || std::str::from_utf8(value).ok();
+        // What is sent to subscribers as an MQTT string.
+        let string = |bytes| {
+            let text = std::str::from_utf8(bytes).ok();
+            text.filter(|text| is_clean(text) && u16::try_from(text.len()).is_ok())
+        };
         if name == CLIENT {
             self.client_id = text().map(Arc::from);
         } else if name == QOS {
@@ -173,7 +178,7 @@ impl StoredMessage {
         } else if name == RETAIN {
             self.message.retain = true;
         } else if name == CONTENT_TYPE {
-            properties.content_type = text().map(Arc::from);
+            properties.content_type = string(value).map(Arc::from);
         } else if name == RESPONSE_TOPIC {
             let topic = text().filter(|topic| is_topic_name(topic));
             properties.response_topic = topic.map(Arc::from);
@@ -184,10 +189,24 @@ impl StoredMessage {
         } else if name == UTF8 {
             properties.payload_is_utf8 = Some(value == b"true");
         } else if !name.starts_with(RESERVED)
-            && let (Ok(name), Some(value)) = (std::str::from_utf8(name), text())
+            && let (Some(name), Some(value)) = (string(name), string(value))
         {
             properties.user_properties.push((name.into(), value.into()));
         }
+    }
+
+    /// Bytes of memory that it takes, roughly.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        let properties = self.message.properties.as_deref().map_or(0, |all| {
+            let pairs = all.user_properties.iter();
+            let strings = pairs.flat_map(|(name, value)| [name, value]);
+            let strings = strings.chain(&all.content_type).chain(&all.response_topic);
+            let strings: usize = strings.map(|text| size_of_val(text) + text.len()).sum();
+            size_of_val(all) + strings + all.correlation_data.as_ref().map_or(0, Bytes::len)
+        });
+        let names = self.message.topic.len() + self.client_id.as_deref().map_or(0, str::len);
+        size_of::<Self>() + names + self.message.payload.len() + properties
     }
 
     /// Seconds of message expiry that are left at `now_ms`; `Err` when it is over.

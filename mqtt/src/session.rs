@@ -23,6 +23,9 @@ const INTENT: u8 = b'I';
 /// First byte of the key of a group.
 const GROUP: u8 = b'G';
 
+/// First byte of the key of a send window.
+const WINDOW: u8 = b'W';
+
 /// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
@@ -49,6 +52,46 @@ pub struct Session {
     /// as well.
     #[serde(skip)]
     pub begins: Vec<Begin>,
+    /// The state of deliveries with QoS 2. It is the last field of the record.
+    #[serde(skip)]
+    pub exact: ExactDeliveries,
+}
+
+/// What a session needs beside its messages in flight to deliver exactly once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExactDeliveries {
+    /// Identifiers of those messages in flight that have QoS 2.
+    pub awaiting_pubrec: Vec<u16>,
+    /// Identifiers for which PUBREL is sent until PUBCOMP arrives.
+    pub awaiting_pubcomp: Vec<u16>,
+    /// Per partition, the offset after the last delivery with QoS 2. Below it only messages in
+    /// flight are sent again, even if the cursor is lower.
+    pub sent: Vec<Cursor>,
+}
+
+/// The part of a session that is stored before each PUBLISH with QoS 2 and each PUBREL.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SendWindow {
+    /// As [`Session::in_flight`].
+    pub in_flight: Vec<InFlight>,
+    /// As [`Session::exact`].
+    pub exact: ExactDeliveries,
+}
+
+impl SendWindow {
+    /// The bytes of the value.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads a value.
+    ///
+    /// # Errors
+    /// [`SessionFormatError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, SessionFormatError> {
+        decode(bytes)
+    }
 }
 
 /// One subscription.
@@ -56,7 +99,7 @@ pub struct Session {
 pub struct Subscription {
     /// The filter.
     pub filter: String,
-    /// Granted quality: 0 or 1.
+    /// Granted quality: 0, 1 or 2.
     pub qos: u8,
     /// Own messages are not wanted.
     pub no_local: bool,
@@ -87,6 +130,27 @@ pub struct PartitionName {
     pub topic_id: [u8; 16],
     /// Partition number.
     pub partition: i32,
+}
+
+impl PartitionName {
+    /// Stands for retained messages in flight. They are looked up again after a reconnect.
+    pub const RETAINED: Self = Self::none(-1);
+    /// Stands for messages of shared subscriptions in flight. Another member gets them.
+    pub const SHARED: Self = Self::none(-2);
+
+    const fn none(partition: i32) -> Self {
+        let topic_id = [0; 16];
+        Self {
+            topic_id,
+            partition,
+        }
+    }
+
+    /// Whether it names a partition that the session has a cursor in.
+    #[must_use]
+    pub fn is_partition(self) -> bool {
+        self.partition >= 0
+    }
 }
 
 /// The first offset of a partition that the client does not have.
@@ -158,6 +222,8 @@ pub enum SessionKey {
     Intent(String, u16),
     /// Of a group: its filter, `$share/GROUP/FILTER`.
     Group(String),
+    /// Of a send window: the client identifier.
+    Window(String),
 }
 
 /// Why a record cannot be read.
@@ -179,7 +245,10 @@ impl SessionKey {
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
-            Self::Session(name) | Self::Intent(name, _) | Self::Group(name) => name,
+            Self::Session(name)
+            | Self::Intent(name, _)
+            | Self::Group(name)
+            | Self::Window(name) => name,
         }
     }
 
@@ -192,6 +261,7 @@ impl SessionKey {
                 let packet_id = packet_id.to_be_bytes();
                 [&[INTENT][..], &packet_id, client_id.as_bytes()].concat()
             }
+            Self::Window(client_id) => [&[WINDOW], client_id.as_bytes()].concat(),
             Self::Group(filter) => [&[GROUP], filter.as_bytes()].concat(),
         }
     }
@@ -211,6 +281,7 @@ impl SessionKey {
                 let packet_id = u16::from_be_bytes([*high, *low]);
                 Ok(Self::Intent(text(client_id)?, packet_id))
             }
+            [WINDOW, client_id @ ..] => Ok(Self::Window(text(client_id)?)),
             [GROUP, filter @ ..] => Ok(Self::Group(text(filter)?)),
             _ => Err(SessionFormatError::Key),
         }
@@ -238,6 +309,18 @@ impl Session {
         }
     }
 
+    /// Whether it has subscriptions, or deliveries to complete.
+    #[must_use]
+    pub fn has_deliveries(&self) -> bool {
+        !self.subscriptions.is_empty() || self.exact != ExactDeliveries::default()
+    }
+
+    /// Replaces the state of its deliveries.
+    pub fn set_window(&mut self, window: SendWindow) {
+        self.in_flight = window.in_flight;
+        self.exact = window.exact;
+    }
+
     /// Bytes of memory that its lists take.
     #[must_use]
     pub fn list_bytes(&self) -> usize {
@@ -246,7 +329,7 @@ impl Session {
         let retained = self.retained.iter();
         let retained = retained.map(|one| size_of_val(one) + one.0.len() + one.1.len());
         let places = size_of_val(&self.cursors[..]) + size_of_val(&self.begins[..]);
-        filters.chain(retained).sum::<usize>() + places
+        filters.chain(retained).sum::<usize>() + places + size_of_val(&self.exact.sent[..])
     }
 
     /// The bytes of the value.
@@ -254,7 +337,8 @@ impl Session {
     pub fn encode(&self) -> Vec<u8> {
         let retained = self.retained.iter().map(|(filter, from)| (filter, from));
         let (filters, topics): (Vec<_>, Vec<_>) = retained.unzip();
-        encode(&(self, filters, self.catalog_version, &self.begins, topics))
+        let later = (self.catalog_version, &self.begins, topics);
+        encode(&(self, filters, later, &self.exact))
     }
 
     /// Reads a value.
@@ -264,7 +348,13 @@ impl Session {
     pub fn decode(bytes: &[u8]) -> Result<Self, SessionFormatError> {
         type Later = (u64, Vec<Begin>, Vec<String>);
         // Earlier versions wrote fewer fields.
-        let (mut session, filters, later) = decode::<(Self, Vec<String>, Later)>(bytes)
+        let mut exact = ExactDeliveries::default();
+        let (mut session, filters, later) = decode::<(Self, Vec<String>, Later, _)>(bytes)
+            .map(|(one, filters, later, last)| {
+                exact = last;
+                (one, filters, later)
+            })
+            .or_else(|_| decode(bytes))
             .or_else(|_| decode(bytes).map(|(one, filters)| (one, filters, Later::default())))
             .or_else(|_| decode(bytes).map(|one| (one, Vec::new(), Later::default())))?;
         let (catalog_version, begins, topics) = later;
@@ -272,6 +362,7 @@ impl Session {
         session.retained = filters.into_iter().zip(topics).collect();
         session.catalog_version = catalog_version;
         session.begins = begins;
+        session.exact = exact;
         Ok(session)
     }
 }
@@ -333,8 +424,8 @@ fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, SessionFormatErr
 #[cfg(test)]
 mod tests {
     use super::{
-        Begin, Cursor, Group, InFlight, Intent, PartitionName, Session, SessionFormatError,
-        SessionKey, Subscription, subscriptions_before,
+        Begin, Cursor, ExactDeliveries, Group, InFlight, Intent, PartitionName, SendWindow,
+        Session, SessionFormatError, SessionKey, Subscription, subscriptions_before,
     };
 
     const NAME: PartitionName = PartitionName {
@@ -369,6 +460,14 @@ mod tests {
                 offset: 80,
                 earlier: 1,
             }],
+            exact: ExactDeliveries {
+                awaiting_pubrec: vec![5],
+                awaiting_pubcomp: vec![4],
+                sent: vec![Cursor {
+                    name: NAME,
+                    offset: 79,
+                }],
+            },
         }
     }
 
@@ -390,6 +489,7 @@ mod tests {
             SessionKey::Group("$share/g/a/#".to_owned()),
             SessionKey::Session("c".to_owned()),
             SessionKey::Session(String::new()),
+            SessionKey::Window("c".to_owned()),
             SessionKey::Intent("c".to_owned(), 0x5349),
         ] {
             assert_eq!(SessionKey::decode(&key.encode()), Ok(key));
@@ -402,8 +502,16 @@ mod tests {
             retained: Vec::new(),
             catalog_version: 0,
             begins: Vec::new(),
+            exact: ExactDeliveries::default(),
             ..session()
         };
+        let later = (300_u64, session().begins, ["a/b"].to_vec());
+        let without_qos_2 = super::encode(&(session(), ["a/+"].to_vec(), later));
+        let expected = Session {
+            exact: ExactDeliveries::default(),
+            ..session()
+        };
+        assert_eq!(Session::decode(&without_qos_2), Ok(expected));
         assert_eq!(super::decode(&session().encode()), Ok(known.clone()));
         assert_eq!(
             Session::decode(&super::encode(&session())),
@@ -461,6 +569,15 @@ mod tests {
         };
         let expected = [&[1, 1][..], &[7; 16], &[6], &[0x80, 1], &[5]].concat();
         assert_eq!(group.encode(), expected);
+        assert_eq!(SessionKey::Window("c".to_owned()).encode(), b"Wc");
+        let window = SendWindow {
+            in_flight: session().in_flight,
+            exact: session().exact,
+        };
+        let exact = [&[1, 5, 1, 4, 1][..], &[7; 16], &[6, 0x9e, 1]].concat();
+        let expected = [&[1, 1, 5][..], &[7; 16], &[6, 0x9c, 1], &exact].concat();
+        assert_eq!(window.encode(), expected);
+        assert!(session().encode().ends_with(&exact));
     }
 
     #[test]

@@ -135,6 +135,12 @@ impl WebSocket {
         frame(OpCode::Data(Data::Binary), bytes)
     }
 
+    /// The start of a binary frame that continues for `tail_bytes` after these bytes.
+    #[must_use]
+    pub fn frame_head(&self, bytes: &[u8], tail_bytes: usize) -> Vec<u8> {
+        frame_head(OpCode::Data(Data::Binary), bytes, tail_bytes)
+    }
+
     /// The close frame of a connection that this side ends; empty when none is to be sent.
     pub fn close(&mut self) -> Vec<u8> {
         match std::mem::replace(&mut self.state, State::Closed) {
@@ -349,11 +355,15 @@ fn close_frame(code: u16) -> Vec<u8> {
 
 /// A whole frame of the server: without a mask (RFC 6455 §5.1).
 fn frame(opcode: OpCode, payload: &[u8]) -> Vec<u8> {
+    frame_head(opcode, payload, 0)
+}
+
+fn frame_head(opcode: OpCode, payload: &[u8], tail_bytes: usize) -> Vec<u8> {
     let header = FrameHeader {
         opcode,
         ..FrameHeader::default()
     };
-    let length = u64::try_from(payload.len()).unwrap_or(u64::MAX);
+    let length = u64::try_from(payload.len() + tail_bytes).unwrap_or(u64::MAX);
     let mut bytes = Vec::with_capacity(header.len(length) + payload.len());
     // Writing to a vector does not fail.
     let _written = header.format(length, &mut bytes);

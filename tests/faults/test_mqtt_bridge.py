@@ -357,7 +357,7 @@ def test_a_message_that_is_too_large_is_named_and_one_too_large_for_its_topic_is
     until(lambda: stored(broker, "small") == {"plant/small": [b"x" * 400] * 10 + [b"z"]})
     until(lambda: acknowledged(broker))
     assert stored(broker) == {"plant/small": [b"y" * 5000]}
-    publish(mosquitto.port, "plant/huge", "h" * 300_000)
+    publish(mosquitto.port, "plant/huge", "h" * 4_200_000)
     until(lambda: bridge(broker)["error"])
     assert "mqtt.packet.max.bytes" in bridge(broker)["error"]
     assert broker.stop() == 0

@@ -39,7 +39,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::mqtt::limits::{BRIDGE_HELD_BYTES_MAX, BRIDGE_PACKETS_AHEAD};
+use ::mqtt::limits::BRIDGE_HELD_BYTES_MAX;
 use kafka_lite::topic_config::ConfigMap;
 
 /// A host name or address, and a port.
@@ -181,8 +181,8 @@ impl Config {
     /// read ahead of it.
     pub fn mqtt_bridge_bytes(&self) -> u64 {
         let of = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let packets = of(BRIDGE_PACKETS_AHEAD + 1) * u64::from(self.mqtt_packet_max_bytes);
-        of(self.mqtt_bridges.len()) * (of(BRIDGE_HELD_BYTES_MAX) + packets)
+        let packet = u64::from(self.mqtt_packet_max_bytes);
+        of(self.mqtt_bridges.len()) * (of(BRIDGE_HELD_BYTES_MAX) + packet)
     }
 
     /// Whether MQTT clients without a user name are let in.

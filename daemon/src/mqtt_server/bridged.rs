@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use mqtt::filter::is_topic_name;
 use mqtt::mapping::Target;
 use mqtt::message::Message;
 use node::append::{Location, append};
@@ -23,6 +24,7 @@ use node::shard::Shard;
 use runtime::promise::promise;
 
 use super::publish::{OwnRecord, place_of};
+use super::refusals;
 use super::topics::{self, Found};
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
@@ -55,6 +57,13 @@ pub(crate) async fn append_all(
         vec![Err("blocked by an earlier message that failed".to_owned()); messages.len()];
     let mut groups: Vec<Group> = Vec::new();
     for (number, message) in messages.iter().enumerate() {
+        if !is_topic_name(&message.topic) {
+            let topic = &message.topic;
+            refusals::UNDELIVERABLE.reached(format_args!(
+                "a bridged message is stored, but its topic is too long or has a control \
+                 character: {topic:?}"
+            ));
+        }
         match place_of(shard, client_id, message).await {
             Ok((place, target)) => {
                 let record = OwnRecord::new(shard, place, message, &target, client_id);
@@ -173,6 +182,9 @@ async fn append_one(
     let Found::Place(place) = find() else {
         return told(shard, &target.topic, &result);
     };
+    if topics::is_limit_too_low(shard, place, message) {
+        topics::raise_limit(shard, place).await;
+    }
     let record = OwnRecord::new(shard, place, message, &other, client_id);
     let member = (*number, other, record);
     let result = start(shard, place, slice::from_ref(&member)).await;

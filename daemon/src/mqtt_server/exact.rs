@@ -3,7 +3,8 @@
 //! What it is        the order of an intent, its record and its release; see
 //!                   docs/decisions/2026-11-24-mqtt.md "Sessions and exactly once".
 //! Invariants        1. a message is appended only when its intent is committed. 2. an intent whose
-//!                      message was refused is removed before the client hears of it. 3. the
+//!                      message was refused is removed before the client hears of it; after an
+//!                      unknown outcome it is kept, and the connection closes. 3. the
 //!                      messages of a connection are appended in the order in which they came
 //!                      [MQTT-4.6.0-2], whatever order their intents are committed in; those with
 //!                      QoS 0 and 1 wait for the ones with QoS 2 before them.
@@ -14,16 +15,15 @@ use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use mqtt::record::DELIVERY;
 use mqtt::session::Intent;
+use mqtt::store::Outcome;
 use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::fetch::end_offset;
-use super::publish::{Ready, append_alone};
-use super::registry::owner_of;
+use super::publish::{Ready, append_alone, outcome_of, report};
 use super::retained;
 use super::sessions::{self, name_of};
 use super::turn::Turn;
-use crate::mqtt_server::MqttService;
 
 /// Appends the message exactly once; the connection hears of it.
 pub(super) fn start(
@@ -79,62 +79,53 @@ async fn run(
         offset,
         delivery: uuid::Uuid::new_v4().into_bytes(),
     };
-    if !intend(shard, connection, packet_id, intent).await {
+    let client_id = connection.client_id();
+    let settle = |outcome| {
+        sessions::change(shard, connection.client_id(), move |store, client_id| {
+            store.settle(client_id, (packet_id, intent), outcome)
+        })
+    };
+    let intended = sessions::change(shard, client_id, move |store, client_id| {
+        store.intend(client_id, packet_id, &intent)
+    });
+    let is_intended = intended.await;
+    // After a failure too, so that the next message does not overtake the previous one.
+    turn.come().await;
+    if !is_intended {
+        settle(Outcome::Absent).await;
         return ReasonCode::QuotaExceeded;
     }
     record.put_header(DELIVERY, &intent.delivery);
-    turn.come().await;
     let appended = append_alone(shard, place, &record);
-    let retaining = retained.map(|message| (message, Turn::behind(&connection.last_retained)));
-    drop(turn);
-    let outcome = appended.await;
-    drop(memory);
-    if outcome.is_error() {
-        // A release that is not stored leaves an intent without its record: harmless.
-        let _later: bool = release(shard, connection, packet_id).await;
-    }
-    if let Some((message, mut turn)) = retaining {
-        turn.come().await;
-        if !outcome.is_error() && retained::retain(shard, message).await.is_err() {
-            shard.service::<MqttService>().metrics.count_refused();
+    drop((turn, record));
+    let (outcome, reason) = match appended.await {
+        Ok(appended) => {
+            let retained = retained.map(|message| (appended.base_offset, message));
+            match retained::retain(shard, place, retained.into_iter().collect()).await {
+                Ok(()) => return ReasonCode::Success,
+                // Settling the intent at the next CONNECT retains the message.
+                Err(_logged) => (Outcome::Unknown, ReasonCode::ServerUnavailable),
+            }
         }
+        Err(fault) => (outcome_of(&fault), report(shard, place, &fault)),
+    };
+    drop(memory);
+    // If this is not stored, the intent is settled after the next start.
+    settle(outcome).await;
+    match outcome {
+        Outcome::Unknown => ReasonCode::ServerUnavailable,
+        Outcome::Stored | Outcome::Absent => reason,
     }
-    outcome
-}
-
-/// Stores what is about to be appended; false when that could not be.
-async fn intend(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    packet_id: u16,
-    intent: Intent,
-) -> bool {
-    let client_id = connection.client_id();
-    let owner = owner_of(shard, &client_id);
-    let intended = shard.call_with(owner, move |there, answer| {
-        let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
-            let result = sessions::intend(&there, &client_id, packet_id, intent).await;
-            answer.send(&there, result.is_ok());
-        }));
-    });
-    intended.await
 }
 
 /// Frees a packet identifier, durably; false when that could not be stored.
 pub(super) async fn release(
     shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
+    connection: &MqttConnection,
     packet_id: u16,
 ) -> bool {
-    let client_id = connection.client_id();
-    let owner = owner_of(shard, &client_id);
-    let released = shard.call_with(owner, move |there, answer| {
-        let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
-            let result = sessions::release(&there, &client_id, packet_id).await;
-            answer.send(&there, result.is_ok());
-        }));
+    let released = sessions::change(shard, connection.client_id(), move |store, client_id| {
+        store.release(client_id, packet_id)
     });
     released.await
 }

@@ -14,7 +14,7 @@ use storage::{LogRead, ReadError, join_parts};
 use tracing::{error, warn};
 
 use crate::mqtt_server::MqttService;
-use crate::mqtt_server::limits::{MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
+use crate::mqtt_server::limits::{MQTT_COMMIT_WAIT, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 
 /// What a partition gave.
 #[derive(Clone, Debug)]
@@ -31,29 +31,82 @@ pub(super) struct Fetched {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unreadable;
 
-/// Reads what is committed from `offset` on.
+/// Reads about `bytes_max` of what is committed from `offset` on. The first batch comes whole.
 pub(super) async fn fetch(
     shard: &Rc<Shard>,
     place: Location,
     offset: i64,
+    bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
     if place.shard == shard.id() {
-        return fetch_here(shard, place, offset).await;
+        return fetch_here(shard, place, offset, bytes_max).await;
     }
     let fetched = shard.call_with(place.shard, move |there, answer| {
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            let fetched = fetch_here(&there, place, offset).await;
+            let fetched = fetch_here(&there, place, offset, bytes_max).await;
             answer.send(&there, fetched);
         }));
     });
     fetched.await
 }
 
+/// Visits the records from `offset` to the present high watermark, until `visit` returns true.
+pub(super) async fn scan(
+    shard: &Rc<Shard>,
+    place: Location,
+    mut offset: i64,
+    mut visit: impl FnMut(&Record<'_>) -> bool,
+) -> Result<(), Unreadable> {
+    let (mut end, mut is_done) = (i64::MAX, false);
+    while offset < end && !is_done {
+        let fetched = fetch(shard, place, offset, MQTT_FETCH_BYTES).await?;
+        end = end.min(fetched.high_watermark);
+        let next = for_each_record(fetched.pieces, offset, |record| {
+            is_done = is_done || visit(record);
+        });
+        is_done |= next <= offset;
+        offset = next;
+    }
+    Ok(())
+}
+
 /// The first offset that is not known to be committed.
 pub(super) async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
-    let fetched = fetch(shard, place, i64::MAX).await?;
+    let fetched = fetch(shard, place, i64::MAX, 0).await?;
     Ok(fetched.high_watermark)
+}
+
+/// Where a new subscription starts: after everything that is appended now. That is committed first,
+/// because a stored cursor above the high watermark would skip new messages after a crash.
+pub(super) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+    let start = shard.call_with(place.shard, move |there, answer| {
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            answer.send(&there, start_offset_here(&there, place).await);
+        }));
+    });
+    start.await
+}
+
+async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+    let partition = shard.state().partitions().get(place.topic_id, place.index);
+    let partition = partition.ok_or(Unreadable)?;
+    let end = partition.log().log_end_offset();
+    let committed = async {
+        while partition.high_watermark() < end
+            && partition.failure().is_none()
+            && !partition.is_deleted()
+        {
+            let signal = ReadSignal::new();
+            partition.watch(&signal);
+            signal.raised().await;
+        }
+    };
+    if partition.high_watermark() < end {
+        let _late: Result<(), _> = monoio::time::timeout(MQTT_COMMIT_WAIT, committed).await;
+    }
+    end_offset(shard, place).await
 }
 
 /// Waits until there is something to read at `offset`, or the partition is gone, or for
@@ -115,19 +168,21 @@ async fn fetch_here(
     shard: &Rc<Shard>,
     place: Location,
     offset: i64,
+    bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
     let partitions = shard.state().partitions();
     let partition = partitions
         .get(place.topic_id, place.index)
         .ok_or(Unreadable)?;
     partition.wait_until_ready().await;
-    read(shard, &partition, offset).await
+    read(shard, &partition, offset, bytes_max).await
 }
 
 async fn read(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
     offset: i64,
+    bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
     if partition.is_deleted() || partition.failure().is_some() {
         return Err(Unreadable);
@@ -138,10 +193,7 @@ async fn read(
     let mut pieces = Vec::new();
     if from < high_watermark {
         let log = partition.log();
-        pieces = match log
-            .read_on(from, high_watermark, MQTT_FETCH_BYTES, true)
-            .await
-        {
+        pieces = match log.read_on(from, high_watermark, bytes_max, true).await {
             Ok(found) => intact(shard, partition, from, found).await?,
             // Retention was faster.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),

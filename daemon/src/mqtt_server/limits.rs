@@ -38,24 +38,35 @@ pub(crate) const MQTT_SUBSCRIPTIONS_MAX: usize = 100;
 /// for each entity, a sensor has none. 6 MB with the longest filters. More are refused in SUBACK.
 pub(crate) const MQTT_FURTHER_SUBSCRIPTIONS_MAX: usize = 10_000;
 
-/// Places of one MQTT client where new subscriptions begin behind messages that still wait for
-/// earlier ones, 40 bytes each. Beyond it new ones get some of these messages, too.
-pub(crate) const MQTT_BEGINS_MAX: usize = 2_000;
+/// Bytes of session records that are sent to their owner shards at once during start-up.
+pub(crate) const MQTT_LOADED_BYTES_PER_MESSAGE: usize = 64 * 1024;
 
-/// Memory in bytes for what the MQTT sessions of one shard hold that outlive their connection: some
-/// 100 for each subscription, and 32 for each partition that may have messages for it. Beyond it
-/// they take no further subscriptions: refused in SUBACK. One that has all of it, and what one
-/// packet brings, still fits a record of 8 MiB.
-pub(crate) const MQTT_SESSION_BYTES_MAX: usize = 6 * 1024 * 1024;
+/// Bytes of one batch in `__mqtt_retained`, and of a read for a single message: a retained message
+/// that is not cached costs a read of its whole batch. A larger message is alone in its batch.
+pub(crate) const MQTT_RETAINED_BATCH_BYTES: usize = 8 * 1024;
 
-/// MQTT sessions of one shard that outlive their connection. More are refused in CONNACK.
-pub(crate) const MQTT_SESSIONS_MAX: usize = 10_000;
+/// Longest wait for a new `__mqtt_retained` to open. After it the retained publish is refused.
+pub(crate) const MQTT_RETAINED_LOAD_WAIT: Duration = Duration::from_secs(30);
 
-/// Bytes of retained MQTT messages. A further one is delivered and not retained.
-pub(crate) const MQTT_RETAINED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Retained messages that are sent to one subscriber before other tasks run.
+pub(crate) const MQTT_RETAINED_AT_ONCE: usize = 128;
 
-/// How often retained MQTT messages are looked up for a subscriber before others have their turn.
-pub(crate) const MQTT_RETAINED_AT_ONCE: usize = 32;
+/// Payloads of more bytes than this are not held for a subscriber. They are streamed from the
+/// shard's shared reads, and read from the log again if evicted meanwhile.
+pub(crate) const MQTT_STREAMED_PAYLOAD_BYTES: usize = 64 * 1024;
+
+/// Bytes of a streamed payload that are copied while the socket is full.
+pub(crate) const MQTT_STREAMED_CHUNK_BYTES: usize = 16 * 1024;
+
+/// Bytes that a batch of one message may have beyond its packet: the key and the headers.
+pub(crate) const MQTT_RECORD_OVERHEAD_BYTES: usize = 64 * 1024;
+
+/// Longest time that a new subscription waits for a partition to commit what was appended before.
+/// After it those messages are delivered too.
+pub(crate) const MQTT_COMMIT_WAIT: Duration = Duration::from_secs(1);
+
+/// Interval between updates of `$SYS`, as Mosquitto's default.
+pub(crate) const MQTT_SYS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often MQTT sessions whose time is over are looked for.
 pub(crate) const MQTT_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);

@@ -26,12 +26,6 @@ use super::deliver::{Deliveries, send, wait_for_room};
 use super::registry::{Holder, owner_of};
 use super::shares::{self, Given, Joining};
 
-/// The name under which messages of groups are in flight: no partition's.
-pub(super) const SHARED: PartitionName = PartitionName {
-    topic_id: [0; 16],
-    partition: -2,
-};
-
 /// What a connection has of its groups.
 #[derive(Default)]
 pub(super) struct Memberships {
@@ -253,35 +247,37 @@ fn hand_on(
     let group = &membership.joining.group;
     let place = (given.name, given.offset);
     let subscription = deliveries.subscription(group);
-    let expiry = given.stored.expiry_left(shard.wall_clock_ms());
+    let stored = &given.message.stored;
+    let expiry = stored.expiry_left(shard.wall_clock_ms());
     let (Some(subscription), Ok(expiry_seconds)) = (subscription, expiry) else {
         return give_back(shard, membership, place);
     };
-    let qos = subscription.quality().min(given.stored.message.qos);
+    let qos = subscription.quality().min(stored.message.qos);
     let needs_window = qos != Qos::AtMostOnce;
     if !deliveries.has_room(connection, needs_window) {
         return give_back(shard, membership, place);
     }
-    let packet_id = if needs_window {
-        let number = deliveries.memberships.number();
-        let packet_id = deliveries.next_packet_id(SHARED, number);
+    let mut delivery = Delivery {
+        retain: subscription.retain_as_published && stored.message.retain,
+        identifiers: subscription.identifier.into_iter().collect(),
+        expiry_seconds,
+        ..Delivery::default()
+    };
+    let number = deliveries.memberships.number();
+    if let Some(packet_id) = deliveries.begin(&mut delivery, qos, (PartitionName::SHARED, number)) {
         let group = Arc::clone(group);
         let in_flight = &deliveries.memberships.in_flight;
         in_flight
             .borrow_mut()
             .insert(packet_id, InFlight { group, place });
-        packet_id
     } else {
         acknowledge(shard, group, membership.joining.holder, place);
-        0
-    };
-    let delivery = Delivery {
-        qos,
-        packet_id,
-        dup: false,
-        retain: subscription.retain_as_published && given.stored.message.retain,
-        identifiers: subscription.identifier.into_iter().collect(),
-        expiry_seconds,
-    };
-    send(shard, connection, deliveries, &given.stored, &delivery);
+    }
+    send(
+        shard,
+        connection,
+        deliveries,
+        Rc::new(given.message),
+        delivery,
+    );
 }

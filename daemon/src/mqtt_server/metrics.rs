@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 
+use mqtt::framing::{FrameStatus, poll_frame};
 use mqtt::message::Qos;
+use mqtt::sys::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
 
 use super::MqttService;
@@ -13,7 +15,8 @@ pub(super) struct MqttMetrics {
     opened: Cell<u64>,
     closed: Cell<u64>,
     publishes: [Cell<u64>; 3],
-    delivered: Cell<u64>,
+    pub(super) received: Cell<Traffic>,
+    pub(super) sent: Cell<Traffic>,
     dropped: Cell<u64>,
     refused: Cell<u64>,
     logins_refused: Cell<u64>,
@@ -35,6 +38,20 @@ pub(crate) struct Totals {
 
 fn add(counter: &Cell<u64>) {
     counter.set(counter.get() + 1);
+}
+
+fn add_packet(total: &Cell<Traffic>, bytes: usize) {
+    let mut traffic = total.get();
+    traffic.packets += 1;
+    traffic.bytes += u64::try_from(bytes).unwrap_or(0);
+    total.set(traffic);
+}
+
+fn add_publish(total: &Cell<Traffic>, payload_bytes: usize) {
+    let mut traffic = total.get();
+    traffic.publishes += 1;
+    traffic.payload_bytes += u64::try_from(payload_bytes).unwrap_or(0);
+    total.set(traffic);
 }
 
 impl MqttMetrics {
@@ -66,8 +83,28 @@ impl MqttMetrics {
     }
 
     /// A message was sent to a subscriber.
-    pub(super) fn count_delivered(&self) {
-        add(&self.delivered);
+    pub(super) fn count_delivered(&self, payload_bytes: usize) {
+        add_publish(&self.sent, payload_bytes);
+    }
+
+    /// A client's message was taken, refused or dropped.
+    pub(super) fn count_received_publish(&self, payload_bytes: usize) {
+        add_publish(&self.received, payload_bytes);
+    }
+
+    /// A packet of any type has arrived.
+    pub(super) fn count_received_packet(&self, bytes: usize) {
+        add_packet(&self.received, bytes);
+    }
+
+    /// These packets are sent. The last one may be the head of a streamed message.
+    pub(super) fn count_sent_packets(&self, mut bytes: &[u8]) {
+        while let Ok(FrameStatus::Complete { end } | FrameStatus::BodyMissing { end }) =
+            poll_frame(bytes, usize::MAX)
+        {
+            add_packet(&self.sent, end);
+            bytes = bytes.get(end..).unwrap_or_default();
+        }
     }
 
     /// A message with QoS 0 found no memory.
@@ -89,7 +126,7 @@ impl MqttMetrics {
         Totals {
             opened: self.opened.get(),
             publishes: self.publishes.each_ref().map(Cell::get),
-            delivered: self.delivered.get(),
+            delivered: self.sent.get().publishes,
             dropped: self.dropped.get(),
             refused: self.refused.get(),
             logins_refused: self.logins_refused.get(),
@@ -108,10 +145,18 @@ impl MqttMetrics {
         for (qos, counter) in ["0", "1", "2"].iter().zip(&self.publishes) {
             collector.number(&PUBLISHES, &[("qos", qos)], counter.get());
         }
-        collector.number(&DELIVERED, &[], self.delivered.get());
+        collector.number(&DELIVERED, &[], self.sent.get().publishes);
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        collector.number(&SESSIONS, &[], count(service.sessions.count()));
+        collector.number(
+            &SESSIONS,
+            &[],
+            count(service.sessions.store.borrow().count()),
+        );
         collector.number(&RETAINED, &[], count(service.retained.count()));
+        if let Some((used_bytes, limit_bytes)) = service.retained.usage() {
+            collector.number(&RETAINED_BYTES, &[], count(used_bytes));
+            collector.number(&RETAINED_LIMIT, &[], count(limit_bytes));
+        }
         collector.number(&GROUPS, &[], count(service.shares.count()));
         collector.number(&READS, &[], service.reads.count());
         collector.number(&DROPPED, &[], self.dropped.get());
@@ -156,6 +201,16 @@ static SESSIONS: Family = Family {
 static RETAINED: Family = Family {
     name: "sluice_mqtt_retained_messages",
     help: "Retained MQTT messages.",
+    kind: Kind::Gauge,
+};
+static RETAINED_BYTES: Family = Family {
+    name: "sluice_mqtt_retained_index_bytes",
+    help: "Memory used by the index of retained MQTT messages.",
+    kind: Kind::Gauge,
+};
+static RETAINED_LIMIT: Family = Family {
+    name: "sluice_mqtt_retained_index_limit_bytes",
+    help: "Size of that index at which new retained topics are refused.",
     kind: Kind::Gauge,
 };
 static GROUPS: Family = Family {

@@ -26,14 +26,15 @@ mod open;
 mod owed;
 mod publish;
 mod reader;
+pub(crate) mod refusals;
 mod registry;
-pub(crate) mod retained;
-mod retaining;
+mod retained;
 mod sender;
-pub(crate) mod sessions;
+mod sessions;
 pub(crate) mod shares;
 pub(crate) mod status;
 mod subscribe;
+mod sys;
 mod timers;
 mod topics;
 mod turn;
@@ -44,15 +45,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Config;
 use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic, TopicId};
 use mqtt::connection::ConnectionOptions;
 use mqtt::mapping::{Mapping, Outgoing};
-use mqtt::message::{Message, Qos};
+use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
+use mqtt::store::{DelayedWills, Registry};
 use node::partition::{Partition, RemoteWaits};
 use node::shard::service::{Loading, Service};
-use node::shard::{ConnectionId, Shard};
+use node::shard::{CallAnswer, ConnectionId, Shard};
 use storage::disk::Clock as _;
 
 use self::connection::MqttConnection;
@@ -60,11 +61,12 @@ use self::deliver::Deliveries;
 use self::login::Login;
 use self::messages::SharedReads;
 use self::metrics::MqttMetrics;
-use self::registry::Registry;
-use self::retained::Retained;
+use self::registry::Holder;
+use self::retained::RetainedIndex;
 use self::sessions::Sessions;
 use self::shares::Shares;
 use self::timers::Timers;
+use self::turn::UnderWay;
 use crate::mqtt_server::limits::{
     MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX,
 };
@@ -80,20 +82,19 @@ pub(crate) struct MqttService {
     origins: Option<Arc<[String]>>,
     login: Login,
     connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
-    registry: RefCell<Registry>,
+    registry: RefCell<Registry<Holder, CallAnswer<()>>>,
     /// Topics that are known to take records.
     ready_topics: RefCell<BTreeSet<TopicId>>,
     sessions: Sessions,
-    retained: Retained,
-    retaining: Rc<retaining::UnderWay>,
+    retained: RetainedIndex,
     shares: Shares,
     reads: SharedReads,
     remote_waits: RemoteWaits,
     /// Number of the next wait for a partition of another shard.
     next_wait: Cell<u64>,
-    /// Last wills that wait for their delay, each with its number.
-    delayed_wills: RefCell<BTreeMap<Arc<str>, (u64, Message)>>,
-    next_will: Cell<u64>,
+    delayed_wills: RefCell<DelayedWills>,
+    /// Delayed wills that are being published. A client that returns must not overtake its own.
+    due_wills: UnderWay,
     timers: Timers,
     metrics: MqttMetrics,
     stopping: Cell<bool>,
@@ -101,7 +102,8 @@ pub(crate) struct MqttService {
 
 impl MqttService {
     /// A service without clients.
-    pub(crate) fn new(config: &Config) -> Rc<Self> {
+    pub(crate) fn new(shard: &Shard) -> Rc<Self> {
+        let config = shard.config();
         let packet_bytes_max = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
         Rc::new(Self {
             mapping: config.mqtt_rules.clone(),
@@ -117,15 +119,13 @@ impl MqttService {
             registry: RefCell::default(),
             ready_topics: RefCell::default(),
             sessions: Sessions::default(),
-            retained: Retained::default(),
-            retaining: Rc::default(),
+            retained: RetainedIndex::new(shard.process().memory_bytes),
             shares: Shares::default(),
             reads: SharedReads::default(),
-
             remote_waits: RemoteWaits::default(),
             next_wait: Cell::new(0),
             delayed_wills: RefCell::default(),
-            next_will: Cell::new(0),
+            due_wills: UnderWay::default(),
             timers: Timers::default(),
             metrics: MqttMetrics::new(config.mqtt_rules.rules().len()),
             stopping: Cell::new(false),
@@ -216,6 +216,7 @@ impl Service for MqttService {
         if !shard.config().serves_mqtt() {
             return;
         }
+        refusals::register();
         self.login.start(shard);
         drop(monoio::spawn(timers::run(Rc::clone(shard))));
         drop(monoio::spawn(expire_sessions(Rc::clone(shard))));
@@ -250,10 +251,11 @@ impl Service for MqttService {
     }
 }
 
-/// Forgets sessions whose time is over, for ever.
+/// Deletes expired sessions and retained messages, periodically.
 async fn expire_sessions(shard: Rc<Shard>) {
     loop {
         monoio::time::sleep(MQTT_EXPIRY_INTERVAL).await;
+        retained::expire(&shard);
         sessions::expire(&shard).await;
     }
 }

@@ -13,14 +13,15 @@ use mqtt::message::Message;
 use mqtt::packet::{Connect, Will};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
+use mqtt::store::Resumed;
 use node::shard::Shard;
 use tracing::debug;
 
 use super::connection::MqttConnection;
-use super::member;
 use super::publish::publish_alone;
 use super::registry::{self, owner_of};
-use super::sessions::{self, Resumed};
+use super::sessions;
+use super::{member, refusals};
 use crate::mqtt_server::MqttService;
 
 /// A session that was opened.
@@ -69,6 +70,8 @@ async fn open(
         // Who left before the check was not refused.
         if reason != ReasonCode::Unspecified {
             service.metrics.count_login_refused();
+            let (client_id, peer) = (&connect.client_id, connection.peer());
+            refusals::LOGIN.reached(format_args!("client {client_id:?} at {peer}: {reason:?}"));
         }
         return Err(reason);
     }
@@ -135,7 +138,7 @@ async fn resume(
     let resumed = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            settle_will(&there, &client_id, is_clean);
+            settle_will(&there, &client_id, is_clean).await;
             let resumed = sessions::open(&there, &client_id, is_clean, expiry).await;
             answer.send(&there, resumed);
         }));
@@ -153,7 +156,8 @@ pub(super) async fn has_room(shard: &Rc<Shard>, connection: &MqttConnection) -> 
     }
     let owner = owner_of(shard, &connection.client_id());
     let have_room = shard.call(owner, |there| {
-        there.service::<MqttService>().sessions.have_room()
+        let store = &there.service::<MqttService>().sessions.store;
+        store.borrow().accepts_subscriptions()
     });
     have_room.await
 }
@@ -188,19 +192,11 @@ async fn save(
 
 /// Has the owner keep a session, or forget one that does not outlive its connection.
 async fn save_session(shard: &Rc<Shard>, client_id: &Arc<str>, session: Session) -> bool {
-    let (owner, client_id) = (owner_of(shard, client_id), Arc::clone(client_id));
-    let saved = shard.call_with(owner, move |there, answer| {
-        let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
-            let saved = if session.expiry_seconds == 0 {
-                sessions::discard(&there, &client_id).await
-            } else {
-                sessions::save(&there, &client_id, session).await
-            };
-            answer.send(&there, saved.is_ok());
-        }));
-    });
-    saved.await
+    let client_id = Arc::clone(client_id);
+    sessions::change(shard, client_id, |store, client_id| {
+        store.save(client_id, session)
+    })
+    .await
 }
 
 /// The connection has ended: its will, its session, its identifier.
@@ -222,7 +218,7 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         let now_ms = shard.wall_clock_ms();
         connection.expiry_seconds.set(expiry);
         let is_saved = save(shard, connection, Some(now_ms)).await;
-        debug!(client = %client_id, is_saved, "MQTT session saved");
+        debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
     let will = connection.take_will().filter(|_| !shard.is_stopping());
     if let Some(will) = will {
@@ -251,50 +247,41 @@ async fn publish_will(shard: &Rc<Shard>, client_id: &Arc<str>, will: Will, expir
     }
     let (owner, client_id) = (owner_of(shard, client_id), Arc::clone(client_id));
     shard.send(owner, move |there| {
+        let wills = &there.service::<MqttService>().delayed_wills;
+        let id = wills.borrow_mut().insert(Arc::clone(&client_id), message);
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            let service = Rc::clone(there.service::<MqttService>());
-            let number = service.next_will.get();
-            service.next_will.set(number + 1);
-            let entry = (number, message);
-            service
+            monoio::time::sleep(Duration::from_secs(u64::from(delay_seconds))).await;
+            let service = there.service::<MqttService>();
+            let due = service
                 .delayed_wills
                 .borrow_mut()
-                .insert(Arc::clone(&client_id), entry);
-            monoio::time::sleep(Duration::from_secs(u64::from(delay_seconds))).await;
-            let waiting = service.delayed_wills.borrow_mut().remove(&client_id);
-            match waiting {
-                Some((mine, message)) if mine == number => {
-                    publish_now(&there, &client_id, message).await;
-                }
-                Some(other) => {
-                    service.delayed_wills.borrow_mut().insert(client_id, other);
-                }
-                None => {}
+                .handle_timeout(&client_id, id);
+            if let Some(message) = due {
+                service.due_wills.begin();
+                publish_now(&there, &client_id, message).await;
+                service.due_wills.end();
             }
         }));
     });
 }
 
-/// The client is back: a will that waits is dropped, or published at once when its session ends.
-fn settle_will(shard: &Rc<Shard>, client_id: &Arc<str>, is_clean: bool) {
-    let waiting = shard
-        .service::<MqttService>()
+/// The client is back: its delayed will is cancelled, or committed before it can publish.
+async fn settle_will(shard: &Rc<Shard>, client_id: &Arc<str>, is_clean: bool) {
+    let service = shard.service::<MqttService>();
+    let due = service
         .delayed_wills
         .borrow_mut()
-        .remove(client_id);
-    let Some((_, message)) = waiting.filter(|_| is_clean) else {
-        return;
-    };
-    let (shard, client_id) = (Rc::clone(shard), Arc::clone(client_id));
-    drop(monoio::spawn(async move {
-        publish_now(&shard, &client_id, message).await
-    }));
+        .handle_connect(client_id, is_clean);
+    if let Some(message) = due {
+        publish_now(shard, client_id, message).await;
+    }
+    service.due_wills.ended().await;
 }
 
 async fn publish_now(shard: &Rc<Shard>, client_id: &Arc<str>, message: Message) {
     let outcome = publish_alone(shard, client_id, &message).await;
     if outcome.is_error() {
-        tracing::warn!(client = %client_id, ?outcome, "failed to publish a last will");
+        tracing::warn!(client = ?client_id, ?outcome, "failed to publish a last will");
     }
 }

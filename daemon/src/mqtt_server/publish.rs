@@ -6,6 +6,8 @@
 //! Invariants        1. messages of one connection to one partition keep their order.
 //!                   2. memory is reserved from the requests budget before a batch is built, and
 //!                      goes back when its outcome is known.
+//!                   3. a retained message is admitted before it is appended, so that one which
+//!                      cannot be retained is refused whole. With QoS 0 it is only not retained.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,19 +21,20 @@ use mqtt::mapping::Target;
 use mqtt::message::Message;
 use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
+use mqtt::store::Outcome;
 use node::append::{Location, append};
 use node::partition::{AppendFault, AppendResult, Author};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
-use runtime::promise::promise;
-use tracing::{debug, warn};
+use runtime::promise::{Promise, promise};
+use storage::AppendError;
+use tracing::warn;
 
 use super::connection::MqttConnection;
 use super::exact;
-use super::retained;
-use super::retaining::Retaining;
+use super::refusals;
+use super::retained::{self, Admission, Retaining};
 use super::topics::{self, Found};
-use super::turn::Turn;
 use crate::limits::READ_BUFFER_BYTES;
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES};
@@ -55,7 +58,8 @@ struct Group {
     place: Location,
     builder: BatchBuilder,
     tokens: Vec<PublishToken>,
-    retained: Vec<Retaining>,
+    /// Each with its index in the batch.
+    retained: Vec<(i64, Retaining)>,
     memory: Vec<Reservation>,
 }
 
@@ -108,6 +112,15 @@ impl PublishBatch {
                 return Taken::Yes;
             }
         };
+        if !connection.has_raised_limit.replace(false)
+            && topics::is_limit_too_low(shard, place, message)
+        {
+            connection.carry_out_later(shard, async move |shard, connection| {
+                topics::raise_limit(&shard, place).await;
+                connection.has_raised_limit.set(true);
+            });
+            return Taken::MustWait(output);
+        }
         let metrics = &shard.service::<MqttService>().metrics;
         let Some(memory) = self.reserve(shard, connection, message, token.is_some()) else {
             if token.is_some() {
@@ -115,13 +128,22 @@ impl PublishBatch {
             }
             // At most once: dropped under load, and counted.
             metrics.count_dropped();
+            refusals::BACKPRESSURE.reached(format_args!("client {client_id:?}"));
             return Taken::Yes;
         };
+        let Some(admission) = admission(shard, connection, message) else {
+            *connection.granted.borrow_mut() = Some(memory);
+            return Taken::MustWait(output);
+        };
+        if token.is_some() && matches!(admission, Admission::Refused) {
+            self.refuse(shard, connection, *token);
+            return Taken::Yes;
+        }
         metrics.count_publish(message.qos, target.rule);
         let ready = Ready {
             place,
             record: OwnRecord::new(shard, place, message, &target, &client_id),
-            retained: retaining(shard, message, &client_id),
+            retained: retaining(shard, admission, message, &client_id),
             memory,
         };
         match (*token, exact_id) {
@@ -204,7 +226,10 @@ impl PublishBatch {
             return;
         };
         group.tokens.extend(token);
-        group.retained.extend(retained);
+        let index = i64::from(group.builder.records_count());
+        group
+            .retained
+            .extend(retained.map(|message| (index, message)));
         group.memory.push(memory);
         if let Err(error) = record.append_to(&mut group.builder, self.now_ms) {
             // A packet has less than a batch can say.
@@ -232,6 +257,29 @@ impl PublishBatch {
     }
 }
 
+/// Whether a message may be retained; `None` when the connection has to wait for the answer.
+fn admission(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    message: &Message,
+) -> Option<Admission> {
+    if !message.retain {
+        return Some(Admission::Unneeded);
+    }
+    let known = connection.admission.take().map(|admission| *admission);
+    let admission = known.or_else(|| retained::try_admit(shard, message));
+    if admission.is_none() {
+        let message = message.clone();
+        connection.carry_out_later(shard, async move |shard, connection| {
+            let admission = retained::admit(&shard, &message).await;
+            if !connection.is_closed() {
+                *connection.admission.borrow_mut() = Some(Box::new(admission));
+            }
+        });
+    }
+    admission
+}
+
 /// Where a message goes by the rules, or by the catch-all when its own topic cannot be.
 fn find_place(
     shard: &Rc<Shard>,
@@ -257,11 +305,11 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
         retained,
         memory,
     } = group;
-    // In the order of the log, whoever commits first: the last one stays.
-    let turn = (!retained.is_empty()).then(|| Turn::behind(&connection.last_retained));
+    connection.appends.begin();
     let (home, connection) = (Rc::clone(shard), Rc::clone(connection));
     let finish = move |outcome: ReasonCode| {
         drop(memory);
+        connection.appends.end();
         if outcome.is_error() {
             home.service::<MqttService>().metrics.count_refused();
         }
@@ -278,32 +326,36 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
     };
     let home = Rc::clone(shard);
     append(shard, place, Author::MqttClient, batch, move |result| {
-        let outcome = outcome_of(&result);
-        if let Err(fault) = &result {
-            debug!(?place, ?fault, "failed to append MQTT messages");
+        if retained.is_empty() {
+            return finish(result.map_or_else(
+                |fault| report(&home, place, &fault),
+                |_| ReasonCode::Success,
+            ));
         }
-        let Some(mut turn) = turn else {
-            return finish(outcome);
-        };
         drop(monoio::spawn(async move {
-            turn.come().await;
-            finish(match outcome.is_error() {
-                true => outcome,
-                false => retain_all(&home, retained).await,
-            });
+            finish(retain_all(&home, place, result, retained).await);
         }));
     });
 }
 
-/// Retains messages that are in the log already.
-async fn retain_all(shard: &Rc<Shard>, messages: Vec<Retaining>) -> ReasonCode {
-    let mut outcome = ReasonCode::Success;
-    for message in messages {
-        if retained::retain(shard, message).await.is_err() {
-            outcome = ReasonCode::QuotaExceeded;
-        }
+/// Retains the messages at these indexes of a batch, if it was committed.
+async fn retain_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    result: AppendResult,
+    mut messages: Vec<(i64, Retaining)>,
+) -> ReasonCode {
+    let base_offset = match result {
+        Ok(appended) => appended.base_offset,
+        Err(fault) => return report(shard, place, &fault),
+    };
+    for (offset, _) in &mut messages {
+        *offset += base_offset;
     }
-    outcome
+    match retained::retain(shard, place, messages).await {
+        Ok(()) => ReasonCode::Success,
+        Err(_logged) => ReasonCode::QuotaExceeded,
+    }
 }
 
 /// Publishes a message of no connection: a last will. Returns when it is committed.
@@ -318,12 +370,19 @@ pub(super) async fn publish_alone(
     let service = Rc::clone(shard.service::<MqttService>());
     service.metrics.count_publish(message.qos, target.rule);
     let record = OwnRecord::new(shard, place, message, &target, client_id);
-    let retained = retaining(shard, message, client_id);
-    let outcome = append_alone(shard, place, &record).await;
-    if outcome.is_error() {
-        return outcome;
-    }
-    retain_all(shard, retained.into_iter().collect()).await
+    let admission = match message.retain {
+        true => retained::admit(shard, message).await,
+        false => Admission::Unneeded,
+    };
+    let retained = retaining(shard, admission, message, client_id);
+    let result = append_alone(shard, place, &record).await;
+    retain_all(
+        shard,
+        place,
+        result,
+        retained.map(|one| (0, one)).into_iter().collect(),
+    )
+    .await
 }
 
 /// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
@@ -341,7 +400,12 @@ pub(super) async fn place_of(
     let mut refused = ErrorCode::InvalidTopicException;
     for is_last in [false, false, true] {
         match topics::find(shard, &target.topic, target.key.as_bytes()) {
-            Found::Place(place) => return Ok((place, target)),
+            Found::Place(place) => {
+                if topics::is_limit_too_low(shard, place, message) {
+                    topics::raise_limit(shard, place).await;
+                }
+                return Ok((place, target));
+            }
             Found::Missing => match topics::make(shard, target.topic.clone()).await {
                 Ok(()) => continue,
                 Err(code) => refused = code,
@@ -355,56 +419,88 @@ pub(super) async fn place_of(
     Err(refused)
 }
 
-/// Announces a message that is to be retained.
-fn retaining(shard: &Shard, message: &Message, client_id: &Arc<str>) -> Option<Retaining> {
-    let stored = || StoredMessage {
+/// What is kept of an admitted message until its batch is committed.
+fn retaining(
+    shard: &Shard,
+    admission: Admission,
+    message: &Message,
+    client_id: &Arc<str>,
+) -> Option<Retaining> {
+    let Admission::Admitted(admitted) = admission else {
+        return None;
+    };
+    let message = StoredMessage {
         message: message.clone(),
         client_id: Some(Arc::clone(client_id)),
         timestamp_ms: shard.wall_clock_ms(),
     };
-    message.retain.then(|| Retaining::begin(shard, stored()))
+    Some(Retaining { admitted, message })
 }
 
-/// Appends one record behind what was appended before; the future ends when it is committed, or
-/// refused.
+/// Appends one record at once; resolves when it is committed or refused.
 pub(super) fn append_alone(
     shard: &Rc<Shard>,
     place: Location,
     record: &OwnRecord,
-) -> impl Future<Output = ReasonCode> + use<> {
-    let (told, result) = promise();
+) -> Promise<AppendResult> {
+    let (fulfil, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let built = record.append_to(&mut builder, shard.wall_clock_ms());
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => append(
-            shard,
-            place,
-            Author::MqttClient,
-            Bytes::from(batch),
-            move |result| told.fulfil(outcome_of(&result)),
-        ),
-        Err(_too_large) => told.fulfil(ReasonCode::ImplementationSpecific),
+        Ok(batch) => append(shard, place, Author::MqttClient, batch, |result| {
+            fulfil.fulfil(result)
+        }),
+        Err(_too_large) => fulfil.fulfil(Err(AppendFault::code(ErrorCode::RecordListTooLarge))),
     }
     result
 }
 
-fn outcome_of(result: &AppendResult) -> ReasonCode {
-    match result {
-        Ok(_) => ReasonCode::Success,
-        Err(fault) => reason_of(fault),
+/// Whether a batch whose append failed may be in the log after all.
+pub(super) fn outcome_of(fault: &AppendFault) -> Outcome {
+    let may_be_written = matches!(
+        fault.error,
+        ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower
+    );
+    let is_disk_full = fault.message == Some(AppendError::DiskFull.to_string());
+    match is_uncommitted(fault) || (may_be_written && !is_disk_full) {
+        true => Outcome::Unknown,
+        false => Outcome::Absent,
     }
 }
 
-/// What a client is told of a batch that the log did not take.
-fn reason_of(fault: &AppendFault) -> ReasonCode {
-    let is_quota = matches!(
+/// The batch is in the leader's log and may still be committed.
+fn is_uncommitted(fault: &AppendFault) -> bool {
+    matches!(
         fault.error,
-        ErrorCode::NotEnoughReplicas
-            | ErrorCode::KafkaStorageError
-            | ErrorCode::MessageTooLarge
-            | ErrorCode::RecordListTooLarge
+        ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicasAfterAppend
+    )
+}
+
+/// Logs a failed append and returns the reason for the client.
+pub(super) fn report(shard: &Shard, place: Location, fault: &AppendFault) -> ReasonCode {
+    let catalog = shard.catalog();
+    let topic = catalog
+        .topic_by_id(&place.topic_id.0)
+        .map_or("", |topic| &topic.name);
+    let cause = fault
+        .message
+        .as_deref()
+        .unwrap_or_else(|| fault.error.name());
+    let is_too_large = matches!(
+        fault.error,
+        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge
     );
-    if is_quota {
+    let is_storage = matches!(
+        fault.error,
+        ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError
+    );
+    // The partition reports its size limit itself.
+    if !is_too_large {
+        refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));
+    }
+    if is_uncommitted(fault) {
+        ReasonCode::ServerUnavailable
+    } else if is_too_large || is_storage {
         ReasonCode::QuotaExceeded
     } else {
         ReasonCode::ImplementationSpecific
@@ -417,11 +513,7 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     drop(monoio::spawn(async move {
         if let Err(code) = topics::make(&shard, name.clone()).await {
-            warn!(
-                topic = name,
-                ?code,
-                "failed to create a topic for MQTT messages"
-            );
+            refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
             connection.falls_back.set(true);
             if name == mqtt::mapping::CATCH_ALL_TOPIC {
                 connection.end(&shard, ReasonCode::QuotaExceeded);

@@ -1,368 +1,404 @@
-//! Retained messages: the last one of each topic, on the shard that owns `__mqtt_retained`.
+//! Retained messages: the appends and the calls between shards around [`mqtt::retained::Retained`].
 //!
-//! What it is        an index in memory over the compacted topic; loaded at start.
-//! Invariants        1. the index follows the order of the log. 2. its memory is bounded: beyond
-//!                      the limit a message is delivered, and not retained; what has expired
-//!                      makes room.
-//! Source            MQTT 5.0 §3.3.1.3.
+//! The index lives on the shard that owns `__mqtt_retained`. A publisher gets an [`Admitted`] from
+//! there before its first append, and passes it to [`retain`] with the offset of that commit.
+//! Admission alone locks the index from other shards: a round trip for each message would hold up
+//! its connection and leave one message in each batch.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
-use mqtt::filter::matches;
-use mqtt::record::{Headers, StoredMessage};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
+use mqtt::message::Message;
+use mqtt::record::{Headers, RETAIN, StoredMessage};
+use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket};
+use mqtt::session::PartitionName;
 use node::append::{Location, append};
-use node::controller;
 use node::partition::{Author, Partition};
-use node::shard::{CallAnswer, Shard};
-use tracing::warn;
+use node::shard::Shard;
+use runtime::notify::{Notify, Step};
+use runtime::promise::{Promise, promise};
+use tracing::error;
 
-use super::fetch::{fetch, for_each_record};
-use super::retaining::{self, Retaining};
-use super::sessions::ensure_topic;
-use crate::mqtt_server::MqttService;
-use crate::mqtt_server::limits::{MQTT_MESSAGE_OVERHEAD_BYTES, MQTT_RETAINED_BYTES_MAX};
+use super::fetch::{Unreadable, scan};
+use super::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_LOAD_WAIT};
+use super::messages::{self, Deliverable};
+use super::sessions::{ensure_topic, name_of};
+use super::{MqttService, refusals};
 
-/// Retained messages by topic.
-#[derive(Default)]
-pub(super) struct Retained {
-    messages: RefCell<BTreeMap<Arc<str>, Kept>>,
-    bytes: Cell<u64>,
-    changes: Cell<u64>,
+/// The index of one shard; empty unless the shard owns `__mqtt_retained`.
+pub(super) struct RetainedIndex {
+    core: Arc<Mutex<Retained>>,
+    /// The owner's `core`, once this shard knows that it is loaded.
+    owners: OnceCell<Arc<Mutex<Retained>>>,
+    is_loaded: Cell<bool>,
+    loaded: Step,
+    /// A ticket has finished.
+    finished: Notify,
 }
 
-struct Kept {
-    message: StoredMessage,
-    /// Number of the change that brought it.
-    change: u64,
+/// The answer to a retained publish.
+pub(super) enum Admission {
+    Admitted(Admitted),
+    /// It clears a topic, and nothing was ever retained.
+    Unneeded,
+    /// The reason is logged.
+    Refused,
 }
 
-/// What a subscriber does not have yet of what is retained for a filter.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Missing {
-    /// It has what sorts before this topic.
-    pub(super) from: Arc<str>,
-    /// Later changes reach it as they are published.
-    pub(super) until: u64,
+/// A ticket of the index. Dropping it finishes the ticket.
+pub(super) struct Admitted {
+    shard: Rc<Shard>,
+    place: Location,
+    ticket: Ticket,
 }
 
-impl Retained {
-    /// How many there are.
+/// An admitted message on its way into the partition of its topic.
+pub(super) struct Retaining {
+    pub(super) admitted: Admitted,
+    pub(super) message: StoredMessage,
+}
+
+impl RetainedIndex {
+    pub(super) fn new(memory_bytes: u64) -> Self {
+        Self {
+            core: Arc::new(Mutex::new(Retained::new(RetainedLimits::of_process(
+                memory_bytes,
+            )))),
+            owners: OnceCell::new(),
+            is_loaded: Cell::new(false),
+            loaded: Step::default(),
+            finished: Notify::default(),
+        }
+    }
+
+    /// Number of retained messages.
     pub(super) fn count(&self) -> usize {
-        self.messages.borrow().len()
+        self.core().count()
     }
 
-    fn set(&self, topic: &str, message: Option<StoredMessage>, now_ms: i64) {
-        let before = self.messages.borrow_mut().remove(topic);
-        let freed = before.map_or(0, |kept| size_bytes(&kept.message));
-        self.bytes.set(self.bytes.get() - freed);
-        let Some(message) = message else { return };
-        let more = size_bytes(&message);
-        if self.bytes.get() + more > MQTT_RETAINED_BYTES_MAX {
-            self.drop_expired(now_ms);
-        }
-        let bytes = self.bytes.get() + more;
-        if bytes > MQTT_RETAINED_BYTES_MAX {
-            warn!(
-                topic,
-                "retained message limit reached; message not retained"
-            );
-            return;
-        }
-        self.bytes.set(bytes);
-        let change = self.changes.get() + 1;
-        self.changes.set(change);
-        let kept = Kept { message, change };
-        self.messages.borrow_mut().insert(topic.into(), kept);
+    /// Memory of the index and its limit, in bytes.
+    pub(super) fn usage(&self) -> Option<(usize, usize)> {
+        let core = self.core();
+        let usage = (core.index_bytes(), core.limits().index_bytes);
+        self.is_loaded.get().then_some(usage)
     }
 
-    fn drop_expired(&self, now_ms: i64) {
-        let mut messages = self.messages.borrow_mut();
-        messages.retain(|_, kept| kept.message.expiry_left(now_ms).is_ok());
-        let sizes = messages.values().map(|kept| size_bytes(&kept.message));
-        self.bytes.set(sizes.sum());
-    }
-
-    fn last_change(&self, filter: &str) -> Option<u64> {
-        let messages = self.messages.borrow();
-        let found = find(&messages, filter, ("", u64::MAX));
-        found.map(|_| self.changes.get())
-    }
-
-    fn has(&self, topic: &str, until: u64) -> bool {
-        let messages = self.messages.borrow();
-        let found = messages.get(topic);
-        found.is_some_and(|kept| kept.change <= until)
-    }
-
-    fn next(&self, filter: &str, missing: &Missing) -> Option<StoredMessage> {
-        let messages = self.messages.borrow();
-        let found = find(&messages, filter, (&missing.from, missing.until));
-        found.map(|kept| kept.message.clone())
+    fn core(&self) -> MutexGuard<'_, Retained> {
+        lock(&self.core)
     }
 }
 
-/// The first message that a filter matches, from a topic and until a change. Only topics that begin
-/// like the filter are looked at: clients have thousands of filters.
-fn find<'a>(
-    messages: &'a BTreeMap<Arc<str>, Kept>,
-    filter: &str,
-    (from, until): (&str, u64),
-) -> Option<&'a Kept> {
-    let Some((beginning, _)) = filter.split_once(['+', '#']) else {
-        let found = messages.get(filter).filter(|_| from <= filter);
-        return found.filter(|kept| kept.change <= until);
+fn lock(core: &Mutex<Retained>) -> MutexGuard<'_, Retained> {
+    core.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        let ticket = self.ticket;
+        self.shard.send(self.place.shard, move |there| {
+            index(there).core().finish(ticket);
+            index(there).finished.notify();
+        });
+    }
+}
+
+fn index(shard: &Shard) -> &RetainedIndex {
+    &shard.service::<MqttService>().retained
+}
+
+fn place(shard: &Shard) -> Option<Location> {
+    Location::find(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
+}
+
+/// Builds the index from the log, on the partition's shard.
+pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
+    let (index, now_ms) = (index(&shard), shard.wall_clock_ms());
+    let start = partition.log().log_start_offset();
+    let mut scanned = Ok(());
+    if start < partition.high_watermark() {
+        let loading = scan(&shard, Location::of(&shard, &partition), start, |record| {
+            let Some(topic) = record.key.and_then(|key| std::str::from_utf8(key).ok()) else {
+                return false;
+            };
+            let message = record.value.and_then(|_| StoredMessage::read(record));
+            let mut core = index.core();
+            let reason = match core.load(topic, message.as_ref(), record.offset, now_ms) {
+                Err(IndexFull) => "the index is full",
+                Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
+                Ok(()) => return false,
+            };
+            refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: {reason}"));
+            false
+        });
+        scanned = loading.await;
+    }
+    if scanned.is_err() {
+        error!(
+            ?partition,
+            "failed to read retained messages; later ones are not loaded"
+        );
+    }
+    index.is_loaded.set(true);
+    index.loaded.take();
+}
+
+/// Admits a retained publish if that needs no waiting.
+pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admission> {
+    let clears = message.payload.is_empty();
+    let Some(place) = place(shard) else {
+        return clears.then_some(Admission::Unneeded);
     };
-    // `a/#` matches `a`, too.
-    let beginning = beginning.trim_end_matches('/');
-    let range = (Bound::Included(beginning.max(from)), Bound::Unbounded);
-    let topics = messages.range::<str, _>(range);
-    let mut topics = topics.take_while(|(topic, _)| topic.starts_with(beginning));
-    let found = topics.find(|(topic, kept)| kept.change <= until && matches(filter, topic));
-    found.map(|(_, kept)| kept)
+    let (mut core, topic) = (lock(index(shard).owners.get()?), &message.topic);
+    let Ok(ticket) = core.admit(topic, clears, shard.wall_clock_ms()) else {
+        let (count, limit) = (core.count(), core.limits().index_bytes);
+        drop(core);
+        refusals::RETAINED.reached(format_args!(
+            "{count} topics fill the index of {limit} bytes; topic {topic:?}"
+        ));
+        return Some(Admission::Refused);
+    };
+    let shard = Rc::clone(shard);
+    Some(Admission::Admitted(Admitted {
+        shard,
+        place,
+        ticket,
+    }))
 }
 
-fn size_bytes(message: &StoredMessage) -> u64 {
-    let length = message.message.payload.len() + 2 * message.message.topic.len();
-    u64::try_from(length).unwrap_or(u64::MAX) + MQTT_MESSAGE_OVERHEAD_BYTES
-}
-
-fn place(shard: &Rc<Shard>) -> Option<Location> {
-    let catalog = shard.catalog();
-    let topic = catalog.topic(MQTT_RETAINED_TOPIC)?;
-    Some(Location {
-        shard: controller::place(shard, topic, 0)?,
-        topic_id: Uuid(topic.topic_id),
-        index: 0,
+/// Admits a retained publish, after creating `__mqtt_retained` or waiting for its index.
+pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
+    if let Some(admission) = try_admit(shard, message) {
+        return admission;
+    }
+    let created = ensure_topic(shard, MQTT_RETAINED_TOPIC).await;
+    if let Some(place) = place(shard) {
+        let loaded = shard.call_with(place.shard, |there, answer| {
+            let there = Rc::clone(there);
+            drop(monoio::spawn(async move {
+                // The catalog lists a new topic before its partition is open.
+                let index = index(&there);
+                let loaded = monoio::time::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
+                answer.send(&there, loaded.await.ok().map(|()| Arc::clone(&index.core)));
+            }));
+        });
+        if let Some(core) = loaded.await {
+            index(shard).owners.get_or_init(|| core);
+        }
+    }
+    try_admit(shard, message).unwrap_or_else(|| {
+        let cause = created.err().map_or("timeout", |code| code.name());
+        refusals::APPEND.reached(format_args!("opening {MQTT_RETAINED_TOPIC}: {cause}"));
+        Admission::Refused
     })
 }
 
-/// Reads what is retained, on the partition's shard.
-pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
-    let place = Location {
-        shard: shard.id(),
-        topic_id: partition.topic_id(),
-        index: partition.index(),
+/// Retains messages that are committed at these offsets of a partition.
+///
+/// Errors: why `__mqtt_retained` did not take them.
+pub(super) async fn retain(
+    shard: &Rc<Shard>,
+    partition: Location,
+    messages: Vec<(i64, Retaining)>,
+) -> Result<(), ErrorCode> {
+    let (mut tickets, mut committed) = (Vec::new(), Vec::new());
+    for (offset, Retaining { admitted, message }) in messages {
+        committed.push((admitted.ticket, offset, message));
+        tickets.push(admitted);
+    }
+    let Some(place) = tickets.first().map(|admitted| admitted.place) else {
+        return Ok(());
     };
-    let (mut offset, end) = (
-        partition.log().log_start_offset(),
-        partition.high_watermark(),
-    );
-    while offset < end {
-        let Ok(fetched) = fetch(&shard, place, offset).await else {
-            warn!(
-                ?partition,
-                "failed to read retained messages; later ones are not loaded"
-            );
-            return;
-        };
-        let retained = &shard.service::<MqttService>().retained;
-        let next = for_each_record(fetched.pieces, offset, |record| {
-            let topic = record.key.and_then(|key| std::str::from_utf8(key).ok());
-            if let Some(topic) = topic {
-                let message = record.value.and_then(|_| StoredMessage::read(record));
-                retained.set(topic, message, shard.wall_clock_ms());
+    let written = shard.call_with(place.shard, move |there, answer| {
+        let writes = write_all(there, place, name_of(partition), committed);
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            let mut result = Ok(());
+            for write in writes {
+                result = result.and(write.await);
             }
-        });
-        if next <= offset {
-            return;
-        }
-        offset = next;
-    }
-}
-
-/// Retains a message, or deletes what its topic retains when its payload is empty; returns when
-/// that is committed.
-pub(super) async fn retain(shard: &Rc<Shard>, retaining: Retaining) -> Result<(), ErrorCode> {
-    let message = retaining.message.clone();
-    if place(shard).is_none() {
-        if message.message.payload.is_empty() {
-            return Ok(());
-        }
-        ensure_topic(shard, MQTT_RETAINED_TOPIC).await?;
-    }
-    let place = place(shard).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    let retained = shard.call_with(place.shard, move |there, answer| {
-        if let Err((answer, code)) = append_here(there, place, message, answer) {
-            answer.send(there, Err(code));
-        }
+            answer.send(&there, result);
+        }));
     });
-    retained.await
+    written.await.inspect_err(|code| {
+        refusals::APPEND.reached(format_args!("topic {MQTT_RETAINED_TOPIC}: {}", code.name()));
+    })
 }
 
-type Answer = CallAnswer<Result<(), ErrorCode>>;
-
-/// Appends on the owner's shard: the index changes with the commit, in the order of the log.
-fn append_here(
+/// Appends the newest message of each topic, in batches small enough to read for one of them.
+fn write_all(
     shard: &Rc<Shard>,
     place: Location,
-    message: StoredMessage,
-    answer: Answer,
-) -> Result<(), (Answer, ErrorCode)> {
-    let deletes = message.message.payload.is_empty();
-    let client_id = message.client_id.clone().unwrap_or_default();
-    let headers = Headers::of(&message.message, &client_id);
-    let fields: Vec<RecordHeader<'_>> = headers.iter().collect();
-    let (key, value) = (
-        message.message.topic.as_bytes(),
-        &message.message.payload[..],
-    );
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    let value = (!deletes).then_some(value);
-    let built = builder.append(message.timestamp_ms, Some(key), value, &fields);
-    let Ok(batch) = built.and_then(|()| builder.finish()) else {
-        return Err((answer, ErrorCode::RecordListTooLarge));
+    name: PartitionName,
+    committed: Vec<(Ticket, i64, StoredMessage)>,
+) -> Vec<Promise<Result<(), ErrorCode>>> {
+    let mut newest = BTreeMap::new();
+    for (ticket, offset, message) in committed {
+        let mut core = index(shard).core();
+        let stored = core.handle_appended(ticket, (name, offset), message);
+        newest.insert(Arc::clone(&stored.message.topic), stored);
+    }
+    let (mut writes, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+    for stored in newest.into_values() {
+        let bytes = stored.size_bytes();
+        if !batch.is_empty() && batch_bytes + bytes > MQTT_RETAINED_BATCH_BYTES {
+            writes.push(write(shard, place, std::mem::take(&mut batch)));
+            batch_bytes = 0;
+        }
+        batch_bytes += bytes;
+        batch.push(stored);
+    }
+    writes.push(write(shard, place, batch));
+    writes
+}
+
+/// The index changes in the callback of the commit, and so in the order of the log.
+fn write(
+    shard: &Rc<Shard>,
+    place: Location,
+    messages: Vec<StoredMessage>,
+) -> Promise<Result<(), ErrorCode>> {
+    let (fulfil, result) = promise();
+    let Ok(batch) = encode(&messages) else {
+        fulfil.fulfil(Err(ErrorCode::RecordListTooLarge));
+        return result;
     };
     let home = Rc::clone(shard);
-    append(
-        shard,
-        place,
-        Author::MqttClient,
-        Bytes::from(batch),
-        move |result| {
-            let result = result.map(drop).map_err(|fault| fault.error);
-            if result.is_ok() {
-                let topic = Arc::clone(&message.message.topic);
-                let kept = (!deletes).then_some(message);
-                let now_ms = home.wall_clock_ms();
-                home.service::<MqttService>()
-                    .retained
-                    .set(&topic, kept, now_ms);
+    append(shard, place, Author::MqttClient, batch, move |result| {
+        if let Ok(appended) = &result {
+            let mut core = index(&home).core();
+            for (offset, stored) in (appended.base_offset..).zip(&messages) {
+                core.handle_written(stored, offset);
             }
-            answer.send(&home, result);
-        },
-    );
-    Ok(())
+        }
+        fulfil.fulfil(result.map(drop).map_err(|fault| fault.error));
+    });
+    result
 }
 
-/// Number of the last change, those included whose publish subscribers saw before this was called;
-/// `None` when nothing is retained that the filter matches.
-pub(super) async fn last_change(shard: &Rc<Shard>, filter: Arc<str>) -> Option<u64> {
-    retaining::wait_until_settled(shard, &filter).await;
-    ask(shard, move |retained| retained.last_change(&filter)).await
+fn encode(messages: &[StoredMessage]) -> Result<Vec<u8>, BuildError> {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for stored in messages {
+        let message = &stored.message;
+        let headers = Headers::of(message, stored.client_id.as_deref().unwrap_or_default());
+        let fields: Vec<RecordHeader<'_>> = headers.iter().collect();
+        let value = Some(&message.payload[..]).filter(|payload| !payload.is_empty());
+        builder.append(
+            stored.timestamp_ms,
+            Some(message.topic.as_bytes()),
+            value,
+            &fields,
+        )?;
+    }
+    builder.finish()
 }
 
-/// Whether a message is retained for a topic since a change, or since an earlier one.
-pub(super) async fn has(shard: &Rc<Shard>, topic: Arc<str>, until: u64) -> bool {
-    ask(shard, move |retained| retained.has(&topic, until)).await
-}
-
-/// The next message that is missing for a filter, in the order of topics.
-pub(super) async fn next(
+/// Finishes a QoS 2 publish that is in its partition and perhaps not retained: its client will not
+/// send it again. A later message of the same topic in that partition takes its place.
+///
+/// Errors: a log cannot be read or written.
+pub(super) async fn restore(
     shard: &Rc<Shard>,
-    filter: Arc<str>,
-    missing: Missing,
-) -> Option<StoredMessage> {
-    ask(shard, move |retained| retained.next(&filter, &missing)).await
+    partition: Location,
+    (mut offset, mut message): (i64, StoredMessage),
+) -> Result<(), ErrorCode> {
+    let topic = Arc::clone(&message.message.topic);
+    let everything = Missing {
+        from: "".into(),
+        end: i64::MAX,
+    };
+    if let Some(located) = next(shard, Arc::clone(&topic), everything).await
+        && let Some(current) = read(shard, located).await
+        && (current.stored.timestamp_ms > message.timestamp_ms
+            || current.tail.is_none() && current.stored.message.payload == message.message.payload)
+    {
+        return Ok(());
+    }
+    let Admission::Admitted(admitted) = admit(shard, &message.message).await else {
+        return Ok(());
+    };
+    let scanned = scan(shard, partition, offset + 1, |record| {
+        let mut headers = record.headers;
+        if headers.any(|header| header.key == RETAIN)
+            && let Some(later) = StoredMessage::read(record)
+            && later.message.topic == topic
+        {
+            (offset, message) = (record.offset, later);
+        }
+        false
+    });
+    scanned
+        .await
+        .map_err(|Unreadable| ErrorCode::KafkaStorageError)?;
+    retain(
+        shard,
+        partition,
+        vec![(offset, Retaining { admitted, message })],
+    )
+    .await
 }
 
-/// Asks the index on its shard; what is not there yet is empty.
+/// The [`Missing::end`] of a new subscription, after the publishes that are in progress for its
+/// filter; `None` when no retained message matches.
+pub(super) async fn end_for(shard: &Rc<Shard>, filter: Arc<str>) -> Option<i64> {
+    let end = shard.call_with(place(shard)?.shard, move |there, answer| {
+        let (there, barrier) = (Rc::clone(there), index(there).core().barrier());
+        drop(monoio::spawn(async move {
+            let index = index(&there);
+            let is_settled = || index.core().is_settled(&filter, barrier);
+            while !is_settled() {
+                index.finished.wait().await;
+            }
+            // A notification releases one waiter: pass it on.
+            index.finished.notify();
+            let end = index.core().end_for(&filter);
+            answer.send(&there, end);
+        }));
+    });
+    end.await
+}
+
+/// Whether a topic has a retained message below an offset.
+pub(super) async fn has(shard: &Rc<Shard>, topic: Arc<str>, end: i64) -> bool {
+    ask(shard, move |core| core.has(&topic, end)).await
+}
+
+/// The next missing message of a filter, in the order of topics.
+pub(super) async fn next(shard: &Rc<Shard>, filter: Arc<str>, missing: Missing) -> Option<Located> {
+    ask(shard, move |core| core.next(&filter, &missing)).await
+}
+
+/// The message of an entry; `None` if compaction has replaced it meanwhile or it cannot be read.
+pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Rc<Deliverable>> {
+    if let Some(stored) = located.cached {
+        return Some(Rc::new(Deliverable { stored, tail: None }));
+    }
+    let found = messages::read_one(shard, place(shard)?, located.offset).await;
+    let found = found.ok().flatten();
+    if found.is_none() && has(shard, Arc::clone(&located.topic), located.offset + 1).await {
+        let topic = located.topic;
+        refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: failed to read it"));
+    }
+    found
+}
+
+/// Frees the entries of expired messages, on any shard.
+pub(super) fn expire(shard: &Shard) {
+    index(shard).core().remove_expired(shard.wall_clock_ms());
+}
+
+/// Queries the index on its shard. Before the first retained message there is none.
 async fn ask<T: Default + Send + 'static>(
     shard: &Rc<Shard>,
-    question: impl FnOnce(&Retained) -> T + Send + 'static,
+    query: impl FnOnce(&Retained) -> T + Send + 'static,
 ) -> T {
     let Some(place) = place(shard) else {
         return T::default();
     };
-    let answer = shard.call(place.shard, move |there| {
-        question(&there.service::<MqttService>().retained)
-    });
+    let answer = shard.call(place.shard, move |there| query(&index(there).core()));
     answer.await
-}
-
-#[cfg(test)]
-mod tests {
-    use mqtt::message::{Message, MessageProperties};
-    use mqtt::record::StoredMessage;
-
-    use super::{Missing, Retained};
-
-    /// A message of 1 MiB that was published at 0.
-    fn message(expiry_seconds: Option<u32>) -> Option<StoredMessage> {
-        let properties = MessageProperties {
-            expiry_seconds,
-            ..MessageProperties::default()
-        };
-        let message = Message {
-            payload: vec![0; 1 << 20].into(),
-            properties: properties.boxed(),
-            ..Message::default()
-        };
-        Some(StoredMessage {
-            message,
-            client_id: None,
-            timestamp_ms: 0,
-        })
-    }
-
-    #[test]
-    fn what_has_expired_makes_room() {
-        let retained = Retained::default();
-        retained.set("a", message(None), 0);
-        retained.set("b", message(Some(1)), 0);
-        retained.set("c", message(Some(9)), 0);
-        retained.set("d", message(None), 999);
-        assert_eq!(retained.count(), 3, "there is no room");
-        retained.set("d", message(None), 1_000);
-        let topics: Vec<_> = retained.messages.borrow().keys().cloned().collect();
-        assert_eq!(topics.join(" "), "a c d");
-        retained.set("e", message(None), 1_000);
-        assert_eq!(retained.count(), 3, "the room is full again");
-    }
-
-    #[test]
-    fn what_is_missing_comes_in_the_order_of_topics() {
-        let retained = Retained::default();
-        let set = |topic: &str| {
-            let message = Message {
-                topic: topic.into(),
-                ..Message::default()
-            };
-            let stored = StoredMessage {
-                message,
-                client_id: None,
-                timestamp_ms: 0,
-            };
-            retained.set(topic, Some(stored), 0);
-        };
-        for topic in ["$SYS/a", "a", "a/b", "a/b/c", "a/d", "a0", "ab", "b/b"] {
-            set(topic);
-        }
-        let until = retained.last_change("a/#").unwrap();
-        // What is new is not retained for who was there before.
-        set("a/d");
-        set("a/e");
-        assert!(!retained.has("a/d", until) && retained.has("a/b", until));
-        let topics = |filter: &str, from: &str| {
-            let mut missing = Missing {
-                from: from.into(),
-                until,
-            };
-            let mut found = Vec::new();
-            while let Some(stored) = retained.next(filter, &missing) {
-                missing.from = format!("{}\0", stored.message.topic).into();
-                found.push(stored.message.topic);
-            }
-            found.join(" ")
-        };
-        assert_eq!(topics("#", ""), "a a/b a/b/c a0 ab b/b");
-        assert_eq!(topics("a/#", ""), "a a/b a/b/c");
-        assert_eq!(topics("a/#", "a/b\0"), "a/b/c");
-        assert_eq!(topics("+/b", "a/b"), "a/b b/b");
-        assert_eq!(topics("a/+", "b"), "");
-        assert_eq!(topics("a/b", "") + &topics("a/b", "a/b\0"), "a/b");
-        assert_eq!(topics("$SYS/#", ""), "$SYS/a");
-        assert_eq!(
-            (retained.last_change("c"), retained.last_change("c/+")),
-            (None, None)
-        );
-    }
 }

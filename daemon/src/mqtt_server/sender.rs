@@ -5,6 +5,7 @@
 //! Invariants        1. bytes leave in the order of `send`.
 //!                   2. what waits is bounded: a client that takes nothing is given up.
 //!                   3. the descriptor is not used after `finish`.
+//!                   4. a large payload is not held while the socket is full.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice};
@@ -17,7 +18,9 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::sys::socket;
 
-use crate::mqtt_server::limits::MQTT_SEND_BYTES_MAX;
+use super::limits::{MQTT_SEND_BYTES_MAX, MQTT_STREAMED_CHUNK_BYTES};
+use super::messages::{Tail, read_tail};
+use super::refusals;
 
 /// Bytes on their way to one client.
 pub(super) struct Sender {
@@ -65,7 +68,7 @@ impl Sender {
             match socket::try_send(descriptor, &[IoSlice::new(rest)]) {
                 Ok(count @ 1..) => sent += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.start_writing(shard, rest.to_vec());
+                    self.start_writing(shard, rest.to_vec(), None);
                     break;
                 }
                 Ok(_) | Err(_) => return false,
@@ -75,12 +78,13 @@ impl Sender {
         true
     }
 
-    fn start_writing(&self, shard: &Rc<Shard>, rest: Vec<u8>) {
+    /// Hands bytes, and a streamed payload after them, to a task. None may be running.
+    pub(super) fn start_writing(&self, shard: &Rc<Shard>, rest: Vec<u8>, tail: Option<Tail>) {
         let Some(half) = self.shared.half.take() else {
             return;
         };
         let (shard, shared) = (Rc::clone(shard), Rc::clone(&self.shared));
-        drop(monoio::spawn(write_rest(shard, shared, half, rest)));
+        drop(monoio::spawn(write_rest(shard, shared, half, rest, tail)));
     }
 
     /// Whether the socket has not taken everything yet.
@@ -99,10 +103,7 @@ impl Sender {
 
     /// Ends both directions; what the socket did not take is dropped.
     pub(super) fn shut_down(&self) {
-        self.shared.is_shut_down.set(true);
-        if let Some(descriptor) = self.shared.descriptor.get() {
-            socket::shut_down(descriptor);
-        }
+        self.shared.shut_down();
     }
 
     /// Waits until no task writes, and lets the descriptor go.
@@ -113,11 +114,42 @@ impl Sender {
     }
 }
 
+impl Shared {
+    fn shut_down(&self) {
+        self.is_shut_down.set(true);
+        if let Some(descriptor) = self.descriptor.get() {
+            socket::shut_down(descriptor);
+        }
+    }
+}
+
+/// Sends as much of the last `tail.bytes` of a payload as the socket takes at once. Returns a copy
+/// of the next chunk to wait with, or `None` if the payload cannot be read any more.
+async fn stream(shard: &Rc<Shard>, shared: &Shared, tail: &mut Tail) -> Option<Vec<u8>> {
+    let Some(payload) = read_tail(shard, *tail).await else {
+        refusals::UNDELIVERABLE.reached("a large message left the log while it was being sent");
+        return None;
+    };
+    let mut rest = payload.get(payload.len().checked_sub(tail.bytes)?..)?;
+    let descriptor = shared.descriptor.get()?;
+    // An error shows again at the write of the chunk.
+    while !rest.is_empty()
+        && let Ok(count @ 1..) = socket::try_send(descriptor, &[IoSlice::new(rest)])
+    {
+        shard.metrics().count_sent(count);
+        rest = rest.get(count..)?;
+    }
+    let (chunk, rest) = rest.split_at(rest.len().min(MQTT_STREAMED_CHUNK_BYTES));
+    tail.bytes = rest.len();
+    Some(chunk.to_vec())
+}
+
 async fn write_rest(
     shard: Rc<Shard>,
     shared: Rc<Shared>,
     mut half: OwnedWriteHalf<TcpStream>,
     mut bytes: Vec<u8>,
+    mut tail: Option<Tail>,
 ) {
     while !bytes.is_empty() {
         let (result, returned) = half.write(bytes).await;
@@ -125,6 +157,16 @@ async fn write_rest(
         let Ok(count @ 1..) = result else { break };
         shard.metrics().count_sent(count);
         bytes.drain(..count.min(bytes.len()));
+        if bytes.is_empty()
+            && let Some(rest) = tail.as_mut().filter(|rest| rest.bytes > 0)
+        {
+            let Some(chunk) = Box::pin(stream(&shard, &shared, rest)).await else {
+                // The packet cannot be completed.
+                shared.shut_down();
+                break;
+            };
+            bytes = chunk;
+        }
         if bytes.is_empty() {
             bytes = shared.waiting.take();
         }

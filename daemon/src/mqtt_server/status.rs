@@ -66,7 +66,7 @@ impl MqttService {
         let counts = self.metrics.rule_counts();
         MqttStatus {
             connections: all.len(),
-            sessions: self.sessions.count(),
+            sessions: self.sessions.store.borrow().count(),
             retained_messages: self.retained.count(),
             totals: self.metrics.totals(),
             rules: rules

@@ -3,6 +3,8 @@
 //! Invariants        1. a subscription is stored and in force before its SUBACK leaves. 2. what is
 //!                      retained comes behind the SUBACK, and never for a shared subscription.
 //!                   3. nothing here waits for the client: it is not heard until this is done.
+//!                   4. the connection's earlier publishes are committed before a subscription
+//!                      begins, so it gets none of them except as retained messages.
 //! Source            MQTT 5.0 §3.8, §3.10, §4.8.2.
 
 use std::rc::Rc;
@@ -17,7 +19,7 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
-use super::{member, open, owed};
+use super::{member, open, owed, refusals, sys};
 use crate::mqtt_server::MqttService;
 
 /// Takes the filters of a SUBSCRIBE; SUBACK leaves, then what is retained.
@@ -26,7 +28,11 @@ pub(super) async fn subscribe(
     connection: &Rc<MqttConnection>,
     subscribe: Subscribe,
 ) {
-    if connection.is_closed() {
+    let published = async {
+        connection.exact.ended().await;
+        connection.appends.ended().await;
+    };
+    if connection.unless_closed(published).await.is_none() || connection.is_closed() {
         return;
     }
     let deliveries = connection.deliveries();
@@ -38,16 +44,26 @@ pub(super) async fn subscribe(
     let mut reasons = Vec::new();
     let mut retained_filters = Vec::new();
     for request in &subscribe.filters {
+        let detail = || {
+            format!(
+                "client {:?}, filter {:?}",
+                connection.client_id(),
+                request.filter
+            )
+        };
         let reason = if let Some(refusal) = request.refusal() {
+            let rule = "a filter has at most 512 bytes and 32 levels, and no control characters";
+            refusals::PROTOCOL.reached(format_args!("{rule}: {}", detail()));
             refusal
         } else if is_shared(&request.filter) {
             let wanted = (request, subscribe.identifier);
             take_shared(shard, connection, wanted, count_max).await
         } else if !deliver::has_room_for(shard, &deliveries, &request.filter) {
+            refusals::SUBSCRIBED_PARTITIONS.reached(detail());
             ReasonCode::QuotaExceeded
         } else {
             let wants_retained = wants_retained(&deliveries, request);
-            let reason = take(&deliveries, (request, subscribe.identifier), count_max);
+            let reason = take(connection, (request, subscribe.identifier), count_max);
             if wants_retained && !reason.is_error() {
                 retained_filters.push(Arc::clone(&request.filter));
             }
@@ -60,8 +76,8 @@ pub(super) async fn subscribe(
         return;
     }
     // Looked up before SUBACK leaves: what is published behind it comes once, and not as retained.
-    for filter in retained_filters {
-        deliveries.owed.look_up(shard, &filter, "").await;
+    for filter in &retained_filters {
+        deliveries.owed.look_up(shard, filter, "").await;
     }
     // What is owed is stored with the subscription: a crash behind SUBACK must not forget it.
     if !open::save_now(shard, connection).await {
@@ -74,6 +90,7 @@ pub(super) async fn subscribe(
     connection.flush(shard);
     member::start(shard, connection, &deliveries);
     owed::start(shard, connection, &deliveries);
+    sys::start(shard, connection, &deliveries, &retained_filters);
 }
 
 fn wants_retained(deliveries: &Deliveries, request: &FilterRequest) -> bool {
@@ -86,25 +103,31 @@ fn wants_retained(deliveries: &Deliveries, request: &FilterRequest) -> bool {
 
 /// Takes one filter; what it says replaces an earlier subscription to the same filter.
 fn take(
-    deliveries: &Deliveries,
+    connection: &MqttConnection,
     (request, identifier): (&FilterRequest, Option<u32>),
     count_max: usize,
 ) -> ReasonCode {
-    // QoS 2 is granted as QoS 1.
-    let qos = request.qos.min(Qos::AtLeastOnce);
     let subscription = Subscription {
         filter: request.filter.to_string(),
-        qos: qos.level(),
+        qos: request.qos.level(),
         no_local: request.no_local,
         retain_as_published: request.retain_as_published,
         identifier,
     };
-    if !deliveries.put_subscription(subscription, count_max) {
+    let deliveries = connection.deliveries();
+    if !deliveries
+        .subscriptions
+        .borrow_mut()
+        .put(subscription, count_max)
+    {
+        let (client_id, filter) = (connection.client_id(), &request.filter);
+        refusals::SUBSCRIPTIONS.reached(format_args!("client {client_id:?}, filter {filter:?}"));
         return ReasonCode::QuotaExceeded;
     }
-    match qos {
+    match request.qos {
         Qos::AtMostOnce => ReasonCode::Success,
-        Qos::AtLeastOnce | Qos::ExactlyOnce => ReasonCode::GrantedQos1,
+        Qos::AtLeastOnce => ReasonCode::GrantedQos1,
+        Qos::ExactlyOnce => ReasonCode::GrantedQos2,
     }
 }
 
@@ -115,7 +138,7 @@ async fn take_shared(
     count_max: usize,
 ) -> ReasonCode {
     let deliveries = connection.deliveries();
-    let reason = take(&deliveries, (request, identifier), count_max);
+    let reason = take(connection, (request, identifier), count_max);
     if reason.is_error() {
         return reason;
     }
@@ -157,6 +180,7 @@ pub(super) async fn unsubscribe(
 pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, session: &Session) {
     let deliveries = connection.deliveries();
     deliver::open_sources(shard, connection, &deliveries).await;
+    sys::start(shard, connection, &deliveries, &[]);
     // Behind that, as for new filters: what is published in between comes as retained.
     for (filter, from) in &session.retained {
         let filter = filter.as_str().into();

@@ -7,15 +7,23 @@ use kafka_lite::catalog::{NewTopic, Planner, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::primitive::Uuid;
+use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
+use mqtt::limits::PROPERTY_BYTES_MAX;
 use mqtt::mapping::CATCH_ALL_TOPIC;
+use mqtt::message::Message;
 use node::append::Location;
 use node::controller;
 use node::shard::Shard;
 use node::shard_state::partitions_max;
-use tracing::warn;
+use tracing::{info, warn};
 
-use crate::mqtt_server::MqttService;
-use crate::mqtt_server::limits::MQTT_READY_TOPICS_MAX;
+use crate::mqtt_server::limits::{
+    MQTT_BATCH_BYTES_MAX, MQTT_READY_TOPICS_MAX, MQTT_RECORD_OVERHEAD_BYTES,
+};
+use crate::mqtt_server::{MqttService, refusals};
+
+/// The topic config that must allow the largest packet.
+const SIZE_LIMIT: &str = "max.message.bytes";
 
 /// What is known of the topic of a message.
 #[derive(Debug, PartialEq, Eq)]
@@ -81,6 +89,9 @@ fn has_room(shard: &Rc<Shard>) -> bool {
              to the topic {CATCH_ALL_TOPIC}"
         );
     }
+    if limit.is_some() {
+        refusals::TOPICS.count();
+    }
     limit.is_none()
 }
 
@@ -100,16 +111,18 @@ pub(super) async fn make(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCod
 
 async fn create(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
     let topic_id = uuid::Uuid::new_v4().into_bytes();
+    let size_limit = size_limit(shard);
     controller::change(shard, move |catalog, context| {
         let layers = catalog
             .view()
             .layers(context.node_id, &context.static_configs);
+        let config = size_limit.as_deref().map(|bytes| (SIZE_LIMIT, Some(bytes)));
         let new = NewTopic {
             name: &name,
             partitions_count: -1,
             replication_factor: -1,
             assignments: &[],
-            configs: &[],
+            configs: config.as_slice(),
         };
         let mut planner = Planner::new(catalog, layers);
         // Where messages go that have no other place is made whatever there is.
@@ -123,6 +136,72 @@ async fn create(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
         }
     })
     .await?
+}
+
+/// The `max.message.bytes` that lets a topic take the largest packet. `None` if the broker's
+/// default does, or if the operator has chosen that default.
+fn size_limit(shard: &Shard) -> Option<String> {
+    const DEFAULT: &str = "message.max.bytes";
+    let catalog = shard.catalog();
+    let layers = catalog.layers(shard.node_id(), shard.static_configs());
+    let chosen = [
+        layers.dynamic_broker,
+        layers.dynamic_default,
+        layers.static_broker,
+    ];
+    let is_chosen = chosen.iter().any(|layer| layer.contains_key(DEFAULT));
+    let packet_bytes = shard.service::<MqttService>().options.packet_bytes_max;
+    let needed = i64::try_from(packet_bytes + MQTT_RECORD_OVERHEAD_BYTES).ok()?;
+    (!is_chosen && needed > layers.broker_number(DEFAULT)).then(|| needed.to_string())
+}
+
+/// Whether a message may be too large for a topic whose limit nobody has chosen.
+pub(super) fn is_limit_too_low(shard: &Shard, place: Location, message: &Message) -> bool {
+    if message.payload.len() <= MQTT_BATCH_BYTES_MAX {
+        return false;
+    }
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic_by_id(&place.topic_id.0) else {
+        return false;
+    };
+    let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
+    let limit = usize::try_from(config.max_message_bytes).unwrap_or(usize::MAX);
+    let most = message.payload.len() + PROPERTY_BYTES_MAX + 2 * MQTT_RECORD_OVERHEAD_BYTES;
+    most > limit && !topic.configs.contains_key(SIZE_LIMIT) && size_limit(shard).is_some()
+}
+
+/// Lets an existing topic take the largest packet. It is a config of the topic, and no exception
+/// for MQTT, so that operators and mirrors see how large its records are.
+pub(super) async fn raise_limit(shard: &Rc<Shard>, place: Location) {
+    let catalog = shard.catalog();
+    let name = catalog
+        .topic_by_id(&place.topic_id.0)
+        .map(|topic| topic.name.to_string());
+    let (Some(name), Some(bytes)) = (name, size_limit(shard)) else {
+        return;
+    };
+    let (topic, value) = (name.clone(), bytes.clone());
+    let changed = controller::change(shard, move |catalog, context| {
+        let layers = catalog
+            .view()
+            .layers(context.node_id, &context.static_configs);
+        let change = ConfigChange {
+            name: SIZE_LIMIT,
+            operation: ConfigOperation::Set,
+            value: Some(&value),
+        };
+        match Planner::new(catalog, layers).alter_topic_configs(&topic, &[change]) {
+            Ok(command) => (vec![command], true),
+            Err(_) => (Vec::new(), false),
+        }
+    });
+    // After a failure the append reports the limit.
+    if changed.await == Ok(true) {
+        info!(
+            topic = name,
+            bytes, "raised {SIZE_LIMIT} for a large MQTT message"
+        );
+    }
 }
 
 /// Whether an empty payload deletes: the topic is compacted.

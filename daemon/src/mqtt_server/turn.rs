@@ -1,7 +1,8 @@
-//! An order of tasks of one connection: each waits for the one before it.
+//! Ordering between tasks: waiting for the previous one, or for all that are under way.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
+use runtime::notify::Notify;
 use runtime::promise::{Fulfil, Promise, promise};
 
 /// The place of a task behind the one before it; whoever is behind it goes on when this is gone.
@@ -33,5 +34,32 @@ impl Drop for Turn {
         if let Some(passed) = self.passed.take() {
             passed.fulfil(());
         }
+    }
+}
+
+/// Counts what is under way.
+#[derive(Default)]
+pub(super) struct UnderWay {
+    count: Cell<usize>,
+    changed: Notify,
+}
+
+impl UnderWay {
+    pub(super) fn begin(&self) {
+        self.count.set(self.count.get() + 1);
+    }
+
+    pub(super) fn end(&self) {
+        self.count.set(self.count.get() - 1);
+        self.changed.notify();
+    }
+
+    /// Waits until nothing is.
+    pub(super) async fn ended(&self) {
+        while self.count.get() > 0 {
+            self.changed.wait().await;
+        }
+        // A notification releases one waiter: pass it on.
+        self.changed.notify();
     }
 }

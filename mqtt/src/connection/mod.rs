@@ -20,10 +20,10 @@ mod tests;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::encode::{self, Delivery};
+use crate::encode::{self, Acknowledgement, Delivery};
 use crate::framing::{
-    CONNECT, FrameStatus, FramingError, NO_CONNECT, decode, poll_frame, version_of_connect,
-    without_bridge_sign,
+    CONNECT, FrameStatus, FramingError, NO_CONNECT, check_connect_flags, decode, poll_frame,
+    version_of_connect, without_bridge_sign,
 };
 use crate::inbound::{Inbound, PublishToken};
 use crate::limits::{CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM};
@@ -64,8 +64,12 @@ pub enum Output {
     Subscribe(Subscribe),
     /// Drop subscriptions; then [`Connection::handle_unsubscribed`].
     Unsubscribe(Unsubscribe),
-    /// The client has a message that was delivered with QoS 1.
+    /// PUBACK: the delivery with this identifier is complete.
     Delivered(u16),
+    /// PUBREC for a delivery with QoS 2; [`Connection::send_pubrel`] is to follow.
+    Received(u16),
+    /// PUBCOMP: the identifier of a delivery with QoS 2 is free.
+    Completed(u16),
     /// Close the socket when what was sent is written.
     Close(Closing),
 }
@@ -120,6 +124,8 @@ pub struct Connection {
     keeps_session: bool,
     /// More was sent than is taken: no publish is taken any more.
     is_overrun: bool,
+    /// The last thing that was refused, for the log.
+    fault: Option<Box<FramingError>>,
     out: Vec<u8>,
     outputs: VecDeque<Output>,
 }
@@ -141,6 +147,7 @@ impl Connection {
             client_packet_bytes_max: u32::MAX,
             keeps_session: false,
             is_overrun: false,
+            fault: None,
             out: Vec::new(),
             outputs: VecDeque::new(),
         }
@@ -165,11 +172,13 @@ impl Connection {
         self.is_bridge = plain.is_some();
         let frame = plain.as_deref().unwrap_or(frame);
         self.version = version_of_connect(frame)?;
+        check_connect_flags(frame)?;
         decode(self.version, frame)
     }
 
     /// The bytes are no packet that this client may send.
     pub fn handle_framing_error(&mut self, error: &FramingError) {
+        self.fault = Some(Box::new(error.clone()));
         match self.state {
             State::New if error.reason() == ReasonCode::UnsupportedProtocolVersion => {
                 // The form that every version understands.
@@ -186,7 +195,7 @@ impl Connection {
         match (self.state, packet) {
             (State::New, Incoming::Connect(connect)) => self.handle_connect(connect),
             (State::New, _) => self.close(ReasonCode::ProtocolError),
-            (_, Incoming::Connect(_)) => self.disconnect(ReasonCode::ProtocolError),
+            (_, Incoming::Connect(_)) => self.reject("a second CONNECT", ReasonCode::ProtocolError),
             (_, Incoming::Publish(publish)) => self.handle_publish(publish),
             (_, Incoming::Puback(id)) => self.outputs.push_back(Output::Delivered(id)),
             (_, Incoming::Pubrel(id)) => self.handle_pubrel(id),
@@ -201,41 +210,95 @@ impl Connection {
             }
             (_, Incoming::Pingreq) => encode::pingresp(&mut self.out),
             (_, Incoming::Disconnect(disconnect)) => self.handle_disconnect(disconnect),
-            // Nothing is ever delivered with QoS 2, and enhanced authentication is not served.
-            (_, Incoming::Pubrec(_) | Incoming::Pubcomp(_) | Incoming::Auth) => {
-                self.disconnect(ReasonCode::ProtocolError);
-            }
+            (_, Incoming::Pubrec(id)) => self.outputs.push_back(Output::Received(id)),
+            (_, Incoming::Pubcomp(id)) => self.outputs.push_back(Output::Completed(id)),
+            (_, Incoming::Auth) => self.reject("unexpected AUTH", ReasonCode::ProtocolError),
+        }
+    }
+
+    /// Records why something is refused.
+    fn note(&mut self, text: &'static str, reason: ReasonCode) {
+        self.fault = Some(Box::new(FramingError::Rule(text, reason)));
+    }
+
+    /// Ends the connection because of what the client sent.
+    fn reject(&mut self, text: &'static str, reason: ReasonCode) {
+        self.note(text, reason);
+        self.handle_end(reason);
+    }
+
+    /// Why the last packet or the client was refused, if it was. Each fault is returned once.
+    pub fn poll_fault(&mut self) -> Option<FramingError> {
+        self.fault.take().map(|fault| *fault)
+    }
+
+    /// Removes the packet at `start` of the output if it exceeds the client's Maximum Packet Size
+    /// [MQTT-3.1.2-24]. Returns whether it fits.
+    fn fits_client(&mut self, start: usize, tail_bytes: usize) -> bool {
+        let bytes = u32::try_from(self.out.len() - start + tail_bytes).unwrap_or(u32::MAX);
+        let fits = bytes <= self.client_packet_bytes_max;
+        if !fits {
+            self.out.truncate(start);
+        }
+        fits
+    }
+
+    /// Sends a response without which the connection cannot continue.
+    fn respond(&mut self, write: impl FnOnce(&mut Vec<u8>, Version)) {
+        if self.state != State::Open {
+            return;
+        }
+        let start = self.out.len();
+        write(&mut self.out, self.version);
+        if !self.fits_client(start, 0) {
+            let text = "a response exceeds the client's Maximum Packet Size";
+            self.reject(text, ReasonCode::PacketTooLarge);
+        }
+    }
+
+    /// Sends PUBREL for a delivery with QoS 2.
+    pub fn send_pubrel(&mut self, packet_id: u16, reason: ReasonCode) {
+        let kind = Acknowledgement::Pubrel;
+        self.respond(|out, version| encode::acknowledgement(out, version, kind, packet_id, reason));
+    }
+
+    /// Part of a large packet has arrived, or the server keeps it waiting: the client is not idle.
+    pub fn handle_progress(&mut self, now_ms: u64) {
+        if self.state == State::Open {
+            self.last_heard_ms = now_ms;
         }
     }
 
     /// The subscriptions are taken; one reason per filter.
     pub fn handle_subscribed(&mut self, packet_id: u16, reasons: &[ReasonCode]) {
-        if self.state == State::Open {
-            encode::suback(&mut self.out, self.version, packet_id, reasons);
-        }
+        self.respond(|out, version| encode::suback(out, version, packet_id, reasons));
     }
 
     /// The subscriptions are dropped; one reason per filter.
     pub fn handle_unsubscribed(&mut self, packet_id: u16, reasons: &[ReasonCode]) {
-        if self.state == State::Open {
-            encode::unsuback(&mut self.out, self.version, packet_id, reasons);
-        }
+        self.respond(|out, version| encode::unsuback(out, version, packet_id, reasons));
     }
 
     /// Sends a message to the client; whether it fits what the client takes. A message that is too
     /// large for the client is passed over, as if it had been delivered [MQTT-3.1.2-25].
     pub fn deliver(&mut self, message: &Message, delivery: &Delivery) -> bool {
+        self.deliver_head(message, delivery, 0)
+    }
+
+    /// As [`Connection::deliver`], for a payload that continues for `tail_bytes`. The caller sends
+    /// those directly after the bytes of the next [`Connection::poll_send`].
+    pub fn deliver_head(
+        &mut self,
+        message: &Message,
+        delivery: &Delivery,
+        tail_bytes: usize,
+    ) -> bool {
         if self.state != State::Open {
             return false;
         }
         let start = self.out.len();
-        encode::publish(&mut self.out, self.version, message, delivery);
-        let written = u32::try_from(self.out.len() - start).unwrap_or(u32::MAX);
-        if written > self.client_packet_bytes_max {
-            self.out.truncate(start);
-            return false;
-        }
-        true
+        encode::publish_head(&mut self.out, self.version, message, delivery, tail_bytes);
+        self.fits_client(start, tail_bytes)
     }
 
     /// The client answers a PINGREQ that stands behind publishes that wait.

@@ -4,15 +4,21 @@
 //!                   [`Output::Open`] and [`Connection::handle_opened`].
 //! Source            MQTT 5.0 §3.1, §3.2; MQTT 3.1.1 §3.1, §3.2.
 
+use std::sync::Arc;
+
 use super::{Connection, OpenedSession, Output, State};
 use crate::encode::{self, ConnackProperties};
 use crate::inbound::Inbound;
-use crate::limits::{CLIENT_ID_BYTES_MAX, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAX};
+use crate::limits::{
+    ASSIGNED_CLIENT_ID_BYTES, CLIENT_ID_BYTES_MAX, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAX,
+};
 use crate::packet::{Connect, Version};
 use crate::reason::ReasonCode;
+use crate::sys::is_reserved;
 
 impl Connection {
     pub(super) fn handle_connect(&mut self, connect: Box<Connect>) {
+        self.client_packet_bytes_max = connect.packet_bytes_max.unwrap_or(u32::MAX);
         let is_empty = connect.client_id.is_empty();
         let needs_id = match self.version {
             Version::V31 => true,
@@ -22,17 +28,36 @@ impl Connection {
         };
         let is_too_long = connect.client_id.len() > CLIENT_ID_BYTES_MAX;
         if (is_empty && needs_id) || is_too_long || connect.client_id.contains('\0') {
-            return self.refuse(self.version, ReasonCode::ClientIdentifierNotValid);
+            let text = "the client identifier is empty, contains U+0000 or exceeds 256 bytes";
+            return self.reject_connect(text, ReasonCode::ClientIdentifierNotValid);
         }
         if connect.authentication_method.is_some() {
-            return self.refuse(self.version, ReasonCode::BadAuthenticationMethod);
+            let text = "enhanced authentication is not supported";
+            return self.reject_connect(text, ReasonCode::BadAuthenticationMethod);
+        }
+        let will = connect.will.as_ref();
+        if will.is_some_and(|will| is_reserved(&will.message.topic)) {
+            return self.reject_connect("the will topic is in $SYS", ReasonCode::NotAuthorized);
+        }
+        // Checked now, so that a client that cannot be accepted takes no session over.
+        let assigned = is_empty.then(|| "x".repeat(ASSIGNED_CLIENT_ID_BYTES).into());
+        self.put_connack(&connect, false, assigned);
+        let fits = self.fits_client(0, 0);
+        self.out = Vec::new();
+        if !fits {
+            let text = "CONNACK exceeds the client's Maximum Packet Size";
+            return self.reject_connect(text, ReasonCode::PacketTooLarge);
         }
         self.client_receive_maximum = connect.receive_maximum;
-        self.client_packet_bytes_max = connect.packet_bytes_max.unwrap_or(u32::MAX);
         self.keeps_session = connect.session_expiry_seconds > 0;
         self.keep_alive_ms = u64::from(self.keep_alive_of(&connect)) * 1500;
         self.state = State::Opening;
         self.outputs.push_back(Output::Open(connect));
+    }
+
+    fn reject_connect(&mut self, text: &'static str, reason: ReasonCode) {
+        self.note(text, reason);
+        self.refuse(self.version, reason);
     }
 
     fn keep_alive_of(&self, connect: &Connect) -> u16 {
@@ -57,18 +82,21 @@ impl Connection {
         self.state = State::Open;
         self.last_heard_ms = now_ms;
         self.inbound = Inbound::with_received(opened.received_ids);
+        self.put_connack(connect, opened.is_present, opened.assigned_client_id);
+    }
+
+    fn put_connack(&mut self, connect: &Connect, is_present: bool, assigned: Option<Arc<str>>) {
         let keep_alive = self.keep_alive_of(connect);
         let properties = ConnackProperties {
             receive_maximum: Some(RECEIVE_MAXIMUM),
             qos_max: Some(self.options.qos_max),
             packet_bytes_max: u32::try_from(self.options.packet_bytes_max).ok(),
-            assigned_client_id: opened.assigned_client_id,
+            assigned_client_id: assigned,
             topic_alias_maximum: Some(TOPIC_ALIAS_MAX),
             server_keep_alive_seconds: (keep_alive != connect.keep_alive_seconds)
                 .then_some(keep_alive),
             ..ConnackProperties::default()
         };
-        let is_present = opened.is_present;
         let success = ReasonCode::Success;
         encode::connack(
             &mut self.out,
@@ -90,6 +118,7 @@ impl Connection {
         let properties = ConnackProperties::default();
         if version == Version::V5 || reason.connect_return_code().is_some() {
             encode::connack(&mut self.out, version, false, reason, &properties);
+            self.fits_client(0, 0);
         }
         self.close(reason);
     }

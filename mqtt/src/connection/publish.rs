@@ -15,6 +15,7 @@ use crate::limits::{RECEIVE_MAXIMUM, TOPIC_ALIAS_MAX};
 use crate::message::{Message, Qos};
 use crate::packet::{Publish, Version};
 use crate::reason::ReasonCode;
+use crate::sys::is_reserved;
 
 impl Connection {
     pub(super) fn handle_publish(&mut self, publish: Publish) {
@@ -30,13 +31,18 @@ impl Connection {
         if let Some(alias) = topic_alias
             && let Err(reason) = self.resolve_alias(alias, &mut message)
         {
-            return self.disconnect(reason);
+            return self.reject("the topic alias is not set or above the limit of 8", reason);
         }
         if message.qos > self.options.qos_max {
             return self.disconnect(ReasonCode::QosNotSupported);
         }
+        let is_denied = is_reserved(&message.topic);
+        if is_denied {
+            self.note("clients cannot publish to $SYS", ReasonCode::NotAuthorized);
+        }
         match packet_id {
             Some(packet_id) => self.admit(message, packet_id, dup),
+            None if is_denied => {}
             None => self.outputs.push_back(Output::Publish {
                 token: None,
                 exactly_once_id: None,
@@ -57,6 +63,9 @@ impl Connection {
             .inbound
             .handle_publish(message.qos, packet_id, dup, digest)
         {
+            Admission::Publish(token) if is_reserved(&message.topic) => {
+                self.handle_published(token, ReasonCode::NotAuthorized);
+            }
             Admission::Publish(token) => self.outputs.push_back(Output::Publish {
                 token: Some(token),
                 exactly_once_id: is_exact.then_some(packet_id),
@@ -92,11 +101,13 @@ impl Connection {
     }
 
     /// The message is committed, or refused. A client before MQTT 5 cannot hear of a refusal: it is
-    /// disconnected, and sends again.
+    /// disconnected, and sends again. So is any client after [`ReasonCode::ServerUnavailable`],
+    /// which stands for an unknown outcome: a reason code would make it drop the message.
     pub fn handle_published(&mut self, token: PublishToken, outcome: ReasonCode) {
         self.inbound.handle_outcome(token, outcome);
         while let Some(finished) = self.inbound.poll_finished() {
-            if finished.reason.is_error() && self.version != Version::V5 {
+            let is_unknown = finished.reason == ReasonCode::ServerUnavailable;
+            if is_unknown || (finished.reason.is_error() && self.version != Version::V5) {
                 return self.disconnect(finished.reason);
             }
             self.acknowledge(finished.qos, finished.packet_id, finished.reason);
@@ -137,6 +148,8 @@ impl Connection {
     }
 
     fn handle_overrun(&mut self) {
+        let text = "too many QoS 2 publishes without PUBREL (64 with MQTT 5, else 1024)";
+        self.note(text, ReasonCode::ReceiveMaximumExceeded);
         self.is_overrun = true;
         self.end_when_overrun();
     }

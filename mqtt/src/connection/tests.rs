@@ -448,3 +448,94 @@ fn a_session_that_ends_with_its_connection_cannot_be_kept_by_disconnect() {
         assert_eq!(connection.poll_send().last() == Some(&0x82), is_refused);
     }
 }
+
+/// An MQTT string.
+fn string(text: &str) -> Vec<u8> {
+    [
+        &u16::try_from(text.len()).unwrap().to_be_bytes(),
+        text.as_bytes(),
+    ]
+    .concat()
+}
+
+/// Bytes with their length in front, as properties and packet bodies have it.
+fn sized(parts: &[&[u8]]) -> Vec<u8> {
+    let bytes = parts.concat();
+    [&[u8::try_from(bytes.len()).unwrap()][..], &bytes].concat()
+}
+
+fn raw_connect(level: u8, flags: u8, properties: &[u8], tail: &[&[u8]]) -> Vec<u8> {
+    let properties = if level == 5 {
+        sized(&[properties])
+    } else {
+        Vec::new()
+    };
+    let head = [level, 2 | flags, 0, 0];
+    let body = sized(&[
+        &string("MQTT"),
+        &head,
+        &properties,
+        &string("c"),
+        &tail.concat(),
+    ]);
+    [&[0x10][..], &body].concat()
+}
+
+#[test]
+fn a_malformed_connect_opens_no_session() {
+    let (nul, text, empty) = (string("a\0b"), string("x"), string(""));
+    let will = |properties: &[&[u8]], topic: &str| {
+        raw_connect(5, 0x04, &[], &[&sized(properties), &string(topic), &text])
+    };
+    let with = |properties: &[&[u8]]| raw_connect(5, 0, &properties.concat(), &[]);
+    for frame in [will(&[&[0x08], &text], "w"), with(&[&[0x27, 0, 0, 0, 16]])] {
+        let mut connection = new();
+        connection.handle_frame(0, &frame);
+        take_open(&mut connection);
+    }
+    for (what, frame) in [
+        ("user name", raw_connect(4, 0x80, &[], &[&nul])),
+        ("user name, 5", raw_connect(5, 0x80, &[], &[&nul])),
+        ("will retain", raw_connect(4, 0x20, &[], &[])),
+        ("will retain, 5", raw_connect(5, 0x20, &[], &[])),
+        ("will QoS", raw_connect(4, 0x08, &[], &[])),
+        ("authentication data", with(&[&[0x16], &text])),
+        ("user property", with(&[&[0x26], &text, &nul])),
+        ("property twice", with(&[&[0x21, 0, 1, 0x21, 0, 1]])),
+        ("problem information", with(&[&[0x17, 2]])),
+        ("no CONNACK fits", with(&[&[0x27, 0, 0, 0, 4]])),
+        ("only a refusal fits", with(&[&[0x27, 0, 0, 0, 15]])),
+        ("response topic", will(&[&[0x08], &empty], "w")),
+        ("response wildcard", will(&[&[0x08], &string("#")], "w")),
+        ("content type", will(&[&[0x03], &nul], "w")),
+        ("will property", will(&[&[0x26], &string("\n"), &text], "w")),
+        ("will topic", will(&[], "w\r")),
+        ("will in $SYS", will(&[], "$SYS/broker/uptime")),
+    ] {
+        let mut connection = new();
+        connection.handle_frame(0, &frame);
+        assert!(
+            matches!(connection.poll_output(), Some(Output::Close(_))),
+            "{what}"
+        );
+        assert!(connection.poll_fault().is_some(), "{what}");
+        let sent = connection.poll_send();
+        assert!(sent.get(3).is_none_or(|reason| *reason >= 0x80), "{what}");
+        assert!(what != "no CONNACK fits" || sent.is_empty());
+    }
+}
+
+#[test]
+fn clients_cannot_publish_to_sys_except_the_state_of_a_bridge() {
+    let publish = |id, topic: &str| {
+        let topic = TopicName::try_from(topic).unwrap();
+        frame5(&v5::Publish::new(id, topic, b"1"[..].into()).into())
+    };
+    let mut connection = open(&connect5(), Vec::new());
+    connection.handle_frame(1, &publish(QosPid::Level0, "$SYS/broker/uptime"));
+    connection.handle_frame(1, &publish(once(1), "$SYS/broker/uptime"));
+    assert_eq!(connection.poll_send(), [0x40, 3, 0, 1, 0x87]);
+    assert_eq!(connection.poll_output(), None);
+    connection.handle_frame(1, &publish(once(2), "$SYS/broker/connection/site/state"));
+    token(&mut connection);
+}

@@ -11,7 +11,7 @@ use kafka_lite::catalog::{check_topic_name, is_internal};
 use kafka_lite::record_batch::Record;
 
 use super::RuleError;
-use crate::filter::{is_topic_name, overlap};
+use crate::filter::{is_disallowed, is_topic_name, overlap};
 use crate::limits::RULES_MAX;
 use crate::message::Qos;
 use crate::record::StoredMessage;
@@ -153,7 +153,9 @@ impl OutgoingRule {
     #[must_use]
     pub fn message(&self, kafka_topic: &str, record: &Record<'_>) -> Option<StoredMessage> {
         let key = String::from_utf8_lossy(record.key.unwrap_or_default());
-        let is_bad = |sign: char| matches!(sign, '+' | '#' | '\0' | char::REPLACEMENT_CHARACTER);
+        let is_bad = |sign: char| {
+            is_disallowed(sign) || matches!(sign, '+' | '#' | char::REPLACEMENT_CHARACTER)
+        };
         let topic = self.fill(kafka_topic, &key.replace(is_bad, "_"));
         is_topic_name(&topic).then(|| StoredMessage::of_kafka(record, topic.into(), self.qos))
     }
@@ -215,6 +217,7 @@ mod tests {
         let at_least = |topic: &str| Some((topic.to_owned(), Qos::AtLeastOnce));
         assert_eq!(message("commands", Some(b"pump/7")), at_least("cmd/pump/7"));
         assert_eq!(message("commands", Some(b"a+#\xff")), at_least("cmd/a___"));
+        assert_eq!(message("commands", Some(b"a\r\n")), at_least("cmd/a__"));
         assert_eq!(message("commands", None), at_least("cmd/"));
         let alert = ("alert/alerts.fire".to_owned(), Qos::AtMostOnce);
         assert_eq!(message("alerts.fire", None), Some(alert));

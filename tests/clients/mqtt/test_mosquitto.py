@@ -40,7 +40,7 @@ def test_a_large_message_is_whole_and_one_beyond_the_announced_limit_is_not_sent
     done = publish(port, "-q", "1", "-t", topic, "-s", data=payload)
     assert done.returncode == 0, done.stderr
     assert [value for value, _ in records("mqtt", topic)] == [payload]
-    publish(port, "-V", "mqttv5", "-q", "1", "-t", topic, "-s", data=payload * 2)
+    publish(port, "-V", "mqttv5", "-q", "1", "-t", topic, "-s", data=payload * 19)
     assert len(records("mqtt", topic)) == 1
 
 

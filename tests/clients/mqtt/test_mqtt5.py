@@ -19,7 +19,7 @@ def test_connack_says_what_the_server_takes(port):
     one = Client5(port, "", keep_alive=30)
     found = one.properties
     assert found["receive_maximum"] == [64] and found["topic_alias_maximum"] == [8]
-    assert found["maximum_packet_size"] == [262144]
+    assert found["maximum_packet_size"] == [4194304]
     [name] = found["assigned_client_identifier"]
     one.disconnect()
     again = Client5(port, name.decode())
@@ -83,7 +83,7 @@ def test_a_packet_that_is_too_large_for_the_client_is_passed_over(port):
 
 def test_a_packet_that_is_too_large_for_the_server_ends_the_connection(port):
     one = Client5(port, fresh("c"))
-    one.send(b"\x30\x81\x80\x10")
+    one.send(b"\x30\x81\x80\x80\x02")
     assert one.ends_with() == 0x95
 
 

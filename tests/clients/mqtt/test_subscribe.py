@@ -33,11 +33,11 @@ def test_filters_choose_what_is_delivered(port, filter_, topics):
     publisher.disconnect()
 
 
-def test_quality_is_the_smaller_of_both_and_two_becomes_one(port):
+def test_quality_is_the_smaller_of_both(port):
     topic = fresh("quality")
     subscribers = [Client(port, fresh("s")) for _ in range(3)]
     for qos, one in enumerate(subscribers):
-        assert one.subscribe(1, (topic, qos)) == [min(qos, 1)]
+        assert one.subscribe(1, (topic, qos)) == [qos]
     publisher = Client(port, fresh("p"))
     publisher.publish(topic, "zero", 0)
     publisher.publish(topic, "one", 1, 1)

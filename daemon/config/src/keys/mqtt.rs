@@ -144,11 +144,11 @@ pub(super) static KEYS: &[Key] = &[
     Key {
         name: "mqtt.packet.max.bytes",
         flag: None,
-        default: "262144",
+        default: "4194304",
         value: "SIZE",
         help: "Largest MQTT packet; a larger one closes the connection",
         apply: |config, text| {
-            let parsed = size(text, 1024, 1 << 20);
+            let parsed = size(text, 1024, 7 << 20);
             set(
                 &mut config.mqtt_packet_max_bytes,
                 parsed.and_then(|bytes| u32::try_from(bytes).map_err(|error| error.to_string())),

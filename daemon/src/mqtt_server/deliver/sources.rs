@@ -16,14 +16,15 @@ use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
-use tracing::warn;
 
-use super::{Deliveries, Source, deliver, save_now_and_then};
+use super::{Deliveries, Source, deliver, release, save_now_and_then};
 use crate::mqtt_server::connection::MqttConnection;
-use crate::mqtt_server::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
+use crate::mqtt_server::fetch::{
+    Unreadable, end_offset, start_offset, wait_for_more, wait_until_retry,
+};
 use crate::mqtt_server::limits::MQTT_OWN_SOURCES_MAX;
 use crate::mqtt_server::sessions::name_of;
-use crate::mqtt_server::{MqttService, messages};
+use crate::mqtt_server::{MqttService, messages, refusals};
 
 /// Whether there is memory for the partitions that a further filter would have read.
 pub(in crate::mqtt_server) fn has_room_for(
@@ -62,7 +63,7 @@ fn places(
     topic: &Arc<Topic>,
 ) -> Vec<(Location, PartitionName)> {
     let subscriptions = deliveries.subscriptions.borrow();
-    let own = subscriptions.iter().filter(|one| !one.is_shared());
+    let own = subscriptions.all().iter().filter(|one| !one.is_shared());
     let all = messages::places(shard, topic, own.map(|one| one.filter.as_str()));
     let sources = deliveries.sources.borrow();
     let all = all.into_iter();
@@ -84,7 +85,11 @@ pub(in crate::mqtt_server) async fn open_sources(
         let is_made = topic.partitions_made_at > deliveries.made_behind.get();
         for (place, name) in places(shard, deliveries, &topic) {
             let known = deliveries.cursor(name).or_else(|| is_made.then_some(0));
-            let range = match (known, end_offset(shard, place).await) {
+            let end = match known {
+                Some(_) => end_offset(shard, place).await,
+                None => start_offset(shard, place).await,
+            };
+            let range = match (known, end) {
                 (Some(next), Ok(end)) => (next, end),
                 // Where the client is in it must not be forgotten.
                 (Some(next), Err(Unreadable)) => (next, i64::MAX),
@@ -97,8 +102,7 @@ pub(in crate::mqtt_server) async fn open_sources(
     // When the connection has ended meanwhile, they are still to be kept.
     if !deliveries.ended.get() {
         deliveries.cursors.take();
-        let count = deliveries.subscriptions.borrow().len();
-        deliveries.opened.set(count);
+        deliveries.subscriptions.borrow_mut().activate();
         deliveries.made_behind.set(u64::MAX);
     }
 }
@@ -107,7 +111,7 @@ pub(in crate::mqtt_server) async fn open_sources(
 async fn begin_filters(shard: &Rc<Shard>, deliveries: &Deliveries) {
     let sources: Vec<Rc<Source>> = deliveries.sources.borrow().values().cloned().collect();
     for source in sources {
-        if let Ok(end) = end_offset(shard, source.place).await {
+        if let Ok(end) = start_offset(shard, source.place).await {
             deliveries.begin_opening(&source, end);
         }
     }
@@ -138,10 +142,8 @@ fn add_source(
         return;
     }
     let Some(memory) = shard.budgets().mqtt_sources.try_reserve(bytes) else {
-        warn!(
-            client = %connection.client_id(),
-            "disconnecting an MQTT subscriber: no memory for its partitions"
-        );
+        let client_id = connection.client_id();
+        refusals::SUBSCRIBED_PARTITIONS.reached(format_args!("client {client_id:?}"));
         return connection.end(shard, ReasonCode::QuotaExceeded);
     };
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
@@ -213,8 +215,8 @@ async fn serve_part(
         found.is_some()
     };
     let read = messages::read(shard, source.place, source.next.get(), is_wanted).await?;
-    for (offset, stored) in read.messages {
-        deliver(shard, connection, deliveries, source, (offset, &stored)).await;
+    for (offset, message) in read.messages {
+        deliver(shard, connection, deliveries, source, (offset, message)).await;
         if deliveries.ended.get() {
             return Ok(read.decoded_end);
         }
@@ -222,10 +224,11 @@ async fn serve_part(
     }
     if !deliveries.ended.get() {
         source.next.set(read.behind);
-        deliveries
+        let gone = deliveries
             .outbound
             .borrow_mut()
             .handle_passed(name, read.behind);
+        release(shard, connection, deliveries, &gone);
         save_now_and_then(shard, connection, deliveries);
     }
     Ok(read.decoded_end)

@@ -121,7 +121,7 @@ pub(super) async fn settle(shard: &Rc<Shard>, group: &Rc<Group>) {
         group.is_stored.set(false);
         let key = SessionKey::Group(group.name.to_string());
         // If that fails the group is deleted after the next start.
-        let _later = sessions::write(shard, vec![(key.encode(), None)]).await;
+        let _later = sessions::write(shard, &[(key, None)]).await;
     } else if is_wanted && !group.has_connections() {
         let _cursors_of_before: bool = save(shard, group).await;
     }
@@ -168,7 +168,7 @@ pub(super) async fn save(shard: &Rc<Shard>, group: &Rc<Group>) -> bool {
         catalog_version: shard.catalog().version().min(group.made_behind.get()),
     };
     let key = SessionKey::Group(group.name.to_string());
-    let written = sessions::write(shard, vec![(key.encode(), Some(kept.encode()))]).await;
+    let written = sessions::write(shard, &[(key, Some(kept.encode()))]).await;
     if written.is_ok() && group.is_kept.get() {
         group.is_stored.set(true);
     }

@@ -23,7 +23,6 @@ use std::sync::Arc;
 use kafka_lite::catalog::Topic;
 use mqtt::filter::split_shared;
 use mqtt::reason::ReasonCode;
-use mqtt::record::StoredMessage;
 use mqtt::session::{Group as KeptGroup, PartitionName};
 use mqtt::share::ShareGroup;
 
@@ -34,6 +33,8 @@ use node::shard::{CallAnswer, Shard};
 use runtime::notify::Notify;
 
 use self::reading::Source;
+use super::messages::Deliverable;
+use super::refusals;
 use super::registry::Holder;
 use super::sessions;
 use crate::mqtt_server::limits::MQTT_GROUPS_MAX;
@@ -101,7 +102,7 @@ pub(crate) struct ShareStatus {
 pub(super) struct Given {
     pub(super) name: PartitionName,
     pub(super) offset: i64,
-    pub(super) stored: StoredMessage,
+    pub(super) message: Deliverable,
 }
 
 /// Who joins which group.
@@ -145,6 +146,8 @@ impl Shares {
             return None;
         };
         if groups.len() >= MQTT_GROUPS_MAX {
+            let detail = format!("{name:?} is refused: a shard holds at most {MQTT_GROUPS_MAX}");
+            refusals::SHARED_SUBSCRIPTIONS.reached(detail);
             return None;
         }
         let group = Group::new(Arc::clone(name), filter.into(), kept);
@@ -220,7 +223,7 @@ impl Group {
         self: &Rc<Self>,
         shard: &Rc<Shard>,
         name: PartitionName,
-        (offset, stored): (i64, &StoredMessage),
+        (offset, message): (i64, &Deliverable),
     ) -> bool {
         let Some(member) = self.rules.borrow_mut().give(name, offset) else {
             return false;
@@ -228,11 +231,11 @@ impl Group {
         let question = self.questions.borrow_mut().remove(&member);
         match question {
             Some(question) => {
-                let stored = stored.clone();
+                let message = message.clone();
                 let given = Given {
                     name,
                     offset,
-                    stored,
+                    message,
                 };
                 question.send(shard, Some(given));
             }

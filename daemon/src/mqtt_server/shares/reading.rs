@@ -16,8 +16,8 @@ use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
 
-use super::super::fetch::{end_offset, wait_for_more, wait_until_retry};
-use super::super::messages;
+use super::super::fetch::{start_offset, wait_for_more, wait_until_retry};
+use super::super::messages::{self, Deliverable};
 use super::super::sessions::name_of;
 use super::{Group, kept};
 
@@ -40,7 +40,7 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) {
             if is_made {
                 let _next: i64 = group.rules.borrow_mut().handle_opened(name, 0);
             }
-            let Ok(end) = end_offset(shard, place).await else {
+            let Ok(end) = start_offset(shard, place).await else {
                 continue;
             };
             let known = group.sources.borrow().get(&name).cloned();
@@ -122,14 +122,15 @@ async fn give_one(
     group: &Rc<Group>,
     source: &Source,
     name: PartitionName,
-    (offset, stored): (i64, &StoredMessage),
+    (offset, message): (i64, &Deliverable),
 ) -> bool {
+    let stored = &message.stored;
     while wait_for_question(group, &source.room, false).await {
         let was_missed = stored.message.qos == Qos::AtMostOnce && offset < source.live_from.get();
         if was_missed || stored.expiry_left(shard.wall_clock_ms()).is_err() {
             return true;
         }
-        if group.give(shard, name, (offset, stored)) {
+        if group.give(shard, name, (offset, message)) {
             return true;
         }
     }
@@ -185,11 +186,11 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
             give_returned_later(shard, group, place);
             continue;
         };
-        let found = found.filter(|(_, one)| one.expiry_left(shard.wall_clock_ms()).is_ok());
+        let found = found.filter(|one| one.stored.expiry_left(shard.wall_clock_ms()).is_ok());
         match found {
             // It stays the next one when nobody asks any more.
-            Some((_, stored)) => {
-                let _given: bool = group.give(shard, name, (offset, &stored));
+            Some(message) => {
+                let _given: bool = group.give(shard, name, (offset, &message));
             }
             None => group.rules.borrow_mut().handle_gone(name, offset),
         }

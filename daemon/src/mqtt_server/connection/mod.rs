@@ -6,6 +6,8 @@
 //!                      memory) holds up all that come behind it, and the frames too.
 //!                   2. no borrow of the core lives while another room is called.
 
+mod pacing;
+
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -17,21 +19,24 @@ use mqtt::inbound::PublishToken;
 use mqtt::packet::{Connect, Will};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
-use mqtt::websocket::WebSocket;
+use mqtt::websocket::{WebSocket, WebSocketError};
 use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::promise::Promise;
 use tracing::debug;
 
+use self::pacing::PacketMemory;
 use super::deliver::Deliveries;
+use super::messages::Tail;
 use super::publish::{PublishBatch, Taken};
 use super::reader::Framing;
 use super::registry::Holder;
+use super::retained::Admission;
 use super::sender::Sender;
-use super::timers::SLOW_PACKET_MS;
-use super::{exact, now_ms, open, subscribe};
-use crate::limits::{EOF_GRACE, REQUEST_OVERHEAD_BYTES};
+use super::turn::UnderWay;
+use super::{deliver, exact, now_ms, open, refusals, subscribe};
+use crate::limits::EOF_GRACE;
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::MQTT_READ_AHEAD_BYTES;
 
@@ -54,19 +59,23 @@ pub(super) struct MqttConnection {
     pub(super) exact: UnderWay,
     /// When the last publish with QoS 2 that came is appended.
     pub(super) last_exact: RefCell<Option<Promise<()>>>,
-    /// When the messages that came are retained, as far as they are to be.
-    pub(super) last_retained: RefCell<Option<Promise<()>>>,
+    /// Batches of other publishes whose outcome is not known yet.
+    pub(super) appends: UnderWay,
     /// Bytes that were read and not taken yet.
     pending: RefCell<Vec<u8>>,
     /// Length of the packet that is being read, if it is not complete.
     needed_bytes: Cell<usize>,
-    /// Memory of that packet, and the time in ms by which it must be whole.
-    packet_memory: RefCell<Option<(Reservation, u64)>>,
+    packet_memory: RefCell<Option<PacketMemory>>,
     /// An order that waits.
     held: RefCell<Option<Output>>,
     /// Something must happen before `held` is tried again.
     waits: Cell<bool>,
+    /// Memory that the held publish has already.
     pub(super) granted: RefCell<Option<Reservation>>,
+    /// Whether the held publish may be retained, once that is known.
+    pub(super) admission: RefCell<Option<Box<Admission>>>,
+    /// Raising the size limit of its topic was just tried.
+    pub(super) has_raised_limit: Cell<bool>,
     /// The topic of the held publish cannot be made.
     pub(super) falls_back: Cell<bool>,
     is_busy: Cell<bool>,
@@ -74,31 +83,6 @@ pub(super) struct MqttConnection {
     room: Notify,
     closing: Cell<Option<Closing>>,
     closed: Step,
-}
-
-/// Counts what is under way.
-#[derive(Default)]
-pub(super) struct UnderWay {
-    count: Cell<usize>,
-    changed: Notify,
-}
-
-impl UnderWay {
-    pub(super) fn begin(&self) {
-        self.count.set(self.count.get() + 1);
-    }
-
-    pub(super) fn end(&self) {
-        self.count.set(self.count.get() - 1);
-        self.changed.notify();
-    }
-
-    /// Waits until nothing is.
-    pub(super) async fn ended(&self) {
-        while self.count.get() > 0 {
-            self.changed.wait().await;
-        }
-    }
 }
 
 impl MqttConnection {
@@ -125,13 +109,15 @@ impl MqttConnection {
             deliveries: RefCell::default(),
             exact: UnderWay::default(),
             last_exact: RefCell::default(),
-            last_retained: RefCell::default(),
+            appends: UnderWay::default(),
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),
             held: RefCell::default(),
             waits: Cell::new(false),
             granted: RefCell::default(),
+            admission: RefCell::default(),
+            has_raised_limit: Cell::new(false),
             falls_back: Cell::new(false),
             is_busy: Cell::new(false),
             again: Cell::new(false),
@@ -195,6 +181,9 @@ impl MqttConnection {
             }
             Some(websocket) => self.handle_framed(shard, websocket, bytes),
         };
+        if self.packet_memory.borrow().is_some() {
+            self.core.borrow_mut().handle_progress(now_ms(shard));
+        }
         // What came before the end is still taken.
         self.resume(shard);
         goes_on
@@ -210,8 +199,8 @@ impl MqttConnection {
         let taken = websocket.handle_bytes(bytes, &mut self.pending.borrow_mut());
         let answer = websocket.poll_send();
         drop(websocket);
-        if let Err(error) = taken {
-            debug!(peer = %self.peer, %error, "WebSocket closed");
+        if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
+            refusals::PROTOCOL.reached(format_args!("client at {}: {error}", self.peer));
         }
         self.sender.send(shard, answer) && taken.is_ok()
     }
@@ -227,6 +216,9 @@ impl MqttConnection {
             let used = self.take_frames(shard, &bytes);
             if used == bytes.len() {
                 bytes = Vec::new();
+            } else if used > MQTT_READ_AHEAD_BYTES {
+                // Frees the buffer of a large packet.
+                bytes = bytes.split_off(used);
             } else {
                 bytes.drain(..used);
             }
@@ -234,6 +226,9 @@ impl MqttConnection {
             *self.pending.borrow_mut() = bytes;
         }
         self.is_busy.set(false);
+        if let Some(fault) = self.core.borrow_mut().poll_fault() {
+            refusals::report(self.peer, &self.client_id.borrow(), &fault);
+        }
         self.flush(shard);
         self.room.notify();
     }
@@ -248,6 +243,9 @@ impl MqttConnection {
             if self.waits.get() || self.is_closed() || is_stopping {
                 break;
             }
+            // What the last publish did not use, if it was refused or a duplicate.
+            self.granted.take();
+            self.admission.take();
             let rest = bytes.get(used..).unwrap_or_default();
             match self.take_frame(shard, rest) {
                 Some(0) | None => break,
@@ -272,7 +270,13 @@ impl MqttConnection {
                     return None;
                 }
                 core.handle_frame(now_ms(shard), frame);
-                self.packet_memory.take();
+                shard
+                    .service::<MqttService>()
+                    .metrics
+                    .count_received_packet(end);
+                // The message keeps the memory of its packet, so that it never waits uncounted.
+                let memory = self.packet_memory.take();
+                *self.granted.borrow_mut() = memory.map(|memory| memory.reservation);
                 Some(end)
             }
             Ok(FrameStatus::BodyMissing { end }) => {
@@ -281,7 +285,6 @@ impl MqttConnection {
             }
             Ok(FrameStatus::HeaderMissing) => None,
             Err(error) => {
-                debug!(peer = %self.peer, %error, "invalid MQTT packet");
                 core.handle_framing_error(&error);
                 Some(rest.len())
             }
@@ -296,9 +299,12 @@ impl MqttConnection {
                 return;
             };
             match output {
-                Output::Publish { .. } => {
-                    if let Taken::MustWait(output) = batch.take(shard, self, output) {
-                        *self.held.borrow_mut() = Some(output);
+                Output::Publish { ref message, .. } => {
+                    let payload_bytes = message.payload.len();
+                    let metrics = &shard.service::<MqttService>().metrics;
+                    match batch.take(shard, self, output) {
+                        Taken::MustWait(output) => *self.held.borrow_mut() = Some(output),
+                        Taken::Yes => metrics.count_received_publish(payload_bytes),
                     }
                 }
                 Output::Open(connect) => open::start(shard, self, connect),
@@ -319,12 +325,18 @@ impl MqttConnection {
                         deliveries.handle_acknowledged(shard, packet_id);
                     }
                 }
+                Output::Received(packet_id) => deliver::handle_pubrec(shard, self, packet_id),
+                Output::Completed(packet_id) => {
+                    if let Some(deliveries) = self.deliveries_if_any() {
+                        deliveries.handle_pubcomp(packet_id);
+                    }
+                }
             }
         }
     }
 
     /// Carries out an order that takes time; what comes behind it waits.
-    fn carry_out_later<F>(self: &Rc<Self>, shard: &Rc<Shard>, work: F)
+    pub(super) fn carry_out_later<F>(self: &Rc<Self>, shard: &Rc<Shard>, work: F)
     where
         F: AsyncFnOnce(Rc<Shard>, Rc<Self>) + 'static,
     {
@@ -416,9 +428,11 @@ impl MqttConnection {
         self.core
             .borrow_mut()
             .handle_opened(now_ms(shard), &connect, opened.opened);
-        if !session.subscriptions.is_empty() {
+        if session.has_deliveries() {
             let maximum = self.core.borrow().client_receive_maximum();
-            *self.deliveries.borrow_mut() = Some(Deliveries::new(maximum, &session));
+            let deliveries = Deliveries::new(maximum, &session);
+            deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
+            *self.deliveries.borrow_mut() = Some(deliveries);
             self.carry_out_later(shard, async move |shard, this| {
                 subscribe::start(&shard, &this, &session).await;
             });
@@ -493,6 +507,7 @@ impl MqttConnection {
         self.pending.take();
         self.packet_memory.take();
         self.granted.take();
+        self.admission.take();
     }
 
     /// Ends the connection from this side.
@@ -509,48 +524,6 @@ impl MqttConnection {
         } else {
             self.flush(shard);
         }
-    }
-
-    /// The time that the core or a slow packet has is over, perhaps.
-    pub(super) fn handle_timeout(self: &Rc<Self>, shard: &Rc<Shard>) {
-        let now_ms = now_ms(shard);
-        self.core.borrow_mut().handle_timeout(now_ms);
-        if self.packet_due_ms().is_some_and(|due_ms| now_ms >= due_ms) {
-            self.core.borrow_mut().handle_end(ReasonCode::Unspecified);
-            return self.resume(shard);
-        }
-        self.resume(shard);
-        self.watch_timeout(shard);
-    }
-
-    /// Asks for [`MqttConnection::handle_timeout`] when it is due.
-    pub(super) fn watch_timeout(&self, shard: &Rc<Shard>) {
-        let due_ms = self.core.borrow().poll_timeout();
-        if let Some(due_ms) = due_ms.into_iter().chain(self.packet_due_ms()).min() {
-            shard.service::<MqttService>().timers.set(due_ms, self.id);
-        }
-    }
-
-    fn packet_due_ms(&self) -> Option<u64> {
-        self.packet_memory
-            .borrow()
-            .as_ref()
-            .map(|(_, due_ms)| *due_ms)
-    }
-
-    /// Waits while more is read ahead than may be, and for the memory of a large packet.
-    pub(super) async fn wait_for_room(self: &Rc<Self>, shard: &Rc<Shard>) {
-        while self.is_full() && !self.is_closed() {
-            self.room.wait().await;
-        }
-        let needed = self.needed_bytes.get();
-        if needed <= MQTT_READ_AHEAD_BYTES || self.packet_memory.borrow().is_some() {
-            return;
-        }
-        let bytes = u64::try_from(needed).unwrap_or(u64::MAX) + REQUEST_OVERHEAD_BYTES;
-        let memory = shard.budgets().requests.reserve(bytes).await;
-        *self.packet_memory.borrow_mut() = Some((memory, now_ms(shard) + SLOW_PACKET_MS));
-        self.watch_timeout(shard);
     }
 
     /// The client has closed its side: what it sent before is still taken, whatever it waits for.
@@ -571,18 +544,33 @@ impl MqttConnection {
         self.held.borrow().is_some() || waits && !self.pending.borrow().is_empty()
     }
 
-    fn is_full(&self) -> bool {
-        let read_ahead = self.pending.borrow().len();
-        read_ahead >= MQTT_READ_AHEAD_BYTES.max(self.needed_bytes.get())
-    }
-
     /// Sends what the core has to say.
     pub(super) fn flush(&self, shard: &Rc<Shard>) {
+        self.flush_with(shard, None);
+    }
+
+    /// As [`MqttConnection::flush`], then a streamed payload. The socket must not be blocked.
+    pub(super) fn flush_with(&self, shard: &Rc<Shard>, tail: Option<Tail>) {
         let mut bytes = self.core.borrow_mut().poll_send();
-        if let Some(websocket) = self.websocket.as_ref().filter(|_| !bytes.is_empty()) {
-            bytes = websocket.borrow().frame(&bytes);
+        if bytes.is_empty() {
+            return;
         }
-        if !self.sender.send(shard, bytes) {
+        shard
+            .service::<MqttService>()
+            .metrics
+            .count_sent_packets(&bytes);
+        if let Some(websocket) = &self.websocket {
+            bytes = websocket
+                .borrow()
+                .frame_head(&bytes, tail.map_or(0, |tail| tail.bytes));
+        }
+        if tail.is_some() {
+            self.sender.start_writing(shard, bytes, tail);
+        } else if !self.sender.send(shard, bytes) {
+            if self.sender.is_behind() {
+                let (client_id, peer) = (self.client_id(), self.peer);
+                refusals::SEND_BACKLOG.reached(format_args!("client {client_id:?} at {peer}"));
+            }
             self.core.borrow_mut().handle_lost();
             self.sender.shut_down();
         }

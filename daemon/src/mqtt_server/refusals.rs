@@ -1,0 +1,71 @@
+//! The limits of MQTT as operators see them: each has a counter and a rate-limited warning.
+
+use std::net::SocketAddr;
+
+use mqtt::framing::FramingError;
+use mqtt::limits::CONNECT_BYTES_MAX;
+use node::limit_events::Limit;
+
+macro_rules! limits {
+    ($($constant:ident = $name:literal, $effect:literal, $remedy:literal;)*) => {
+        $(pub(crate) static $constant: Limit = Limit::new($name, $effect, $remedy);)*
+
+        /// Exports all counters, so that they start at 0.
+        pub(super) fn register() {
+            $($constant.register();)*
+        }
+    };
+}
+
+limits! {
+    PACKET_SIZE = "mqtt_packet_size", "closing an MQTT connection: packet too large",
+        "raise mqtt.packet.max.bytes";
+    PACKET_TIMEOUT = "mqtt_packet_timeout",
+        "closing an MQTT connection: timeout receiving a large packet",
+        "check the client's link, or raise memory if other clients were waiting";
+    PROTOCOL = "mqtt_protocol", "refusing an MQTT packet",
+        "fix the client; no key changes this rule";
+    LOGIN = "mqtt_login", "refusing an MQTT login",
+        "check the client's credentials, mqtt.password.file and mqtt.anonymous";
+    APPEND = "mqtt_append", "failed to append MQTT messages",
+        "check the disk and storage.bytes.max";
+    BACKPRESSURE = "mqtt_backpressure", "dropping a QoS 0 message under backpressure",
+        "publish with QoS 1, or raise memory";
+    RETAINED = "mqtt_retained", "too many retained topics: refusing a new one",
+        "clear unused retained messages, or raise memory";
+    RETAINED_UNSERVED = "mqtt_retained_unserved", "a stored retained message is not served",
+        "publish it again, or raise memory if the index is full";
+    TOPICS = "mqtt_topics", "sending messages for a new topic to the topic mqtt",
+        "raise mqtt.topics.max or memory";
+    SESSIONS = "mqtt_sessions", "refusing an MQTT client: too many persistent sessions",
+        "use clean sessions or a session expiry, or raise shards";
+    SUBSCRIPTIONS = "mqtt_subscriptions", "refusing an MQTT subscription: too many",
+        "use wildcard filters, or raise shards";
+    SHARED_SUBSCRIPTIONS = "mqtt_shared_subscriptions", "too many shared subscriptions",
+        "use fewer groups, or raise shards";
+    SUBSCRIBED_PARTITIONS = "mqtt_subscribed_partitions",
+        "refusing or disconnecting an MQTT subscriber: no memory for the partitions it reads",
+        "map to fewer topics in mqtt.rules, or raise memory";
+    SUBSCRIPTION_START = "mqtt_subscription_start",
+        "a new subscription also gets older messages that its client had not read yet",
+        "subscribe in fewer packets; no key changes this limit";
+    SEND_BACKLOG = "mqtt_send_backlog", "closing an MQTT connection: the client reads no responses",
+        "fix the client; no key changes this limit";
+    UNDELIVERABLE = "mqtt_undeliverable", "not delivering a message to an MQTT subscriber",
+        "raise the client's Maximum Packet Size, or fix the message";
+}
+
+/// Reports what the connection's core has refused.
+pub(super) fn report(peer: SocketAddr, client_id: &str, fault: &FramingError) {
+    let detail = format!("client {client_id:?} at {peer}: {fault}");
+    match fault {
+        // Before the session is open the limit is that of a CONNECT, which is fixed.
+        FramingError::TooLarge { max, .. } if client_id.is_empty() && *max == CONNECT_BYTES_MAX => {
+            PROTOCOL.reached(format_args!("CONNECT of {detail}"));
+        }
+        FramingError::TooLarge { .. } => PACKET_SIZE.reached(detail),
+        FramingError::RemainingLength | FramingError::Malformed(_) | FramingError::Rule(..) => {
+            PROTOCOL.reached(detail);
+        }
+    }
+}

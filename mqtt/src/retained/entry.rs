@@ -1,0 +1,142 @@
+//! One entry of the retained index, packed into a single allocation.
+//!
+//! The layout, in memory only: the topic's length (2 bytes), the topic, and [`Fields`] in postcard
+//! form. A struct with a field for each part takes about three times the memory.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_lite::wall_clock::elapsed_ms;
+use serde::{Deserialize, Serialize};
+
+use super::Located;
+use crate::message::{Message, Qos};
+use crate::record::StoredMessage;
+
+/// Entries compare by topic.
+#[derive(Debug)]
+pub(super) struct Entry(Box<[u8]>);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Fields<'a> {
+    offset: i64,
+    timestamp_ms: i64,
+    expiry_seconds: Option<u32>,
+    #[serde(borrow)]
+    cached: Option<Cached<'a>>,
+}
+
+/// The rest of a message that has no properties.
+#[derive(Serialize, Deserialize)]
+struct Cached<'a> {
+    qos: u8,
+    client_id: Option<&'a str>,
+    payload: &'a [u8],
+}
+
+impl Entry {
+    /// With `caches`, a message without properties is kept whole.
+    #[expect(
+        clippy::expect_used,
+        reason = "postcard writes to a vector without failing, and a topic is an MQTT string"
+    )]
+    pub(super) fn new(topic: &str, stored: &StoredMessage, offset: i64, caches: bool) -> Self {
+        let properties = stored.message.properties.as_ref();
+        let fields = Fields {
+            offset,
+            timestamp_ms: stored.timestamp_ms,
+            expiry_seconds: properties.and_then(|properties| properties.expiry_seconds),
+            cached: (caches && properties.is_none()).then(|| Cached {
+                qos: stored.message.qos.level(),
+                client_id: stored.client_id.as_deref(),
+                payload: &stored.message.payload,
+            }),
+        };
+        let length = u16::try_from(topic.len()).expect("a topic has less than 64 KiB");
+        let head = [&length.to_le_bytes(), topic.as_bytes()].concat();
+        let bytes = postcard::to_extend(&fields, head).expect("a vector takes everything");
+        // A copy of the exact size: shrinking in place would leave holes in the heap.
+        Self(bytes.as_slice().into())
+    }
+
+    pub(super) fn topic(&self) -> &str {
+        std::str::from_utf8(self.split().0).unwrap_or_default()
+    }
+
+    pub(super) fn offset(&self) -> i64 {
+        self.fields().offset
+    }
+
+    pub(super) fn is_expired(&self, now_ms: i64) -> bool {
+        let fields = self.fields();
+        let age_ms = elapsed_ms(fields.timestamp_ms, now_ms).unwrap_or(0);
+        let lifetime_ms = fields.expiry_seconds.map(|one| i64::from(one) * 1000);
+        lifetime_ms.is_some_and(|lifetime_ms| age_ms >= lifetime_ms)
+    }
+
+    /// Bytes that the cached message adds to the entry.
+    pub(super) fn cache_bytes(&self) -> usize {
+        let cached = self.fields().cached;
+        cached.map_or(0, |one| {
+            4 + one.client_id.map_or(0, str::len) + one.payload.len()
+        })
+    }
+
+    pub(super) fn located(&self) -> Located {
+        let (topic, fields) = (Arc::<str>::from(self.topic()), self.fields());
+        let cached = fields.cached.map(|cached| StoredMessage {
+            message: Message {
+                topic: Arc::clone(&topic),
+                payload: Bytes::copy_from_slice(cached.payload),
+                qos: Qos::from_level(cached.qos).unwrap_or_default(),
+                retain: true,
+                properties: None,
+            },
+            client_id: cached.client_id.map(Arc::from),
+            timestamp_ms: fields.timestamp_ms,
+        });
+        Located {
+            topic,
+            offset: fields.offset,
+            cached,
+        }
+    }
+
+    fn split(&self) -> (&[u8], &[u8]) {
+        let (length, rest) = self.0.split_first_chunk().unwrap_or((&[0; 2], &[]));
+        let parts = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)));
+        parts.unwrap_or_default()
+    }
+
+    fn fields(&self) -> Fields<'_> {
+        postcard::from_bytes(self.split().1).unwrap_or_default()
+    }
+}
+
+impl Borrow<[u8]> for Entry {
+    fn borrow(&self) -> &[u8] {
+        self.split().0
+    }
+}
+
+impl Ord for Entry {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.split().0.cmp(other.split().0)
+    }
+}
+
+impl PartialOrd for Entry {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Entry {}

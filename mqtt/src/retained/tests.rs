@@ -1,0 +1,361 @@
+//! The retained index against its model: a topic retains its last message in the partition.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::{Backlog, IndexFull, Missing, Retained, RetainedLimits, Ticket, entry_bytes};
+use crate::message::MessageProperties;
+use crate::record::StoredMessage;
+use crate::simulation::{Random, offset, partition, retained_message};
+
+const TOPICS: [&str; 4] = ["a/0", "a/1", "a/2", "a/3"];
+
+fn index(topics: usize, cache_bytes: usize) -> Retained {
+    Retained::new(RetainedLimits {
+        index_bytes: topics * entry_bytes("a/0"),
+        cache_bytes,
+    })
+}
+
+/// All steps of one publish without interleaving.
+fn publish(retained: &mut Retained, stored: &StoredMessage, now_ms: i64) -> Result<(), IndexFull> {
+    let clears = stored.message.payload.is_empty();
+    let ticket = retained.admit(&stored.message.topic, clears, now_ms)?;
+    retained.handle_written(stored, retained.end);
+    retained.finish(ticket);
+    Ok(())
+}
+
+/// Publishes that advance one step at a time, in any order, as on several shards.
+struct World {
+    retained: Retained,
+    /// Admitted, and not appended yet.
+    admitted: Vec<(Ticket, StoredMessage)>,
+    /// Committed at an offset; the index has not been notified.
+    committed: Vec<(Ticket, i64, StoredMessage)>,
+    /// Appended to `__mqtt_retained`, which commits in order.
+    writing: VecDeque<(Ticket, i64, StoredMessage)>,
+    partition: Vec<StoredMessage>,
+    retained_log: Vec<StoredMessage>,
+    /// The highest acknowledged offset of each topic.
+    acknowledged: BTreeMap<Arc<str>, i64>,
+    refused: usize,
+    reordered: usize,
+}
+
+impl World {
+    fn new(topics: usize) -> Self {
+        Self {
+            retained: index(topics, 30),
+            admitted: Vec::new(),
+            committed: Vec::new(),
+            writing: VecDeque::new(),
+            partition: Vec::new(),
+            retained_log: Vec::new(),
+            acknowledged: BTreeMap::new(),
+            refused: 0,
+            reordered: 0,
+        }
+    }
+
+    fn admit(&mut self, random: &mut Random, number: usize) {
+        let topic = TOPICS[random.below(TOPICS.len())];
+        let clears = random.one_in(3);
+        let payload = if clears {
+            String::new()
+        } else {
+            number.to_string()
+        };
+        let stored = retained_message(topic, &payload);
+        match self.retained.admit(&topic.into(), clears, 0) {
+            Ok(ticket) => self.admitted.push((ticket, stored)),
+            Err(IndexFull) => {
+                assert!(!clears && self.value(topic).is_none());
+                self.refused += 1;
+            }
+        }
+    }
+
+    fn advance(&mut self, random: &mut Random) {
+        match random.below(3) {
+            0 if !self.admitted.is_empty() => {
+                let (ticket, mut stored) = self.admitted.remove(random.below(self.admitted.len()));
+                if random.one_in(10) {
+                    return self.retained.finish(ticket);
+                }
+                // The timestamp carries the offset, for the checks.
+                stored.timestamp_ms = offset(self.partition.len());
+                self.partition.push(stored.clone());
+                self.committed.push((ticket, stored.timestamp_ms, stored));
+            }
+            1 if !self.committed.is_empty() => {
+                let (ticket, at, stored) =
+                    self.committed.remove(random.below(self.committed.len()));
+                let write = self
+                    .retained
+                    .handle_appended(ticket, (partition(0), at), stored);
+                self.reordered += usize::from(write.timestamp_ms != at);
+                self.writing.push_back((ticket, at, write));
+            }
+            _ => {
+                let Some((ticket, at, write)) = self.writing.pop_front() else {
+                    return;
+                };
+                self.retained
+                    .handle_written(&write, offset(self.retained_log.len()));
+                self.retained.finish(ticket);
+                let highest = self.acknowledged.entry(Arc::clone(&write.message.topic));
+                let highest = highest.or_default();
+                *highest = at.max(*highest);
+                assert!(write.timestamp_ms >= *highest, "an older value overtook");
+                self.retained_log.push(write);
+            }
+        }
+    }
+
+    fn value(&self, topic: &str) -> Option<StoredMessage> {
+        let missing = Missing {
+            from: "".into(),
+            end: i64::MAX,
+        };
+        let located = self.retained.next(topic, &missing)?;
+        let stored = &self.retained_log[usize::try_from(located.offset).unwrap()];
+        assert!(located.cached.is_none_or(|cached| cached == *stored));
+        Some(stored.clone())
+    }
+
+    /// The model: the last message of the topic in the first `end` records of the partition.
+    fn last(&self, topic: &str, end: usize) -> Option<&StoredMessage> {
+        let mut records = self.partition[..end].iter().rev();
+        records.find(|one| *one.message.topic == *topic)
+    }
+
+    fn assert_matches_the_model(&self, seed: u64) {
+        for topic in TOPICS {
+            let last = self.last(topic, self.partition.len());
+            let expected = last.filter(|one| !one.message.payload.is_empty());
+            assert_eq!(self.value(topic).as_ref(), expected, "seed {seed}");
+        }
+        let expected_bytes = self.retained.count() * entry_bytes("a/0");
+        assert_eq!(self.retained.index_bytes(), expected_bytes, "seed {seed}");
+    }
+}
+
+#[test]
+fn the_retained_value_is_the_last_in_the_log_under_any_interleaving() {
+    let (mut refused, mut reordered) = (0, 0);
+    for seed in 0..400 {
+        let (mut random, mut world) = (Random(seed), World::new(3));
+        for number in 0..300 {
+            match random.one_in(5) {
+                true => world.admit(&mut random, number),
+                false => world.advance(&mut random),
+            }
+            assert!(world.retained.index_bytes() <= world.retained.limits().index_bytes);
+        }
+        while !world.retained.tickets.is_empty() {
+            world.advance(&mut random);
+        }
+        world.assert_matches_the_model(seed);
+        assert!(world.retained.updates.is_empty());
+        // A restart gives the same.
+        world.retained = index(3, 30);
+        for (at, stored) in world.retained_log.iter().enumerate() {
+            let message = Some(stored).filter(|one| !one.message.payload.is_empty());
+            let loaded = world
+                .retained
+                .load(&stored.message.topic, message, offset(at), 0);
+            assert_eq!(loaded, Ok(()));
+        }
+        world.assert_matches_the_model(seed);
+        (refused, reordered) = (refused + world.refused, reordered + world.reordered);
+    }
+    assert!(refused > 100 && reordered > 100, "{refused} {reordered}");
+}
+
+#[test]
+fn a_subscriber_ends_with_the_last_value_whenever_it_subscribes() {
+    for seed in 0..400 {
+        let (mut random, mut world) = (Random(seed), World::new(4));
+        let step = |world: &mut World, random: &mut Random, number| match random.one_in(5) {
+            true => world.admit(random, number),
+            false => world.advance(random),
+        };
+        (0..random.below(100)).for_each(|number| step(&mut world, &mut random, number));
+        let (mut cursor, barrier) = (world.partition.len(), world.retained.barrier());
+        while !world.retained.is_settled("a/#", barrier) {
+            step(&mut world, &mut random, 100);
+        }
+        let (mut backlog, filter) = (Backlog::default(), Arc::from("a/#"));
+        let missing = |end| Missing {
+            from: "".into(),
+            end,
+        };
+        backlog.set(&filter, world.retained.end_for(&filter).map(missing));
+        let mut seen = BTreeMap::new();
+        for number in 101..700 {
+            match random.below(4) {
+                0 => {
+                    let Some((_, missing)) = backlog.first() else {
+                        continue;
+                    };
+                    let Some(located) = world.retained.next(&filter, &missing) else {
+                        backlog.set(&filter, None);
+                        continue;
+                    };
+                    backlog.handle_sent(&filter, &located.topic, None);
+                    seen.insert(
+                        Arc::clone(&located.topic),
+                        world.value(&located.topic).unwrap(),
+                    );
+                }
+                1 if cursor < world.partition.len() => {
+                    let live = &world.partition[cursor];
+                    let topic = &live.message.topic;
+                    if !backlog
+                        .end_for(topic)
+                        .is_some_and(|end| world.retained.has(topic, end))
+                    {
+                        seen.insert(Arc::clone(topic), live.clone());
+                        cursor += 1;
+                    }
+                }
+                _ if number < 200 => step(&mut world, &mut random, number),
+                _ => world.advance(&mut random),
+            }
+        }
+        assert_eq!((cursor, backlog.first()), (world.partition.len(), None));
+        for topic in TOPICS {
+            let is_value = |one: &&StoredMessage| !one.message.payload.is_empty();
+            let expected = world.last(topic, cursor).filter(is_value);
+            assert_eq!(seen.get(topic).filter(is_value), expected, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn between_partitions_the_order_of_admission_decides() {
+    let mut retained = index(1, 0);
+    let topic = "a/0".into();
+    let tickets = [(); 3].map(|()| retained.admit(&topic, false, 0).unwrap());
+    let mut report = |ticket: usize, index, at, payload| {
+        let stored = retained_message(&topic, payload);
+        let write = retained.handle_appended(tickets[ticket], (partition(index), at), stored);
+        write.message.payload
+    };
+    assert_eq!(report(1, 1, 0, "second"), "second");
+    assert_eq!(report(0, 0, 9, "first"), "second");
+    assert_eq!(report(2, 0, 8, "below the first"), "second");
+}
+
+#[test]
+fn what_has_expired_makes_room() {
+    let mut retained = index(3, 1000);
+    let expiring = |topic, expiry_seconds| {
+        let mut stored = retained_message(topic, "x");
+        let properties = MessageProperties {
+            expiry_seconds,
+            ..MessageProperties::default()
+        };
+        stored.message.properties = properties.boxed();
+        stored
+    };
+    for (topic, expiry) in [("a/0", None), ("a/1", Some(1)), ("a/2", Some(9))] {
+        assert_eq!(publish(&mut retained, &expiring(topic, expiry), 0), Ok(()));
+    }
+    assert_eq!(
+        publish(&mut retained, &expiring("a/3", None), 999),
+        Err(IndexFull)
+    );
+    assert_eq!(
+        publish(&mut retained, &expiring("a/3", None), 1_000),
+        Ok(())
+    );
+    assert_eq!(
+        TOPICS.map(|topic| retained.has(topic, i64::MAX)),
+        [true, false, true, true]
+    );
+    assert_eq!(
+        publish(&mut retained, &expiring("a/4", None), 1_000),
+        Err(IndexFull)
+    );
+}
+
+#[test]
+fn what_is_missing_comes_in_the_order_of_topics() {
+    let mut retained = index(20, 1000);
+    for topic in ["$SYS/a", "a", "a/b", "a/b/c", "a/d", "a0", "ab", "b/b"] {
+        publish(&mut retained, &retained_message(topic, "x"), 0).unwrap();
+    }
+    let end = retained.end_for("a/#").unwrap();
+    // Later updates reach that subscriber as live messages.
+    for topic in ["a/d", "a/e"] {
+        publish(&mut retained, &retained_message(topic, "y"), 0).unwrap();
+    }
+    assert!(!retained.has("a/d", end) && retained.has("a/b", end));
+    let topics = |filter: &str, from: &str| {
+        let (mut missing, mut found) = (
+            Missing {
+                from: from.into(),
+                end,
+            },
+            Vec::new(),
+        );
+        while let Some(located) = retained.next(filter, &missing) {
+            missing.from = format!("{}\0", located.topic).into();
+            found.push(located.topic);
+        }
+        found.join(" ")
+    };
+    assert_eq!(topics("#", ""), "a a/b a/b/c a0 ab b/b");
+    assert_eq!(topics("a/#", ""), "a a/b a/b/c");
+    assert_eq!(topics("a/#", "a/b\0"), "a/b/c");
+    assert_eq!(topics("+/b", "a/b"), "a/b b/b");
+    assert_eq!(topics("a/+", "b"), "");
+    assert_eq!(topics("a/b", "") + &topics("a/b", "a/b\0"), "a/b");
+    assert_eq!(topics("$SYS/#", ""), "$SYS/a");
+    assert_eq!(
+        (retained.end_for("c"), retained.end_for("c/+")),
+        (None, None)
+    );
+}
+
+#[test]
+fn a_subscription_waits_for_what_was_under_way_when_it_came() {
+    let mut retained = index(9, 0);
+    let first = retained.admit(&"a/b".into(), false, 0).unwrap();
+    retained.admit(&"x".into(), false, 0).unwrap();
+    let barrier = retained.barrier();
+    retained.admit(&"a/c".into(), false, 0).unwrap();
+    assert!(!retained.is_settled("a/#", barrier) && retained.is_settled("b", barrier));
+    retained.finish(first);
+    assert!(retained.is_settled("a/#", barrier));
+}
+
+#[test]
+fn a_log_that_was_written_with_more_memory_loads_up_to_twice_the_limit() {
+    let mut retained = index(2, 0);
+    let loaded: BTreeSet<_> = (0..6)
+        .filter(|number| {
+            let stored = retained_message(&format!("a/{number}"), "x");
+            retained
+                .load(&stored.message.topic, Some(&stored), *number, 0)
+                .is_ok()
+        })
+        .collect();
+    assert_eq!(loaded, BTreeSet::from([0, 1, 2, 3]));
+    assert_eq!(
+        publish(&mut retained, &retained_message("a/3", "y"), 0),
+        Ok(())
+    );
+    assert_eq!(
+        publish(&mut retained, &retained_message("a/5", "y"), 0),
+        Err(IndexFull)
+    );
+}
+
+#[test]
+fn a_gateway_retains_a_hundred_thousand_topics_of_120_bytes() {
+    let limits = RetainedLimits::of_process(130_000_000);
+    assert!(100_000 * entry_bytes(&"x".repeat(120)) <= limits.index_bytes);
+}

@@ -1,0 +1,323 @@
+//! Persistent sessions and their QoS 2 intents: the state behind `__mqtt_sessions`.
+//!
+//! Each change returns the records to append. The caller appends them in the order of the calls,
+//! and responds to the client after the commit.
+//!
+//! A QoS 2 publish is exactly once by this protocol: commit an [`Intent`], append the message with
+//! the intent's delivery id, send PUBREC; on PUBREL commit the intent's tombstone, send PUBCOMP.
+//!
+//! Invariants:
+//! 1. Replaying the returned records gives the same sessions and intents.
+//! 2. An intent is released early only when its message is known not to be in the log. After a
+//!    restart or an append with an unknown outcome it is unsettled, and the caller searches the log
+//!    before the session resumes.
+//! 3. A session that is not resumed leaves no intent behind.
+//!
+//! Source: MQTT 5.0 §4.1, §4.3.3.
+
+mod registry;
+#[cfg(test)]
+mod tests;
+mod wills;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use self::registry::{Granted, Registry};
+pub use self::wills::{DelayedWills, WillId};
+use crate::limits::{SESSION_BYTES_MAX, SESSIONS_MAX};
+use crate::session::{Intent, SendWindow, Session, SessionFormatError, SessionKey};
+
+/// What the caller has to do after a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub struct Change {
+    /// Records for `__mqtt_sessions`; `None` is a tombstone.
+    pub records: Vec<(SessionKey, Option<Vec<u8>>)>,
+    /// Shared subscriptions that lose a member: the group's filter and the client identifier.
+    pub left_groups: Vec<(Arc<str>, Arc<str>)>,
+}
+
+/// A session as its client gets it.
+#[derive(Clone, Debug, Default)]
+pub struct Resumed {
+    /// The Session Present flag.
+    pub is_present: bool,
+    /// Its state; empty for a new session.
+    pub session: Session,
+    /// Identifiers of QoS 2 publishes that are stored and wait for PUBREL.
+    pub received_ids: Vec<u16>,
+}
+
+/// There are [`SESSIONS_MAX`] sessions already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("too many persistent sessions")]
+pub struct TooManySessions;
+
+/// What became of the message of an intent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It is committed.
+    Stored,
+    /// It is not in the log and never will be.
+    Absent,
+    /// It may be in the log, now or after a restart.
+    Unknown,
+}
+
+/// The sessions of the client identifiers that one shard owns.
+#[derive(Debug, Default)]
+pub struct SessionStore {
+    clients: BTreeMap<Arc<str>, Client>,
+    count: usize,
+    list_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Client {
+    session: Option<Session>,
+    /// The log has a [`SendWindow`] record, which needs a tombstone of its own.
+    has_window: bool,
+    /// An intent is kept only while it is unsettled, since a client may have many.
+    intents: BTreeMap<u16, Option<Box<Intent>>>,
+}
+
+impl Change {
+    fn of(key: SessionKey, value: Option<Vec<u8>>) -> Self {
+        Self {
+            records: vec![(key, value)],
+            left_groups: Vec::new(),
+        }
+    }
+
+    fn extend(&mut self, later: Self) {
+        self.records.extend(later.records);
+        self.left_groups.extend(later.left_groups);
+    }
+}
+
+impl SessionStore {
+    /// Number of sessions.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Number of sessions whose client is not connected, and of their subscriptions.
+    #[must_use]
+    pub fn disconnected(&self) -> (usize, usize) {
+        let sessions = self.clients.values().flat_map(|client| &client.session);
+        let away = sessions.filter(|session| session.ended_at_ms.is_some());
+        away.fold((0, 0), |(count, subscriptions), session| {
+            (count + 1, subscriptions + session.subscriptions.len())
+        })
+    }
+
+    /// Whether sessions may add subscriptions: see [`SESSION_BYTES_MAX`].
+    #[must_use]
+    pub fn accepts_subscriptions(&self) -> bool {
+        self.list_bytes < SESSION_BYTES_MAX
+    }
+
+    /// Applies a record at start-up.
+    ///
+    /// # Errors
+    /// [`SessionFormatError`]: the record is skipped.
+    pub fn load(
+        &mut self,
+        key: &SessionKey,
+        value: Option<&[u8]>,
+    ) -> Result<(), SessionFormatError> {
+        match key {
+            SessionKey::Group(_) => {}
+            SessionKey::Session(name) => {
+                let session = value.map(Session::decode).transpose()?;
+                self.update(name, |client| client.session = session);
+            }
+            SessionKey::Window(name) => {
+                let window = value.map(SendWindow::decode).transpose()?;
+                self.update(name, |client| client.set_window(window));
+            }
+            SessionKey::Intent(name, packet_id) => {
+                let intent = value.map(Intent::decode).transpose()?;
+                self.update(name, |client| match intent {
+                    Some(intent) => client.intents.insert(*packet_id, Some(Box::new(intent))),
+                    None => client.intents.remove(packet_id),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// All records are loaded. Clients that were connected at a crash count as disconnected from
+    /// now. Returns the members of shared subscriptions, as in [`Change::left_groups`].
+    pub fn finish_loading(&mut self, now_ms: i64) -> Vec<(Arc<str>, Arc<str>)> {
+        let mut members = Vec::new();
+        for (client_id, client) in &mut self.clients {
+            if let Some(session) = &mut client.session {
+                session.ended_at_ms.get_or_insert(now_ms);
+                members.extend(memberships(client_id, session));
+            }
+        }
+        members
+    }
+
+    /// The intents whose messages must be searched in the log before [`SessionStore::open`] resumes
+    /// the session. Report each with [`SessionStore::settle`].
+    #[must_use]
+    pub fn unsettled(&self, client_id: &str) -> Vec<(u16, Intent)> {
+        let client = self.clients.get(client_id);
+        let intents = client.into_iter().flat_map(|client| &client.intents);
+        intents
+            .filter_map(|(packet_id, intent)| Some((*packet_id, **intent.as_ref()?)))
+            .collect()
+    }
+
+    /// Opens the session of a CONNECT. With an expiry of 0 it moves into the connection.
+    ///
+    /// # Errors
+    /// [`TooManySessions`]; nothing has changed.
+    pub fn open(
+        &mut self,
+        client_id: &str,
+        clean_start: bool,
+        expiry_seconds: u32,
+        now_ms: i64,
+    ) -> Result<(Resumed, Change), TooManySessions> {
+        let client = self.clients.get(client_id);
+        let stored = client.and_then(|client| client.session.as_ref());
+        if expiry_seconds > 0 && stored.is_none() && self.count >= SESSIONS_MAX {
+            return Err(TooManySessions);
+        }
+        let live = stored.filter(|session| !clean_start && !session.is_expired(now_ms));
+        let mut resumed = Resumed::default();
+        if let (Some(client), Some(session)) = (client, live) {
+            resumed.is_present = true;
+            resumed.session = session.clone();
+            resumed.received_ids = client.intents.keys().copied().collect();
+        }
+        let mut change = Change::default();
+        if !resumed.is_present || expiry_seconds == 0 {
+            change = self.discard(client_id);
+        }
+        if expiry_seconds > 0 {
+            resumed.session.expiry_seconds = expiry_seconds;
+            resumed.session.ended_at_ms = None;
+            change.extend(self.save(client_id, resumed.session.clone()));
+        }
+        Ok((resumed, change))
+    }
+
+    /// Stores a session, or deletes it if its expiry is 0.
+    pub fn save(&mut self, client_id: &str, session: Session) -> Change {
+        if session.expiry_seconds == 0 {
+            return self.discard(client_id);
+        }
+        let value = session.encode();
+        self.update(client_id, |client| client.session = Some(session));
+        Change::of(SessionKey::Session(client_id.to_owned()), Some(value))
+    }
+
+    /// Stores only the send window of a session, which is small however many subscriptions it has.
+    pub fn save_window(&mut self, client_id: &str, window: SendWindow) -> Change {
+        let value = window.encode();
+        self.update(client_id, |client| client.set_window(Some(window)));
+        Change::of(SessionKey::Window(client_id.to_owned()), Some(value))
+    }
+
+    /// Stores an intent. Its message may be appended after the commit.
+    pub fn intend(&mut self, client_id: &str, packet_id: u16, intent: &Intent) -> Change {
+        self.update(client_id, |client| client.intents.insert(packet_id, None));
+        let key = SessionKey::Intent(client_id.to_owned(), packet_id);
+        Change::of(key, Some(intent.encode()))
+    }
+
+    /// Records the outcome of an append, or of a search in the log. An intent counts as
+    /// [`Outcome::Stored`] until something else is reported.
+    pub fn settle(
+        &mut self,
+        client_id: &str,
+        (packet_id, intent): (u16, Intent),
+        outcome: Outcome,
+    ) -> Change {
+        let unsettled = match outcome {
+            Outcome::Absent => return self.release(client_id, packet_id),
+            Outcome::Stored => None,
+            Outcome::Unknown => Some(Box::new(intent)),
+        };
+        let client = self.clients.get_mut(client_id);
+        if let Some(known) = client.and_then(|client| client.intents.get_mut(&packet_id)) {
+            *known = unsettled;
+        }
+        Change::default()
+    }
+
+    /// Frees a packet identifier.
+    pub fn release(&mut self, client_id: &str, packet_id: u16) -> Change {
+        self.update(client_id, |client| client.intents.remove(&packet_id));
+        Change::of(SessionKey::Intent(client_id.to_owned(), packet_id), None)
+    }
+
+    /// Deletes the sessions that have expired, with one change for each.
+    pub fn expire(&mut self, now_ms: i64) -> Vec<Change> {
+        let mut expired = Vec::new();
+        for (client_id, client) in &mut self.clients {
+            if let Some(session) = &mut client.session {
+                session.begin_anew_after_setting(now_ms);
+                if session.is_expired(now_ms) {
+                    expired.push(Arc::clone(client_id));
+                }
+            }
+        }
+        expired.iter().map(|one| self.discard(one)).collect()
+    }
+
+    fn discard(&mut self, client_id: &str) -> Change {
+        let client = self.update(client_id, std::mem::take);
+        let name = || client_id.to_owned();
+        let session = client.session.as_ref().map(|_| SessionKey::Session(name()));
+        let window = client.has_window.then(|| SessionKey::Window(name()));
+        let intents = client.intents.keys();
+        let intents = intents.map(|packet_id| SessionKey::Intent(name(), *packet_id));
+        let keys = session.into_iter().chain(window).chain(intents);
+        let groups = client
+            .session
+            .map(|one| memberships(&client_id.into(), &one));
+        Change {
+            records: keys.map(|key| (key, None)).collect(),
+            left_groups: groups.unwrap_or_default(),
+        }
+    }
+
+    /// Changes one client, keeps the totals current, and drops a client without state.
+    fn update<T>(&mut self, client_id: &str, change: impl FnOnce(&mut Client) -> T) -> T {
+        let known = self.clients.remove_entry(client_id);
+        let (name, mut client) = known.unwrap_or_else(|| (client_id.into(), Client::default()));
+        self.count -= usize::from(client.session.is_some());
+        self.list_bytes -= client.session.as_ref().map_or(0, Session::list_bytes);
+        let result = change(&mut client);
+        self.count += usize::from(client.session.is_some());
+        self.list_bytes += client.session.as_ref().map_or(0, Session::list_bytes);
+        if client.session.is_some() || client.has_window || !client.intents.is_empty() {
+            self.clients.insert(name, client);
+        }
+        result
+    }
+}
+
+impl Client {
+    /// A window replaces that of the session record before it. A later session record has its own.
+    fn set_window(&mut self, window: Option<SendWindow>) {
+        self.has_window = window.is_some();
+        if let (Some(session), Some(window)) = (&mut self.session, window) {
+            session.set_window(window);
+        }
+    }
+}
+
+fn memberships(client_id: &Arc<str>, session: &Session) -> Vec<(Arc<str>, Arc<str>)> {
+    let shared = session.subscriptions.iter().filter(|one| one.is_shared());
+    shared
+        .map(|one| (one.filter.as_str().into(), Arc::clone(client_id)))
+        .collect()
+}

@@ -1,0 +1,140 @@
+//! The subscriptions of one client, and which messages of the log each of them covers.
+//!
+//! A client has one cursor per partition for all its filters. While that cursor lags, a new filter
+//! must not match the older messages, so a [`Begin`] records the offset at which it starts.
+//!
+//! Source: MQTT 5.0 §3.3.4, §3.8.4.
+
+use crate::filter::matches;
+use crate::limits::BEGINS_MAX;
+use crate::message::Qos;
+use crate::session::{Begin, PartitionName, Session, Subscription, subscriptions_before};
+
+/// How a message is delivered under all subscriptions that match it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Match {
+    /// The highest granted QoS.
+    pub qos: Qos,
+    /// One of them has Retain As Published.
+    pub keeps_retain: bool,
+    /// Their subscription identifiers.
+    pub identifiers: Vec<u32>,
+}
+
+/// Subscriptions in the order in which they were made.
+#[derive(Debug, Default)]
+pub struct Subscriptions {
+    list: Vec<Subscription>,
+    /// The first so many are active. The partitions of the others have no cursor yet, so they match
+    /// nothing and are not stored: the next connection would read those from the beginning.
+    active: usize,
+    begins: Vec<Begin>,
+}
+
+impl Subscriptions {
+    /// The subscriptions of a session.
+    #[must_use]
+    pub fn resume(session: &Session) -> Self {
+        Self {
+            list: session.subscriptions.clone(),
+            active: session.subscriptions.len(),
+            begins: session.begins.clone(),
+        }
+    }
+
+    /// All of them, active or not.
+    #[must_use]
+    pub fn all(&self) -> &[Subscription] {
+        &self.list
+    }
+
+    /// The subscription to a filter.
+    #[must_use]
+    pub fn get(&self, filter: &str) -> Option<&Subscription> {
+        self.list.iter().find(|one| one.filter == filter)
+    }
+
+    /// Adds a subscription or replaces that of the same filter; false if there are too many.
+    pub fn put(&mut self, subscription: Subscription, count_max: usize) -> bool {
+        let mut known = self.list.iter_mut();
+        if let Some(earlier) = known.find(|one| one.filter == subscription.filter) {
+            *earlier = subscription;
+        } else if self.list.len() < count_max {
+            self.list.push(subscription);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Removes the subscription to a filter; false if there is none.
+    pub fn remove(&mut self, filter: &str) -> bool {
+        let Some(index) = self.list.iter().position(|one| one.filter == filter) else {
+            return false;
+        };
+        self.list.remove(index);
+        let without = |count: usize| count - usize::from(index < count);
+        self.active = without(self.active);
+        for begin in &mut self.begins {
+            begin.earlier = without(begin.earlier);
+        }
+        true
+    }
+
+    /// The new filters start at `end` in a partition whose cursor is at `oldest`. False if that
+    /// cannot be recorded ([`BEGINS_MAX`]): they also match the messages in between.
+    pub fn begin_at(&mut self, name: PartitionName, oldest: i64, end: i64) -> bool {
+        let begins = &mut self.begins;
+        begins.retain(|begin| begin.name != name || oldest < begin.offset);
+        let is_known = |one: &Begin| one.name == name && one.offset >= end;
+        if oldest >= end || begins.iter().any(is_known) {
+            return true;
+        }
+        let fits = begins.len() < BEGINS_MAX;
+        begins.extend(fits.then_some(Begin {
+            name,
+            offset: end,
+            earlier: self.active,
+        }));
+        fits
+    }
+
+    /// Every partition of the new filters has a cursor now.
+    pub fn activate(&mut self) {
+        self.active = self.list.len();
+    }
+
+    /// Matches the message at an offset; `is_own` if this client published it.
+    #[must_use]
+    pub fn matching(
+        &self,
+        topic: &str,
+        is_own: bool,
+        (name, offset): (PartitionName, i64),
+    ) -> Option<Match> {
+        let count = subscriptions_before(&self.begins, name, offset).min(self.active);
+        let mut found: Option<Match> = None;
+        for one in self.list.iter().take(count) {
+            if !one.is_shared() && matches(&one.filter, topic) && !(one.no_local && is_own) {
+                let found = found.get_or_insert_default();
+                found.qos = found.qos.max(one.quality());
+                found.keeps_retain |= one.retain_as_published;
+                found.identifiers.extend(one.identifier);
+            }
+        }
+        found
+    }
+
+    /// Writes the subscriptions into a session whose cursors are set.
+    pub fn snapshot(&mut self, session: &mut Session) {
+        let (active, new) = self.list.split_at(self.active);
+        // A shared subscription has cursors of its own.
+        let new = new.iter().filter(|one| one.is_shared());
+        session.subscriptions = active.iter().chain(new).cloned().collect();
+        self.begins.retain(|begin| {
+            let mut cursors = session.cursors.iter();
+            cursors.any(|cursor| cursor.name == begin.name && cursor.offset < begin.offset)
+        });
+        session.begins.clone_from(&self.begins);
+    }
+}
