@@ -1,16 +1,15 @@
 //! Bridges to other MQTT brokers: what they publish becomes records here.
 //!
-//! What it is        one task per bridge on the control thread: `rumqttc` speaks to the broker, a
+//! What it is        one task per bridge on the control thread: [`client`] speaks to the broker, a
 //!                   shard appends, the core `mqtt::bridge` decides.
 //! What it is not    the mapping: that is the listener's (`mqtt_server::bridged`).
 //! Invariants        1. every connection has a client of its own: an acknowledgement cannot reach
 //!                      another connection than the one on which its message came.
-//!                   2. nothing goes through the queue of `rumqttc`: its `poll` would read on while
-//!                      it sends, and lose what it had taken from the queue when it is cancelled.
 //! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
 //! Reading order     [`start`], [`BridgeTask::run`], [`client`].
 
-pub(crate) mod client;
+mod certificates;
+mod client;
 mod metrics;
 
 use std::pin::pin;
@@ -19,17 +18,17 @@ use std::time::{Duration, Instant};
 
 use config::Config;
 use config::mqtt_bridge::BridgeConfig;
-use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeState};
+use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeState, KeepAlive};
 use mqtt::limits::BRIDGE_RETRY_MS;
 use node::health::trouble;
 use node::shard::ShardId;
 use node::shard::control::Control;
-use rumqttc::{AsyncClient, ConnectionError, Event, EventLoop, MqttOptions};
+use rumqttc::Packet;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use self::client::Received;
+use self::client::{Client, Dialler, Received};
 use crate::mqtt_server::{MqttService, bridged};
 
 /// Why a bridge to this gateway itself is given up.
@@ -40,8 +39,8 @@ const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT
 pub(crate) struct BridgeTask {
     config: BridgeConfig,
     client_id: Arc<str>,
-    /// Those of the next connection; a reload replaces them.
-    options: Mutex<MqttOptions>,
+    /// For the next connection; a reload replaces it.
+    dialler: Mutex<Dialler>,
     /// The shard that appends for it.
     shard: ShardId,
     core: Mutex<Bridge>,
@@ -71,13 +70,13 @@ pub(crate) fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>
         .map(|(number, bridge)| {
             let client_id = bridge.client_identifier();
             let packet_bytes = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
-            let options = read_options(bridge, &client_id, packet_bytes)?;
+            let dialler = read_dialler(bridge, &client_id, packet_bytes)?;
             let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
             let number = u16::try_from(number).unwrap_or_default();
             Ok(Arc::new(BridgeTask {
                 config: bridge.clone(),
                 client_id: client_id.into(),
-                options: Mutex::new(options),
+                dialler: Mutex::new(dialler),
                 shard: number % shards.max(1),
                 core: Mutex::new(Bridge::new(bridge.filters.clone(), seed)),
                 started: Instant::now(),
@@ -87,12 +86,12 @@ pub(crate) fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>
         .collect()
 }
 
-fn read_options(
+fn read_dialler(
     bridge: &BridgeConfig,
     client_id: &str,
     packet_bytes: usize,
-) -> Result<MqttOptions, String> {
-    client::options(bridge, client_id, packet_bytes)
+) -> Result<Dialler, String> {
+    Dialler::new(bridge, client_id, packet_bytes)
         .map_err(|reason| format!("mqtt.bridge.{reason} (bridge {})", bridge.name))
 }
 
@@ -108,9 +107,9 @@ pub(crate) fn start(bridges: &[Arc<BridgeTask>], control: &Arc<Control>) -> Join
 impl BridgeTask {
     /// Reads the password and certificates again, for the next connection.
     pub(crate) fn reload(&self) -> Result<(), String> {
-        let packet_bytes = self.options().max_packet_size();
-        let options = read_options(&self.config, &self.client_id, packet_bytes)?;
-        *self.options() = options;
+        let packet_bytes = self.dialler().packet_bytes_max;
+        let dialler = read_dialler(&self.config, &self.client_id, packet_bytes)?;
+        *self.dialler() = dialler;
         Ok(())
     }
 
@@ -153,28 +152,26 @@ impl BridgeTask {
 
     /// One connection, from dialling to its end; returns why it ended.
     async fn serve(self: &Arc<Self>, control: &Arc<Control>) -> String {
-        let (_client, mut events) = AsyncClient::new(self.options().clone(), 1);
-        events.set_network_options(client::network_options());
-        let mut first = true;
+        let dialled = Instant::now();
+        let dialler = self.dialler().clone();
+        let (mut client, session_present) = match dialler.dial(&self.config).await {
+            Ok(accepted) => accepted,
+            Err(reason) => return reason,
+        };
+        if self.is_own_listener(control, dialled).await {
+            return OWN_LISTENER.to_owned();
+        }
+        let now_ms = self.now_ms();
+        self.core().handle_connected(now_ms, session_present);
+        let (bridge, address) = (&self.config.name, &self.config.address);
+        info!(%bridge, %address, session_present, "the bridged broker is connected");
+        let period_ms = u64::try_from(self.config.keep_alive.as_millis()).unwrap_or(u64::MAX);
+        let mut keep_alive = KeepAlive::new(period_ms, now_ms);
         loop {
-            let ended = match std::mem::take(&mut first) {
-                true => self.dial(&mut events, control).await,
-                false => self.turn(&mut events, control).await,
-            };
-            if let Err(reason) = ended {
+            if let Err(reason) = self.turn(&mut client, &mut keep_alive, control).await {
                 return reason;
             }
         }
-    }
-
-    /// Dials, which is not interrupted, and hears whether the broker accepts.
-    async fn dial(&self, events: &mut EventLoop, control: &Control) -> Result<(), String> {
-        let dialled = Instant::now();
-        let answered = events.poll().await;
-        if answered.is_ok() && self.is_own_listener(control, dialled).await {
-            return Err(OWN_LISTENER.to_owned());
-        }
-        self.take(answered)
     }
 
     /// Whether the broker that has accepted is this gateway, whatever address leads here: what it
@@ -196,61 +193,54 @@ impl BridgeTask {
     /// Sends what is due, gives a batch to the log, and takes a packet if there is room for one.
     async fn turn(
         self: &Arc<Self>,
-        events: &mut EventLoop,
+        client: &mut Client,
+        keep_alive: &mut KeepAlive,
         control: &Arc<Control>,
     ) -> Result<(), String> {
-        self.send(events).await?;
+        client.send(self.due_packets(keep_alive)).await?;
         let now_ms = self.now_ms();
         let batch = self.core().poll_batch(now_ms);
         if let Some(batch) = batch {
             tokio::spawn(Arc::clone(self).append(Arc::clone(control), batch));
         }
-        let has_room = self.core().can_receive();
-        tokio::select! {
-            event = events.poll(), if has_room => self.take(event),
-            () = self.wait_for_work() => Ok(()),
+        let can_receive = self.core().can_receive();
+        let left = Duration::from_millis(keep_alive.poll_timeout().saturating_sub(now_ms));
+        let received = tokio::select! {
+            biased;
+            received = client.receive(&self.config.topic_prefix), if can_receive => Some(received?),
+            () = self.wait_for_work() => None,
+            () = tokio::time::sleep(left) => None,
+        };
+        if client.take_progress() || received.is_some() || !can_receive {
+            keep_alive.handle_progress(self.now_ms());
+        } else if keep_alive.has_timed_out(self.now_ms()) {
+            return Err("keep-alive timeout: no response to PINGREQ".to_owned());
         }
-    }
-
-    /// Sends subscriptions and acknowledgements past the queue of `rumqttc`, whose `poll` would
-    /// read on meanwhile.
-    async fn send(&self, events: &mut EventLoop) -> Result<(), String> {
-        let mut packets = Vec::new();
-        {
-            let mut core = self.core();
-            packets.extend(
-                core.poll_subscribe()
-                    .map(|filters| client::subscribe(&filters)),
-            );
-            while let Some(packet_id) = core.next_acknowledgement() {
-                packets.push(client::acknowledge(packet_id));
-                core.handle_acknowledged();
-            }
-        }
-        client::send(events, packets).await
-    }
-
-    fn take(&self, polled: Result<Event, ConnectionError>) -> Result<(), String> {
-        let event = polled.map_err(|error| {
-            let is_first = self.core().state() == BridgeState::Connecting;
-            let hint = client::hint(&self.config).filter(|_| is_first);
-            client::describe(&error, &self.options()) + hint.unwrap_or_default()
-        })?;
-        match client::received(event, &self.config.topic_prefix) {
-            Received::Connected { session_present } => {
-                let now_ms = self.now_ms();
-                self.core().handle_connected(now_ms, session_present);
-                let (bridge, address) = (&self.config.name, &self.config.address);
-                info!(%bridge, %address, session_present, "the bridged broker is connected");
-            }
-            Received::Subscribed(granted) => self.core().handle_subscribed(&granted)?,
-            Received::Published(packet_id, message) => {
+        match received {
+            Some(Received::Subscribed(granted)) => self.core().handle_subscribed(&granted)?,
+            Some(Received::Published(packet_id, message)) => {
                 self.core().handle_publish(packet_id, message);
             }
-            Received::Fault(reason) => return Err(reason),
-            Received::Nothing => {}
+            Some(Received::Nothing) | None => {}
         }
         Ok(())
+    }
+
+    /// The subscription, acknowledgements and ping that are to be sent now.
+    fn due_packets(&self, keep_alive: &mut KeepAlive) -> Vec<Packet> {
+        let mut core = self.core();
+        let subscribe = core.poll_subscribe();
+        let mut packets = Vec::from_iter(subscribe.as_deref().map(client::subscribe));
+        while let Some(packet_id) = core.next_acknowledgement() {
+            packets.push(client::acknowledge(packet_id));
+            core.handle_acknowledged();
+        }
+        packets.extend(
+            keep_alive
+                .poll_ping(self.now_ms())
+                .then_some(Packet::PingReq),
+        );
+        packets
     }
 
     /// Outlives the connection: the next batch waits for this one in any case.
@@ -310,8 +300,8 @@ impl BridgeTask {
         }
     }
 
-    fn options(&self) -> MutexGuard<'_, MqttOptions> {
-        self.options.lock().unwrap_or_else(PoisonError::into_inner)
+    fn dialler(&self) -> MutexGuard<'_, Dialler> {
+        self.dialler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn core(&self) -> MutexGuard<'_, Bridge> {
