@@ -159,6 +159,11 @@ impl Mirror {
         self.link.warnings.reach(now, Limit::Partitions);
     }
 
+    /// Queues a warning of the caller under the mirror's rate limit.
+    pub fn warn(&mut self, now: &Now, text: &str) {
+        self.link.warnings.warn(now, Kind::Caller, text);
+    }
+
     /// The next warning for the log; ask until there is none. They are rate-limited already.
     pub fn poll_warning(&mut self) -> Option<String> {
         self.link.warnings.poll()

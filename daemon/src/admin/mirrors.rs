@@ -67,7 +67,7 @@ async fn set_paused(
             return (StatusCode::NOT_FOUND, line).into_response();
         }
         Ok((true, false)) => {
-            let line = "the change could not be stored\n";
+            let line = "failed to store the change\n";
             return (StatusCode::SERVICE_UNAVAILABLE, line).into_response();
         }
         Ok((true, true)) => {}

@@ -15,7 +15,7 @@ use config::mirror::MirrorConfig;
 use kafka_lite::error_code::ErrorCode;
 use mirror::downlink::{DownlinkStatus, InletStart, LocalRead};
 use mirror::{
-    ConnectionId, Cursor, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Now, Output,
+    ConnectionId, Cursor, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now, Output,
     SourceKey,
 };
 use node::append::{Location, append_and_wait};
@@ -27,7 +27,7 @@ use runtime::notify::Notify;
 use rustls::ClientConfig;
 use storage::disk::Clock;
 use storage::join_parts;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
@@ -47,8 +47,6 @@ pub(crate) struct DownlinkRunner {
     /// Bytes of the link that the way up has counted.
     counted: Cell<(u64, u64)>,
     is_draining: Cell<bool>,
-    /// It was said that there is no room for more partitions.
-    is_full: Cell<bool>,
     timer_changed: Notify,
 }
 
@@ -67,7 +65,6 @@ impl DownlinkRunner {
             reserved: RefCell::default(),
             counted: Cell::default(),
             is_draining: Cell::new(false),
-            is_full: Cell::new(false),
             timer_changed: Notify::default(),
         })
     }
@@ -104,6 +101,9 @@ impl DownlinkRunner {
             let output = self.downlink.borrow_mut().poll_output();
             let Some(output) = output else { break };
             self.carry_out(output);
+        }
+        while let Some(warning) = self.downlink.borrow_mut().poll_warning() {
+            warn!(mirror = %self.config().name, "downlink: {warning}");
         }
         self.is_draining.set(false);
         if self.kept_bytes() == 0 {
@@ -159,7 +159,7 @@ impl DownlinkRunner {
             Output::Send { connection, frame } => self.links.send(connection, frame),
             Output::Close { connection, reason } => {
                 let mirror = &self.config().name;
-                warn!(%mirror, reason, "a connection of the downlink is closed");
+                debug!(%mirror, reason, "closing a connection of the downlink");
                 self.links.close(connection);
             }
             Output::Read { .. }
@@ -180,14 +180,14 @@ impl DownlinkRunner {
         let made = made.await;
         if let Err(code) = &made {
             let error = code.name();
-            warn!(mirror = %self.config().name, topic, error, "a topic of the downlink cannot be made");
+            warn!(mirror = %self.config().name, topic, error, "failed to create a local topic for the downlink");
         }
         self.input(|downlink, now| downlink.handle_created(now, &topic, made));
     }
 
     async fn read(self: Rc<Self>, lane: SourceKey, first_offset: i64) {
         let result = match self.partition(lane) {
-            None => Err("the partition is gone".to_owned()),
+            None => Err("the partition was deleted".to_owned()),
             Some(partition) => read_committed(&partition, first_offset).await,
         };
         self.input(|downlink, now| downlink.handle_read(now, lane, result));
@@ -205,8 +205,9 @@ impl DownlinkRunner {
         let name = format!("{topic}{DEAD_LETTER_SUFFIX}");
         let is_durable = append_to(self.shard(), name.clone(), batch).await;
         if is_durable {
-            let mirror = &self.config().name;
-            warn!(%mirror, topic = name, "a local topic refused a record of the centre; it is kept here");
+            let text =
+                format!("a local topic rejected a downlink record; it is now in topic {name}");
+            self.uplink.input(|mirror, now| mirror.warn(now, &text));
         }
         self.input(|downlink, now| downlink.handle_dead_letter(now, lane, is_durable));
     }
@@ -238,14 +239,11 @@ impl DownlinkRunner {
         !self.partitions.borrow().contains_key(&key) && self.has_room()
     }
 
-    /// Whether another partition can be served; says so once when not.
+    /// Whether another partition can be served; counts and warns when not.
     fn has_room(&self) -> bool {
         let has_room = self.downlink.borrow().has_room();
-        if !has_room && !self.is_full.replace(true) {
-            warn!(
-                mirror = %self.config().name,
-                "the memory of the mirror is used up: nothing is brought into further partitions"
-            );
+        if !has_room {
+            self.uplink.input(Mirror::handle_partition_refused);
         }
         has_room
     }
@@ -264,7 +262,7 @@ impl DownlinkRunner {
             leader_epoch: partition.leader_epoch(),
             cursor,
         };
-        info!(mirror = %self.config().name, ?partition, "records of the centre come here");
+        info!(mirror = %self.config().name, ?partition, "downlink fills partition");
         self.partitions
             .borrow_mut()
             .insert(key, Rc::clone(partition));

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mirror::downlink::{DownlinkStatus, InletStatus};
-use mirror::{LaneStatus, MirrorStatus};
+use mirror::{LaneStatus, Limit, MirrorStatus};
 use node::shard::Shard;
 use runtime::metrics::{Collector, Family, Kind};
 
@@ -58,6 +58,10 @@ fn collect(collector: &mut Collector, report: &MirrorReport, now_ms: i64) {
         ("state", status.link.name()),
     ];
     collector.number(&STATE, &state, 1);
+    for limit in Limit::ALL {
+        let count = status.limits_reached.get(&limit).copied().unwrap_or(0);
+        collector.number(&LIMITS, &[name[0], ("limit", limit.name())], count);
+    }
 }
 
 fn collect_downlink(collector: &mut Collector, status: &DownlinkStatus) {
@@ -142,34 +146,35 @@ families! {
     SENT Counter "sluice_mirror_sent_bytes_total" "Bytes sent to the centre.";
     RECEIVED Counter "sluice_mirror_received_bytes_total" "Bytes received from the centre.";
     CONNECTS Counter "sluice_mirror_connects_total" "Connections that were opened to the centre.";
-    RETRIES Counter "sluice_mirror_retries_total" "Batches that were to be sent again.";
-    TAIL_CHECKS Counter "sluice_mirror_tail_checks_total" "Times that the centre was asked what it has.";
-    CONFLICTS Counter "sluice_mirror_conflicts_total" "Times that another process had sent as this gateway.";
-    LOOPS Counter "sluice_mirror_loops_total" "Records passed over since they were here or at the centre before.";
-    RESETS Counter "sluice_mirror_watchdog_resets_total" "Times that all connections were opened anew for lack of progress.";
+    RETRIES Counter "sluice_mirror_retries_total" "Batches that had to be sent again.";
+    TAIL_CHECKS Counter "sluice_mirror_tail_checks_total" "Checks of what the centre has received, made before a resend.";
+    CONFLICTS Counter "sluice_mirror_conflicts_total" "Times that another process produced as this gateway.";
+    LOOPS Counter "sluice_mirror_loops_total" "Records skipped to prevent a loop.";
+    RESETS Counter "sluice_mirror_watchdog_resets_total" "Reconnects after a timeout without any acknowledgement.";
+    LIMITS Counter "sluice_mirror_limit_reached_total" "Times that a limit delayed records or left a partition out.";
     KEPT Gauge "sluice_mirror_kept_bytes" "Bytes of batches kept until the centre acknowledges them.";
     MONTH Gauge "sluice_mirror_month_bytes" "Bytes sent to the centre and received from it in this month.";
-    MISSING Counter "sluice_mirror_missing_records_total" "Records that were removed before they were mirrored, announced to the centre or not yet, and those that the centre lost after it had acknowledged them.";
+    MISSING Counter "sluice_mirror_missing_records_total" "Records deleted before they were mirrored, or lost by the centre after acknowledgement.";
     GAPS Counter "sluice_mirror_gaps_total" "Gaps announced to the centre.";
-    DEAD_LETTERS Counter "sluice_mirror_dead_letters_total" "Records that the centre refused for good.";
-    DUPLICATES Counter "sluice_mirror_possible_duplicate_batches_total" "Batches that may stand twice at the centre.";
+    DEAD_LETTERS Counter "sluice_mirror_dead_letters_total" "Records written to a dead-letter topic because they could not be delivered.";
+    DUPLICATES Counter "sluice_mirror_possible_duplicate_batches_total" "Batches that may be duplicated at the centre.";
     LAG Gauge "sluice_mirror_lag_records" "Records that the centre does not have yet.";
     LAG_BYTES Gauge "sluice_mirror_lag_bytes" "Stored bytes of records that the centre does not have yet.";
     LAG_SECONDS Gauge "sluice_mirror_oldest_unmirrored_age_seconds" "Age of the oldest record that the centre does not have.";
-    LAST_SUCCESS Gauge "sluice_mirror_last_success_time_seconds" "When the centre last acknowledged something, since 1970.";
+    LAST_SUCCESS Gauge "sluice_mirror_last_success_time_seconds" "Unix time of the last acknowledgement.";
     DOWN_RECORDS Counter "sluice_mirror_downlink_records_total" "Records of the centre that were appended here.";
-    DOWN_LOOPS Counter "sluice_mirror_downlink_loops_total" "Records passed over since they came from this gateway.";
-    DOWN_ABORTED Counter "sluice_mirror_downlink_aborted_records_total" "Records passed over since their transaction was aborted.";
+    DOWN_LOOPS Counter "sluice_mirror_downlink_loops_total" "Records skipped because this gateway had sent them.";
+    DOWN_ABORTED Counter "sluice_mirror_downlink_aborted_records_total" "Records skipped because their transaction was aborted.";
     DOWN_RETRIES Counter "sluice_mirror_downlink_retries_total" "Fetches and appends of the downlink that failed and were tried again.";
     DOWN_SENT Counter "sluice_mirror_downlink_sent_bytes_total" "Bytes that the downlink sent to the centre.";
     DOWN_RECEIVED Counter "sluice_mirror_downlink_received_bytes_total" "Bytes that the downlink received from the centre.";
     DOWN_CONNECTS Counter "sluice_mirror_downlink_connects_total" "Connections that the downlink opened to the centre.";
-    DOWN_MISSING Counter "sluice_mirror_downlink_missing_records_total" "Records that the centre removed before they were brought.";
-    DOWN_GAPS Counter "sluice_mirror_downlink_gaps_total" "Gaps in what the centre had.";
-    DOWN_DEAD_LETTERS Counter "sluice_mirror_downlink_dead_letters_total" "Records that a local topic refused for good.";
-    DOWN_RECREATIONS Counter "sluice_mirror_downlink_recreations_total" "Times that a partition of the centre was made anew.";
-    DOWN_LAG Gauge "sluice_mirror_downlink_lag_records" "Records of the centre that are not here yet, as it last said.";
-    DOWN_LAST_SUCCESS Gauge "sluice_mirror_downlink_last_success_time_seconds" "When the centre last answered the downlink, since 1970.";
+    DOWN_MISSING Counter "sluice_mirror_downlink_missing_records_total" "Records that the centre deleted before they were fetched.";
+    DOWN_GAPS Counter "sluice_mirror_downlink_gaps_total" "Gaps found in partitions of the centre.";
+    DOWN_DEAD_LETTERS Counter "sluice_mirror_downlink_dead_letters_total" "Records that a local topic rejected permanently.";
+    DOWN_RECREATIONS Counter "sluice_mirror_downlink_recreations_total" "Times that a partition of the centre was recreated.";
+    DOWN_LAG Gauge "sluice_mirror_downlink_lag_records" "Records not yet copied, as of the last fetch response.";
+    DOWN_LAST_SUCCESS Gauge "sluice_mirror_downlink_last_success_time_seconds" "Unix time of the last successful fetch.";
     DOWN_STATE Gauge "sluice_mirror_downlink_link_state" "1 for the state that the link of the downlink is in.";
     STATE Gauge "sluice_mirror_link_state" "1 for the state that the link is in.";
 }

@@ -148,7 +148,7 @@ impl MirrorService {
         }
         let lookups = match Lookups::new(&shard) {
             Ok(lookups) => lookups,
-            Err(error) => return error!(%error, "no mirror starts"),
+            Err(error) => return error!(%error, "failed to start the mirrors"),
         };
         let service = Rc::clone(shard.service::<Self>());
         let records = load(&shard).await;
@@ -164,7 +164,7 @@ impl MirrorService {
                     service.start_downlink(&shard, &runner, is_paused);
                     service.runners.borrow_mut().push(runner);
                 }
-                Err(reason) => error!(mirror = %config.name, reason, "a mirror does not start"),
+                Err(reason) => error!(mirror = %config.name, reason, "failed to start a mirror"),
             }
         }
         metrics::register(&shard, &service);
@@ -238,7 +238,7 @@ impl MirrorService {
         let options = match options {
             Ok(options) => options,
             Err(reason) => {
-                return error!(mirror = %config.name, reason, "a downlink does not start");
+                return error!(mirror = %config.name, reason, "failed to start a downlink");
             }
         };
         let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
@@ -281,12 +281,14 @@ impl MirrorService {
                     Ok(progress) => {
                         self.known.borrow_mut().insert((mirror, lane), progress);
                     }
-                    Err(error) => warn!(mirror, %error, "the progress of a lane cannot be read"),
+                    Err(error) => {
+                        warn!(mirror, %error, "failed to decode the progress of a partition")
+                    }
                 },
                 Ok(StateKey::Marks(mirror, lane)) => match Marks::decode(value) {
                     Ok(marks) => drop(self.marks.borrow_mut().insert((mirror, lane), marks)),
                     Err(error) => {
-                        warn!(mirror, %error, "when records were mirrored cannot be read")
+                        warn!(mirror, %error, "failed to decode the retention marks of a partition")
                     }
                 },
                 Ok(StateKey::Control(mirror)) if value.as_slice() == [PAUSED] => {
@@ -296,7 +298,7 @@ impl MirrorService {
                     Ok(usage) => {
                         self.usages.borrow_mut().insert(mirror, usage);
                     }
-                    Err(error) => warn!(mirror, %error, "the bytes of the month cannot be read"),
+                    Err(error) => warn!(mirror, %error, "failed to decode the monthly byte count"),
                 },
                 Ok(
                     StateKey::Control(_)
@@ -304,7 +306,7 @@ impl MirrorService {
                     | StateKey::Downlink(..)
                     | StateKey::Found(..),
                 ) => {}
-                Err(error) => warn!(%error, "a state record of a mirror cannot be read"),
+                Err(error) => warn!(%error, "failed to decode a mirror state record"),
             }
         }
         paused
@@ -486,7 +488,7 @@ async fn load(shard: &Rc<Shard>) -> Vec<StateRecord> {
         if let Err(code) = controller::ensure_internal_topic(shard, MIRROR_TOPIC).await {
             warn!(
                 error = code.name(),
-                "the topic for the progress of mirrors is not there"
+                "failed to create the mirror state topic; retrying"
             );
             monoio::time::sleep(MIRROR_STATE_RETRY).await;
             continue;
@@ -521,7 +523,7 @@ async fn cursor_of(shard: &Rc<Shard>, key: &StateKey) -> Option<Cursor> {
         answer.send(there, there.service::<MirrorService>().state.value(&key));
     });
     let cursor = Cursor::decode(&value.await?);
-    let cursor = cursor.inspect_err(|error| warn!(%error, "a cursor of a downlink cannot be read"));
+    let cursor = cursor.inspect_err(|error| warn!(%error, "failed to decode a downlink cursor"));
     cursor.ok()
 }
 

@@ -26,7 +26,7 @@ use runtime::notify::Notify;
 use rustls::ClientConfig;
 use storage::disk::Clock;
 use storage::join_parts;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::MirrorReport;
 use super::connection::{Host, Links};
@@ -46,8 +46,6 @@ pub(crate) struct Runner {
     is_draining: Cell<bool>,
     /// At the last input: whether the wall clock was set, and its distance to the monotonic one.
     clock: Cell<Option<(bool, i64)>>,
-    /// It was said that there is no room for more partitions.
-    is_full: Cell<bool>,
     /// It was said that partitions keep an earlier setting.
     has_told_mappings: Cell<bool>,
     /// Records of which it was said that the centre has lost them.
@@ -73,7 +71,6 @@ impl Runner {
             sources: RefCell::default(),
             is_draining: Cell::new(false),
             clock: Cell::default(),
-            is_full: Cell::new(false),
             has_told_mappings: Cell::new(false),
             told_lost: Cell::new(0),
             timer_changed: Notify::default(),
@@ -137,6 +134,9 @@ impl Runner {
             let Some(output) = output else { break };
             self.carry_out(output);
         }
+        while let Some(warning) = self.mirror.borrow_mut().poll_warning() {
+            warn!(mirror = %self.config.name, "{warning}");
+        }
         self.is_draining.set(false);
         self.timer_changed.notify();
     }
@@ -163,7 +163,7 @@ impl Runner {
             } => Links::connect(self, connection, address),
             Output::Send { connection, frame } => self.links.send(connection, frame),
             Output::Close { connection, reason } => {
-                warn!(mirror = %self.config.name, reason, "a connection to the centre is closed");
+                debug!(mirror = %self.config.name, reason, "closing a connection to the centre");
                 self.links.close(connection);
             }
             Output::Read {
@@ -200,7 +200,7 @@ impl Runner {
                 .reserve(u64::try_from(bytes).unwrap_or(u64::MAX))
                 .await;
             let result = match partition {
-                None => Err("the partition is gone".to_owned()),
+                None => Err("the partition was deleted".to_owned()),
                 Some(partition) if first >= end => {
                     // What was asked for has been removed meanwhile.
                     drop(partition);
@@ -228,7 +228,12 @@ impl Runner {
         let name = format!("{topic}{DEAD_LETTER_SUFFIX}");
         let is_durable = append_to(&self.shard, name.clone(), batch).await;
         if is_durable {
-            warn!(mirror = %self.config.name, topic = name, "the centre refused a record; it is kept here");
+            let text = format!(
+                "the centre rejected a record; it is now in topic {name}, and `sluice mirror \
+                 retry {}` sends it again",
+                self.config.name
+            );
+            self.input(|mirror, now| mirror.warn(now, &text));
         }
         self.input(|mirror, now| mirror.handle_dead_letter(now, lane, is_durable));
     }
@@ -245,14 +250,11 @@ impl Runner {
         }
     }
 
-    /// Whether another partition can be forwarded; says so once when not.
-    pub(super) fn has_room(&self) -> bool {
+    /// Whether another partition can be forwarded; counts and warns when not.
+    pub(super) fn has_room(self: &Rc<Self>) -> bool {
         let has_room = self.mirror.borrow().has_room();
-        if !has_room && !self.is_full.replace(true) {
-            warn!(
-                mirror = %self.config.name,
-                "the memory of the mirror is used up: further partitions are not forwarded"
-            );
+        if !has_room {
+            self.input(Mirror::handle_partition_refused);
         }
         has_room
     }
@@ -269,7 +271,7 @@ impl Runner {
         partition: &Rc<Partition>,
         start: SourceStart,
     ) {
-        info!(mirror = %self.config.name, ?partition, "forwarded to the centre");
+        info!(mirror = %self.config.name, ?partition, "mirroring partition");
         self.sources.borrow_mut().insert(key, Rc::clone(partition));
         self.input(|mirror, now| mirror.handle_source(now, key, start));
         self.tell_kept_mappings();
@@ -295,7 +297,7 @@ impl Runner {
         let records = lost.saturating_sub(self.told_lost.replace(lost));
         if records > 0 {
             let mirror = &self.config.name;
-            warn!(%mirror, records, "the centre has lost records that it had acknowledged");
+            warn!(%mirror, records, "data loss: the centre no longer has records that it acknowledged");
         }
     }
 

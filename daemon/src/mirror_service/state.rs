@@ -38,7 +38,7 @@ impl MirrorState {
         if let Err(reason) = state.replay(&partition).await {
             warn!(
                 reason,
-                "the progress of mirrors is loaded up to a record that cannot be read"
+                "the mirror state is corrupt; only the records before the corrupt one were loaded"
             );
         }
         *state.partition.borrow_mut() = Some(partition);
@@ -144,7 +144,7 @@ impl MirrorState {
         if let Err(code) = append_and_wait(shard, Location::of(shard, &partition), batch).await {
             warn!(
                 error = code.name(),
-                "the progress of a mirror was not stored"
+                "failed to store the progress of a mirror"
             );
             return false;
         }

@@ -63,7 +63,7 @@ const PARTITION_HEADINGS: &[&str] = &[
     "FAULT",
 ];
 
-/// Where that stands in the answer, behind the name of the mirror.
+/// Where that stands in the answer, after the name of the mirror.
 const PARTITION_FIELDS: &[&str] = &[
     "topic",
     "partition",
