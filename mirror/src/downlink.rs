@@ -158,6 +158,7 @@ impl Downlink {
             random: Random::new(seed),
             link: Link::for_downlink(
                 options.bootstrap.clone(),
+                &options.cluster_id,
                 options.login.clone(),
                 selection,
                 options.fetch_wait,
@@ -205,6 +206,9 @@ impl Downlink {
             return;
         };
         let topic = topic.to_owned();
+        if let Some(cursor) = &start.cursor {
+            self.link.clusters.expect(&cursor.identity.cluster_id);
+        }
         self.link.metadata.want(&topic, 0);
         self.inlets.insert(key, Inlet::new(key, &topic, start));
         self.due.insert(key);

@@ -31,9 +31,11 @@ use crate::time::Now;
 use crate::warnings::{Kind, Warnings};
 
 mod authentication;
+mod identity;
 pub(crate) mod metadata;
 
 use authentication::{Logins, Session};
+use identity::Clusters;
 use metadata::{Metadata, Selection};
 
 /// The name that we give ourselves.
@@ -48,6 +50,8 @@ pub(crate) enum Purpose {
     Versions(i16),
     Handshake,
     Token,
+    /// The cluster id of a new connection.
+    Identity,
     Metadata,
     CreateTopics,
     ProducerId(LaneKey),
@@ -113,6 +117,8 @@ struct Dial {
     /// How often the bytes that a fetch asks for are halved: once more each time that only a part
     /// of an answer came, once less with each fetch that is answered.
     fetch_halvings: u32,
+    /// The cluster that it led to last.
+    cluster_id: Option<String>,
 }
 
 /// Why a request did not leave.
@@ -135,6 +141,7 @@ pub(crate) struct Link {
     logins: Option<Logins>,
     /// Time that a broker may take beyond [`ANSWER_TIMEOUT`]: it was asked to wait for records.
     patience: Duration,
+    pub(crate) clusters: Clusters,
     pub(crate) metadata: Metadata,
     pub(crate) outputs: VecDeque<Output>,
     pub(crate) warnings: Warnings,
@@ -146,7 +153,12 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(bootstrap: Vec<Address>, creates_topics: bool, login: Option<Login>) -> Self {
+    pub(crate) fn new(
+        bootstrap: Vec<Address>,
+        own_cluster_id: &str,
+        creates_topics: bool,
+        login: Option<Login>,
+    ) -> Self {
         Self {
             bootstrap,
             next_bootstrap: 0,
@@ -155,6 +167,7 @@ impl Link {
             next_connection: 0,
             logins: login.map(Logins::new),
             patience: Duration::ZERO,
+            clusters: Clusters::new(own_cluster_id),
             metadata: Metadata::new(creates_topics, None),
             outputs: VecDeque::new(),
             warnings: Warnings::default(),
@@ -168,6 +181,7 @@ impl Link {
     /// A link that looks for topics and waits for records for as long as `patience`.
     pub(crate) fn for_downlink(
         bootstrap: Vec<Address>,
+        own_cluster_id: &str,
         login: Option<Login>,
         selection: Selection,
         patience: Duration,
@@ -175,7 +189,7 @@ impl Link {
         Self {
             patience,
             metadata: Metadata::new(false, Some(selection)),
-            ..Self::new(bootstrap, false, login)
+            ..Self::new(bootstrap, own_cluster_id, false, login)
         }
     }
 
@@ -273,13 +287,14 @@ impl Link {
             return Ok(None);
         };
         let is_login = matches!(answer.purpose, Purpose::Handshake | Purpose::Token);
-        if !is_login && !matches!(answer.purpose, Purpose::Versions(_)) {
+        if !is_login && !matches!(answer.purpose, Purpose::Versions(_) | Purpose::Identity) {
             self.last_fault = None;
         }
         match answer.purpose {
             Purpose::Versions(asked) => self.handle_versions(now, id, asked, &answer)?,
             Purpose::Handshake => self.handle_handshake(now, id, &answer.read()?)?,
             Purpose::Token => self.handle_token(now, id, &answer.read()?)?,
+            Purpose::Identity => self.handle_identity(now, id, &answer.read()?)?,
             Purpose::Metadata => {
                 let response = answer.read()?;
                 self.metadata.handle_metadata(now, random, &response);

@@ -117,6 +117,7 @@ impl Mirror {
             random: Random::new(seed),
             link: Link::new(
                 options.bootstrap.clone(),
+                &options.cluster_id,
                 options.create_topics,
                 options.login.clone(),
             ),
@@ -177,6 +178,13 @@ impl Mirror {
             .target
             .of(self.options.site.name(), &start.topic);
         self.link.metadata.want(&target, start.partitions);
+        for target in start
+            .progress
+            .values()
+            .filter_map(|one| one.target.as_ref())
+        {
+            self.link.clusters.expect(&target.cluster_id);
+        }
         self.pace.has_priorities |= start.priority > 0;
         let known = start.lanes();
         match (known, self.options.mapping) {
@@ -331,6 +339,10 @@ impl Mirror {
             }
             Err(reason) => Err(reason),
         };
+        if std::mem::take(&mut self.link.clusters.has_changed) {
+            // Producer ids and offsets of the old cluster mean nothing to the new one.
+            self.lanes.values_mut().for_each(Lane::enter_placing);
+        }
         if !was_up && self.link.is_up() {
             // What was not possible before says nothing of this connection.
             self.progressed_at = now.monotonic;
@@ -574,6 +586,7 @@ impl Mirror {
                 Purpose::Versions(_)
                 | Purpose::Handshake
                 | Purpose::Token
+                | Purpose::Identity
                 | Purpose::Metadata
                 | Purpose::CreateTopics
                 | Purpose::Downlink(_) => {}

@@ -16,6 +16,8 @@ pub struct Options {
     pub name: String,
     /// This gateway, as the origin headers say it.
     pub site: Site,
+    /// Cluster id of this gateway: a broker that has it is not the centre.
+    pub cluster_id: String,
     /// Brokers of the centre to ask first; not empty.
     pub bootstrap: Vec<Address>,
     /// Who this gateway is to the brokers of the centre; `None` does not log in.
@@ -60,6 +62,7 @@ impl Options {
         Self {
             name: name.to_owned(),
             site,
+            cluster_id: String::new(),
             bootstrap,
             login: None,
             target: TargetName::default(),

@@ -80,6 +80,7 @@ pub(crate) enum Kind {
     Connection,
     Partition,
     Compression,
+    Cluster,
     Gap,
     Caller,
     Limit(Limit),

@@ -191,6 +191,7 @@ impl MirrorService {
         let lanes = per_mirror(shard, shard.budgets().plan.mirror_lanes_max());
         let options = Options {
             login,
+            cluster_id: identity.cluster_id.clone(),
             target: config.target.clone(),
             mapping: config.mapping,
             create_topics: config.create_topics,
@@ -227,6 +228,7 @@ impl MirrorService {
         let options = Site::new(&config.site_name(), [0; 8]).and_then(|site| {
             Ok(DownlinkOptions {
                 login: Security::load(config)?.login,
+                cluster_id: shard.process().identity.cluster_id.clone(),
                 start: config.downlink.start,
                 metadata_age: config.downlink.metadata_age,
                 fetch_wait: config.downlink.fetch_wait,

@@ -38,6 +38,8 @@ pub struct DownlinkOptions {
     pub name: String,
     /// This gateway, as its origin headers say it.
     pub site: Site,
+    /// Cluster id of this gateway: a broker that has it is not the centre.
+    pub cluster_id: String,
     /// Brokers of the centre to ask first; not empty.
     pub bootstrap: Vec<Address>,
     /// Who this gateway is to the brokers of the centre; `None` does not log in.
@@ -63,6 +65,7 @@ impl DownlinkOptions {
         Self {
             name: name.to_owned(),
             site,
+            cluster_id: String::new(),
             bootstrap,
             login: None,
             topics,

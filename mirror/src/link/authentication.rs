@@ -81,13 +81,12 @@ impl Link {
         }
     }
 
-    /// The versions are known: logs in, or is ready if there is nothing to log in with.
+    /// The versions are known: logs in, if there is something to log in with.
     ///
     /// Errors: the broker does not support SASL.
     pub(super) fn log_in(&mut self, now: &Now, id: ConnectionId) -> Result<(), String> {
         let Some(logins) = &self.logins else {
-            self.handle_ready(id);
-            return Ok(());
+            return self.ask_identity(now, id);
         };
         let request = SaslHandshakeRequest {
             mechanism: logins.mechanism().into(),
@@ -152,15 +151,19 @@ impl Link {
             Some(token) => self.send_token(now, id, token),
             None => {
                 let lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
-                self.handle_logged_in(now, id, lifetime_ms);
-                Ok(())
+                self.handle_logged_in(now, id, lifetime_ms)
             }
         }
     }
 
-    fn handle_logged_in(&mut self, now: &Now, id: ConnectionId, lifetime_ms: u64) {
+    fn handle_logged_in(
+        &mut self,
+        now: &Now,
+        id: ConnectionId,
+        lifetime_ms: u64,
+    ) -> Result<(), String> {
         let Some(connection) = self.connections.get_mut(&id) else {
-            return;
+            return Ok(());
         };
         let wait_ms = lifetime_ms.saturating_mul(RENEW_PERCENT).div_euclid(100);
         let renew_at = now.monotonic + Duration::from_millis(wait_ms);
@@ -169,8 +172,9 @@ impl Link {
             renew_at: (lifetime_ms > 0).then_some(renew_at),
             is_closing: false,
         };
-        if !connection.is_ready {
-            self.handle_ready(id);
+        match connection.is_ready {
+            true => Ok(()),
+            false => self.ask_identity(now, id),
         }
     }
 
@@ -225,6 +229,7 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsResponse};
+    use kafka_lite::api::metadata::MetadataResponse;
     use kafka_lite::api::sasl_authenticate::SaslAuthenticateResponse;
     use kafka_lite::api::sasl_handshake::SaslHandshakeResponse;
     use kafka_lite::api::{ApiKey, ResponseMessage, encode_response};
@@ -257,7 +262,7 @@ mod tests {
                 nonce_key: [1; 32],
             };
             let mut play = Self {
-                link: Link::new(vec![address.clone()], false, Some(login)),
+                link: Link::new(vec![address.clone()], "own", false, Some(login)),
                 now: Now::default(),
                 random: Random::new(1),
             };
@@ -321,10 +326,18 @@ mod tests {
                 ..SaslAuthenticateResponse::default()
             };
             self.answer(token, &response).unwrap();
+            if !self.link.is_up() {
+                let identity = self.sent().unwrap();
+                self.answer(identity, &MetadataResponse::default()).unwrap();
+            }
         }
     }
 
-    const SASL: [ApiKey; 2] = [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
+    const SASL: [ApiKey; 3] = [
+        ApiKey::Metadata,
+        ApiKey::SaslHandshake,
+        ApiKey::SaslAuthenticate,
+    ];
 
     #[test]
     fn a_connection_is_ready_only_behind_its_login() {

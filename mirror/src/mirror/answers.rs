@@ -68,6 +68,7 @@ impl Mirror {
             Purpose::Versions(_)
             | Purpose::Handshake
             | Purpose::Token
+            | Purpose::Identity
             | Purpose::Metadata
             | Purpose::CreateTopics
             | Purpose::Downlink(_) => {}

@@ -81,6 +81,7 @@ pub(crate) struct Faults {
 
 pub(crate) struct Centre {
     pub(crate) cluster_id: String,
+    pub(crate) advertised_host: String,
     topics: BTreeMap<String, Topic>,
     next_producer: i64,
     next_topic: u8,
@@ -116,6 +117,7 @@ impl Centre {
     pub(crate) fn new(random: Random, partitions: i32) -> Self {
         Self {
             cluster_id: "centre".to_owned(),
+            advertised_host: "centre".to_owned(),
             topics: BTreeMap::new(),
             next_producer: 1000,
             next_topic: 1,
@@ -276,7 +278,7 @@ impl Centre {
         MetadataResponse {
             brokers: vec![MetadataResponseBroker {
                 node_id: 1,
-                host: "centre".into(),
+                host: self.advertised_host.clone().into(),
                 port: 9092,
                 rack: None,
             }],

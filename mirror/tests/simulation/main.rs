@@ -14,6 +14,7 @@
 
 mod centre;
 mod delivery;
+mod identity;
 mod limits;
 mod link;
 mod loss;

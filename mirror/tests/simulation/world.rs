@@ -100,6 +100,9 @@ pub(crate) struct World {
     random: Random,
     pub(crate) weather: Weather,
     pub(crate) centre: Centre,
+    /// Other clusters, by the host that leads to them.
+    pub(crate) strangers: BTreeMap<String, Centre>,
+    hosts: BTreeMap<(u64, ConnectionId), String>,
     pub(crate) mirror: Mirror,
     options: Options,
     pub(crate) sources: BTreeMap<i32, Source>,
@@ -136,6 +139,7 @@ impl World {
         let site = Site::new("gateway", [7; 8]).expect("a site");
         let mut options = Options::new("m", site, vec![address]);
         options.linger = Duration::from_millis(20);
+        options.cluster_id = "own".to_owned();
         change(&mut options);
         let centre = Centre::new(Random::new(seed, 1), partitions);
         let now = Now {
@@ -150,6 +154,8 @@ impl World {
             random: Random::new(seed, 2),
             weather,
             centre,
+            strangers: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             mirror: Mirror::new(&now, options.clone(), Usage::default(), seed),
             options,
             sources: BTreeMap::new(),
@@ -264,7 +270,11 @@ impl World {
     fn carry_out_one(&mut self, output: Output) {
         let life = self.life;
         match output {
-            Output::Connect { connection, .. } => {
+            Output::Connect {
+                connection,
+                address,
+            } => {
+                self.hosts.insert((life, connection), address.host);
                 let is_open = self.link_down_until <= self.now_ms;
                 if is_open {
                     self.open.insert(connection);
@@ -376,7 +386,8 @@ impl World {
         if is_cut && self.random.below(2) == 0 {
             return self.drop_rest(life, connection);
         }
-        match self.centre.answer(frame) {
+        let stranger = self.strangers.get_mut(&self.hosts[&(life, connection)]);
+        match stranger.unwrap_or(&mut self.centre).answer(frame) {
             _ if is_cut => {}
             Some(answer) => self.travel(connection, false, answer),
             None => {
