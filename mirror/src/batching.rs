@@ -9,8 +9,8 @@
 //!                   of them; the original one is kept in a header.
 
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchOptions, BatchProducer, BatchReadError, BatchView, BuildError, Compression,
-    DecompressLimits, Record, RecordHeader,
+    BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchReadError, BatchView, BuildError,
+    Compression, DecompressLimits, Record, RecordHeader,
 };
 use kafka_lite::wall_clock::CLOCK_SET_MS;
 use thiserror::Error;
@@ -19,6 +19,7 @@ use crate::limits::FUTURE_MAX_MS;
 use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER};
 use crate::output::SourceKey;
 use crate::progress::{Intent, Producer};
+use crate::selection::{Selected, SourceKind, select};
 
 /// Stands for the wall clock in the intent of a batch without timestamps.
 const OMITTED_MS: i64 = -2;
@@ -35,6 +36,12 @@ pub struct Batching<'a> {
     pub centre: &'a str,
     /// The source partition.
     pub source: SourceKey,
+    /// Who writes it.
+    pub kind: SourceKind,
+    /// Name of the mirror.
+    pub mirror: &'a str,
+    /// Whether the mirror is configured to partition by key.
+    pub is_by_key: bool,
     /// First offset wanted, inclusive.
     pub first_offset: i64,
     /// Exclusive end: the fixed one of an intent, or as far as may be read.
@@ -204,7 +211,7 @@ impl<'a> Building<'a> {
                 if record.offset >= self.batching.end_offset {
                     break;
                 }
-                if !self.take_record(&record)? {
+                if !self.take_record(header, &record)? {
                     return Ok(false);
                 }
             }
@@ -215,20 +222,17 @@ impl<'a> Building<'a> {
     }
 
     /// Takes one record; returns whether it had room.
-    fn take_record(&mut self, record: &Record<'_>) -> Result<bool, BuildFault> {
-        if self.is_elsewhere(record) {
+    fn take_record(
+        &mut self,
+        batch: &BatchHeader,
+        record: &Record<'_>,
+    ) -> Result<bool, BuildFault> {
+        let selected = select(self.batching, batch, record);
+        let Selected::Forward(headers) = selected else {
+            self.built.loops += u64::from(matches!(selected, Selected::Loop));
             self.built.end_offset = record.offset.saturating_add(1);
             return Ok(true);
-        }
-        if self
-            .batching
-            .site
-            .is_loop(record.headers, self.batching.centre)
-        {
-            self.built.loops += 1;
-            self.built.end_offset = record.offset.saturating_add(1);
-            return Ok(true);
-        }
+        };
         let size = record_bytes(record);
         let count = usize::try_from(self.built.records).unwrap_or(usize::MAX);
         let is_over = self
@@ -239,20 +243,24 @@ impl<'a> Building<'a> {
             self.built.is_full = true;
             return Ok(false);
         }
-        self.append(record)?;
+        self.append(record, headers)?;
         self.bytes = self.bytes.saturating_add(size);
         self.built.end_offset = record.offset.saturating_add(1);
         Ok(true)
     }
 
-    fn append(&mut self, record: &Record<'_>) -> Result<(), BuildFault> {
+    fn append(
+        &mut self,
+        record: &Record<'_>,
+        headers: Vec<RecordHeader<'_>>,
+    ) -> Result<(), BuildFault> {
         let timestamp = self.timestamp(record.timestamp);
         let original = record.timestamp.to_be_bytes();
         let gap = self.gap();
         self.batching
             .site
             .encode_origin(&self.batching.source, record.offset, &mut self.origin);
-        let mut headers: Vec<RecordHeader<'_>> = record.headers.collect();
+        let mut headers: Vec<RecordHeader<'_>> = headers;
         if timestamp != record.timestamp {
             headers.push(header(TIMESTAMP_HEADER, &original));
         }
@@ -297,14 +305,6 @@ impl<'a> Building<'a> {
             return built_ms;
         }
         corrected
-    }
-
-    /// Whether another lane takes the record.
-    fn is_elsewhere(&self, record: &Record<'_>) -> bool {
-        let Some((lane, lanes)) = self.batching.lane else {
-            return false;
-        };
-        lane_of(record.key, &self.batching.source, lanes) != lane
     }
 
     fn finish(self) -> Result<Built, BuildFault> {

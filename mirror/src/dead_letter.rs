@@ -4,17 +4,61 @@
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchOptions, BatchView, DecompressLimits, RecordHeader,
+    BatchBuilder, BatchOptions, BatchView, DecompressLimits, RecordHeader, RecordHeaders,
 };
 
-/// Behind the name of a topic: where what the other side refuses goes.
+use crate::origin::{ORIGIN_HEADER, Origin, origins};
+
+/// After the name of a topic: where what the other side refuses goes.
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 
 /// Header of a dead letter that says why it was refused.
 const ERROR_HEADER: &[u8] = b"_error";
 
-/// The records of a batch with the reason as one more header; `None` if it cannot be read.
-pub(crate) fn dead_letter(batch: &[u8], reason: &str) -> Option<Bytes> {
+/// Header of a dead letter that names the mirror and the target partition: `NAME/PARTITION`.
+const TARGET_HEADER: &[u8] = b"_mirror";
+
+/// What the headers of a dead letter say.
+pub(crate) struct Letter<'a> {
+    pub(crate) origin: Origin<'a>,
+    /// Mirror and target partition; `None` in those of the downlink and of release 0.1.0.
+    pub(crate) target: Option<(&'a str, i32)>,
+}
+
+impl<'a> Letter<'a> {
+    /// `None` for a record that no mirror has put aside.
+    pub(crate) fn of(headers: RecordHeaders<'a>) -> Option<Self> {
+        headers.last().filter(|last| last.key == ERROR_HEADER)?;
+        let target = headers.filter(|one| one.key == TARGET_HEADER).last();
+        let target = target.and_then(|header| {
+            let (name, partition) = str::from_utf8(header.value?).ok()?.split_once('/')?;
+            Some((name, partition.parse().ok()?))
+        });
+        let origin = origins(headers).last()?;
+        Some(Self { origin, target })
+    }
+}
+
+/// The headers that a dead letter had when it was first sent.
+pub(crate) fn original_headers(headers: RecordHeaders<'_>) -> Vec<RecordHeader<'_>> {
+    let mut all: Vec<RecordHeader<'_>> = headers.collect();
+    all.pop_if(|last| last.key == ERROR_HEADER);
+    all.pop_if(|last| last.key == TARGET_HEADER);
+    all.pop_if(|last| {
+        let origin = last.value.and_then(Origin::decode);
+        last.key == ORIGIN_HEADER && origin.is_some_and(|origin| origin.source.is_retry())
+    });
+    all
+}
+
+/// The records of a batch with headers for the reason and for the mirror and partition that refused
+/// them; `None` if it cannot be read.
+pub(crate) fn dead_letter(
+    batch: &[u8],
+    reason: &str,
+    target: Option<(&str, i32)>,
+) -> Option<Bytes> {
+    let target = target.map(|(mirror, partition)| format!("{mirror}/{partition}"));
     let (view, _) = BatchView::split_first(batch).ok()??;
     let mut scratch = Vec::new();
     // The mirror's headers may have taken a record of the largest size above the default bound.
@@ -26,6 +70,10 @@ pub(crate) fn dead_letter(batch: &[u8], reason: &str) -> Option<Bytes> {
     for record in records {
         let record = record.ok()?;
         let mut headers: Vec<RecordHeader<'_>> = record.headers.collect();
+        headers.extend(target.iter().map(|target| RecordHeader {
+            key: TARGET_HEADER,
+            value: Some(target.as_bytes()),
+        }));
         headers.push(RecordHeader {
             key: ERROR_HEADER,
             value: Some(reason.trim().as_bytes()),
@@ -54,7 +102,7 @@ mod tests {
         builder
             .append(7, Some(b"key"), Some(b"value"), &[own])
             .unwrap();
-        let batch = dead_letter(&builder.finish().unwrap(), "MESSAGE_TOO_LARGE ").unwrap();
+        let batch = dead_letter(&builder.finish().unwrap(), "MESSAGE_TOO_LARGE ", None).unwrap();
         let (view, rest) = BatchView::split_first(&batch).unwrap().unwrap();
         assert!(rest.is_empty());
         let mut scratch = Vec::new();
@@ -71,6 +119,6 @@ mod tests {
         assert_eq!(headers[0], own);
         assert_eq!(headers[1].key, b"_error");
         assert_eq!(headers[1].value, Some(&b"MESSAGE_TOO_LARGE"[..]));
-        assert_eq!(dead_letter(b"no batch", ""), None);
+        assert_eq!(dead_letter(b"no batch", "", None), None);
     }
 }

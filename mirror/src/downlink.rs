@@ -32,10 +32,12 @@ mod fetching;
 mod inlet;
 mod options;
 mod records;
+mod returned;
 mod status;
 
 use inlet::Inlet;
 pub use options::{DownlinkOptions, DownlinkTopics, Start, TopicPatterns, matches};
+pub use returned::{Returned, fingerprints};
 pub use status::{DownlinkCounters, DownlinkStatus, InletStatus};
 
 /// A local partition that records are brought into.
@@ -80,6 +82,14 @@ pub enum DownlinkOutput {
         lane: SourceKey,
         /// First offset wanted.
         first_offset: i64,
+    },
+    /// Compare fetched records with the local ones that their origin headers name; then
+    /// `handle_compared`.
+    Compare {
+        /// Which partition fetched them.
+        lane: SourceKey,
+        /// By the local partition of their originals, with rising offsets.
+        records: BTreeMap<SourceKey, Vec<Returned>>,
     },
     /// Append a batch to a local partition; then `handle_appended`, when it is durable.
     Append {
@@ -295,6 +305,17 @@ impl Downlink {
         self.with_inlet(key, |downlink, inlet| {
             inlet.is_asking = false;
             downlink.take_read(now, inlet, result);
+        });
+        self.drive(now);
+    }
+
+    /// A comparison ended: the records at these offsets of the centre differ from their originals.
+    pub fn handle_compared(&mut self, now: &Now, key: SourceKey, replies: BTreeSet<i64>) {
+        self.with_inlet(key, |_, inlet| {
+            inlet.is_asking = false;
+            if let Some(fetched) = &mut inlet.fetched {
+                fetched.replies = Some(replies);
+            }
         });
         self.drive(now);
     }

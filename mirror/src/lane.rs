@@ -20,6 +20,7 @@ use kafka_lite::record_batch::Compression;
 
 use crate::backoff::Backoff;
 use crate::progress::{Intent, LaneKey, Marks, Progress};
+use crate::selection::SourceKind;
 use crate::tail::Tail;
 use crate::time::Now;
 
@@ -102,6 +103,9 @@ pub(crate) struct Lane {
     pub(crate) topic: String,
     pub(crate) target_topic: String,
     pub(crate) priority: u8,
+    pub(crate) kind: SourceKind,
+    /// It was logged that records are skipped as loops.
+    pub(crate) has_reported_loops: bool,
     pub(crate) progress: Progress,
     pub(crate) marks: Marks,
     pub(crate) phase: Phase,
@@ -181,6 +185,8 @@ impl Lane {
             topic: topic.to_owned(),
             target_topic,
             priority: 0,
+            kind: SourceKind::Clients,
+            has_reported_loops: false,
             marks: Marks::default(),
             phase: Phase::Placing,
             log_start_offset: 0,

@@ -27,6 +27,7 @@ mod pace;
 pub mod progress;
 mod random;
 mod schedule;
+mod selection;
 mod sequence;
 mod status;
 mod tail;
@@ -45,6 +46,7 @@ pub use progress::{
     ProgressTable, StateKey, Target,
 };
 pub use schedule::Usage;
+pub use selection::SourceKind;
 pub use status::{Counters, LaneStatus, LinkState, MirrorStatus};
 pub use time::Now;
 pub use warnings::Limit;

@@ -21,6 +21,7 @@ use crate::pace::Pace;
 use crate::progress::{LaneKey, Marks, Progress, StateKey};
 use crate::random::Random;
 use crate::schedule::{Gate, Schedule, Usage};
+use crate::selection::SourceKind;
 use crate::status::Counters;
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
@@ -53,6 +54,8 @@ pub struct SourceStart {
     pub leader_epoch: i32,
     /// Lower goes first.
     pub priority: u8,
+    /// Who writes it.
+    pub kind: SourceKind,
     /// Its lanes as they were written down.
     pub progress: BTreeMap<i32, Progress>,
     /// Marks of its lanes as they were written down.
@@ -187,9 +190,14 @@ impl Mirror {
         }
         self.pace.has_priorities |= start.priority > 0;
         let known = start.lanes();
-        match (known, self.options.mapping) {
+        // Dead letters go to any partition of the target, so a retry has a lane for each.
+        let mapping = match key.is_retry() {
+            true => PartitionMapping::Key,
+            false => self.options.mapping,
+        };
+        match (known, mapping) {
             (Some(lanes), mapping) => {
-                self.keeps_mappings |= start.keeps_mapping(mapping, &key);
+                self.keeps_mappings |= !key.is_retry() && start.keeps_mapping(mapping, &key);
                 self.add_lanes(now, key, &start, lanes);
             }
             (None, PartitionMapping::Sticky | PartitionMapping::Preserve) => {
@@ -220,6 +228,7 @@ impl Mirror {
             let mut lane = Lane::new(key, &start.topic, target.clone(), progress);
             lane.is_start_written = is_written;
             lane.priority = start.priority;
+            lane.kind = start.kind;
             lane.begin_at(start.own_offset);
             lane.marks = start.marks.get(&number).cloned().unwrap_or_default();
             lane.marks.begin(now, start.leader_epoch);

@@ -8,7 +8,7 @@
 //!                   through which ones it went.
 
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::RecordHeaders;
+use kafka_lite::record_batch::{BatchHeader, RecordHeader, RecordHeaders};
 
 use crate::limits::SITE_BYTES_MAX;
 use crate::output::SourceKey;
@@ -22,6 +22,9 @@ pub const TIMESTAMP_HEADER: &[u8] = b"_ots";
 /// Key of the gap marker: first missing offset and the end (exclusive), 8 bytes each. The record
 /// that carries it is the first one behind the gap.
 pub const GAP_HEADER: &[u8] = b"_gap";
+
+/// Length of a cluster id that is 16 random bytes in base64.
+const KAFKA_ID_BYTES: usize = 22;
 
 /// Version of the layout.
 const VERSION: u8 = 1;
@@ -91,30 +94,59 @@ impl Site {
         is_own.then_some(origin.offset)
     }
 
-    /// Whether a record with these headers came from this site: bringing it back would close a
-    /// loop.
-    pub(crate) fn is_own(&self, headers: RecordHeaders<'_>) -> bool {
-        origins(headers).any(|origin| origin.site == self.name)
+    /// The first hop of this site among these headers.
+    pub(crate) fn own_origin<'a>(&self, headers: RecordHeaders<'a>) -> Option<Origin<'a>> {
+        origins(headers).find(|origin| origin.site == self.name)
     }
 
-    /// Whether a record with these headers went through this gateway before, or through the centre
+    /// Whether this gateway wrote the origin header.
+    pub(crate) fn has_written(&self, origin: &Origin<'_>) -> bool {
+        origin.incarnation == self.incarnation
+    }
+
+    /// Whether a copy with these headers went through this gateway before, or through the centre
     /// with this cluster id: forwarding it would close a loop. Names of sites do not count: on a
     /// way of several gateways two may have the same.
     pub(crate) fn is_loop(&self, headers: RecordHeaders<'_>, centre: &str) -> bool {
-        let is_here = |origin: &Origin<'_>| origin.incarnation == self.incarnation;
-        origins(headers).any(|origin| is_here(&origin) || origin.is_of(centre))
+        origins(headers).any(|origin| self.has_written(&origin) || origin.is_of(centre))
     }
 }
 
-/// How origin headers name the cluster with this id: by its first 8 bytes. Those of Kafka's ids are
-/// random, and a gateway is a cluster of its own.
+/// Whether another gateway's mirror produced this record, rather than a program that handed on the
+/// headers of a record it had consumed. A mirror is an idempotent producer without transactions,
+/// and puts its origin header last.
+pub(crate) fn is_mirrored(batch: &BatchHeader, headers: RecordHeaders<'_>) -> bool {
+    let last = headers.last().filter(|header| header.key == ORIGIN_HEADER);
+    let origin = last.and_then(|header| Origin::decode(header.value?));
+    // Zeros are the downlink's, and it fills no topic that is forwarded.
+    let is_of_gateway = origin.is_some_and(|origin| origin.incarnation != [0; 8]);
+    is_of_gateway && batch.producer().is_some() && !batch.is_transactional()
+}
+
+/// Whether a mirror adds this header to records.
+pub(crate) fn is_mirror_header(header: &RecordHeader<'_>) -> bool {
+    match header.key {
+        ORIGIN_HEADER => header.value.and_then(Origin::decode).is_some(),
+        key => key == GAP_HEADER || key == TIMESTAMP_HEADER,
+    }
+}
+
+/// How origin headers name the cluster with this id. An id of Kafka's form, which a gateway
+/// generates, is random: its first 8 bytes. Others may share a prefix (`redpanda.`): their hash.
 #[must_use]
 pub fn incarnation_of(cluster_id: &str) -> [u8; 8] {
-    let mut incarnation = [0; 8];
-    for (place, byte) in incarnation.iter_mut().zip(cluster_id.bytes()) {
-        *place = byte;
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+    let bytes = cluster_id.as_bytes();
+    match bytes.first_chunk() {
+        Some(prefix) if bytes.len() == KAFKA_ID_BYTES && bytes.iter().all(is_base64) => *prefix,
+        Some(_) | None => stable_hash(bytes).to_be_bytes(),
     }
-    incarnation
+}
+
+/// FNV-1a with 64 bits. Its values are in headers and topic names, so it must never change.
+pub(crate) fn stable_hash(bytes: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 /// The origin headers in the order of the hops; values that are none are passed over.
@@ -158,9 +190,19 @@ impl<'a> Origin<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Origin, Site};
+    use super::{Origin, Site, incarnation_of};
     use crate::output::SourceKey;
     use kafka_lite::primitive::Uuid;
+
+    #[test]
+    fn cluster_ids_with_a_common_prefix_are_told_apart() {
+        assert_ne!(
+            incarnation_of("redpanda.0f3c-1"),
+            incarnation_of("redpanda.0f3c-2")
+        );
+        // What released gateways have written into their headers.
+        assert_eq!(&incarnation_of("q1Sh-9_ISia_zwGINzRvyQ"), b"q1Sh-9_I");
+    }
 
     #[test]
     fn an_origin_comes_back_and_a_cut_one_is_none() {

@@ -291,6 +291,9 @@ impl Tail {
             let writer = view.header().producer().map(|producer| producer.id);
             if writer.is_some() && writer == progress.producer.map(|own| own.id) {
                 self.scanned_sequence = Some(view.header().last_sequence());
+            } else if lane.source.is_retry() {
+                // The key does not say which lane of a retry a record belongs to.
+                continue;
             }
             for record in view
                 .records(&DecompressLimits::default(), &mut scratch)
@@ -299,7 +302,8 @@ impl Tail {
                 let record = record.ok()?;
                 // Another lane of the source may write into the same partition.
                 let lanes = progress.lanes;
-                if lanes > 1 && lane_of(record.key, &lane.source, lanes) != lane.lane {
+                let is_by_key = lanes > 1 && !lane.source.is_retry();
+                if is_by_key && lane_of(record.key, &lane.source, lanes) != lane.lane {
                     continue;
                 }
                 let own = site.own_offset(&lane.source, record.headers);

@@ -82,6 +82,7 @@ pub(crate) enum Kind {
     Compression,
     Cluster,
     Gap,
+    Loop,
     Caller,
     Limit(Limit),
 }

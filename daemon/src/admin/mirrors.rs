@@ -1,6 +1,7 @@
-//! Mirrors over admin HTTP: what they do, and stopping and resuming them.
+//! Mirrors over admin HTTP: what they do, pausing them, and retrying dead letters.
 //!
-//! What it is        `GET /mirrors`, `POST /mirrors/NAME/pause`, `POST /mirrors/NAME/resume`; JSON.
+//! What it is        `GET /mirrors`, `POST /mirrors/NAME/pause`, `POST /mirrors/NAME/resume`,
+//!                   `POST /mirrors/NAME/retry[/TOPIC]`; JSON.
 //! Invariants        1. a pause is durable before it is answered.
 
 use std::collections::BTreeMap;
@@ -11,12 +12,14 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use mirror::downlink::{DownlinkStatus, InletStatus};
-use mirror::{LaneStatus, LinkState, MirrorStatus};
+use mirror::{DEAD_LETTER_SUFFIX, LaneStatus, LinkState, MirrorStatus};
+use node::shard::Shard;
 use node::shard::control::{Control, NoAnswer};
 use serde_json::{Value, json};
 
 use super::Admin;
 use crate::mirror_service::metrics::{lag_records, lag_seconds, last_success_seconds};
+use crate::mirror_service::retry::Queued;
 use crate::mirror_service::{MirrorReport, MirrorService, write_paused};
 
 /// What one shard says of a mirror.
@@ -38,6 +41,69 @@ pub(super) async fn pause(admin: State<Arc<Admin>>, name: Path<String>) -> Respo
 /// Lets a mirror go on.
 pub(super) async fn resume(admin: State<Arc<Admin>>, name: Path<String>) -> Response {
     set_paused(admin, name, false).await
+}
+
+/// Sends all dead letters of a mirror again.
+pub(super) async fn retry(State(admin): State<Arc<Admin>>, Path(name): Path<String>) -> Response {
+    queue_retry(&admin.control, &name, None).await
+}
+
+/// Sends the dead letters of one topic again.
+pub(super) async fn retry_topic(
+    State(admin): State<Arc<Admin>>,
+    Path((name, topic)): Path<(String, String)>,
+) -> Response {
+    queue_retry(&admin.control, &name, Some(topic)).await
+}
+
+async fn queue_retry(control: &Control, name: &str, topic: Option<String>) -> Response {
+    let mut topics = Vec::new();
+    for shard in control.shards() {
+        let (name, topic) = (name.to_owned(), topic.clone());
+        let queued = control.ask_later(shard, move |shard, answer| {
+            let shard = Rc::clone(shard);
+            drop(monoio::spawn(async move {
+                let queued = retry_on(&shard, &name, topic.as_deref()).await;
+                // The asker may have given up.
+                drop(answer.send(queued));
+            }));
+        });
+        match queued.await {
+            Err(no_answer) => return failed(&no_answer),
+            Ok(Err(refusal)) => return refusal.into_response(),
+            Ok(Ok(queued)) => topics.extend(queued),
+        }
+    }
+    topics.sort();
+    let row = |(topic, records): Queued| json!({ "topic": topic, "records": records });
+    let topics: Vec<Value> = topics.into_iter().map(row).collect();
+    axum_json(&json!({ "name": name, "topics": topics }))
+}
+
+async fn retry_on(
+    shard: &Rc<Shard>,
+    name: &str,
+    topic: Option<&str>,
+) -> Result<Vec<Queued>, (StatusCode, String)> {
+    if !shard.config().mirrors.iter().any(|one| one.name == name) {
+        return Err((
+            StatusCode::NOT_FOUND,
+            format!("there is no mirror {name}\n"),
+        ));
+    }
+    if let Some(topic) = topic {
+        let source = topic.strip_suffix(DEAD_LETTER_SUFFIX).unwrap_or(topic);
+        let letters = format!("{source}{DEAD_LETTER_SUFFIX}");
+        if shard.catalog().topic(&letters).is_none() {
+            return Err((
+                StatusCode::NOT_FOUND,
+                format!("there is no topic {letters}\n"),
+            ));
+        }
+    }
+    let queued = shard.service::<MirrorService>().retry(shard, name, topic);
+    let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
+    queued.await.map_err(unavailable)
 }
 
 async fn set_paused(

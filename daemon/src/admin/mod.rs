@@ -90,6 +90,8 @@ pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
         .route("/mirrors", get(mirrors::status))
         .route("/mirrors/{name}/pause", post(mirrors::pause))
         .route("/mirrors/{name}/resume", post(mirrors::resume))
+        .route("/mirrors/{name}/retry", post(mirrors::retry))
+        .route("/mirrors/{name}/retry/{topic}", post(mirrors::retry_topic))
         .layer(middleware::from_fn(refuse_pages))
         .with_state(Arc::new(admin));
     tokio::spawn(async move {

@@ -32,7 +32,7 @@ use tracing::{debug, info, warn};
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
 use super::runner::{Runner, append_to, now, write_state};
-use super::{keep_found, source_key};
+use super::{keep_found, replies, source_key};
 use crate::mirror_service::limits::MIRROR_STATE_READ_BYTES;
 
 /// The downlink of one mirror of this shard.
@@ -132,6 +132,13 @@ impl DownlinkRunner {
             }
             DownlinkOutput::Read { lane, first_offset } => {
                 drop(monoio::spawn(Rc::clone(self).read(lane, first_offset)));
+            }
+            DownlinkOutput::Compare { lane, records } => {
+                let runner = Rc::clone(self);
+                drop(monoio::spawn(async move {
+                    let replies = replies::find(runner.shard(), records).await;
+                    runner.input(|downlink, now| downlink.handle_compared(now, lane, replies));
+                }));
             }
             DownlinkOutput::Append { lane, batch } => {
                 drop(monoio::spawn(Rc::clone(self).append(lane, batch)));

@@ -13,22 +13,25 @@ mod downlink;
 pub(crate) mod limits;
 mod lookup;
 pub(crate) mod metrics;
+mod replies;
+pub(crate) mod retry;
 mod runner;
 pub(crate) mod state;
 mod stream;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
+use kafka_lite::primitive::Uuid;
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
-    Cursor, Downlink, Found, LaneKey, Marks, Mirror, MirrorStatus, Options, Progress, Site,
-    SourceKey, SourceStart, StateKey, Usage, incarnation_of,
+    Cursor, DEAD_LETTER_SUFFIX, Downlink, Found, LaneKey, Marks, Mirror, MirrorStatus, Options,
+    Progress, Site, SourceKey, SourceKind, SourceStart, StateKey, Usage, incarnation_of,
 };
 use node::controller;
 use node::partition::Partition;
@@ -72,6 +75,10 @@ pub(crate) struct MirrorService {
     marks: RefCell<BTreeMap<(String, LaneKey), Marks>>,
     /// Bytes of the month by mirror, as this shard had written them down.
     usages: RefCell<BTreeMap<String, Usage>>,
+    /// By mirror and id of a dead-letter topic: the offset below which it is sent again.
+    retries: RefCell<BTreeMap<(String, Uuid), i64>>,
+    /// Ids of the local topics that a downlink has filled.
+    downlink_topics: RefCell<BTreeSet<Uuid>>,
     catalog_changed: Notify,
     /// The progress of all mirrors, on the shard that owns its partition.
     state: MirrorState,
@@ -302,12 +309,18 @@ impl MirrorService {
                     }
                     Err(error) => warn!(mirror, %error, "failed to decode the monthly byte count"),
                 },
-                Ok(
-                    StateKey::Control(_)
-                    | StateKey::Usage(..)
-                    | StateKey::Downlink(..)
-                    | StateKey::Found(..),
-                ) => {}
+                Ok(StateKey::Retry(mirror, topic_id)) => match value.as_slice().try_into() {
+                    Ok(end) => {
+                        let end = i64::from_be_bytes(end);
+                        self.retries.borrow_mut().insert((mirror, topic_id), end);
+                    }
+                    Err(error) => warn!(mirror, %error, "failed to decode a retry request"),
+                },
+                Ok(StateKey::Downlink(..)) => {
+                    let topic_id = Cursor::decode(value).map(|cursor| cursor.local_topic_id);
+                    self.downlink_topics.borrow_mut().extend(topic_id);
+                }
+                Ok(StateKey::Control(_) | StateKey::Usage(..) | StateKey::Found(..)) => {}
                 Err(error) => warn!(%error, "failed to decode a mirror state record"),
             }
         }
@@ -327,10 +340,11 @@ impl MirrorService {
                 if let Some(priority) = priority
                     && !runner.has_source(key)
                     && runner.has_room()
-                    && let Some(start) = self.start_of(shard, runner, &partition, priority)
+                    && let Some(start) = self.start_of(shard, runner, key, &partition, priority)
                 {
                     runner.add_source(key, &partition, start);
                 }
+                self.follow_retry(shard, runner, &partition);
             }
         }
     }
@@ -339,12 +353,19 @@ impl MirrorService {
         &self,
         shard: &Shard,
         runner: &Runner,
+        source: SourceKey,
         partition: &Partition,
         priority: u8,
     ) -> Option<SourceStart> {
         let catalog = shard.catalog();
         let topic = catalog.topic(partition.topic())?;
-        let source = source_key(partition);
+        let kind = if self.downlink_topics.borrow().contains(&source.topic_id) {
+            SourceKind::Downlink
+        } else if partition.topic().ends_with(DEAD_LETTER_SUFFIX) {
+            SourceKind::DeadLetters
+        } else {
+            SourceKind::Clients
+        };
         let name = &runner.config().name;
         let known = self.known.borrow();
         let of_lane = known
@@ -358,6 +379,7 @@ impl MirrorService {
             own_offset: partition.own_offset(),
             leader_epoch: partition.leader_epoch(),
             priority,
+            kind,
             progress: of_lane
                 .map(|((_, lane), progress)| (lane.lane, progress.clone()))
                 .collect(),

@@ -311,7 +311,8 @@ impl Runner {
                 partition.log().log_start_offset(),
                 partition.high_watermark(),
             );
-            if ends != seen {
+            // A retry ends where the operator asked, however its topic grows.
+            if ends != seen && !key.is_retry() {
                 seen = ends;
                 let (start, end) = ends;
                 self.input(|mirror, now| mirror.handle_source_moved(now, key, start, end));

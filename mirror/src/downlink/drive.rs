@@ -7,7 +7,7 @@ use kafka_lite::record_batch::{BatchView, DecompressLimits};
 
 use super::inlet::{Appending, Inlet, Locating, Phase};
 use super::records::{Taken, Taking};
-use super::{Downlink, DownlinkOutput, LocalRead, Start};
+use super::{Downlink, DownlinkOutput, LocalRead, Start, returned};
 use crate::dead_letter::dead_letter;
 use crate::limits::DOWNLINK_APPENDS_MAX;
 use crate::link::{Purpose, Question, SendFault};
@@ -290,7 +290,8 @@ impl Downlink {
 
     /// Appends the next batch of what was fetched.
     pub(super) fn append(&mut self, now: &Now, inlet: &mut Inlet) {
-        if inlet.appending.is_some() || inlet.fetched.is_none() || !inlet.has_paused(now) {
+        let is_busy = inlet.appending.is_some() || inlet.is_asking;
+        if is_busy || inlet.fetched.is_none() || !inlet.has_paused(now) {
             return;
         }
         if self.appends >= DOWNLINK_APPENDS_MAX {
@@ -313,10 +314,28 @@ impl Downlink {
         }
         self.counters.loops += taken.loops;
         self.counters.aborted_records += taken.aborted;
-        if taken.records == 0 {
-            return inlet.advance(now, &taken, None);
+        if taken.loops > 0 && !std::mem::replace(&mut inlet.has_reported_loops, true) {
+            let text = format!(
+                "skipping records of topic {} to prevent a loop: site {} sent them; each gateway \
+                 needs a mirror.site of its own",
+                inlet.topic,
+                self.options.site.name()
+            );
+            self.link.warnings.warn(now, Kind::Loop, &text);
         }
-        self.start_append(inlet, taken);
+        if taken.records > 0 {
+            return self.start_append(inlet, taken);
+        }
+        inlet.advance(now, &taken, None);
+        if taken.needs_comparison
+            && let Some(fetched) = &inlet.fetched
+        {
+            inlet.is_asking = true;
+            self.outputs.push_back(DownlinkOutput::Compare {
+                lane: inlet.key,
+                records: returned::find(fetched.bytes(), &self.options.site),
+            });
+        }
     }
 
     fn take(&self, inlet: &mut Inlet) -> Result<Taken, String> {
@@ -345,7 +364,7 @@ impl Downlink {
             Some(code) => DownlinkOutput::DeadLetter {
                 lane: inlet.key,
                 topic: inlet.local.clone(),
-                batch: dead_letter(&batch, code.name()).unwrap_or(batch),
+                batch: dead_letter(&batch, code.name(), None).unwrap_or(batch),
             },
             None => DownlinkOutput::Append {
                 lane: inlet.key,

@@ -72,6 +72,8 @@ pub(super) struct Inlet {
     pub(super) phase: Phase,
     /// A request, or a read of the local log, is under way.
     pub(super) is_asking: bool,
+    /// It was logged that records are skipped as loops.
+    pub(super) has_reported_loops: bool,
     pub(super) fetched: Option<Fetched>,
     pub(super) appending: Option<Appending>,
     /// Why the last record was refused, and it is the only one of its batch.
@@ -120,6 +122,7 @@ impl Inlet {
             is_known,
             phase: Phase::Unplaced,
             is_asking: false,
+            has_reported_loops: false,
             fetched: None,
             appending: None,
             refusal: None,

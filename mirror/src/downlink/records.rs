@@ -34,6 +34,9 @@ pub(super) struct Fetched {
     aborted: VecDeque<AbortedTransaction>,
     /// Producers whose transaction here is an aborted one.
     aborting: BTreeSet<i64>,
+    /// Offsets of the records that have this gateway's origin header and are new all the same;
+    /// `None` until they are compared with their originals.
+    pub(super) replies: Option<BTreeSet<i64>>,
 }
 
 /// How a batch is taken.
@@ -72,6 +75,8 @@ pub(super) struct Taken {
     pub(super) loops: u64,
     /// Records of aborted transactions.
     pub(super) aborted: u64,
+    /// It ends before a record with this gateway's origin header.
+    pub(super) needs_comparison: bool,
 }
 
 impl Fetched {
@@ -83,12 +88,18 @@ impl Fetched {
             rest: batches,
             aborted: aborted.into(),
             aborting: BTreeSet::new(),
+            replies: None,
         }
     }
 
     /// Whether nothing is left.
     pub(super) fn is_empty(&self) -> bool {
         self.rest.is_empty()
+    }
+
+    /// The batches that are not taken yet.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.rest
     }
 
     /// Bytes that are kept.
@@ -143,7 +154,7 @@ impl Fetched {
             building.taken.aborted += count;
             building.pass(header);
         } else {
-            building.take_records(view, scratch)?;
+            building.take_records(view, self.replies.as_ref(), scratch)?;
         }
         Ok(())
     }
@@ -203,6 +214,7 @@ impl<'a> Building<'a> {
     fn take_records(
         &mut self,
         view: &BatchView<'_>,
+        replies: Option<&BTreeSet<i64>>,
         scratch: &mut Vec<u8>,
     ) -> Result<(), BuildFault> {
         for record in view.records(&DecompressLimits::default(), scratch)? {
@@ -210,7 +222,13 @@ impl<'a> Building<'a> {
             if record.offset < self.taking.first_offset {
                 continue;
             }
-            if self.taking.own.is_own(record.headers) {
+            let is_returned = self.taking.own.own_origin(record.headers).is_some();
+            if is_returned && replies.is_none() {
+                self.taken.needs_comparison = true;
+                self.has_room = false;
+                return Ok(());
+            }
+            if is_returned && replies.is_some_and(|replies| !replies.contains(&record.offset)) {
                 self.taken.loops += 1;
             } else if !self.take_record(&record, view.header())? {
                 self.has_room = false;

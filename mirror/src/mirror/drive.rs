@@ -110,7 +110,7 @@ impl Mirror {
                 }
                 continue;
             }
-            if lanes > KEY_LANES_MAX {
+            if lanes > KEY_LANES_MAX && !key.is_retry() {
                 self.link.warnings.reach(now, Limit::TargetPartitions);
             }
             if let Some(unplaced) = self.unplaced.remove(&key) {
@@ -222,8 +222,10 @@ impl Mirror {
         let bytes = lane.batches.front().and_then(|batch| batch.bytes.clone());
         let poison = lane.narrow_first();
         if let (Some(offset), Some(bytes)) = (poison, bytes) {
+            let partition = lane.progress.target.as_ref().map(|target| target.partition);
+            let target = partition.map(|partition| (self.options.name.as_str(), partition));
             lane.dead_letter = Some(offset);
-            lane.dead_letter_batch = dead_letter(&bytes, reason);
+            lane.dead_letter_batch = dead_letter(&bytes, reason, target);
         }
     }
 
@@ -378,10 +380,10 @@ impl Mirror {
                 return lane.retry_later(now, &mut self.random);
             }
         };
-        self.counters.loops += built.loops;
         let density = built.record_bytes.checked_div(built.batch.len());
         lane.density = density.unwrap_or(lane.density).max(1);
         let intent = intent_of(&built);
+        self.count_loops(now, lane, built.loops);
         if built.records > 0
             && let Some(producer) = lane.progress.producer
         {
@@ -392,6 +394,19 @@ impl Mirror {
             lane.count_gap(start, first_offset);
         }
         lane.handle_looked(now, &built, reading.end_offset, self.options.linger);
+    }
+
+    /// Counts skipped copies. Between two gateways they are normal, so each lane warns once.
+    pub(super) fn count_loops(&mut self, now: &Now, lane: &mut Lane, loops: u64) {
+        self.counters.loops += loops;
+        if loops > 0 && !std::mem::replace(&mut lane.has_reported_loops, true) {
+            let text = format!(
+                "skipping records of topic {} to prevent a loop: their _o header names the centre \
+                 or this gateway; a program that writes new records must not copy that header",
+                lane.topic
+            );
+            self.link.warnings.warn(now, Kind::Loop, &text);
+        }
     }
 
     /// Makes the batch of an intent again.

@@ -119,7 +119,7 @@ impl Mirror {
         match self.options.mapping {
             // It has begun by key, whatever is configured now. In a topic that was made anew with
             // fewer partitions several lanes share one: a key still has one.
-            _ if lane.progress.lanes > 1 => {
+            _ if lane.progress.lanes > 1 || lane.key.source.is_retry() => {
                 let place = lane.key.lane.checked_rem(count);
                 place.ok_or_else(|| format!("topic {} has no partitions", lane.target_topic))
             }

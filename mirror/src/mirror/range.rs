@@ -6,6 +6,7 @@
 use super::Mirror;
 use crate::batching::{Batching, Timestamps};
 use crate::lane::Lane;
+use crate::options::PartitionMapping;
 use crate::progress::Intent;
 use crate::time::Now;
 
@@ -34,6 +35,9 @@ impl Mirror {
             site: &self.options.site,
             centre: self.link.metadata.cluster_id(),
             source: lane.key.source,
+            kind: lane.kind,
+            mirror: &self.options.name,
+            is_by_key: self.options.mapping == PartitionMapping::Key,
             first_offset,
             end_offset: match is_own {
                 true => lane.high_watermark,

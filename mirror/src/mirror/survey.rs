@@ -59,7 +59,7 @@ impl Mirror {
             }
             Ok(built) if built.records > 0 => self.need(now, &lane.target_topic),
             Ok(built) => {
-                self.counters.loops += built.loops;
+                self.count_loops(now, lane, built.loops);
                 if let Some((start, end)) = gap {
                     lane.count_gap(start, end);
                 }

@@ -14,6 +14,7 @@ const KIND_USAGE: u8 = 2;
 pub(super) const KIND_DOWNLINK: u8 = 3;
 pub(super) const KIND_MARKS: u8 = 4;
 const KIND_FOUND: u8 = 5;
+const KIND_RETRY: u8 = 6;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +40,8 @@ pub enum StateKey {
     Marks(String, LaneKey),
     /// How the downlink of this mirror found this topic of the centre.
     Found(String, String),
+    /// Up to where this mirror sends the dead-letter topic with this id again.
+    Retry(String, Uuid),
 }
 
 impl LaneKey {
@@ -90,6 +93,11 @@ impl StateKey {
                 out.text(topic);
                 out.number(&partition.to_be_bytes());
             }
+            Self::Retry(mirror, topic_id) => {
+                out.number(&[KIND_RETRY]);
+                out.text(mirror);
+                out.number(&topic_id.0);
+            }
             Self::Found(mirror, topic) => {
                 out.number(&[KIND_FOUND]);
                 out.text(mirror);
@@ -118,6 +126,7 @@ impl StateKey {
                 Self::Downlink(mirror, topic, i32::from_be_bytes(reader.take("partition")?))
             }
             KIND_FOUND => Self::Found(mirror, reader.text("topic")?),
+            KIND_RETRY => Self::Retry(mirror, Uuid(reader.take("topic id")?)),
             _ => return Err(ProgressError::Damaged { field: "kind" }),
         };
         reader.end()?;
@@ -144,6 +153,7 @@ mod tests {
             StateKey::Lane("m".to_owned(), lane),
             StateKey::Marks("m".to_owned(), lane),
             StateKey::Control("m".to_owned()),
+            StateKey::Retry("m".to_owned(), Uuid([2; 16])),
             StateKey::Usage("m".to_owned(), 3),
             StateKey::Found("m".to_owned(), "t".to_owned()),
         ] {

@@ -82,7 +82,11 @@ impl Centre {
                 let offset = partition.put(value, None, random);
                 partition.wanted.push((offset, value));
             }
-            3 => drop(partition.put_returned(value)),
+            3 => {
+                let offset = partition.put_returned(value);
+                let is_reply = value.is_multiple_of(3);
+                partition.wanted.extend(is_reply.then_some((offset, value)));
+            }
             4..8 => {
                 let offset = partition.put(value, Some(7), random);
                 let (_, values) = partition.open.get_or_insert((offset, Vec::new()));

@@ -52,6 +52,7 @@ enum Task {
     Answer(ConnectionId, Vec<u8>),
     Created(String, i32),
     Read(SourceKey, i64),
+    Compare(SourceKey),
     Append(SourceKey, Bytes),
     Write(SourceKey, Vec<u8>, Vec<u8>),
     Find(Vec<u8>, Found),
@@ -135,6 +136,7 @@ impl World {
                     Task::Created(topic, partitions)
                 }
                 DownlinkOutput::Read { lane, first_offset } => Task::Read(lane, first_offset),
+                DownlinkOutput::Compare { lane, .. } => Task::Compare(lane),
                 DownlinkOutput::Append { lane, batch } => Task::Append(lane, batch),
                 DownlinkOutput::DeadLetter { .. } => panic!("nothing is refused for good"),
                 DownlinkOutput::Write { lane, key, value } => Task::Write(lane, key, value),
@@ -185,6 +187,17 @@ impl World {
                     high_watermark: log.end,
                 };
                 self.input(|downlink, now| downlink.handle_read(now, key, Ok(read)));
+            }
+            Task::Compare(key) => {
+                // A returned record that must arrive is a reply.
+                let index = usize::try_from(key.partition).expect("an index");
+                let wanted = self.centre.partitions.get(index).map(|one| &one.wanted);
+                let replies = wanted
+                    .into_iter()
+                    .flatten()
+                    .map(|(offset, _)| *offset)
+                    .collect();
+                self.input(|downlink, now| downlink.handle_compared(now, key, replies));
             }
             Task::Append(key, batch) => {
                 let fails = self.random.below(100) < self.failing_appends;
@@ -272,6 +285,7 @@ impl World {
                 | Task::Answer(..)
                 | Task::Created(..)
                 | Task::Read(..)
+                | Task::Compare(_)
                 | Task::Find(..) => {}
             }
         }

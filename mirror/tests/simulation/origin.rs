@@ -1,5 +1,6 @@
 //! Records that came here from another cluster: no loop, and no end on a long way.
 
+use kafka_lite::record_batch::BatchProducer;
 use mirror::incarnation_of;
 
 use crate::world::{TOPIC, Weather, World};
@@ -46,4 +47,22 @@ fn records_go_on_along_a_way_of_gateways_that_have_the_same_name() {
     world.finish(60_000);
     let expected = (0..10).chain(20..30).collect();
     assert_eq!(world.seen_with_gaps(), (expected, vec![]));
+    assert!(world.has_warned("to prevent a loop"));
+}
+
+#[test]
+fn a_new_record_with_the_headers_of_a_copy_is_forwarded() {
+    let mut world = World::new(6, 1, Weather::CALM, |_| {});
+    let centre = incarnation_of(&world.centre.cluster_id);
+    let idempotent = BatchProducer {
+        id: 1,
+        epoch: 0,
+        base_sequence: 0,
+    };
+    // Replies to what the centre's own mirror sent, and to what the downlink brought.
+    world.append_with_origin(0, 5, centre, None);
+    world.append_with_origin(0, 5, [0; 8], Some(idempotent));
+    world.finish(60_000);
+    assert_eq!(world.seen_with_gaps(), ((0..10).collect(), vec![]));
+    assert_eq!(world.mirror.status().counters.loops, 0);
 }

@@ -251,6 +251,7 @@ impl World {
                 priority: u8::try_from(partition).expect("few") & 1,
                 progress,
                 marks,
+                ..SourceStart::default()
             };
             if self.mirror.has_room() {
                 self.mirror.handle_source(&now, Self::key(partition), start);

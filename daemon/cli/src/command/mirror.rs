@@ -12,7 +12,8 @@ const EXAMPLES: &str = "\
 Examples:
   sluice mirror status
   sluice mirror status --output json
-  sluice mirror pause headquarters";
+  sluice mirror pause headquarters
+  sluice mirror retry headquarters --topic images";
 
 /// What is shown of a mirror.
 const MIRROR_HEADINGS: &[&str] = &[
@@ -86,6 +87,8 @@ pub enum MirrorCommand {
     Pause(NameArguments),
     /// Resume a paused mirror
     Resume(NameArguments),
+    /// Send dead letters again, after the cause of their rejection is fixed
+    Retry(RetryArguments),
 }
 
 /// Arguments of commands that print.
@@ -110,6 +113,31 @@ pub struct NameArguments {
     name: String,
 }
 
+/// Arguments of `retry`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RetryArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Name of the mirror
+    #[arg(value_parser = mirror_name)]
+    name: String,
+    /// Only the dead letters of this topic
+    #[arg(long, value_parser = topic_name)]
+    topic: Option<String>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+fn topic_name(text: &str) -> Result<String, String> {
+    let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    match !text.is_empty() && text.chars().all(is_legal) {
+        true => Ok(text.to_owned()),
+        false => Err("a topic name has only letters, digits, `.`, `_` and `-`".to_owned()),
+    }
+}
+
 fn mirror_name(text: &str) -> Result<String, String> {
     name(text).map_err(Option::unwrap_or_default)
 }
@@ -121,6 +149,7 @@ impl MirrorCommand {
             Self::List(arguments) => arguments.list(),
             Self::Pause(arguments) => arguments.set("pause"),
             Self::Resume(arguments) => arguments.set("resume"),
+            Self::Retry(arguments) => arguments.retry(),
         }
     }
 }
@@ -226,6 +255,23 @@ fn add_downlink(mirror: &Value, downlinks: &mut Table, partitions: &mut Table) {
             ],
         ));
         partitions.push(row);
+    }
+}
+
+impl RetryArguments {
+    fn retry(&self) -> Result<(), CommandError> {
+        let path = match &self.topic {
+            Some(topic) => format!("/mirrors/{}/retry/{topic}", self.name),
+            None => format!("/mirrors/{}/retry", self.name),
+        };
+        let response = self.admin.ask("POST", &path)?;
+        let response: Value = serde_json::from_str(&response).unwrap_or_default();
+        let topics = response.get("topics").and_then(Value::as_array);
+        let mut table = Table::new(&["TOPIC", "QUEUED"]);
+        for topic in topics.into_iter().flatten() {
+            table.push(cells(topic, &["topic", "records"]));
+        }
+        Ok(Output::new(self.output).table(&table)?)
     }
 }
 

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchOptions, BatchView, Compression, DecompressLimits, RecordHeader,
+    BatchBuilder, BatchOptions, BatchProducer, BatchView, Compression, DecompressLimits,
+    RecordHeader,
 };
 
 use super::{Event, WALL_START_MS, World};
@@ -15,11 +16,27 @@ impl World {
 
     /// Appends a batch of `count` records to a partition of the gateway.
     pub(crate) fn append(&mut self, partition: i32, count: u64) {
-        self.append_with(partition, count, &[]);
+        self.append_with(partition, count, &[], None);
     }
 
     /// As [`World::append`], with records that a gateway of the same name has sent here.
     pub(crate) fn append_from(&mut self, partition: i32, count: u64, incarnation: [u8; 8]) {
+        let producer = BatchProducer {
+            id: self.sources[&partition].end,
+            epoch: 0,
+            base_sequence: 0,
+        };
+        self.append_with_origin(partition, count, incarnation, Some(producer));
+    }
+
+    /// As [`World::append`], from this producer and with an origin header.
+    pub(crate) fn append_with_origin(
+        &mut self,
+        partition: i32,
+        count: u64,
+        incarnation: [u8; 8],
+        producer: Option<BatchProducer>,
+    ) {
         let site = b"gateway";
         let mut origin = vec![1, u8::try_from(site.len()).expect("short")];
         origin.extend_from_slice(site);
@@ -30,7 +47,7 @@ impl World {
             key: b"_o",
             value: Some(&origin),
         };
-        self.append_with(partition, count, &[header]);
+        self.append_with(partition, count, &[header], producer);
     }
 
     /// Appends one record of this size that no codec makes smaller; returns its number.
@@ -51,11 +68,18 @@ impl World {
         number
     }
 
-    fn append_with(&mut self, partition: i32, count: u64, headers: &[RecordHeader<'_>]) {
+    fn append_with(
+        &mut self,
+        partition: i32,
+        count: u64,
+        headers: &[RecordHeader<'_>],
+        producer: Option<BatchProducer>,
+    ) {
         let codec = Compression::ALL[usize::try_from(self.random.below(5)).expect("small")];
         let mut builder = BatchBuilder::new(BatchOptions {
             base_offset: self.sources[&partition].end,
             compression: codec,
+            producer,
             ..BatchOptions::default()
         });
         let timestamp =
