@@ -37,6 +37,7 @@ mod warnings;
 pub use batching::{Batching, BuildFault, Built, Timestamps};
 pub use dead_letter::DEAD_LETTER_SUFFIX;
 pub use downlink::{Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics};
+pub use link::creation::TopicSettings;
 pub use mirror::{Mirror, SourceStart};
 pub use options::{Login, Options, PartitionMapping, TargetName};
 pub use origin::{Origin, Site, incarnation_of};

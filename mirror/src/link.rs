@@ -31,6 +31,7 @@ use crate::time::Now;
 use crate::warnings::{Kind, Warnings};
 
 mod authentication;
+pub(crate) mod creation;
 mod identity;
 pub(crate) mod metadata;
 
@@ -301,7 +302,9 @@ impl Link {
             }
             Purpose::CreateTopics => {
                 let response = answer.read()?;
-                self.metadata.handle_created(now, random, &response);
+                for text in self.metadata.handle_created(now, random, &response) {
+                    self.warnings.warn(now, Kind::Settings, &text);
+                }
             }
             Purpose::ProducerId(_)
             | Purpose::Produce(..)
@@ -427,7 +430,8 @@ impl Link {
             Ok(()) => self.metadata.handle_asked(),
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {
-                self.last_fault = Some("the centre does not support Metadata".to_owned());
+                // Every ready connection supports Metadata.
+                self.metadata.handle_creation_unsupported();
                 self.metadata.handle_failed(now, random);
             }
         }

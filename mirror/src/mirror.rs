@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use crate::lane::{Lane, Probe};
 use crate::limits::KEY_LANES_MAX;
+use crate::link::creation::TopicSettings;
 use crate::link::{Link, Purpose};
 use crate::options::{Options, PartitionMapping};
 use crate::output::{ConnectionId, Output, SourceKey, WriteId};
@@ -173,13 +174,21 @@ impl Mirror {
         self.link.warnings.poll()
     }
 
+    /// The settings of a source topic, before its first partition and whenever they may have
+    /// changed. They count when its target is created.
+    pub fn set_topic_settings(&mut self, topic: &str, settings: TopicSettings) {
+        let target = self.options.target_of(topic);
+        let is_shared = !self.options.target.is_reversible();
+        self.link
+            .metadata
+            .creation
+            .set(&target, settings, is_shared);
+    }
+
     /// A source partition is led by this node and belongs to this mirror. To be given only while
     /// [`Mirror::has_room`].
     pub fn handle_source(&mut self, now: &Now, key: SourceKey, start: SourceStart) {
-        let target = self
-            .options
-            .target
-            .of(self.options.site.name(), &start.topic);
+        let target = self.options.target_of(&start.topic);
         self.link.metadata.want(&target, start.partitions);
         for target in start
             .progress
@@ -211,10 +220,7 @@ impl Mirror {
     }
 
     fn add_lanes(&mut self, now: &Now, source: SourceKey, start: &SourceStart, lanes: i32) {
-        let target = self
-            .options
-            .target
-            .of(self.options.site.name(), &start.topic);
+        let target = self.options.target_of(&start.topic);
         for number in 0..lanes.clamp(1, KEY_LANES_MAX) {
             let key = LaneKey {
                 source,

@@ -81,6 +81,11 @@ impl Options {
             lanes_max: limits::LANES_DEFAULT,
         }
     }
+
+    /// The target topic of a source topic.
+    pub(crate) fn target_of(&self, topic: &str) -> String {
+        self.target.of(self.site.name(), topic)
+    }
 }
 
 /// How a mirror logs in.

@@ -337,6 +337,9 @@ impl MirrorService {
             let key = source_key(&partition);
             for runner in &runners {
                 let priority = runner.config().priority_of(partition.topic());
+                if priority.is_some() {
+                    runner.follow_settings(&partition);
+                }
                 if let Some(priority) = priority
                     && !runner.has_source(key)
                     && runner.has_room()

@@ -259,6 +259,13 @@ impl Runner {
         has_room
     }
 
+    /// Passes on the settings that the target of a partition's topic is created with.
+    pub(super) fn follow_settings(&self, partition: &Partition) {
+        let settings = (&*partition.config()).into();
+        let mut mirror = self.mirror.borrow_mut();
+        mirror.set_topic_settings(partition.topic(), settings);
+    }
+
     /// Whether the partition is forwarded already.
     pub(super) fn has_source(&self, key: SourceKey) -> bool {
         self.sources.borrow().contains_key(&key)

@@ -13,6 +13,7 @@ use kafka_lite::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataR
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 
+use super::creation::Creation;
 use crate::backoff::Backoff;
 use crate::downlink::TopicPatterns;
 use crate::limits::METADATA_PAUSE;
@@ -47,6 +48,7 @@ pub(crate) struct Selection {
 #[derive(Debug)]
 pub(crate) struct Metadata {
     creates_topics: bool,
+    pub(crate) creation: Creation,
     selection: Option<Selection>,
     /// When the selection is looked for again.
     refresh_at: Option<Duration>,
@@ -78,6 +80,7 @@ impl Metadata {
     pub(super) fn new(creates_topics: bool, selection: Option<Selection>) -> Self {
         Self {
             creates_topics,
+            creation: Creation::default(),
             selection,
             refresh_at: None,
             absence: Backoff::default(),
@@ -254,7 +257,8 @@ impl Metadata {
         name: &str,
         topic: &kafka_lite::api::metadata::MetadataResponseTopic<'_>,
     ) -> bool {
-        self.faults.remove(name);
+        // Why a topic could not be created stays visible between the attempts.
+        let fault = self.faults.remove(name);
         if topic.error_code == ErrorCode::UnknownTopicOrPartition {
             self.topics.remove(name);
             self.missing.insert(name.to_owned());
@@ -263,8 +267,9 @@ impl Metadata {
                 return true;
             }
             let is_needed = self.needed.contains(name);
-            if is_needed && !self.creates_topics {
-                self.faults.insert(name.to_owned(), missing_fault(name));
+            let fault = fault.or_else(|| (!self.creates_topics).then(|| missing_fault(name)));
+            if let Some(fault) = fault.filter(|_| is_needed) {
+                self.faults.insert(name.to_owned(), fault);
             }
             return !is_needed;
         }
@@ -295,23 +300,43 @@ impl Metadata {
         is_complete
     }
 
+    /// The centre does not offer CreateTopics: somebody else must create what is needed.
+    pub(super) fn handle_creation_unsupported(&mut self) {
+        for name in &self.needed {
+            self.missing.remove(name);
+            let fault = format!(
+                "{}, which does not support CreateTopics",
+                missing_fault(name)
+            );
+            self.faults.insert(name.clone(), fault);
+        }
+    }
+
+    /// Returns warnings about settings that were left out.
     pub(super) fn handle_created(
         &mut self,
         now: &Now,
         random: &mut Random,
         response: &CreateTopicsResponse<'_>,
-    ) {
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
         self.is_asked = false;
         self.is_stale = true;
         let mut has_failed = false;
         for topic in &response.topics {
+            let code = topic.error_code;
+            let exists = code.is_none() || code == ErrorCode::TopicAlreadyExists;
+            if !exists && self.creation.leave_out(topic) {
+                continue;
+            }
             self.missing.remove(topic.name.as_ref());
-            if topic.error_code.is_none() || topic.error_code == ErrorCode::TopicAlreadyExists {
+            if exists {
+                warnings.extend(self.creation.handle_created(&topic.name));
                 self.faults.remove(topic.name.as_ref());
                 continue;
             }
             has_failed = true;
-            let code = topic.error_code.name();
+            let code = code.name();
             let sentence = topic.error_message.as_deref().unwrap_or_default();
             let fault = format!("failed to create topic {}: {code} {sentence}", topic.name);
             self.faults.insert(topic.name.to_string(), fault);
@@ -322,6 +347,7 @@ impl Metadata {
             // It takes a moment until every broker of the centre knows it.
             self.not_before = now.monotonic + METADATA_PAUSE.0;
         }
+        warnings
     }
 
     /// Whether something is to be asked now.
@@ -340,7 +366,7 @@ impl Metadata {
             num_partitions: Some(self.wanted.get(name).copied().unwrap_or(1).max(1)),
             replication_factor: None,
             assignments: Vec::new(),
-            configs: Vec::new(),
+            configs: self.creation.configs(name),
         });
         Some(CreateTopicsRequest {
             topics: topics.collect(),

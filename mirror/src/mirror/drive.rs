@@ -83,8 +83,7 @@ impl Mirror {
         if self.unplaced.is_empty() || !self.link.metadata.is_current() {
             return;
         }
-        let site = self.options.site.name();
-        let target_of = |start: &SourceStart| self.options.target.of(site, &start.topic);
+        let target_of = |start: &SourceStart| self.options.target_of(&start.topic);
         let lanes_of = |start: &SourceStart| {
             let info = self.link.metadata.topic(&target_of(start))?;
             i32::try_from(info.leaders.len()).ok()

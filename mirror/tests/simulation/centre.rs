@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsResponse};
-use kafka_lite::api::create_topics::{CreatableTopicResult, CreateTopicsResponse};
+use kafka_lite::api::create_topics::{CreatableTopic, CreatableTopicResult, CreateTopicsResponse};
 use kafka_lite::api::describe_producers::{
     DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
@@ -104,6 +104,10 @@ pub(crate) struct Centre {
     /// Every Produce request closes the connection.
     pub(crate) drops_produce: bool,
     pub(crate) throttle_ms: i32,
+    /// A config with which no topic is created.
+    pub(crate) refused_config: Option<&'static str>,
+    /// Of the topic that was created last.
+    pub(crate) created_configs: Vec<String>,
     /// Partitions without a leader.
     pub(crate) leaderless: BTreeSet<i32>,
     /// No replica follows: what is appended is not acknowledged.
@@ -133,6 +137,8 @@ impl Centre {
             request_bytes_max: usize::MAX,
             drops_produce: false,
             throttle_ms: 0,
+            refused_config: None,
+            created_configs: Vec::new(),
             leaderless: BTreeSet::new(),
             is_alone: false,
             produced_requests: 0,
@@ -170,7 +176,7 @@ impl Centre {
             }
             Request::CreateTopics(request) => {
                 let topics = request.topics.iter();
-                let topics = topics.map(|topic| self.create(&topic.name)).collect();
+                let topics = topics.map(|topic| self.create(topic)).collect();
                 let response = CreateTopicsResponse {
                     topics,
                     ..CreateTopicsResponse::default()
@@ -288,14 +294,26 @@ impl Centre {
         }
     }
 
-    fn create(&mut self, name: &str) -> CreatableTopicResult<'static> {
+    fn create(&mut self, topic: &CreatableTopic<'_>) -> CreatableTopicResult<'static> {
+        let name: &str = &topic.name;
+        let configs = topic.configs.iter();
+        let configs: Vec<String> = configs
+            .map(|one| format!("{}={}", one.name, one.value.as_deref().expect("a value")))
+            .collect();
+        let refused = self
+            .refused_config
+            .filter(|key| configs.iter().any(|one| one.starts_with(key)));
         let mut result = CreatableTopicResult {
             name: name.to_owned().into(),
             ..CreatableTopicResult::default()
         };
         if self.topics.contains_key(name) {
             result.error_code = ErrorCode::TopicAlreadyExists;
+        } else if let Some(key) = refused {
+            result.error_code = ErrorCode::PolicyViolation;
+            result.error_message = Some(format!("{key} cannot be set").into());
         } else {
+            self.created_configs = configs;
             self.create_topic(name);
         }
         result

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use mirror::PartitionMapping;
+use kafka_lite::api::ApiKey;
+use mirror::{PartitionMapping, TopicSettings};
 
 use crate::centre::{Faults, Seen};
 use crate::world::{TOPIC, Weather, World};
@@ -142,4 +143,37 @@ fn many_sources_without_a_partition_at_the_centre_share_their_questions() {
     let asked = world.centre.metadata_requests;
     // One every 15 to 30 seconds.
     assert!((120..250).contains(&asked), "{asked}");
+}
+
+#[test]
+fn a_created_target_gets_the_settings_that_the_centre_accepts() {
+    let mut world = World::new(1, 1, Weather::CALM, |_| {});
+    let settings = TopicSettings {
+        compaction: Some("compact"),
+        is_kept_forever: true,
+        message_bytes_max: Some(2_000_000),
+    };
+    world.mirror.set_topic_settings(TOPIC, settings);
+    world.centre.refused_config = Some("retention.bytes");
+    world.append(0, 10);
+    world.finish(10_000);
+    let expected = [
+        "cleanup.policy=compact",
+        "retention.ms=-1",
+        "max.message.bytes=2016384",
+    ];
+    assert_eq!(world.centre.created_configs, expected);
+    assert!(world.has_warned("created without them: retention.bytes"));
+}
+
+#[test]
+fn a_target_that_cannot_be_created_is_reported_and_used_once_it_exists() {
+    let mut world = World::new(1, 1, Weather::CALM, |_| {});
+    world.centre.missing_apis = vec![ApiKey::CreateTopics];
+    world.append(0, 10);
+    world.run_until(60_000);
+    assert!(world.has_warned("does not support CreateTopics"));
+    world.centre.create_topic(TOPIC);
+    world.finish(60_000);
+    assert_eq!(world.judge(&BTreeSet::new()), 10);
 }

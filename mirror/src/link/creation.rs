@@ -1,0 +1,128 @@
+//! Creating target topics with the settings that keep their data whole.
+//!
+//! Invariants        1. a limited retention is never carried over: a gateway's is short because its
+//!                      disk is small.
+//!                   2. a setting that the centre refuses is left out, with a warning.
+
+use std::collections::BTreeMap;
+
+use kafka_lite::api::create_topics::{CreatableTopicConfig, CreatableTopicResult};
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::topic_config::TopicConfig;
+
+/// Kafka's default `max.message.bytes`.
+const MESSAGE_BYTES_DEFAULT: u32 = 1_048_588;
+
+/// Added to the source's `max.message.bytes` for the mirror's headers and another codec's framing.
+const MESSAGE_BYTES_MARGIN: u32 = 16 << 10;
+
+/// What a target topic inherits from its source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TopicSettings {
+    /// `cleanup.policy`, if it compacts.
+    pub compaction: Option<&'static str>,
+    /// Neither time nor size limits the retention.
+    pub is_kept_forever: bool,
+    /// `max.message.bytes`, if it is above Kafka's default.
+    pub message_bytes_max: Option<u32>,
+}
+
+impl From<&TopicConfig> for TopicSettings {
+    fn from(config: &TopicConfig) -> Self {
+        let policy = &config.cleanup_policy;
+        let compaction = if policy.is_delete {
+            "compact,delete"
+        } else {
+            "compact"
+        };
+        let message_bytes = config.max_message_bytes;
+        Self {
+            compaction: policy.is_compact.then_some(compaction),
+            is_kept_forever: config.retention_ms.is_none() && config.retention_bytes.is_none(),
+            message_bytes_max: (message_bytes > MESSAGE_BYTES_DEFAULT).then_some(message_bytes),
+        }
+    }
+}
+
+/// The settings of the targets that differ from the centre's defaults.
+#[derive(Debug, Default)]
+pub(crate) struct Creation {
+    settings: BTreeMap<String, TopicSettings>,
+    /// By target: the configs that the centre has refused.
+    refused: BTreeMap<String, Vec<&'static str>>,
+}
+
+impl Creation {
+    /// Takes the settings of a source. A target that several sources share is never compacted:
+    /// their keys have nothing to do with each other.
+    pub(crate) fn set(&mut self, target: &str, mut settings: TopicSettings, is_shared: bool) {
+        let before = self.settings.remove(target).unwrap_or_default();
+        if is_shared {
+            settings.compaction = None;
+            settings.is_kept_forever |= before.is_kept_forever;
+            settings.message_bytes_max = settings.message_bytes_max.max(before.message_bytes_max);
+        }
+        if settings != TopicSettings::default() {
+            self.settings.insert(target.to_owned(), settings);
+        }
+    }
+
+    fn wanted(&self, target: &str) -> Vec<(&'static str, String)> {
+        let settings = self.settings.get(target).copied().unwrap_or_default();
+        let mut all = Vec::new();
+        all.extend(
+            settings
+                .compaction
+                .map(|policy| ("cleanup.policy", policy.to_owned())),
+        );
+        if settings.is_kept_forever {
+            all.extend(["retention.ms", "retention.bytes"].map(|name| (name, "-1".to_owned())));
+        }
+        if let Some(bytes) = settings.message_bytes_max {
+            let bytes = i32::try_from(bytes.saturating_add(MESSAGE_BYTES_MARGIN));
+            all.push(("max.message.bytes", bytes.unwrap_or(i32::MAX).to_string()));
+        }
+        let refused = self.refused.get(target);
+        all.retain(|(name, _)| refused.is_none_or(|refused| !refused.contains(name)));
+        all
+    }
+
+    /// The configs for the next attempt to create a target.
+    pub(super) fn configs(&self, target: &str) -> Vec<CreatableTopicConfig<'static>> {
+        let config = |(name, value): (&'static str, String)| CreatableTopicConfig {
+            name: name.into(),
+            value: Some(value.into()),
+        };
+        self.wanted(target).into_iter().map(config).collect()
+    }
+
+    /// An attempt failed. Returns whether a config may be the cause and is left out of the next.
+    pub(super) fn leave_out(&mut self, result: &CreatableTopicResult<'_>) -> bool {
+        let is_about_configs = matches!(
+            result.error_code,
+            ErrorCode::InvalidConfig | ErrorCode::PolicyViolation | ErrorCode::InvalidRequest
+        );
+        let wanted = self.wanted(&result.name);
+        let message = result.error_message.as_deref().unwrap_or_default();
+        let named = wanted.iter().find(|(name, _)| message.contains(name));
+        let Some((name, _)) = named.or_else(|| wanted.last()).filter(|_| is_about_configs) else {
+            // The configs were not the cause: the next attempt has all of them again.
+            self.refused.remove(result.name.as_ref());
+            return false;
+        };
+        self.refused
+            .entry(result.name.to_string())
+            .or_default()
+            .push(name);
+        true
+    }
+
+    /// A target exists; returns the warning if it lacks settings of its source.
+    pub(super) fn handle_created(&mut self, target: &str) -> Option<String> {
+        let names = self.refused.remove(target)?.join(", ");
+        Some(format!(
+            "the centre refused settings of the source topic, so topic {target} was created \
+             without them: {names}"
+        ))
+    }
+}
