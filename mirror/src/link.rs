@@ -299,6 +299,9 @@ impl Link {
             Purpose::Metadata => {
                 let response = answer.read()?;
                 self.metadata.handle_metadata(now, random, &response);
+                for text in self.metadata.unmatched(&response) {
+                    self.warnings.warn(now, Kind::Pattern, &text);
+                }
             }
             Purpose::CreateTopics => {
                 let response = answer.read()?;

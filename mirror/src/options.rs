@@ -6,6 +6,7 @@ use kafka_lite::record_batch::Compression;
 use kafka_lite::sasl::Credentials;
 
 use crate::limits;
+use crate::naming::SiteSpelling;
 use crate::origin::Site;
 use crate::output::Address;
 
@@ -24,6 +25,8 @@ pub struct Options {
     pub login: Option<Login>,
     /// Name of a target topic.
     pub target: TargetName,
+    /// How the site appears in it.
+    pub spelling: SiteSpelling,
     /// Which target partition a record goes to.
     pub mapping: PartitionMapping,
     /// Whether a target topic that is missing is created.
@@ -66,6 +69,7 @@ impl Options {
             bootstrap,
             login: None,
             target: TargetName::default(),
+            spelling: SiteSpelling::default(),
             mapping: PartitionMapping::Sticky,
             create_topics: true,
             compression: Compression::Zstd,
@@ -84,7 +88,8 @@ impl Options {
 
     /// The target topic of a source topic.
     pub(crate) fn target_of(&self, topic: &str) -> String {
-        self.target.of(self.site.name(), topic)
+        self.target
+            .of(&self.spelling.label(self.site.name()), topic)
     }
 }
 

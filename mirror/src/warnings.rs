@@ -82,6 +82,7 @@ pub(crate) enum Kind {
     Compression,
     Cluster,
     Settings,
+    Pattern,
     Gap,
     Loop,
     Caller,

@@ -13,6 +13,7 @@ mod downlink;
 pub(crate) mod limits;
 mod lookup;
 pub(crate) mod metrics;
+mod naming;
 mod replies;
 pub(crate) mod retry;
 mod runner;
@@ -31,7 +32,8 @@ use kafka_lite::primitive::Uuid;
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
     Cursor, DEAD_LETTER_SUFFIX, Downlink, Found, LaneKey, Marks, Mirror, MirrorStatus, Options,
-    Progress, Site, SourceKey, SourceKind, SourceStart, StateKey, Usage, incarnation_of,
+    Progress, Site, SiteSpelling, SourceKey, SourceKind, SourceStart, StateKey, Usage,
+    incarnation_of,
 };
 use node::controller;
 use node::partition::Partition;
@@ -161,14 +163,15 @@ impl MirrorService {
         let records = load(&shard).await;
         let paused = service.take_records(shard.id(), &records);
         for config in &shard.config().mirrors {
-            match service.build(&shard, config, &lookups) {
+            let spelling = naming::spelling(&shard, config, &records).await;
+            match service.build(&shard, config, spelling, &lookups) {
                 Ok(runner) => {
                     let is_paused = paused.contains(&config.name);
                     if is_paused {
                         runner.input(|mirror, now| mirror.handle_paused(now, true));
                     }
                     drop(monoio::spawn(Rc::clone(&runner).run_timers()));
-                    service.start_downlink(&shard, &runner, is_paused);
+                    service.start_downlink(&shard, &runner, spelling, is_paused);
                     service.runners.borrow_mut().push(runner);
                 }
                 Err(reason) => error!(mirror = %config.name, reason, "failed to start a mirror"),
@@ -186,6 +189,7 @@ impl MirrorService {
         &self,
         shard: &Rc<Shard>,
         config: &MirrorConfig,
+        spelling: SiteSpelling,
         lookups: &Rc<Lookups>,
     ) -> Result<Rc<Runner>, String> {
         let identity = &shard.process().identity;
@@ -200,6 +204,7 @@ impl MirrorService {
             login,
             cluster_id: identity.cluster_id.clone(),
             target: config.target.clone(),
+            spelling,
             mapping: config.mapping,
             create_topics: config.create_topics,
             compression: config.compression,
@@ -226,9 +231,15 @@ impl MirrorService {
     }
 
     /// Starts the downlink of a mirror that has one.
-    fn start_downlink(&self, shard: &Rc<Shard>, uplink: &Rc<Runner>, is_paused: bool) {
+    fn start_downlink(
+        &self,
+        shard: &Rc<Shard>,
+        uplink: &Rc<Runner>,
+        spelling: SiteSpelling,
+        is_paused: bool,
+    ) {
         let config = uplink.config();
-        let Some(topics) = topics_of(config) else {
+        let Some(topics) = topics_of(config).map(|topics| topics.spelled(spelling)) else {
             return;
         };
         let bytes = downlink_kept_bytes(shard, config);
@@ -320,7 +331,12 @@ impl MirrorService {
                     let topic_id = Cursor::decode(value).map(|cursor| cursor.local_topic_id);
                     self.downlink_topics.borrow_mut().extend(topic_id);
                 }
-                Ok(StateKey::Control(_) | StateKey::Usage(..) | StateKey::Found(..)) => {}
+                Ok(
+                    StateKey::Control(_)
+                    | StateKey::Usage(..)
+                    | StateKey::Found(..)
+                    | StateKey::Spelling(..),
+                ) => {}
                 Err(error) => warn!(%error, "failed to decode a mirror state record"),
             }
         }
@@ -330,6 +346,9 @@ impl MirrorService {
     /// Gives every mirror the partitions of this shard that it wants and does not have.
     fn add_sources(&self, shard: &Rc<Shard>) {
         let runners = self.runners.borrow().clone();
+        for runner in &runners {
+            naming::check_patterns(shard, runner);
+        }
         for partition in shard.state().partitions().all() {
             if !partition.is_ready() || is_internal(partition.topic()) {
                 continue;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::dead_letter::DEAD_LETTER_SUFFIX;
 use crate::limits;
+use crate::naming::SiteSpelling;
 use crate::options::{Login, TargetName};
 use crate::origin::Site;
 use crate::output::Address;
@@ -18,6 +19,9 @@ pub struct DownlinkTopics {
     patterns: TopicPatterns,
     target: TargetName,
     site: String,
+    /// The same with the site's other spelling: the configuration is read before the state that
+    /// says which one holds, and until then both count as brought.
+    plain: Option<Box<Self>>,
 }
 
 /// Where a partition is begun that was never read.
@@ -119,13 +123,29 @@ impl DownlinkTopics {
         if !target.is_reversible() {
             return Err("{topic} is expected in it once".to_owned());
         }
-        let legal = TargetName::legal(site);
-        let named = patterns.iter().map(|one| one.replace("{site}", &legal));
+        let spelled = |spelling: SiteSpelling| {
+            let label = spelling.label(site);
+            let named = patterns.iter().map(|one| one.replace("{site}", &label));
+            Self {
+                patterns: TopicPatterns(named.collect()),
+                target: target.clone(),
+                site: label,
+                plain: None,
+            }
+        };
         Ok(Self {
-            patterns: TopicPatterns(named.collect()),
-            target,
-            site: site.to_owned(),
+            plain: (!site.is_ascii()).then(|| Box::new(spelled(SiteSpelling::Plain))),
+            ..spelled(SiteSpelling::Hashed)
         })
+    }
+
+    /// The same for only the spelling that the mirror uses.
+    #[must_use]
+    pub fn spelled(mut self, spelling: SiteSpelling) -> Self {
+        match (self.plain.take(), spelling) {
+            (Some(plain), SiteSpelling::Plain) => *plain,
+            (Some(_) | None, _) => self,
+        }
     }
 
     /// Which topics of the centre are brought.
@@ -143,14 +163,23 @@ impl DownlinkTopics {
     /// The topic of the centre behind a local one; `None` if nothing is brought into that.
     #[must_use]
     pub fn centre_of<'a>(&self, local: &'a str) -> Option<&'a str> {
-        let topic = self.target.source_of(&self.site, local)?;
-        self.patterns.matches(topic).then_some(topic)
+        let topic = self.target.source_of(&self.site, local);
+        let topic = topic.filter(|topic| self.patterns.matches(topic));
+        topic.or_else(|| self.plain.as_ref()?.centre_of(local))
     }
 }
 
-/// Whether a name fits a pattern in which `*` stands for any characters.
+/// Whether a name fits a pattern in which `*` stands for any characters. A pattern that starts
+/// with `.*` can only be meant as a regular expression: there `.*` stands for any characters.
 #[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
+    match pattern.starts_with(".*") {
+        true => matches_glob(&pattern.replace(".*", "*"), name),
+        false => matches_glob(pattern, name),
+    }
+}
+
+fn matches_glob(pattern: &str, name: &str) -> bool {
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();
     let Some(mut rest) = name.strip_prefix(first) else {
@@ -178,6 +207,9 @@ mod tests {
     fn patterns_match_whole_names() {
         for (pattern, name, fits) in [
             ("*", "a", true),
+            (".*", "a", true),
+            (".*b.*", "abc", true),
+            ("a.*", "ab", false),
             ("a*", "ab", true),
             ("a*", "ba", false),
             ("a", "ab", false),

@@ -17,6 +17,7 @@ use super::creation::Creation;
 use crate::backoff::Backoff;
 use crate::downlink::TopicPatterns;
 use crate::limits::METADATA_PAUSE;
+use crate::naming::near_miss;
 use crate::output::Address;
 use crate::random::Random;
 use crate::time::Now;
@@ -201,6 +202,24 @@ impl Metadata {
                 self.not_before = now.monotonic;
             }
         }
+    }
+
+    /// Warnings about patterns of the selection that find nothing in this response.
+    pub(super) fn unmatched(&self, response: &MetadataResponse<'_>) -> Vec<String> {
+        let topics = response.topics.iter();
+        let topics = topics.filter(|one| one.error_code != ErrorCode::UnknownTopicOrPartition);
+        let names = topics.filter_map(|topic| topic.name.as_deref());
+        let selected = self.selection.iter();
+        let patterns = selected.flat_map(|selection| selection.patterns.iter());
+        let warning = |pattern: &str| {
+            let is_missing = !pattern.contains('*') && !self.topics.contains_key(pattern);
+            let fault = || {
+                self.fault(pattern)
+                    .map_or_else(|| missing_fault(pattern), str::to_owned)
+            };
+            near_miss(pattern, names.clone()).or_else(|| is_missing.then(fault))
+        };
+        patterns.filter_map(warning).collect()
     }
 
     /// When the selection is looked for again. A broker that has just started may not know a topic

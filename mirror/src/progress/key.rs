@@ -15,6 +15,7 @@ pub(super) const KIND_DOWNLINK: u8 = 3;
 pub(super) const KIND_MARKS: u8 = 4;
 const KIND_FOUND: u8 = 5;
 const KIND_RETRY: u8 = 6;
+const KIND_SPELLING: u8 = 7;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +43,8 @@ pub enum StateKey {
     Found(String, String),
     /// Up to where this mirror sends the dead-letter topic with this id again.
     Retry(String, Uuid),
+    /// How this mirror spells this site in topic names.
+    Spelling(String, String),
 }
 
 impl LaneKey {
@@ -98,6 +101,11 @@ impl StateKey {
                 out.text(mirror);
                 out.number(&topic_id.0);
             }
+            Self::Spelling(mirror, site) => {
+                out.number(&[KIND_SPELLING]);
+                out.text(mirror);
+                out.text(site);
+            }
             Self::Found(mirror, topic) => {
                 out.number(&[KIND_FOUND]);
                 out.text(mirror);
@@ -126,6 +134,7 @@ impl StateKey {
                 Self::Downlink(mirror, topic, i32::from_be_bytes(reader.take("partition")?))
             }
             KIND_FOUND => Self::Found(mirror, reader.text("topic")?),
+            KIND_SPELLING => Self::Spelling(mirror, reader.text("site")?),
             KIND_RETRY => Self::Retry(mirror, Uuid(reader.take("topic id")?)),
             _ => return Err(ProgressError::Damaged { field: "kind" }),
         };

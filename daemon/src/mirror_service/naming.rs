@@ -1,0 +1,60 @@
+//! The site's spelling in topic names, and warnings about patterns. The rules are the `mirror`
+//! crate's.
+
+use std::rc::Rc;
+
+use config::mirror::MirrorConfig;
+use kafka_lite::catalog::is_internal;
+use mirror::{SiteSpelling, TargetName, near_miss};
+use node::shard::Shard;
+use tracing::{info, warn};
+
+use super::limits::MIRROR_STATE_RETRY;
+use super::runner::{Runner, write_state};
+use super::state::StateRecord;
+
+/// How a mirror spells its site. The choice is durable before any progress of the mirror is, since
+/// progress without it means that release 0.1.0 has run.
+pub(super) async fn spelling(
+    shard: &Rc<Shard>,
+    config: &MirrorConfig,
+    records: &[StateRecord],
+) -> SiteSpelling {
+    let site = config.site_name();
+    let (spelling, record) = SiteSpelling::choose(&config.name, &site, records);
+    if let Some((key, value)) = record {
+        while !write_state(shard, key.encode(), value.clone()).await {
+            monoio::time::sleep(MIRROR_STATE_RETRY).await;
+        }
+    }
+    let label = spelling.label(&site);
+    if shard.id() == 0 && label != site && uses_site(config) {
+        match spelling.warning(&site) {
+            Some(warning) => warn!(mirror = %config.name, "{warning}"),
+            None => info!(mirror = %config.name, label, "topic names use this label for {{site}}"),
+        }
+    }
+    spelling
+}
+
+fn uses_site(config: &MirrorConfig) -> bool {
+    let has_site = |target: &TargetName| target.of("a", "") != target.of("b", "");
+    let mut patterns = config.downlink.topics.iter();
+    has_site(&config.target)
+        || has_site(&config.downlink.target)
+        || patterns.any(|pattern| pattern.contains("{site}"))
+}
+
+/// Warns of patterns that forward nothing although a topic nearly matches.
+pub(super) fn check_patterns(shard: &Shard, runner: &Rc<Runner>) {
+    if shard.id() != 0 {
+        return;
+    }
+    let catalog = shard.catalog();
+    for pattern in &runner.config().topics {
+        let names = catalog.topics().map(|topic| &*topic.name);
+        if let Some(warning) = near_miss(pattern, names.filter(|name| !is_internal(name))) {
+            runner.input(|mirror, now| mirror.warn(now, &format!("mirror.topics: {warning}")));
+        }
+    }
+}
