@@ -117,6 +117,8 @@ def test_a_batch_that_the_centre_refuses_is_put_aside_and_blocks_nothing(mirrore
 
 def test_a_refused_record_is_put_aside_whatever_its_size(mirrored):
     pair = mirrored("kafka")
+    # A target that the mirror creates would take the record.
+    create_topic(pair.centre, "events", {})
     create_topic(pair.gateway, "events", {"max.message.bytes": "4000000"})
     large = random.Random(1).randbytes(2_500_000)
     producer = Producer({"bootstrap.servers": pair.gateway.bootstrap, "log_level": 0,
