@@ -126,7 +126,7 @@ pub struct RetryArguments {
     #[arg(long, value_parser = topic_name)]
     topic: Option<String>,
     /// Output format
-    #[arg(long, value_enum, default_value_t = Format::Text)]
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
 }
 
