@@ -478,7 +478,7 @@ pub fn name(value: &str) -> Result<String, Option<String>> {
     let value = clean(value);
     let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let fits = !value.is_empty() && value.len() <= 100 && value.chars().all(is_legal);
-    let refused = || expected("a name of letters, digits, `.`, `_` and `-`", value);
+    let refused = || expected("a name of ASCII letters, digits, `.`, `_` and `-`", value);
     fits.then(|| value.to_owned()).ok_or_else(refused)
 }
 

@@ -24,9 +24,23 @@ pub(super) fn read(path: &Path) -> Result<Offsets, String> {
     )?)
 }
 
-/// Skips empty lines, `#` comments, a heading and Excel's `sep=` line.
+/// Where a heading puts topic, partition and offset, and how many columns it has.
+fn columns_of(fields: &[&str]) -> Option<([usize; 3], usize)> {
+    let find = |names: &[&str]| {
+        let is_named = |field: &&str| names.iter().any(|name| is_word(field, name));
+        fields.iter().position(is_named)
+    };
+    let offset = find(&["offset", "new-offset", "current-offset", "committed"])?;
+    Some((
+        [find(&["topic"])?, find(&["partition"])?, offset],
+        fields.len(),
+    ))
+}
+
+/// Skips empty lines, `#` comments and Excel's `sep=` line. A heading names the columns.
 fn parse_offsets(text: &str) -> Result<Offsets, String> {
     let mut offsets = BTreeMap::new();
+    let (mut columns, mut count) = ([0, 1, 2], 3);
     for (line_number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default();
         // `1,234` is one number where tabs or semicolons separate the fields.
@@ -37,11 +51,19 @@ fn parse_offsets(text: &str) -> Result<Offsets, String> {
         let fields: Vec<&str> = fields.filter(|field| !field.is_empty()).collect();
         let invalid =
             |cause: &str| format!("line {line_number} is not TOPIC PARTITION OFFSET: {cause}");
-        let (topic, partition, offset) = match fields.as_slice() {
-            [] | ["sep="] => continue,
-            [_, partition, _] if is_word(partition, "partition") => continue,
-            [topic, partition, offset] => (topic, partition, offset),
-            other => return Err(invalid(&format!("it has {} field(s)", other.len()))),
+        if matches!(fields.as_slice(), [] | ["sep="]) {
+            continue;
+        }
+        if let Some(heading) = columns_of(&fields) {
+            (columns, count) = heading;
+            continue;
+        }
+        let row = columns.map(|column| fields.get(column).filter(|_| fields.len() == count));
+        let [Some(topic), Some(partition), Some(offset)] = row else {
+            return Err(invalid(&format!(
+                "it has {} field(s), not {count}",
+                fields.len()
+            )));
         };
         let partition = number(partition, 0, i32::MAX).map_err(|cause| invalid(&cause))?;
         // A spreadsheet rounds a large number when it writes an exponent.
@@ -77,6 +99,7 @@ mod tests {
         for text in [
             "orders 0 1017\n\norders\t1  0\n",
             "Topic,Partition,Offset\n\"orders\",0,1017\norders, 1, 0\n,,\n",
+            "note,offset,topic,partition\na,1017,orders,0\nb,0,orders,1\n",
             "sep=;\norders;0;1,017\norders;1;0",
             "# saved today\norders:0:1017\norders:1:0 # the start\n",
         ] {

@@ -66,8 +66,8 @@ pub(super) struct InputReader<'f, R> {
     source: R,
     number: u64,
     buffer: Vec<u8>,
-    /// Whether a carriage return at the end of a line of text is dropped.
-    drops_carriage_returns: bool,
+    /// Whether records are lines that a person or a spreadsheet may have written.
+    is_text: bool,
     /// What the user should know about the input; each text comes once.
     pub(super) notices: Vec<&'static str>,
 }
@@ -131,8 +131,7 @@ impl InputFormat {
             let bytes = if place == last {
                 std::mem::take(&mut rest)
             } else {
-                let end =
-                    find(rest, after).ok_or_else(|| format!("{} is missing", quoted(after)))?;
+                let end = find(rest, after).ok_or_else(|| missing_separator(after, rest))?;
                 let (bytes, tail) = rest.split_at_checked(end).unwrap_or_default();
                 rest = tail.get(after.len()..).unwrap_or_default();
                 bytes
@@ -168,7 +167,7 @@ impl<'f, R: BufRead> InputReader<'f, R> {
             source,
             number: 0,
             buffer: Vec::new(),
-            drops_carriage_returns: !is_raw && !format.is_json && format.end() == b"\n",
+            is_text: !is_raw && !format.is_json && format.end() == b"\n",
             notices: Vec::new(),
         }
     }
@@ -191,6 +190,9 @@ impl<'f, R: BufRead> InputReader<'f, R> {
                 true => self.read_json(),
                 false => self.format.cut(&self.buffer),
             };
+            if let Ok(record) = &record {
+                self.notice_csv(record);
+            }
             if record.is_ok() || !self.buffer.trim_ascii().is_empty() {
                 return record.map(Some).map_err(|reason| failed(&reason));
             }
@@ -210,7 +212,7 @@ impl<'f, R: BufRead> InputReader<'f, R> {
         let is_text = line
             .iter()
             .all(|byte| *byte >= b' ' || b"\t\r\x1b".contains(byte));
-        if !self.drops_carriage_returns || !is_text {
+        if !self.is_text || !is_text {
             return;
         }
         if !has_line_feed {
@@ -222,6 +224,27 @@ impl<'f, R: BufRead> InputReader<'f, R> {
             self.notify("lines end in CRLF; the CR is not sent (--raw keeps it)");
         } else {
             self.notify("a line that is not UTF-8 ends in CRLF; it is sent with its CR");
+        }
+    }
+
+    /// A format splits at its separator and nothing more, which a CSV file's author may not expect.
+    fn notice_csv(&mut self, record: &InputRecord) {
+        let is_separator = |after: &[u8]| matches!(after, b"," | b";" | b"\t");
+        if !self.is_text
+            || !self
+                .format
+                .fields
+                .iter()
+                .any(|(_, after)| is_separator(after))
+        {
+            return;
+        }
+        for field in record.key.iter().chain(&record.value) {
+            if field.starts_with(b"\"") {
+                self.notify("a field begins with a quote; CSV quoting is not interpreted");
+            } else if field.starts_with(b" ") || field.ends_with(b" ") {
+                self.notify("spaces around a field are sent as part of it");
+            }
         }
     }
 
@@ -271,6 +294,18 @@ fn read_until(source: &mut impl BufRead, end: &[u8], buffer: &mut Vec<u8>) -> io
             buffer.truncate(buffer.len().saturating_sub(end.len()));
             return Ok(true);
         }
+    }
+}
+
+/// The error for a line without its separator; it names another one that the line has.
+fn missing_separator(wanted: &[u8], line: &[u8]) -> String {
+    let missing = format!("{} is missing", quoted(wanted));
+    match line.iter().find(|byte| b";\t,|".contains(byte)) {
+        Some(other) => format!(
+            "{missing}; if {} is the separator, put it in -f",
+            quoted(&[*other])
+        ),
+        None => missing,
     }
 }
 
@@ -341,6 +376,18 @@ mod tests {
         let format = InputFormat::parse("%v\\n").unwrap();
         let mut raw = InputReader::new(&format, b"a\r\n".as_slice(), true);
         assert_eq!(raw.read(), Ok(Some(pair(None, "a\r"))));
+    }
+
+    #[test]
+    fn csv_that_the_format_does_not_understand_is_reported() {
+        let format = InputFormat::parse("%k,%v\\n").unwrap();
+        for (line, notices) in [("k,{\"a\": 1}", 0), ("\"k,l\",1", 1), ("k, 1", 1)] {
+            let mut reader = InputReader::new(&format, line.as_bytes(), false);
+            reader.read().unwrap();
+            assert_eq!(reader.notices.len(), notices, "{line}");
+        }
+        let error = read_all("%k,%v\\n", "k;1\n").unwrap_err();
+        assert!(error.contains("if \";\" is the separator"), "{error}");
     }
 
     #[test]

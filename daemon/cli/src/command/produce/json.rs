@@ -5,7 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use config::value::printable;
+use config::value::{number, printable};
 use serde_json::{Map, Value};
 
 use super::input::{Header, InputRecord};
@@ -52,9 +52,9 @@ pub(super) fn record_of(value: &Value) -> Result<InputRecord, String> {
         return Err("`value` is missing; a tombstone has \"value\": null".to_owned());
     }
     let field = |name: &str| object.get(name).filter(|value| !value.is_null());
+    // Tools that pass JSON through a table write 0 as 0.0 or "0".
     let partition = field("partition").map(|value| {
-        let number = value.as_u64().and_then(|number| i32::try_from(number).ok());
-        number.ok_or("`partition` must be a number from 0")
+        number(&value.to_string(), 0, i32::MAX).map_err(|reason| format!("`partition`: {reason}"))
     });
     let timestamp = field("timestamp").or_else(|| field("ts")).map(|value| {
         match (value.as_i64(), value.as_str()) {
