@@ -170,3 +170,26 @@ def test_a_qos_2_publish_is_retained_after_a_crash_between_its_two_commits(tmp_p
         assert retained_count(broker) == 0
         assert Client(broker.mqtt_port, "device", clean=False).session_present
         assert retained_value(broker, "state") == b"new value"
+
+
+def test_messages_that_are_not_cached_are_found_after_compaction(tmp_path):
+    values = {"large": large(0), "medium": b"y" * 2_000}
+    with Broker(tmp_path, {"shards": 2, "log.retention.check.interval.ms": 500}) as broker:
+        client = Client5(broker.mqtt_port, "device", timeout=60)
+        updates = [("changing", large(number)) for number in range(1, 9)]
+        assert set(retain_all(client, [*values.items(), *updates])) == {0}
+        values["changing"] = large(8)
+
+        def is_compacted():
+            segments = list(broker.data_dir.glob("logs/__mqtt_retained*/*.log"))
+            try:
+                stored = [segment.read_bytes() for segment in segments]
+            except FileNotFoundError:
+                return False
+            return len(stored) > 1 and not any(large(1)[:1000] in data for data in stored)
+
+        wait_until(is_compacted, "the first update to be compacted away", 120)
+        for _ in range(2):
+            assert {topic: retained_value(broker, topic) for topic in values} == values
+            broker.kill()
+            broker.start()

@@ -34,7 +34,7 @@ limits! {
     RETAINED = "mqtt_retained", "too many retained topics: refusing a new one",
         "clear unused retained messages, or raise memory";
     RETAINED_UNSERVED = "mqtt_retained_unserved", "a stored retained message is not served",
-        "publish it again, or raise memory if the index is full";
+        "publish it again under a valid name, or raise memory if the index is full";
     TOPICS = "mqtt_topics", "sending messages for a new topic to the topic mqtt",
         "raise mqtt.topics.max or memory";
     SESSIONS = "mqtt_sessions", "refusing an MQTT client: too many persistent sessions",
