@@ -82,12 +82,13 @@ def test_shared_subscriptions_are_shown_with_their_members(port, status):
     for _ in range(4):
         publisher.publish(f"{topic}/a", "x", 1, 1)
         publisher.expect(PUBACK, 1)
-    packet_ids = [client.message(acknowledge=False)[4] for client in (kept, other) for _ in range(2)]
-    assert len(packet_ids) == 4 and row()["unacknowledged"] == 4
+    # Each member gets one; the others go to whichever member is ready first.
+    assert other.message(acknowledge=False)[1] == b"x"
+    eventually(lambda: row()["unacknowledged"] == 4, what="all messages are with a member")
     other.close()
     # What the lost one had goes to the one that is left; when that one goes too it waits.
     eventually(lambda: row()["connected"] == 1, what="one member has gone")
-    assert [kept.message(acknowledge=False) is not None for _ in range(2)] == [True, True]
+    assert len({kept.message(acknowledge=False)[4] for _ in range(4)}) == 4
     kept.disconnect()
     eventually(lambda: row()["away"] == 1, what="the member with a session is away")
     assert (row()["connected"], row()["unacknowledged"], row()["returned"]) == (0, 0, 4)
