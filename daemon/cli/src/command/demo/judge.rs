@@ -135,6 +135,9 @@ mod tests {
             source.append(0, None, Some(b"x"), &[]).unwrap();
             let batching = Batching {
                 centre: "",
+                kind: mirror::SourceKind::Clients,
+                mirror: "centre",
+                is_by_key: false,
                 site: &site,
                 source: SourceKey {
                     topic_id: kafka_lite::primitive::Uuid([7; 16]),
