@@ -14,6 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use runtime::sys::process::end_with_parent;
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Time for a broker to start.
@@ -52,7 +53,8 @@ impl Broker {
         let file = directory.join(format!("{name}.toml"));
         fs::write(&file, config)?;
         let log = directory.join(format!("{name}.log"));
-        let mut command = Command::new(std::env::current_exe()?);
+        let program = std::env::current_exe()?;
+        let mut command = Command::new(&program);
         command
             .args(["start", "--config"])
             .arg(&file)
@@ -72,7 +74,17 @@ impl Broker {
             command.env_remove(variable);
         }
         end_with_parent(&mut command);
-        let mut child = command.spawn()?;
+        let mut child = command.spawn().map_err(|error| {
+            let is_foreign = error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error());
+            let hint = match is_foreign {
+                true => "; under qemu-user the demo needs binfmt_misc",
+                false => "",
+            };
+            io::Error::other(format!(
+                "cannot run {} as the {name}: {error}{hint}",
+                program.display()
+            ))
+        })?;
         let output = child.stdout.take();
         let addresses = output.and_then(|output| wait_for_addresses(output, START_TIMEOUT));
         let Some((kafka, admin)) = addresses else {

@@ -94,7 +94,13 @@ struct TemporaryDirectory(PathBuf);
 impl DemoArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let interrupt = Interrupt::watch()?;
-        let mut stage = Stage::set(self.rate)?;
+        let mut stage = Stage::set(self.rate).map_err(|error| {
+            // Nothing has been printed yet, so an I/O error is not one of standard output.
+            if let CommandError::Output(error) = &error {
+                return ClientError::Other(format!("cannot set up the demo: {error}")).into();
+            }
+            error
+        })?;
         let mut screen = Screen::new(self.output, stage.gateway.kafka, stage.centre.kafka)?;
         let played = self.play(&mut stage, &mut screen, &interrupt);
         let row = stage.row()?;
