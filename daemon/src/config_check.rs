@@ -1,31 +1,80 @@
-//! `sluice config check FILE`: whether a file can be used, and what in it does nothing.
+//! `sluice config check`: whether a configuration can be used, and what in it has no effect.
 
 use std::path::Path;
 use std::process::ExitCode;
 
+use cli::command::tools::access::Account;
 use cli::command::{EXIT_USAGE, complain, show};
-use config::load::check_file;
+use config::check::check_memory;
+use config::load::{self, DEFAULT_FILE, Flags, check_file};
 use config::security::Security;
-use config::warnings::warnings;
-use config::{Config, passwords};
+use config::warnings::{ignored_files, warnings};
+use config::{Config, environment, passwords};
 
 use crate::mqtt_bridge;
+use crate::start::choose_memory_and_shards;
 
-/// Checks the file; exit code 2 and one line when it cannot be used.
-pub fn run(file: &Path) -> ExitCode {
-    let config = check_file(file).map_err(|error| error.to_string());
-    match config.and_then(|config| check_named_files(&config).map(|()| config)) {
+/// Checks one file, or everything that `start` reads. An error is one line and exit code 2.
+pub fn run(file: Option<&Path>) -> ExitCode {
+    match file.map_or_else(check_as_start, check_alone) {
         Ok(config) => {
-            for line in warnings(&config) {
-                complain(line);
+            warnings(&config).into_iter().for_each(complain);
+            for file in &config.files {
+                show(format_args!("{}: ok\n", file.display()));
             }
-            show(format_args!("{}: ok\n", file.display()));
+            if config.files.is_empty() {
+                show("no configuration file; defaults and variables: ok\n");
+            }
             ExitCode::SUCCESS
         }
         Err(error) => {
             complain(error);
             ExitCode::from(EXIT_USAGE)
         }
+    }
+}
+
+fn check_as_start() -> Result<Config, String> {
+    let variables = environment::as_text(std::env::vars_os()).map_err(|error| error.to_string())?;
+    let names = variables.iter().map(|(name, _)| name.clone());
+    let unknown = environment::unknown_variables(names);
+    let loaded = load::load(&Flags::default(), variables.into_iter());
+    let config = loaded.map_err(|error| error.to_string())?;
+    let (memory_bytes, shards) = choose_memory_and_shards(&config);
+    check_memory(&config, memory_bytes, shards)
+        .map_err(|fault| format!("{}: {}", fault.key, fault.reason))?;
+    check_named_files(&config)?;
+    check_access(&config, true)?;
+    ignored_files(&config).into_iter().for_each(complain);
+    if let Some(names) = unknown {
+        complain(format!("ignoring unknown environment variables: {names}"));
+    }
+    Ok(config)
+}
+
+/// The file may be meant for another machine, so what is true only of this one is a warning.
+fn check_alone(file: &Path) -> Result<Config, String> {
+    let config = check_file(file).map_err(|error| error.to_string())?;
+    check_named_files(&config)?;
+    let is_default = file
+        .canonicalize()
+        .is_ok_and(|file| file == Path::new(DEFAULT_FILE));
+    if let Err(line) = check_access(&config, is_default) {
+        complain(line);
+    }
+    if is_default {
+        complain("conf.d and variables are not checked; for that, leave out the file name");
+    }
+    Ok(config)
+}
+
+/// That this process can read the files says nothing about the service if it runs as root.
+fn check_access(config: &Config, is_default_configuration: bool) -> Result<(), String> {
+    let account = Account::of_broker(config, is_default_configuration);
+    let others = account.filter(|account| !account.is_current());
+    match others.and_then(|account| account.find_unreadable_file(config)) {
+        Some(denial) => Err(format!("{}; run {}", denial.problem, denial.remedy)),
+        None => Ok(()),
     }
 }
 

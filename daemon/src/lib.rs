@@ -15,6 +15,7 @@ mod log;
 mod mirror_service;
 mod mqtt_bridge;
 mod mqtt_server;
+mod process_info;
 mod service_manager;
 mod shard_thread;
 pub mod start;

@@ -38,6 +38,32 @@ struct Values {
     files: Vec<PathBuf>,
     mirrors: Vec<MirrorConfig>,
     bridges: Vec<BridgeConfig>,
+    /// The keys of mirrors and bridges.
+    table_settings: Vec<Setting>,
+}
+
+/// One key with its origin. No value is a secret: those are only ever named by their file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Setting {
+    /// The key; in a table it includes the table's name, as in `mirror[hq].bootstrap`.
+    pub key: String,
+    /// The value as it was written.
+    pub value: String,
+    /// `default`, or the file and line, the variable or the flag.
+    pub origin: String,
+    /// What a running broker made of the value, where that differs: of `auto`, for example.
+    pub effective: Option<String>,
+}
+
+impl Setting {
+    pub(crate) fn new(key: impl std::fmt::Display, value: &str, origin: &str) -> Self {
+        Self {
+            key: key.to_string(),
+            value: value.to_owned(),
+            origin: origin.to_owned(),
+            effective: None,
+        }
+    }
 }
 
 /// What the command line says.
@@ -57,6 +83,17 @@ pub fn load(
     flags: &Flags,
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
+    load_with_settings(flags, environment).map(|(config, _)| config)
+}
+
+/// As [`load`], and lists every value with its origin.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_with_settings(
+    flags: &Flags,
+    environment: impl Iterator<Item = (String, String)>,
+) -> Result<(Config, Vec<Setting>), ConfigError> {
     let mut values = Values::default();
     for file in files(flags.file.as_deref())? {
         values.add_file(&file)?;
@@ -69,10 +106,17 @@ pub fn load(
             values.add(key, value.clone(), format!("flag --{}", key.flag()));
         }
     }
-    Ok(Config {
+    let setting = |key: &Key| match values.by_key.get(key.name) {
+        Some((value, place)) => Setting::new(key.name, value, place),
+        None => Setting::new(key.name, key.default, "default"),
+    };
+    let mut settings: Vec<Setting> = keys::all().map(setting).collect();
+    settings.append(&mut values.table_settings);
+    let config = Config {
         test_timeout_divisor,
         ..values.into_config()?
-    })
+    };
+    Ok((config, settings))
 }
 
 /// Loads one file alone, over the defaults, to check it.
@@ -149,8 +193,8 @@ impl Values {
             file: &name.to_string(),
             text: &text,
         };
-        source.add_tables(table.get_ref(), &mut self.mirrors)?;
-        source.add_tables(table.get_ref(), &mut self.bridges)?;
+        source.add_tables(table.get_ref(), &mut self.mirrors, &mut self.table_settings)?;
+        source.add_tables(table.get_ref(), &mut self.bridges, &mut self.table_settings)?;
         let mut found = Vec::new();
         flatten("", table.get_ref(), &mut found);
         found.retain(|(key, _, _)| {

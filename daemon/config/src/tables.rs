@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::ConfigError;
 use super::hint::{self, Hint};
-use super::load::{flatten, line_of};
+use super::load::{Setting, flatten, line_of};
 
 /// A kind of table.
 pub(super) trait Table: Default {
@@ -51,6 +51,7 @@ impl Source<'_> {
         &self,
         root: &DeTable<'_>,
         all: &mut Vec<T>,
+        settings: &mut Vec<Setting>,
     ) -> Result<(), ConfigError> {
         let Some(found) = find(root, T::TABLE) else {
             return Ok(());
@@ -83,6 +84,16 @@ impl Source<'_> {
                     "{name} in {place}: at most {most} are allowed"
                 )));
             }
+            let mut found = Vec::new();
+            flatten(&format!("{name}[{}]", one.name()), keys, &mut found);
+            found.sort_by_key(|(_, _, span)| span.start);
+            settings.extend(found.into_iter().map(|(key, values, span)| {
+                Setting::new(
+                    key,
+                    &values.unwrap_or_default().join(", "),
+                    &self.place(&span),
+                )
+            }));
             all.push(one);
         }
         Ok(())

@@ -8,6 +8,7 @@ pub mod data_directory;
 pub mod frame_pool;
 pub mod io;
 pub mod limits;
+pub mod machine;
 pub mod mail;
 pub mod memory_budget;
 pub mod metrics;

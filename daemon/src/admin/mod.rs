@@ -6,6 +6,7 @@
 //!                      healthy; nobody waits for it longer. 2. no page in a browser changes
 //!                      anything: a POST that has an `Origin` is refused.
 
+pub(crate) mod degraded;
 mod listener;
 mod mirrors;
 mod mqtt;
@@ -30,6 +31,7 @@ use tracing::{error, warn};
 
 use self::listener::AdminListener;
 use crate::mqtt_bridge::BridgeTask;
+use crate::process_info;
 
 /// What the admin routes work with.
 pub(crate) struct Admin {
@@ -63,6 +65,7 @@ impl Admin {
         }
         node::limit_events::collect(&mut process);
         process.number(&DISCARD, &[], u64::from(self.discards_records));
+        process_info::collect(&mut process, false);
         process.number(&SILENT, &[], silent);
         process.number(&DRIVER, &[("driver", self.driver.name())], 1);
         if let Some(bytes) = ResidentMemory::default().bytes() {
@@ -86,6 +89,7 @@ pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
         .route("/metrics", get(metrics))
+        .route("/config", get(process_info::configuration))
         .route("/mqtt", get(mqtt::status))
         .route("/mirrors", get(mirrors::status))
         .route("/mirrors/{name}/pause", post(mirrors::pause))

@@ -8,8 +8,10 @@
 //!                      flushed.
 
 mod announce;
+mod effective;
 mod not_started;
 mod prepare;
+mod read_only;
 mod reload;
 
 use std::net::{SocketAddr, TcpListener};
@@ -40,6 +42,7 @@ use tracing::{error, info};
 
 use self::announce::announce;
 use self::not_started::{NotStarted, failure, no_answer, refused, usage};
+pub(crate) use self::prepare::choose_memory_and_shards;
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
 use self::reload::Reloader;
 use crate::acceptor;
@@ -78,6 +81,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     process::ignore_file_size_signal();
     let prepared = prepare(flags, &signals)?;
     let (process, receivers) = build_process(&prepared)?;
+    effective::record(&prepared, &process);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
     let bridges = mqtt_bridge::build(&prepared.config, prepared.sizes.shards).map_err(usage)?;
     let control = Arc::new(Control::new(&process).map_err(usage)?);
@@ -101,14 +105,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         .enable_all()
         .build()
         .map_err(failure("failed to start the control thread"))?;
-    let served = serve_all(
-        &runtime,
-        prepared,
-        admin,
-        supervision,
-        signals,
-        &process.failure,
-    );
+    let served = serve_all(&runtime, prepared, admin, supervision, signals, &process);
     // A bridge may still look a name up, for minutes where nobody answers.
     runtime.shutdown_background();
     served?;
@@ -153,7 +150,7 @@ fn serve_all(
     admin: Admin,
     supervision: Option<Supervision>,
     signals: StopSignals,
-    broken: &Failure,
+    process: &Arc<Process>,
 ) -> Result<(), NotStarted> {
     let _inside = runtime.enter();
     let signals = signals
@@ -175,7 +172,7 @@ fn serve_all(
         kafka,
         listeners,
         &signals,
-        broken,
+        process,
     ))?;
     runtime
         .block_on(async { data.mark_clean() })
@@ -309,7 +306,7 @@ async fn serve(
     kafka: TcpListener,
     mut listeners: Listeners,
     signals: &AsyncFd<StopSignals>,
-    broken: &Failure,
+    process: &Arc<Process>,
 ) -> Result<(), NotStarted> {
     let admin_listener = listeners.admin.take();
     let control = Arc::clone(&admin.control);
@@ -319,14 +316,20 @@ async fn serve(
         admin::start(listener, admin).map_err(failure("admin.listen"))?;
     }
     let supervision = supervision.map(Supervision::start).transpose()?;
-    let reason = wait_for_end(signals, broken)
+    tokio::spawn(read_only::watch(Arc::clone(process)));
+    let reason = wait_for_end(signals, &process.failure)
         .await
         .map_err(failure("failed to handle signals"))?;
     info!("stopping");
     drop((bridges, supervision));
-    service_manager::stopping();
-    stop(&control, signals).await?;
-    reason.map_or(Ok(()), |line| Err(NotStarted { line, code: 1 }))
+    let Some(line) = reason else {
+        service_manager::stopping();
+        return stop(&control, wait_for_another_signal(signals)).await;
+    };
+    // Not reported as stopping: the process may go on as a degraded broker.
+    stop(&control, wait_for_signal(signals)).await?;
+    read_only::degrade_if_read_only(&process.config.data_dir);
+    Err(NotStarted { line, code: 1 })
 }
 
 /// Takes connections of clients from now on.
@@ -354,8 +357,8 @@ async fn accept(
     ))
 }
 
-/// Stops all shards. A later second signal ends the process at once.
-async fn stop(control: &Control, signals: &AsyncFd<StopSignals>) -> Result<(), NotStarted> {
+/// Stops all shards. If `signal` completes first, the process ends at once.
+async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> {
     let stopping = tokio::time::timeout(STOP_TIMEOUT, control.run_on_all(shard_thread::stop));
     tokio::select! {
         stopped = stopping => match stopped {
@@ -365,7 +368,7 @@ async fn stop(control: &Control, signals: &AsyncFd<StopSignals>) -> Result<(), N
                 process::end_now(1)
             }
         },
-        _second = wait_for_another_signal(signals) => process::end_now(1),
+        _signal = signal => process::end_now(1),
     }
 }
 

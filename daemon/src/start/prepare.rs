@@ -9,12 +9,14 @@ use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
+use cli::command::show;
 use config::check::check_memory;
 use config::load::{self, Flags};
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, memory};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
+use runtime::io::mount::{Mount, nearest_existing};
 use runtime::io::probe::{self, Abilities};
 use runtime::sys::memory as system_memory;
 use runtime::sys::process::{self, StopSignals};
@@ -22,9 +24,10 @@ use rustix::fs::statvfs;
 use tracing::{info, warn};
 
 use super::not_started::{NotStarted, failure, refused, usage};
+use super::read_only::ReadOnly;
 use crate::config_check::check_named_files;
 use crate::limits::{DISK_BYTES_MIN, PORT_PAUSE, PORT_WAIT};
-use crate::log;
+use crate::{log, process_info};
 
 /// Sizes that follow from configuration and machine.
 pub(super) struct Sizes {
@@ -68,6 +71,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     for line in warnings(&config) {
         warn!("{line}");
     }
+    wait_while_read_only(&config, signals)?;
     let kafka = bind("kafka.listen", &config.kafka_listen, signals)?;
     let kafka_address = kafka.local_addr().map_err(failure("kafka.listen"))?;
     let listeners = Listeners::bind(&config, signals)?;
@@ -83,6 +87,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     })?;
     let device = Device::of(data.root()).map_err(failure("data directory"))?;
     choose_by_device(&mut config, device);
+    warn_if_volatile(&config);
     tell_last_stop(&data);
     data.begin_use().map_err(failure("data directory"))?;
     Ok(Prepared {
@@ -98,11 +103,37 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     })
 }
 
+/// Stays degraded for as long as the data directory is on a read-only file system.
+fn wait_while_read_only(config: &Config, signals: &StopSignals) -> Result<(), NotStarted> {
+    let Some(read_only) = ReadOnly::detect(config)? else {
+        return Ok(());
+    };
+    // All ports are tried, so that a wrong one still ends the start. Clients are then refused.
+    drop(bind("kafka.listen", &config.kafka_listen, signals)?);
+    let admin = Listeners::bind(config, signals)?.admin;
+    read_only.wait(admin, signals)
+}
+
+/// Also on standard output, which a log level cannot silence.
+fn warn_if_volatile(config: &Config) {
+    let Some(storage) = Mount::of(&config.data_dir).and_then(|one| one.volatile_storage()) else {
+        return;
+    };
+    let line = format!(
+        "data directory {} is on {storage}: a power cut or a reboot loses ALL records",
+        config.data_dir.display()
+    );
+    warn!("{line}");
+    show(format_args!("WARNING: {line}.\n"));
+}
+
 /// Reads the configuration; from here on there is a log.
 fn load_config(flags: &Flags) -> Result<Config, NotStarted> {
     let variables = environment::as_text(std::env::vars_os()).map_err(usage)?;
     let names: Vec<String> = variables.iter().map(|(name, _)| name.clone()).collect();
-    let config = load::load(flags, variables.into_iter()).map_err(usage)?;
+    let (config, settings) =
+        load::load_with_settings(flags, variables.into_iter()).map_err(usage)?;
+    process_info::begin(settings);
     log::start(&config);
     if let Some(names) = environment::unknown_variables(names.into_iter()) {
         warn!("ignoring unknown environment variables: {names}");
@@ -163,16 +194,23 @@ fn choose_by_device(config: &mut Config, device: Device) {
     }
 }
 
-fn choose_sizes(config: &Config) -> Sizes {
+/// `memory` in bytes and `shards`, with `auto` resolved for this machine.
+pub(crate) fn choose_memory_and_shards(config: &Config) -> (u64, u16) {
     let memory_bytes = config
         .memory_bytes
         .unwrap_or_else(memory::automatic_memory_bytes);
     let processors = process::allowed_processors();
     let shards = config.shards.unwrap_or_else(|| {
-        let device = Device::of(nearest(&config.data_dir));
+        let device = Device::of(nearest_existing(&config.data_dir));
         let is_card = device.is_ok_and(|device| device.is_card);
         memory::automatic_shards(memory_bytes, processors.len(), is_card)
     });
+    (memory_bytes, shards)
+}
+
+fn choose_sizes(config: &Config) -> Sizes {
+    let (memory_bytes, shards) = choose_memory_and_shards(config);
+    let processors = process::allowed_processors();
     let open_files = process::raise_open_file_limit();
     if open_files < 4096 {
         warn!(
@@ -193,7 +231,8 @@ fn choose_sizes(config: &Config) -> Sizes {
 fn disk_bytes(directory: &Path) -> Result<u64, NotStarted> {
     let refused =
         |reason: String| usage(format!("data directory {}: {reason}", directory.display()));
-    let figures = statvfs(nearest(directory)).map_err(|error| refused(error.to_string()))?;
+    let figures =
+        statvfs(nearest_existing(directory)).map_err(|error| refused(error.to_string()))?;
     let bytes = figures.f_blocks.saturating_mul(figures.f_frsize);
     if bytes < DISK_BYTES_MIN {
         return Err(refused(format!(
@@ -203,13 +242,6 @@ fn disk_bytes(directory: &Path) -> Result<u64, NotStarted> {
         )));
     }
     Ok(bytes)
-}
-
-/// The directory, or what there is of the way to it.
-fn nearest(directory: &Path) -> &Path {
-    let mut ancestors = directory.ancestors();
-    let there = ancestors.find(|path| path.exists());
-    there.unwrap_or_else(|| Path::new("."))
 }
 
 fn bind(key: &str, address: &HostPort, signals: &StopSignals) -> Result<TcpListener, NotStarted> {

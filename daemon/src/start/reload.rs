@@ -16,11 +16,11 @@ use tokio::io::unix::AsyncFd;
 use tracing::{error, info, warn};
 
 use super::wait_for_signal;
-use crate::log;
 use crate::mirror_service::MirrorService;
 use crate::mqtt_bridge::BridgeTask;
 use crate::mqtt_server::MqttService;
 use crate::service_manager::{self, StatusLine};
+use crate::{log, process_info};
 
 /// What a reload reads and updates.
 pub(super) struct Reloader {
@@ -58,9 +58,12 @@ impl Reloader {
 
     fn reload_log_level(&self) -> Result<(), String> {
         let variables = environment::as_text(std::env::vars_os());
-        let loaded = variables.and_then(|variables| load::load(&self.flags, variables.into_iter()));
-        let mut config = loaded.map_err(|error| error.to_string())?;
+        let loaded = variables
+            .and_then(|variables| load::load_with_settings(&self.flags, variables.into_iter()));
+        let (mut config, settings) = loaded.map_err(|error| error.to_string())?;
         log::set_level(&config.log_level)?;
+        let level = settings.into_iter().filter(|one| one.key == "log.level");
+        level.for_each(process_info::replace_setting);
         config.log_level.clone_from(&self.config.log_level);
         config.files.clone_from(&self.config.files);
         if config != self.config {

@@ -31,12 +31,13 @@ use std::process::ExitCode;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
-use clap::{Arg, ArgMatches, FromArgMatches, Subcommand};
+use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
 use config::environment::CLIENT_VARIABLES;
 use config::keys::{self, Key};
 use config::load::Flags;
 
 use self::client::ClientCommand;
+use self::tools::{ShowArguments, ToolCommand};
 
 /// Exit code of a wrong call, configuration or data directory.
 pub const EXIT_USAGE: u8 = 2;
@@ -46,8 +47,8 @@ pub const EXIT_USAGE: u8 = 2;
 pub enum Command {
     /// `sluice start`
     Start(Flags),
-    /// `sluice config check FILE`
-    ConfigCheck(PathBuf),
+    /// `sluice config check [FILE]`
+    ConfigCheck(Option<PathBuf>),
     /// What works on a running broker, wherever it is.
     Client(Box<ClientCommand>),
 }
@@ -63,9 +64,13 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, c
         .map_err(|error| habit::point(name_what_is_no_text(error, &arguments), &arguments))?;
     match matches.subcommand() {
         Some(("config", config)) => {
+            if let Some(show) = config.subcommand_matches("show") {
+                let tool = ToolCommand::ConfigShow(ShowArguments::from_arg_matches(show)?);
+                return Ok(Command::Client(Box::new(ClientCommand::Tool(tool))));
+            }
             let check = config.subcommand_matches("check");
             let file = check.and_then(|check| check.get_one::<PathBuf>("FILE"));
-            Ok(Command::ConfigCheck(file.cloned().unwrap_or_default()))
+            Ok(Command::ConfigCheck(file.cloned()))
         }
         Some(("start", start)) => Ok(Command::Start(flags_of(start))),
         _ => Ok(Command::Client(Box::new(ClientCommand::from_arg_matches(
@@ -133,7 +138,11 @@ pub fn show(text: impl std::fmt::Display) {
 }
 
 fn tree() -> clap::Command {
-    let file = Arg::new("FILE").required(true).value_parser(path_parser());
+    let file = Arg::new("FILE")
+        .value_parser(path_parser())
+        .help("Check this file alone [default: everything that `sluice start` reads]");
+    let show = ShowArguments::augment_args(clap::Command::new("show"))
+        .about("Show the values in force and where each came from");
     let sluice = clap::Command::new("sluice")
         .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
@@ -141,14 +150,15 @@ fn tree() -> clap::Command {
         .subcommand(start_command())
         .subcommand(
             clap::Command::new("config")
-                .about("Work with configuration files")
+                .about("Check and show the configuration")
                 .subcommand_required(true)
                 .arg_required_else_help(true)
                 .subcommand(
                     clap::Command::new("check")
-                        .about("Check a configuration file and say what is wrong with it")
+                        .about("Check the configuration and say what is wrong with it")
                         .arg(file),
-                ),
+                )
+                .subcommand(show),
         );
     // What is below brings a description of its own.
     ignore_case(ClientCommand::augment_subcommands(sluice))

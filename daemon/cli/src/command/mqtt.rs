@@ -270,6 +270,12 @@ fn write_file(beside: &Path, earlier: &Path, text: &str) -> io::Result<()> {
         // Not everybody may give a file away; the mode is what matters then.
         let _same: io::Result<()> = chown(beside, Some(metadata.uid()), Some(metadata.gid()));
         file.set_permissions(metadata.permissions())?;
+    } else if let Some(group) = super::tools::access::service_group() {
+        // A new file that only root can read would keep the packaged service from starting.
+        chown(beside, None, Some(group))?;
+        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(
+            FILE_MODE | 0o040,
+        ))?;
     }
     file.write_all(text.as_bytes())?;
     file.sync_all()

@@ -11,8 +11,10 @@
 //!                   4. what is mounted over the directory later is never touched.
 
 mod identity;
+mod inspect;
 
 pub use self::identity::Identity;
+pub use self::inspect::{inspect, stored_topics};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
 use std::io::{self, ErrorKind, Write};

@@ -15,5 +15,6 @@ pub mod disk_ring;
 mod disk_tests;
 pub mod disk_thread;
 pub mod helper_thread;
+pub mod mount;
 mod name_changes;
 pub mod probe;

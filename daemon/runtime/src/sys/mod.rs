@@ -12,6 +12,7 @@
 )]
 
 pub mod buffer;
+pub mod clock;
 #[cfg(feature = "count-allocations")]
 pub mod counting_allocator;
 pub mod file;

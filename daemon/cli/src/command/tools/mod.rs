@@ -1,18 +1,42 @@
 //! Commands for whoever installs and operates the broker on this machine.
+//!
+//! [`doctor`] examines the machine and [`status`] a running broker; both produce a list of
+//! [`check`]s. [`settings`] is `config show`, and [`bundle`] archives all three.
 
+pub mod access;
+mod broker;
+mod bundle;
+mod check;
+mod doctor;
 mod manual;
+mod settings;
+mod status;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use config::load::Setting;
+use config::load::{self, Flags};
+use config::value::{ADMIN, remote_address};
+use config::{Config, HostPort, environment, keys};
 
+use self::bundle::BundleArguments;
+use self::doctor::DoctorArguments;
 use self::manual::Shell;
+pub use self::settings::{ShowArguments, settings_json};
+use self::status::StatusArguments;
 use super::client::CommandError;
 
 /// The commands; they appear at the top level of the command line.
 #[derive(Debug, Subcommand)]
 pub enum ToolCommand {
+    /// Show on one screen whether the broker is well
+    Status(StatusArguments),
+    /// Check this machine, the configuration and the remote clusters, and say what to change
+    Doctor(DoctorArguments),
+    /// Write an archive for a bug report, without secrets or records
+    SupportBundle(BundleArguments),
     /// Print a completion script for a shell
     #[command(after_help = manual::COMPLETIONS_EXAMPLES)]
     Completions {
@@ -27,16 +51,76 @@ pub enum ToolCommand {
     },
     /// Print the version
     Version,
+    /// `config show`, which the command tree defines next to `config check`
+    #[command(skip)]
+    ConfigShow(ShowArguments),
+}
+
+/// Which broker a command is about.
+#[derive(Debug, Args)]
+struct Target {
+    /// Configuration file of the broker [default: /etc/sluice/sluice.toml and conf.d beside it]
+    #[arg(short, long, value_name = "FILE", value_parser = super::path_parser())]
+    config: Option<PathBuf>,
+    /// Address of the broker's admin listener [default: admin.listen of the configuration]
+    #[arg(long, value_name = "HOST:PORT", env = "SLUICE_ADMIN")]
+    #[arg(value_parser = |text: &str| remote_address(text, ADMIN))]
+    admin: Option<HostPort>,
 }
 
 impl ToolCommand {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         match self {
+            Self::Status(arguments) => arguments.run(),
+            Self::Doctor(arguments) => arguments.run(),
+            Self::SupportBundle(arguments) => arguments.run(),
             Self::Completions { shell } => manual::print_completions(*shell),
             Self::Man { directory } => manual::write_pages(directory),
             Self::Version => print(super::tree().render_version()),
+            Self::ConfigShow(arguments) => arguments.run(),
         }
     }
+}
+
+impl Target {
+    /// What `sluice start` would load in this environment, with these flags.
+    fn load(&self, values: Vec<(&'static str, String)>) -> Result<(Config, Vec<Setting>), String> {
+        let file = self.config.clone();
+        let variables = environment::as_text(std::env::vars_os());
+        let load = |variables: Vec<_>| {
+            load::load_with_settings(&Flags { file, values }, variables.into_iter())
+        };
+        variables.and_then(load).map_err(|error| error.to_string())
+    }
+
+    /// Where the admin listener is, or why it cannot be asked.
+    fn admin_address(&self) -> Result<HostPort, String> {
+        if let Some(address) = &self.admin {
+            return Ok(address.clone());
+        }
+        match self.load(Vec::new()) {
+            Ok((config, _)) => config
+                .admin_listen
+                .map(dialable)
+                .ok_or_else(|| "admin.listen is off, so the broker cannot be asked".to_owned()),
+            Err(error) if self.config.is_some() => Err(error),
+            // The default file may be unreadable for this user, or broken since the broker started.
+            Err(_) => {
+                let default = keys::find("admin.listen").map_or("", |key| key.default);
+                remote_address(default, ADMIN)
+            }
+        }
+    }
+}
+
+/// The address at which this machine reaches a listener.
+fn dialable(listener: HostPort) -> HostPort {
+    let host = match listener.host.as_str() {
+        "0.0.0.0" => "127.0.0.1".to_owned(),
+        "::" => "::1".to_owned(),
+        _ => return listener,
+    };
+    HostPort { host, ..listener }
 }
 
 fn print(text: impl AsRef<[u8]>) -> Result<(), CommandError> {

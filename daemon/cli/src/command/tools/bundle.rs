@@ -1,0 +1,259 @@
+//! `sluice support-bundle`: an archive of everything a bug report needs.
+//!
+//! It never opens a file of the data directory for its contents and never copies a configuration
+//! file. The text that it does not control, such as the log, passes through [`Redactor`].
+
+use std::fmt::Write as _;
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use clap::Args;
+use config::Config;
+use config::security::read_password;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde_json::{Value, json};
+
+use super::broker::Snapshot;
+use super::{Target, check, doctor, failed, print, settings, status};
+use crate::command::client::CommandError;
+use crate::command::time::now_ms;
+
+/// Most recent lines of the service's log that are included.
+const LOG_LINES: &str = "5000";
+
+/// Entries of the data directory that are listed.
+const LISTED_FILES_MAX: usize = 10_000;
+
+const SYSTEM_FILES: [&str; 7] = [
+    "/etc/os-release",
+    "/proc/version",
+    "/proc/device-tree/model",
+    "/proc/uptime",
+    "/proc/loadavg",
+    "/proc/meminfo",
+    "/proc/diskstats",
+];
+
+const REDACTED: &str = "[redacted]";
+
+/// An error in a configuration file may quote the line, and the line may hold a misplaced secret.
+const CONFIGURATION_ERROR: &str = "the configuration is invalid; `sluice config check` says why";
+
+const EXAMPLES: &str = "\
+Examples:
+  sudo sluice support-bundle
+  sudo sluice support-bundle /tmp/gateway-7.tar.gz";
+
+/// Arguments of `sluice support-bundle`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct BundleArguments {
+    /// The archive to create [default: sluice-support-TIME.tar.gz]
+    #[arg(value_parser = crate::command::path_parser())]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Removes secrets from text.
+#[derive(Debug, Default)]
+struct Redactor {
+    passwords: Vec<String>,
+}
+
+impl BundleArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let seconds = now_ms().unsigned_abs().div_euclid(1000);
+        let default = || format!("sluice-support-{seconds}.tar.gz").into();
+        let path = self.file.clone().unwrap_or_else(default);
+        let cannot = |error: io::Error| failed(format!("{}: {error}", path.display()));
+        let entries = collect(&self.target);
+        let mut options = OpenOptions::new();
+        let file = options.write(true).create_new(true).mode(0o600).open(&path);
+        if let Err(error) = write_archive(file.map_err(cannot)?, &entries, seconds) {
+            let _best_effort: io::Result<()> = fs::remove_file(&path);
+            return Err(cannot(error));
+        }
+        print(format!("{}\n", path.display()))
+    }
+}
+
+fn collect(target: &Target) -> Vec<(&'static str, String)> {
+    let loaded = target.load(Vec::new()).map(|(config, _)| config);
+    let config_error = loaded.as_ref().err().cloned();
+    let hide = |error: String| match Some(&error) == config_error.as_ref() {
+        true => CONFIGURATION_ERROR.to_owned(),
+        false => error,
+    };
+    let loaded = loaded.map_err(hide);
+    let broker = Snapshot::take(target).map_err(hide);
+    let redactor = loaded.as_ref().map(Redactor::of).unwrap_or_default();
+    let settings = settings::collect(target, broker.as_ref().ok()).map_err(hide);
+    let settings = settings.map(|(source, all)| json!({ "source": source, "settings": all }));
+    let status = status::to_json(broker.as_ref().ok(), &status::examine(broker.as_ref()));
+    let doctor = check::to_json(&doctor::examine(target, &loaded, &broker));
+    let mut documents = vec![
+        ("doctor.json", Ok(doctor)),
+        ("status.json", Ok(status)),
+        ("config.json", settings),
+    ];
+    let mut entries = vec![("system.txt", system()), ("log.txt", redactor.log(&log()))];
+    if let Ok(broker) = &broker {
+        documents.push(("mirrors.json", broker.get_json("/mirrors")));
+        documents.push(("mqtt.json", broker.get_json("/mqtt").map(without_clients)));
+        entries.push(("metrics.txt", broker.metrics.clone()));
+    }
+    if let Ok(config) = &loaded {
+        entries.push(("files.txt", list_files(&config.data_dir)));
+    }
+    for (name, document) in documents {
+        let mut document = document.unwrap_or_else(|error| json!({ "error": error }));
+        redactor.document(&mut document);
+        entries.push((name, format!("{document:#}\n")));
+    }
+    entries
+}
+
+/// Client identifiers and user names often serve as credentials of devices.
+fn without_clients(mut status: Value) -> Value {
+    if let Some(fields) = status.as_object_mut() {
+        fields.remove("clients");
+    }
+    status
+}
+
+fn system() -> String {
+    let (version, architecture) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    let mut text = format!("sluice {version} {architecture}\n");
+    for file in SYSTEM_FILES {
+        if let Ok(contents) = fs::read_to_string(file) {
+            text.push_str(&format!(
+                "\n# {file}\n{}\n",
+                contents.trim_end_matches(['\n', '\0'])
+            ));
+        }
+    }
+    text
+}
+
+fn log() -> String {
+    let output = Command::new("journalctl")
+        .args(["--unit", "sluice", "--lines", LOG_LINES, "--no-pager"])
+        .args(["--output", "short-iso"])
+        .stdin(Stdio::null())
+        .output();
+    match output {
+        Ok(output) => String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into(),
+        Err(error) => format!("journalctl: {error}\n"),
+    }
+}
+
+/// Mode, owner, size and name of each entry.
+fn list_files(directory: &Path) -> String {
+    let mut text = String::new();
+    let mut waiting = vec![
+        directory
+            .canonicalize()
+            .unwrap_or_else(|_| directory.to_owned()),
+    ];
+    for _ in 0..LISTED_FILES_MAX {
+        let Some(path) = waiting.pop() else {
+            return text;
+        };
+        let details = fs::symlink_metadata(&path).map(|metadata| {
+            if metadata.is_dir() {
+                let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+                waiting.extend(entries.map(|entry| entry.path()));
+            }
+            let (mode, user, group) = (metadata.mode(), metadata.uid(), metadata.gid());
+            format!("{mode:06o} {user}:{group} {:>12}", metadata.len())
+        });
+        let details = details.unwrap_or_else(|error| error.to_string());
+        let _infallible: std::fmt::Result = writeln!(text, "{details} {}", path.display());
+    }
+    text + "(more files are not listed)\n"
+}
+
+fn write_archive(file: fs::File, entries: &[(&str, String)], seconds: u64) -> io::Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+    for (name, text) in entries {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(u64::try_from(text.len()).unwrap_or(u64::MAX));
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(seconds);
+        archive.append_data(
+            &mut header,
+            format!("sluice-support/{name}"),
+            text.as_bytes(),
+        )?;
+    }
+    archive.into_inner()?.finish()?.sync_all()
+}
+
+impl Redactor {
+    fn of(config: &Config) -> Self {
+        let mirrors = config.mirrors.iter().map(|one| &one.sasl_password_file);
+        let bridges = config.mqtt_bridges.iter().map(|one| &one.password_file);
+        let files = mirrors.chain(bridges).flatten();
+        let passwords = files.filter_map(|file| read_password(file).ok());
+        Self {
+            passwords: passwords.filter(|password| !password.is_empty()).collect(),
+        }
+    }
+
+    /// A remote broker may echo a password in an error message.
+    fn text(&self, text: &str) -> String {
+        let replace = |text: String, password: &String| text.replace(password, REDACTED);
+        self.passwords.iter().fold(text.to_owned(), replace)
+    }
+
+    fn document(&self, value: &mut Value) {
+        match value {
+            Value::String(text) => *text = self.text(text),
+            Value::Array(items) => items.iter_mut().for_each(|item| self.document(item)),
+            Value::Object(fields) => fields.values_mut().for_each(|field| self.document(field)),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    /// Also cuts every configuration error after its position, where it may quote a value.
+    fn log(&self, log: &str) -> String {
+        let cut = |line: &str| {
+            let Some((before, after)) = line.split_once(" line ") else {
+                return format!("{line}\n");
+            };
+            match after.split(|sign: char| !sign.is_ascii_digit()).next() {
+                Some(number) if !number.is_empty() => {
+                    format!("{before} line {number} {REDACTED}\n")
+                }
+                _ => format!("{line}\n"),
+            }
+        };
+        self.text(log).lines().map(cut).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Redactor;
+
+    #[test]
+    fn the_log_loses_passwords_and_values_quoted_from_the_configuration() {
+        let redactor = Redactor {
+            passwords: vec!["hunter2".to_owned()],
+        };
+        let log = "SASL: bad password hunter2\naddress in file a.toml line 12: got `u:p@h`\n\
+                   the command line is fine\n";
+        assert_eq!(
+            redactor.log(log),
+            "SASL: bad password [redacted]\naddress in file a.toml line 12 [redacted]\n\
+             the command line is fine\n"
+        );
+    }
+}

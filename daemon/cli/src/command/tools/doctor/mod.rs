@@ -1,0 +1,260 @@
+//! `sluice doctor`: checks the machine, the configuration and the remote clusters.
+//!
+//! It works whether the broker runs or not, and changes nothing. Each module gathers its facts and
+//! passes them to functions that only judge.
+
+pub(super) mod disk;
+mod machine;
+mod ports;
+mod remote;
+mod remote_connection;
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use config::security::{Security, read_password, tls};
+use config::value::{ADMIN, TimeUnit, duration, remote_address};
+use config::{Config, HostPort, passwords};
+
+use super::access::{Account, named_files};
+use super::broker::{Snapshot, text};
+use super::check::{self, Check, Verdict, count};
+use super::{Target, dialable, failed, status};
+use crate::command::client::CommandError;
+use crate::command::output::Format;
+
+/// Pause between two attempts of `--ready --wait`.
+const READY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+const AS_ROOT: &str = "run `sudo sluice doctor`";
+
+const EXAMPLES: &str = "\
+Exits with 0 if no check failed (warnings do not count), with 1 if one did, and with 2 if the
+configuration is invalid.
+
+Examples:
+  sudo sluice doctor
+  sluice doctor --config gateway.toml --output json
+  sluice doctor --ready --wait 2m";
+
+/// Arguments of `sluice doctor`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct DoctorArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The data directory, if the broker is started with this flag
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// Check only that the broker runs and accepts records: the health check after an update
+    #[arg(long)]
+    ready: bool,
+    /// With --ready, keep trying for this long, such as 30s or 2m
+    #[arg(long, value_name = "DURATION", requires = "ready", value_parser = wait_duration)]
+    wait: Option<Duration>,
+    /// How to print
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+fn wait_duration(text: &str) -> Result<Duration, String> {
+    duration(text, TimeUnit::Seconds, 0, 86_400).map(Duration::from_secs)
+}
+
+impl DoctorArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let flags = self.data_dir.clone().map(|path| ("data.dir", path));
+        let loaded = self.target.load(flags.into_iter().collect());
+        let loaded = loaded.map(|(config, _)| config);
+        let checks = match self.ready {
+            true => self.wait_until_ready(loaded.as_ref().ok()),
+            false => examine(&self.target, &loaded, &Snapshot::take(&self.target)),
+        };
+        let width = check::name_width(&checks);
+        let line = |check: &Check| format!("{}{}\n", check.label(width), check.text());
+        let output = match self.output {
+            Format::Text => checks.iter().map(line).collect(),
+            Format::Json => format!("{}\n", check::to_json(&checks)),
+        };
+        let failures = checks.iter().filter(|one| one.verdict == Verdict::Failed);
+        let result = match failures.map(|_| 1).sum() {
+            0 => Ok(()),
+            _ if loaded.is_err() && !self.ready => Err(CommandError::Usage(
+                "the configuration is invalid".to_owned(),
+            )),
+            failures => Err(failed(format!("{} failed", count(failures, "check")))),
+        };
+        check::print_then(output, result)
+    }
+
+    fn wait_until_ready(&self, config: Option<&Config>) -> Vec<Check> {
+        let deadline = Instant::now() + self.wait.unwrap_or_default();
+        loop {
+            let checks = readiness(&self.target, config);
+            if Verdict::of_all(&checks) != Verdict::Failed || Instant::now() >= deadline {
+                return checks;
+            }
+            std::thread::sleep(READY_RETRY_INTERVAL);
+        }
+    }
+}
+
+/// Only what a rollback could repair: neither the uplink nor the clock counts.
+fn readiness(target: &Target, config: Option<&Config>) -> Vec<Check> {
+    if let Some(config) = config.filter(|one| one.admin_listen.is_none() && target.admin.is_none())
+    {
+        let skipped = Check::skipped("broker", "admin.listen is off");
+        return vec![skipped, kafka(dialable(config.kafka_listen.clone()))];
+    }
+    let broker = match Snapshot::take(target) {
+        Ok(broker) => broker,
+        Err(error) => return vec![Check::failed("broker", error)],
+    };
+    let mut checks = vec![status::readiness(&broker)];
+    if broker.is_local() && !broker.is_read_only() {
+        checks.extend(
+            listener_of(&broker, "kafka.listen")
+                .map(dialable)
+                .map(kafka),
+        );
+    }
+    checks
+}
+
+/// Where a running broker listens, unless that listener is off.
+fn listener_of(broker: &Snapshot, key: &str) -> Option<HostPort> {
+    let address = broker.setting(key).filter(|address| *address != "off")?;
+    remote_address(address, ADMIN).ok()
+}
+
+fn kafka(address: HostPort) -> Check {
+    match remote_connection::Connection::open(&address, None, &Security::default()) {
+        Ok(_) => Check::ok("kafka", format!("{address} responds")),
+        Err(problem) => Check::failed("kafka", problem.detail),
+    }
+}
+
+/// All checks, in the order in which they are printed.
+pub(super) fn examine(
+    target: &Target,
+    loaded: &Result<Config, String>,
+    broker: &Result<Snapshot, String>,
+) -> Vec<Check> {
+    let config = loaded.as_ref().ok();
+    let mut checks = vec![configuration(loaded), running(broker, config)];
+    let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
+    checks.extend(machine::examine(config, broker));
+    if let Some(config) = config {
+        checks.extend(disk::examine(config));
+        checks.push(permissions(config, target.config.is_none()));
+        checks.extend(ports::examine(config, broker));
+        checks.extend(remote::examine(config, broker));
+    }
+    checks
+}
+
+fn configuration(loaded: &Result<Config, String>) -> Check {
+    const NAME: &str = "configuration";
+    let config = match loaded {
+        Ok(config) => config,
+        Err(error) => return Check::failed(NAME, error).advise("correct it; some checks need it"),
+    };
+    if let Some(warning) = config::warnings::warnings(config).into_iter().next() {
+        return Check::warning(NAME, warning).advise("`sluice config check` lists all warnings");
+    }
+    let files = config.files.iter().map(|file| file.display().to_string());
+    match files.collect::<Vec<_>>().as_slice() {
+        [] => Check::ok(NAME, "no file; defaults and variables apply"),
+        files => Check::ok(NAME, files.join(", ")),
+    }
+}
+
+fn running(broker: &Result<Snapshot, String>, config: Option<&Config>) -> Check {
+    const NAME: &str = "broker";
+    let broker = match broker {
+        Ok(broker) => broker,
+        Err(error) if config.is_none_or(|config| config.admin_listen.is_none()) => {
+            return Check::skipped(NAME, error);
+        }
+        Err(error) => {
+            let advice = "`systemctl start sluice`; `journalctl -u sluice` says why it stopped";
+            return Check::warning(NAME, error).advise(advice);
+        }
+    };
+    let readiness = status::readiness(broker);
+    if readiness.verdict != Verdict::Ok {
+        return readiness;
+    }
+    if let Some(halted @ 1..) = broker.metric("sluice_partitions_stopped") {
+        return Check::failed(NAME, format!("{} halted", count(halted, "partition")))
+            .advise("the broker's log names the corrupt files");
+    }
+    if text(&broker.process, "version") != Some(env!("CARGO_PKG_VERSION")) {
+        return Check::warning(NAME, "it runs another version than this command")
+            .advise("restart it to complete the upgrade");
+    }
+    if !broker.is_local() {
+        return Check::warning(NAME, format!("{} is on another machine", broker.address))
+            .advise("run doctor there; the other checks are about this machine");
+    }
+    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let checked = config.map(|config| resolve(&config.data_dir));
+    match (broker.setting("data.dir").map(PathBuf::from), checked) {
+        (Some(used), Some(checked)) if resolve(&used) != checked => {
+            let (used, checked) = (used.display(), checked.display());
+            Check::warning(NAME, format!("it uses {used}, but {checked} is checked"))
+                .advise("give doctor the broker's --config or --data-dir")
+        }
+        _ => readiness,
+    }
+}
+
+fn permissions(config: &Config, is_default_configuration: bool) -> Check {
+    const NAME: &str = "permissions";
+    let account = Account::of_broker(config, is_default_configuration);
+    let denial = account.as_ref().and_then(|account| {
+        let file = account.find_unreadable_file(config);
+        file.or_else(|| account.find_unwritable_data(&config.data_dir))
+    });
+    if let Some(denial) = denial {
+        return Check::failed(NAME, denial.problem).advise(denial.remedy);
+    }
+    if let Some(file) = named_files(config).find(|file| is_denied(file))
+        && account.as_ref().is_some_and(|one| !one.is_current())
+    {
+        return Check::skipped(NAME, format!("cannot read {}", file.display())).advise(AS_ROOT);
+    }
+    if let Err(error) = read_named_files(config) {
+        return Check::failed(NAME, error).advise("correct the file; the broker cannot start");
+    }
+    let user = account.map_or_else(
+        || "this user".to_owned(),
+        |one| format!("user {}", one.name),
+    );
+    Check::ok(NAME, format!("{user} can use all files"))
+}
+
+fn is_denied(path: &Path) -> bool {
+    File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
+fn read_named_files(config: &Config) -> Result<(), String> {
+    if let Some(file) = &config.mqtt_password_file {
+        drop(passwords::read(file)?);
+    }
+    for mirror in &config.mirrors {
+        drop(Security::load(mirror)?);
+    }
+    for bridge in &config.mqtt_bridges {
+        if let Some(file) = &bridge.password_file {
+            drop(read_password(file).map_err(|error| format!("{}: {error}", file.display()))?);
+        }
+        if bridge.has_tls {
+            drop(tls(&bridge.tls_files)?);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! Whether the broker can listen on its ports, and which program holds one if not.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::TcpListener;
+
+use config::{Config, HostPort};
+
+use super::super::broker::Snapshot;
+use super::super::check::Check;
+use super::listener_of;
+
+const MQTT_PORT: u16 = 1883;
+
+/// The state of a listening socket in /proc/net/tcp.
+const LISTEN_STATE: &str = "0A";
+
+pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Check> {
+    let listeners = [
+        ("kafka.listen", Some(&config.kafka_listen)),
+        ("mqtt.listen", config.mqtt_listen.as_ref()),
+        (
+            "mqtt.websocket.listen",
+            config.mqtt_websocket_listen.as_ref(),
+        ),
+        ("admin.listen", config.admin_listen.as_ref()),
+    ];
+    let check = |(key, address): (&str, Option<&HostPort>)| {
+        let address = address?;
+        let serving = broker.filter(|broker| key == "admin.listen" || !broker.is_read_only());
+        let served = serving.and_then(|broker| listener_of(broker, key));
+        Some(match served {
+            Some(served) if served.port == address.port => {
+                Check::ok(key, format!("the broker listens on {served}"))
+            }
+            _ => probe(key, address),
+        })
+    };
+    listeners.into_iter().filter_map(check).collect()
+}
+
+fn probe(key: &str, address: &HostPort) -> Check {
+    let Err(error) = TcpListener::bind((address.host.as_str(), address.port)) else {
+        return Check::ok(key, format!("{address} is free"));
+    };
+    if error.kind() == ErrorKind::AddrInUse {
+        return in_use(key, address, owner_of(address.port).as_deref());
+    }
+    let advice = match error.kind() == ErrorKind::PermissionDenied {
+        true => "choose a port above 1023",
+        false => "use an address of this machine, or 0.0.0.0",
+    };
+    Check::failed(key, format!("{address}: {error}")).advise(advice)
+}
+
+fn in_use(key: &str, address: &HostPort, owner: Option<&str>) -> Check {
+    const MOSQUITTO: &str = "`systemctl disable --now mosquitto`, or change";
+    let taken = |by: &str| Check::failed(key, format!("{address} is in use by {by}"));
+    match owner {
+        Some("sluice") => Check::warning(key, format!("{address} is in use by a Sluice broker"))
+            .advise("fine if it is this broker; otherwise change the port"),
+        Some("mosquitto") => taken("Mosquitto").advise(format!("{MOSQUITTO} {key}")),
+        None if address.port == MQTT_PORT => {
+            taken("another program, probably Mosquitto").advise(format!("{MOSQUITTO} {key}"))
+        }
+        _ => taken(owner.unwrap_or("another program")).advise(format!("stop it, or change {key}")),
+    }
+}
+
+/// The program that listens on a port. Only root sees the processes of other users.
+fn owner_of(port: u16) -> Option<String> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
+    let tables: String = tables.into_iter().flatten().collect();
+    let sockets = listening_sockets(&tables, port);
+    fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
+        let descriptors = fs::read_dir(process.path().join("fd")).ok()?.flatten();
+        let mut targets = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
+        targets.find(|target| sockets.iter().any(|socket| target.as_os_str() == &**socket))?;
+        let name = fs::read_to_string(process.path().join("comm")).ok()?;
+        Some(name.trim_end().to_owned())
+    })
+}
+
+/// The names under which descriptors of the sockets appear in /proc.
+fn listening_sockets(table: &str, port: u16) -> Vec<String> {
+    let suffix = format!(":{port:04X}");
+    let socket = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+        (local.ends_with(&suffix) && *state == LISTEN_STATE).then(|| format!("socket:[{inode}]"))
+    };
+    table.lines().filter_map(socket).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use config::HostPort;
+
+    use super::in_use;
+
+    #[test]
+    fn mosquitto_is_named_or_suspected_only_where_that_is_likely() {
+        let text = |port, owner| {
+            let host = "0.0.0.0".to_owned();
+            in_use("mqtt.listen", &HostPort { host, port }, owner).text()
+        };
+        assert!(text(1884, Some("mosquitto")).contains("systemctl disable --now mosquitto"));
+        assert!(text(1883, None).contains("probably Mosquitto"));
+        assert!(text(1883, Some("emqx")).ends_with("by emqx -> stop it, or change mqtt.listen"));
+        assert!(!text(1884, None).contains("osquitto"));
+    }
+}

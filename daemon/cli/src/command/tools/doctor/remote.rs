@@ -1,0 +1,300 @@
+//! Whether each mirror can reach its remote cluster and may write there.
+//!
+//! Nothing is produced and nothing is created. Metadata reports the operations that the mirror's
+//! user may perform on each target topic (KIP-430), CreateTopics is sent with `validate_only`, and
+//! each leader is contacted at the address that it advertises.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::mirror::MirrorConfig;
+use config::security::Security;
+use config::{Config, HostPort};
+use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
+use kafka_lite::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
+};
+use kafka_lite::catalog::{METADATA_TOPIC, is_internal};
+use kafka_lite::error_code::ErrorCode;
+use runtime::data_directory::stored_topics;
+
+use super::super::broker::{Snapshot, items, text};
+use super::super::check::{Check, count};
+use super::remote_connection::{Connection, Problem};
+use super::{AS_ROOT, is_denied};
+
+/// Target topics that are checked for each mirror; bounds the traffic on a metered link.
+const TOPICS_MAX: usize = 100;
+
+/// The bit of Kafka's ACL operation WRITE in a set of authorized operations.
+const WRITE_OPERATION: i32 = 1 << 4;
+
+/// What the metadata says about the target topics.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Targets {
+    writable: u64,
+    /// Topics for which the cluster does not report permissions.
+    unverified: u64,
+    missing: Vec<String>,
+    leaders: BTreeSet<i32>,
+}
+
+pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Check> {
+    let mut stored: BTreeSet<String> = stored_topics(&config.data_dir).collect();
+    stored.remove(METADATA_TOPIC);
+    // A new topic has its records in the journal for a while before it gets a directory.
+    if let Some(status) = broker.and_then(|broker| broker.get_json("/mirrors").ok()) {
+        let lanes = items(&status, "mirrors")
+            .iter()
+            .flat_map(|mirror| items(mirror, "lanes"));
+        stored.extend(
+            lanes
+                .filter_map(|lane| text(lane, "topic"))
+                .map(str::to_owned),
+        );
+    }
+    let check = |mirror| examine_mirror(mirror, &target_topics(mirror, &stored));
+    config.mirrors.iter().map(check).collect()
+}
+
+/// The targets of the stored topics that the mirror selects, and of those that it names in full.
+fn target_topics(mirror: &MirrorConfig, stored: &BTreeSet<String>) -> Vec<String> {
+    let named = mirror
+        .topics
+        .iter()
+        .filter(|name| !name.contains(['*', '!']));
+    let sources = named.chain(stored);
+    let selected = sources.filter(|name| !is_internal(name) && mirror.priority_of(name).is_some());
+    let site = mirror.site_name();
+    let targets: BTreeSet<String> = selected.map(|name| mirror.target.of(&site, name)).collect();
+    targets.into_iter().take(TOPICS_MAX).collect()
+}
+
+fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Check {
+    let name = format!("mirror {}", mirror.name);
+    let security = match Security::load(mirror) {
+        Ok(security) => security,
+        Err(error) => {
+            let secrets = [&mirror.sasl_password_file, &mirror.tls_files.key];
+            let skipped = Check::skipped(&name, error);
+            return match secrets.into_iter().flatten().any(|file| is_denied(file)) {
+                true => skipped.advise(AS_ROOT),
+                false => skipped,
+            };
+        }
+    };
+    match probe(mirror, &security, topics) {
+        Ok((address, targets)) => judge(&name, &address, &targets),
+        Err(problem) => Check::failed(&name, problem.detail).advise(problem.advice),
+    }
+}
+
+fn judge(name: &str, address: &HostPort, targets: &Targets) -> Check {
+    let creatable = u64::try_from(targets.missing.len()).unwrap_or(u64::MAX);
+    if targets.unverified > 0 {
+        let detail = format!("{address} is reachable, but does not report permissions");
+        return Check::warning(name, detail).advise("watch `sluice mirror status` for errors");
+    }
+    if targets.writable + creatable == 0 {
+        let detail = format!("{address} is reachable; no local topic to check write access for");
+        return Check::skipped(name, detail).advise("run doctor as root after the first record");
+    }
+    let writable = count(targets.writable, "topic");
+    Check::ok(
+        name,
+        format!("{address}: may write to {writable} and create {creatable}"),
+    )
+}
+
+fn probe(
+    mirror: &MirrorConfig,
+    security: &Security,
+    topics: &[String],
+) -> Result<(HostPort, Targets), Problem> {
+    let open =
+        |address: &HostPort| Connection::open(address, mirror.ssl_server_name.as_deref(), security);
+    let mut opened = Err(Problem::new("no bootstrap address", "set bootstrap"));
+    for one in &mirror.bootstrap {
+        let (host, port) = (one.host.clone(), one.port);
+        let address = HostPort { host, port };
+        opened = opened.or_else(|_| open(&address).map(|connection| (address, connection)));
+    }
+    let (bootstrap, mut connection) = opened?;
+    let frame = connection.call(&metadata_request(topics))?;
+    let metadata: MetadataResponse<'_> = frame.decode()?;
+    let targets = classify(&metadata.topics, mirror.create_topics)?;
+    let brokers: BTreeMap<i32, HostPort> = metadata
+        .brokers
+        .iter()
+        .map(|broker| {
+            let (host, port) = (
+                broker.host.to_string(),
+                u16::try_from(broker.port).unwrap_or(0),
+            );
+            (broker.node_id, HostPort { host, port })
+        })
+        .collect();
+    let controller = metadata.controller_id.filter(|id| brokers.contains_key(id));
+    let controller = controller.or_else(|| brokers.keys().next().copied());
+    for (id, address) in &brokers {
+        if !targets.leaders.contains(id) && controller != Some(*id) {
+            continue;
+        }
+        let mut connection = open(address).map_err(|problem| {
+            let detail = format!("{bootstrap} advertises broker {id}: {}", problem.detail);
+            Problem::new(detail, "correct advertised.listeners of the remote cluster")
+        })?;
+        if controller == Some(*id) && !targets.missing.is_empty() {
+            validate_creation(&mut connection, &targets.missing)?;
+        }
+    }
+    Ok((bootstrap, targets))
+}
+
+fn metadata_request(topics: &[String]) -> MetadataRequest<'_> {
+    let topics = topics.iter().map(|name| MetadataRequestTopic {
+        name: Some(name.as_str().into()),
+        ..MetadataRequestTopic::default()
+    });
+    MetadataRequest {
+        topics: Some(topics.collect()),
+        allow_auto_topic_creation: false,
+        include_cluster_authorized_operations: false,
+        include_topic_authorized_operations: true,
+    }
+}
+
+fn classify(topics: &[MetadataResponseTopic<'_>], may_create: bool) -> Result<Targets, Problem> {
+    let mut targets = Targets::default();
+    for topic in topics {
+        let name = topic.name.as_deref().unwrap_or_default();
+        let problem =
+            |what: &str, advice| Err(Problem::new(format!("topic {name}: {what}"), advice));
+        let (code, operations) = (topic.error_code, topic.topic_authorized_operations);
+        let is_reported = operations != i32::MIN;
+        if code == ErrorCode::UnknownTopicOrPartition {
+            if !may_create {
+                return problem("does not exist", "create it, or set create.topics = true");
+            }
+            targets.missing.push(name.to_owned());
+            continue;
+        }
+        if code == ErrorCode::TopicAuthorizationFailed
+            || code.is_none() && is_reported && operations & WRITE_OPERATION == 0
+        {
+            return problem(
+                "not authorized to write",
+                "grant WRITE on it to the mirror's user",
+            );
+        }
+        if !code.is_none() {
+            return problem(code.name(), "check the topic on the remote cluster");
+        }
+        for partition in &topic.partitions {
+            let Some(leader) = partition.leader_id else {
+                return problem("a partition has no leader", "check the remote brokers");
+            };
+            targets.leaders.insert(leader);
+        }
+        targets.writable += u64::from(is_reported);
+        targets.unverified += u64::from(!is_reported);
+    }
+    Ok(targets)
+}
+
+fn validate_creation(connection: &mut Connection, names: &[String]) -> Result<(), Problem> {
+    let topics = names.iter().map(|name| CreatableTopic {
+        name: name.as_str().into(),
+        num_partitions: Some(1),
+        replication_factor: None,
+        ..CreatableTopic::default()
+    });
+    let frame = connection.call(&CreateTopicsRequest {
+        topics: topics.collect(),
+        timeout_ms: 5000,
+        validate_only: true,
+    })?;
+    let response: CreateTopicsResponse<'_> = frame.decode()?;
+    // The running mirror may have created it in the meantime.
+    let accepted = [ErrorCode::None, ErrorCode::TopicAlreadyExists];
+    let mut results = response.topics.iter();
+    match results.find(|topic| !accepted.contains(&topic.error_code)) {
+        None => Ok(()),
+        Some(topic) => Err(Problem::new(
+            format!(
+                "topic {} cannot be created: {}",
+                &*topic.name,
+                topic.error_code.name()
+            ),
+            "create it on the remote cluster, or grant CREATE to the mirror's user",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_lite::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+    use kafka_lite::error_code::ErrorCode;
+
+    use super::classify;
+
+    const READ_AND_DESCRIBE: i32 = (1 << 3) | (1 << 8);
+    const WRITE_AND_DESCRIBE: i32 = (1 << 4) | (1 << 8);
+
+    fn topic(
+        code: ErrorCode,
+        operations: i32,
+        leader: Option<i32>,
+    ) -> MetadataResponseTopic<'static> {
+        MetadataResponseTopic {
+            error_code: code,
+            name: Some("t".into()),
+            partitions: vec![MetadataResponsePartition {
+                leader_id: leader,
+                ..MetadataResponsePartition::default()
+            }],
+            topic_authorized_operations: operations,
+            ..MetadataResponseTopic::default()
+        }
+    }
+
+    #[test]
+    fn topics_are_writable_unverified_or_missing() {
+        let topics = [
+            topic(ErrorCode::None, WRITE_AND_DESCRIBE, Some(1)),
+            topic(ErrorCode::None, i32::MIN, Some(2)),
+            topic(ErrorCode::UnknownTopicOrPartition, i32::MIN, None),
+        ];
+        let targets = classify(&topics, true).unwrap();
+        assert_eq!((targets.writable, targets.unverified), (1, 1));
+        assert_eq!(targets.missing, ["t"]);
+        assert_eq!(Vec::from_iter(targets.leaders), [1, 2]);
+    }
+
+    #[test]
+    fn whatever_would_refuse_a_record_is_a_problem() {
+        for (code, operations, leader, expected) in [
+            (
+                ErrorCode::None,
+                READ_AND_DESCRIBE,
+                Some(1),
+                "not authorized",
+            ),
+            (
+                ErrorCode::TopicAuthorizationFailed,
+                i32::MIN,
+                None,
+                "not authorized",
+            ),
+            (ErrorCode::None, WRITE_AND_DESCRIBE, None, "no leader"),
+            (
+                ErrorCode::UnknownTopicOrPartition,
+                i32::MIN,
+                None,
+                "does not exist",
+            ),
+        ] {
+            let problem = classify(&[topic(code, operations, leader)], false).unwrap_err();
+            assert!(problem.detail.contains(expected), "{problem:?}");
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! A blocking connection to a broker with a mirror's TLS and SASL settings.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::time::Duration;
+
+use config::HostPort;
+use config::security::Security;
+use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
+use kafka_lite::api::{RequestMessage, ResponseMessage, decode_body, encode_request};
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::header::decode_response_header;
+use kafka_lite::sasl::{Exchange, SaltedPassword, nonce};
+use mirror::Login;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, StreamOwned};
+
+use crate::client::connection::dial;
+
+/// Longest silence of the remote broker; generous for a mobile link.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Largest response that is read. Doctor may run next to a broker on a very small board.
+const RESPONSE_BYTES_MAX: u32 = 4 << 20;
+
+const CHECK_PROTOCOL: &str = "check that the port and security.protocol match the listener";
+
+/// Why a remote cluster cannot be used, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    pub(super) detail: String,
+    pub(super) advice: String,
+}
+
+trait Stream: Read + Write {}
+
+impl<T: Read + Write> Stream for T {}
+
+/// An open and authenticated connection.
+pub(super) struct Connection {
+    address: HostPort,
+    stream: Box<dyn Stream>,
+    versions: Vec<ApiVersion>,
+}
+
+/// A response that is not decoded yet.
+pub(super) struct Frame {
+    version: i16,
+    bytes: Vec<u8>,
+}
+
+impl Problem {
+    pub(super) fn new(detail: impl Into<String>, advice: impl Into<String>) -> Self {
+        let (detail, advice) = (detail.into(), advice.into());
+        Self { detail, advice }
+    }
+}
+
+impl Connection {
+    pub(super) fn open(
+        address: &HostPort,
+        server_name: Option<&str>,
+        security: &Security,
+    ) -> Result<Self, Problem> {
+        let mut socket = dial((address.host.as_str(), address.port))
+            .and_then(|socket| socket.set_read_timeout(Some(READ_TIMEOUT)).map(|()| socket))
+            .map_err(|error| {
+                let detail = format!("cannot connect to {address}: {error}");
+                Problem::new(detail, "check the address, DNS, the uplink and firewalls")
+            })?;
+        let stream: Box<dyn Stream> = match security.tls.clone() {
+            None => Box::new(socket),
+            Some(tls) => {
+                let name = server_name.unwrap_or(&address.host).to_owned();
+                let session = ServerName::try_from(name)
+                    .map_err(io::Error::other)
+                    .and_then(|name| ClientConnection::new(tls, name).map_err(io::Error::other))
+                    .and_then(|mut session| session.complete_io(&mut socket).map(|_| session));
+                let session = session.map_err(|error| transport_problem(address, &error))?;
+                Box::new(StreamOwned::new(session, socket))
+            }
+        };
+        let mut connection = Self {
+            address: address.clone(),
+            stream,
+            versions: Vec::new(),
+        };
+        let frame = connection.exchange(0, &ApiVersionsRequest::default())?;
+        connection.versions = frame.decode::<ApiVersionsResponse<'_>>()?.api_keys;
+        if let Some(login) = &security.login {
+            connection.authenticate(login)?;
+        }
+        Ok(connection)
+    }
+
+    /// Sends a request in the highest common version and reads the response.
+    pub(super) fn call<'a, Q: RequestMessage<'a>>(
+        &mut self,
+        request: &Q,
+    ) -> Result<Frame, Problem> {
+        let key = Q::API.key;
+        let range = self.versions.iter().find(|one| one.api_key == key.code());
+        let version = range.map(|range| range.max_version.min(Q::API.last));
+        let version = version.filter(|version| Q::API.is_accepted(*version));
+        let version = version.ok_or_else(|| {
+            let detail = format!("{} does not support {}", self.address, key.name());
+            Problem::new(detail, "upgrade the remote cluster")
+        })?;
+        self.exchange(version, request)
+    }
+
+    fn exchange<'a, Q: RequestMessage<'a>>(
+        &mut self,
+        version: i16,
+        request: &Q,
+    ) -> Result<Frame, Problem> {
+        let encoded = encode_request(0, Some("sluice-doctor"), version, request);
+        let encoded = encoded.map_err(|error| io::Error::other(error.to_string()));
+        let bytes = encoded.and_then(|encoded| self.transfer(&encoded.pieces.concat()));
+        let bytes = bytes.map_err(|error| transport_problem(&self.address, &error))?;
+        Ok(Frame { version, bytes })
+    }
+
+    fn transfer(&mut self, request: &[u8]) -> io::Result<Vec<u8>> {
+        self.stream.write_all(request)?;
+        self.stream.flush()?;
+        let mut prefix = [0; 4];
+        self.stream.read_exact(&mut prefix)?;
+        let length = u32::from_be_bytes(prefix);
+        if length > RESPONSE_BYTES_MAX {
+            return Err(io::Error::other(
+                "the response is not in the Kafka protocol",
+            ));
+        }
+        let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
+        self.stream.read_exact(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn authenticate(&mut self, login: &Login) -> Result<(), Problem> {
+        let mechanism = login.credentials.mechanism.name();
+        let refused =
+            |reason: &str, advice| Problem::new(format!("SASL {mechanism}: {reason}"), advice);
+        let frame = self.call(&SaslHandshakeRequest {
+            mechanism: mechanism.into(),
+        })?;
+        let response: SaslHandshakeResponse<'_> = frame.decode()?;
+        if response.error_code == ErrorCode::UnsupportedSaslMechanism {
+            let offered = format!("the broker offers {}", response.mechanisms.join(", "));
+            return Err(refused(&offered, "change sasl.mechanism"));
+        }
+        if !response.error_code.is_none() {
+            return Err(refused(response.error_code.name(), CHECK_PROTOCOL));
+        }
+        let rejected = |reason: &str| refused(reason, "check sasl.username and sasl.password.file");
+        let mut exchange = Exchange::new(&login.credentials, &nonce(&login.nonce_key, 0));
+        let mut salted = SaltedPassword::default();
+        let mut next = Some(exchange.first());
+        while let Some(token) = next {
+            let auth_bytes = token.into();
+            let frame = self.call(&SaslAuthenticateRequest { auth_bytes })?;
+            let response: SaslAuthenticateResponse<'_> = frame.decode()?;
+            if !response.error_code.is_none() {
+                return Err(rejected(response.error_code.name()));
+            }
+            let responded = exchange.respond(&mut salted, &response.auth_bytes);
+            next = responded.map_err(|error| rejected(&error.to_string()))?;
+        }
+        Ok(())
+    }
+}
+
+impl Frame {
+    pub(super) fn decode<'a, R: ResponseMessage<'a>>(&'a self) -> Result<R, Problem> {
+        decode_response_header(R::API, self.version, &self.bytes)
+            .and_then(|(_, body)| decode_body(self.version, body))
+            .map_err(|error| {
+                let detail = format!("invalid {} response: {error}", R::API.key.name());
+                Problem::new(detail, CHECK_PROTOCOL)
+            })
+    }
+}
+
+fn transport_problem(address: &HostPort, error: &io::Error) -> Problem {
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+    let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+    let advice = match tls {
+        Some(InvalidCertificate(_)) => "check ssl.ca.location, ssl.server.name and the clock",
+        Some(AlertReceived(_)) => "check ssl.certificate.location and ssl.key.location",
+        _ => CHECK_PROTOCOL,
+    };
+    let detail = if tls.is_some() {
+        format!("{address}: TLS: {error}")
+    } else if error.kind() == ErrorKind::UnexpectedEof {
+        format!("{address} closed the connection")
+    } else if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
+        format!("{address} does not respond")
+    } else {
+        format!("{address}: {error}")
+    };
+    Problem::new(detail, advice)
+}

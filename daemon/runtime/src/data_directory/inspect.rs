@@ -1,0 +1,33 @@
+//! Checks a data directory without writing to it or taking its lock.
+
+use std::path::Path;
+
+use super::{
+    DataDirectoryError, LOGS, accept_marker, read_marker, refuse_foreign, refuse_other_kinds,
+};
+
+/// Whether the directory already holds a broker's data. A missing or empty one does not.
+///
+/// # Errors
+/// What a start would refuse: foreign files, a corrupt marker, or another node's data.
+pub fn inspect(path: &Path, node_id: u32) -> Result<bool, DataDirectoryError> {
+    refuse_foreign(path)?;
+    refuse_other_kinds(path)?;
+    let marker = read_marker(path).map_err(|source| DataDirectoryError::Io {
+        path: path.to_owned(),
+        operation: "read sluice.meta",
+        source,
+    })?;
+    let identity = marker.map(|text| accept_marker(path, &text, node_id));
+    Ok(identity.transpose()?.is_some())
+}
+
+/// The topics that have a log in the directory, once per partition.
+pub fn stored_topics(path: &Path) -> impl Iterator<Item = String> + use<> {
+    let logs = std::fs::read_dir(path.join(LOGS)).into_iter().flatten();
+    logs.flatten().filter_map(|log| {
+        // <topic>-<partition>~<topic id>
+        let name = log.file_name().into_string().ok()?;
+        Some(name.rsplit_once('-')?.0.to_owned())
+    })
+}

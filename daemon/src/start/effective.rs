@@ -1,0 +1,48 @@
+//! Records what the start made of `auto`, of port 0 and of a relative path, for `config show`.
+
+use std::net::TcpListener;
+
+use config::value::format_size;
+use node::shard::Process;
+
+use super::prepare::Prepared;
+use crate::process_info::set_effective;
+
+pub(super) fn record(prepared: &Prepared, process: &Process) {
+    let Prepared {
+        config,
+        sizes,
+        listeners,
+        ..
+    } = prepared;
+    set_effective("kafka.listen", prepared.kafka_address);
+    set_effective("kafka.advertise", &process.advertised);
+    let others = [
+        ("mqtt.listen", &listeners.mqtt),
+        ("mqtt.websocket.listen", &listeners.mqtt_websocket),
+        ("admin.listen", &listeners.admin),
+    ];
+    for (key, listener) in others {
+        match listener.as_ref().map(TcpListener::local_addr) {
+            Some(Ok(address)) => set_effective(key, address),
+            Some(Err(_)) | None => set_effective(key, "off"),
+        }
+    }
+    if let Ok(path) = config.data_dir.canonicalize() {
+        set_effective("data.dir", path.display());
+    }
+    if config.memory_bytes.is_none() {
+        set_effective("memory", format_size(sizes.memory_bytes));
+    }
+    set_effective("shards", sizes.shards);
+    set_effective("max.connections", process.connections_max);
+    set_effective("mqtt.connections.max", process.mqtt_connections_max);
+    set_effective("mqtt.anonymous", config.allows_anonymous_mqtt());
+    set_effective("storage.discard", config.storage_discard);
+    if let Some(interval) = config.storage_commit_interval {
+        set_effective("storage.commit.interval.ms", interval.as_millis());
+    }
+    if let Some(bytes) = config.broker_configs.get("log.segment.bytes") {
+        set_effective("log.segment.bytes", bytes);
+    }
+}
