@@ -11,6 +11,7 @@ import pytest
 from loop_disk import run
 from service_manager import ServiceManager
 from support import Broker, binary, environment, wait_until
+from support.kafka import Connection, Record, batch
 
 pytestmark = pytest.mark.default
 
@@ -45,6 +46,20 @@ def spawned(broker, manager, wrapper=()):
 
 def records(broker):
     return broker.cli("consume", "readings", "--offset", "start:end", "-f", r"%v\n").stdout.split()
+
+
+def write_until_refused(broker):
+    """Returns the values that were acknowledged."""
+    acknowledged = []
+    with contextlib.suppress(OSError, EOFError):
+        connection = Connection(broker.bootstrap)
+        while True:
+            value = f"{len(acknowledged):0100000}"
+            records = batch([Record(None, value.encode(), 0)])
+            if connection.try_produce("readings", 0, records).error_code != 0:
+                break
+            acknowledged.append(value)
+    return acknowledged
 
 
 @pytest.fixture
@@ -91,7 +106,8 @@ def test_a_start_on_a_read_only_partition_is_degraded_and_recovers(broker, disk)
         assert broker.metrics().total("sluice_disk_read_only") == 0
 
 
-def test_a_partition_that_turns_read_only_can_be_repaired_under_the_broker(broker, disk):
+@pytest.mark.parametrize("load", ["idle", "writing"])
+def test_a_partition_that_turns_read_only_can_be_repaired_under_the_broker(broker, disk, load):
     remount(disk, "errors=remount-ro")
     device = os.stat(disk.mount).st_dev
     name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
@@ -99,6 +115,8 @@ def test_a_partition_that_turns_read_only_can_be_repaired_under_the_broker(broke
         manager.wait_for("READY=1")
         broker.cli("produce", "readings", stdin="acknowledged\n")
         Path(f"/sys/fs/ext4/{name}/trigger_fs_error").write_text("test")
+        # The kernel may still take a write into the preallocated journal.
+        also_stored = write_until_refused(broker) if load == "writing" else []
         manager.wait_for(f"STATUS=Degraded: data directory {disk.mount} is on a read-only")
         wait_until(lambda: "serves no clients" in broker.log(), "the degraded state")
         wait_for_readiness(broker, "read-only file system")
@@ -109,7 +127,8 @@ def test_a_partition_that_turns_read_only_can_be_repaired_under_the_broker(broke
         assert subprocess.run(["e2fsck", "-fy", disk.image], capture_output=True).returncode < 4
         disk.attach()
         wait_for_readiness(broker, "ok\n")
-        assert records(broker) == ["before", "acknowledged"]
+        expected = ["before", "acknowledged", *also_stored]
+        assert records(broker)[: len(expected)] == expected
         assert "STOPPING=1" not in manager.lines
         broker.stop()
 
