@@ -54,7 +54,7 @@ pub(super) fn explain_own(reason: String, files: &TlsFiles) -> String {
     match &files.certificate {
         Some(file) if reason.contains(VERSION_1) => format!(
             "ssl.certificate.location {}: the certificate is X.509 version 1, and version 3 is \
-             required: sign it again with `openssl x509 -req ... -extfile FILE`, where FILE has \
+             required: sign it again with `openssl x509` and `-extfile FILE`, where FILE has \
              the line `extendedKeyUsage=clientAuth`",
             file.display()
         ),
