@@ -289,11 +289,16 @@ def test_a_support_bundle_holds_no_secret_and_no_record(tmp_path):
     broker.tables += 'batch.bytes = "CANARY-misplaced"\n'
     assert broker.try_start() == 2
     assert "CANARY-misplaced" in broker.log()
-    broken = bundle(broker, tmp_path / "second", broker.log())
+    broken = bundle(broker, tmp_path / "second", broker.log() + "denied: CANARY-sasl\n")
     assert "the configuration is invalid" in broken["doctor.json"]
 
+    broker.tables = tables.replace(str(password), "CANARY-instead-of-a-file")
+    assert broker.try_start() == 2
+    mistyped = bundle(broker, tmp_path / "third", "cannot read CANARY-instead-of-a-file\n")
+    assert "cannot read [redacted]" in mistyped["log.txt"]
+
     canaries = ["CANARY", key.read_text().splitlines()[1], users.read_text().strip()[-30:]]
-    for name, text in [*running.items(), *broken.items()]:
+    for name, text in [*running.items(), *broken.items(), *mistyped.items()]:
         assert [canary for canary in canaries if canary in text] == [], name
 
 

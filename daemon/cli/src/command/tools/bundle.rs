@@ -43,6 +43,10 @@ const REDACTED: &str = "[redacted]";
 /// An error in a configuration file may quote the line, and the line may hold a misplaced secret.
 const CONFIGURATION_ERROR: &str = "the configuration is invalid; `sluice config check` says why";
 
+/// Text from a remote broker may quote a password, and only known passwords can be removed.
+const PASSWORDS_UNKNOWN: &str = "left out, because the passwords to remove from it cannot be read; \
+                                 run `sluice config check` as root, then create the bundle again";
+
 const EXAMPLES: &str = "\
 Examples:
   sudo sluice support-bundle
@@ -90,8 +94,15 @@ fn collect(target: &Target) -> Vec<(&'static str, String)> {
         false => error,
     };
     let loaded = loaded.map_err(hide);
-    let broker = Snapshot::take(target).map_err(hide);
-    let redactor = loaded.as_ref().map(Redactor::of).unwrap_or_default();
+    let redactor = loaded.as_ref().ok().and_then(Redactor::of);
+    let (broker, log) = match &redactor {
+        Some(redactor) => (Snapshot::take(target).map_err(hide), redactor.log(&log())),
+        None => (
+            Err(PASSWORDS_UNKNOWN.to_owned()),
+            format!("{PASSWORDS_UNKNOWN}\n"),
+        ),
+    };
+    let redactor = redactor.unwrap_or_default();
     let settings = settings::collect(target, broker.as_ref().ok()).map_err(hide);
     let settings = settings.map(|(source, all)| json!({ "source": source, "settings": all }));
     let status = status::to_json(broker.as_ref().ok(), &status::examine(broker.as_ref()));
@@ -101,7 +112,7 @@ fn collect(target: &Target) -> Vec<(&'static str, String)> {
         ("status.json", Ok(status)),
         ("config.json", settings),
     ];
-    let mut entries = vec![("system.txt", system()), ("log.txt", redactor.log(&log()))];
+    let mut entries = vec![("system.txt", system()), ("log.txt", log)];
     if let Ok(broker) = &broker {
         documents.push(("mirrors.json", broker.get_json("/mirrors")));
         documents.push(("mqtt.json", broker.get_json("/mqtt").map(without_clients)));
@@ -197,14 +208,21 @@ fn write_archive(file: fs::File, entries: &[(&str, String)], seconds: u64) -> io
 }
 
 impl Redactor {
-    fn of(config: &Config) -> Self {
+    /// `None` if a password file exists and cannot be read.
+    fn of(config: &Config) -> Option<Self> {
         let mirrors = config.mirrors.iter().map(|one| &one.sasl_password_file);
         let bridges = config.mqtt_bridges.iter().map(|one| &one.password_file);
         let files = mirrors.chain(bridges).flatten();
-        let passwords = files.filter_map(|file| read_password(file).ok());
-        Self {
-            passwords: passwords.filter(|password| !password.is_empty()).collect(),
+        let mut passwords = Vec::new();
+        for file in files {
+            match file.try_exists() {
+                // The value may be the password itself, typed where its file belongs.
+                Ok(false) => passwords.push(file.display().to_string()),
+                Ok(true) | Err(_) => passwords.push(read_password(file).ok()?),
+            }
         }
+        passwords.retain(|password| !password.is_empty());
+        Some(Self { passwords })
     }
 
     /// A remote broker may echo a password in an error message.
