@@ -174,7 +174,7 @@ pub(super) async fn watch(process: Arc<Process>) {
 /// After a failure has stopped the shards: continues as a degraded broker, with the same process
 /// id, if the file system is read-only. Returns otherwise.
 pub(super) fn degrade_if_read_only(path: &Path) {
-    if !Mount::of(path).is_some_and(|mount| mount.is_read_only()) {
+    if !mount::refuses_writes(path) {
         return;
     }
     let error = match std::env::current_exe() {
