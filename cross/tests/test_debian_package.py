@@ -111,7 +111,7 @@ target = "{site}.{topic}"
 END
         sluice config check
         systemctl restart sluice
-        mosquitto_pub -u boiler -P secret -q 1 -t plant/boiler/temperature -m 21.5
+        mosquitto_pub -h 127.0.0.1 -u boiler -P secret -q 1 -t plant/boiler -m 21.5
     """)
     remote = "--brokers 127.0.0.1:19092"
     wait_until(lambda: "plant-7.mqtt" in installed.run(f"sluice topic list {remote}"), "the topic")
@@ -122,7 +122,7 @@ END
         echo changed | sluice mqtt password /etc/sluice/mqtt.passwords boiler
         systemctl reload sluice
     """)
-    publish = "mosquitto_pub -u boiler -q 1 -t plant/boiler/temperature -m 22 -P"
+    publish = "mosquitto_pub -h 127.0.0.1 -u boiler -q 1 -t plant/boiler -m 22 -P"
     wait_until(lambda: installed.attempt(f"{publish} changed").returncode == 0, "the new password")
     assert installed.attempt(f"{publish} secret").returncode != 0
     assert (installed.service("MainPID"), installed.service("NRestarts")) == (process, "0")

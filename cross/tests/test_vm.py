@@ -13,7 +13,7 @@ import mqtt_client
 from support import Broker
 from support.kafka import Connection, Record, batch
 
-KILLS = 10
+KILLS = int(os.environ.get("CROSS_KILLS", "10"))
 MEMORY_MAX = 130_000_000
 PARTITIONS = {"sensors": 4, "bulk": 64, "mqtt": 1}
 MIRRORED = ("sensors", "mqtt")
