@@ -146,7 +146,7 @@ fn values_that_nobody_can_mean_are_one_line_and_exit_code_2() {
     let directory = Directory::new();
     let largest = u64::MAX.to_string();
     let line = refused(&directory.data(), &["--memory", &largest]);
-    assert!(line.contains("at most 70368744177664 bytes"), "{line}");
+    assert!(line.contains("at most 64 TiB"), "{line}");
     // The broker must not run with its data elsewhere than it was told.
     let mut elsewhere = Command::new(env!("CARGO_BIN_EXE_sluice"));
     elsewhere

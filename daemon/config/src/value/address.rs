@@ -149,8 +149,8 @@ fn host_of(host: &str) -> Result<String, &'static str> {
         return address.ok_or("an IPv4 address is four numbers up to 255, without leading zeros");
     }
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if !host.bytes().all(is_legal) || host.starts_with('.') || host.contains("..") {
-        return Err("a host name has only ASCII letters, digits, `-`, `_` and single dots");
+    if !host.bytes().all(is_legal) {
+        return Err("a host name has only ASCII letters, digits, `-`, `_` and `.`");
     }
     Ok(host.to_owned())
 }
