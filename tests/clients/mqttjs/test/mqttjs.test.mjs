@@ -59,7 +59,7 @@ for (const [way, url] of Object.entries(ways)) {
         const client = await connect(url, { protocolVersion })
         const messages = collect(client)
         const granted = await client.subscribeAsync(`${topic}/+`, { qos })
-        assert.equal(granted[0].qos, Math.min(qos, 1))
+        assert.equal(granted[0].qos, qos)
         await publishAll(client, `${topic}/a`, 200, qos)
         const found = await messages.first(200)
         const expected = Array.from({ length: 200 }, (_, number) => String(number))
