@@ -525,12 +525,8 @@ fn check_properties(properties: &MessageProperties) -> Result<(), FramingError> 
     let pairs = properties.user_properties.iter();
     let strings = pairs.flat_map(|(name, value)| [name, value]);
     let strings = strings.chain(&properties.content_type);
-    if !strings.clone().all(|text| is_clean(text)) {
-        return Err(FramingError::Rule(
-            "a property contains a control character or a Unicode noncharacter",
-            ReasonCode::MalformedPacket,
-        ));
-    }
+    // Other control characters are stored for Kafka consumers, and withheld from subscribers.
+    check_strings(strings.clone().map(|text| &**text))?;
     if strings.map(|text| text.len()).sum::<usize>() > PROPERTY_BYTES_MAX {
         return Err(FramingError::Rule(
             "the properties of a message exceed the fixed limit of 256 KiB",

@@ -508,7 +508,7 @@ fn a_malformed_connect_opens_no_session() {
         ("response topic", will(&[&[0x08], &empty], "w")),
         ("response wildcard", will(&[&[0x08], &string("#")], "w")),
         ("content type", will(&[&[0x03], &nul], "w")),
-        ("will property", will(&[&[0x26], &string("\n"), &text], "w")),
+        ("will property", will(&[&[0x26], &string("\0"), &text], "w")),
         ("will topic", will(&[], "w\r")),
         ("will in $SYS", will(&[], "$SYS/broker/uptime")),
     ] {

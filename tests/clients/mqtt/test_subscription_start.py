@@ -38,12 +38,19 @@ def test_control_characters_never_reach_subscribers(port, character):
     for topic, properties in [
         (f"a{character}", {}),
         ("a", {"response_topic": character}),
-        ("a", {"content_type": character}),
-        ("a", {"user_property": ("name", character)}),
     ]:
         client = Client5(port, fresh("c"))
         client.publish(topic, "x", 1, 1, **properties)
         assert client.ends_with() in (0x81, 0x90)
+    topic = fresh("t")
+    client = Client5(port, fresh("c"))
+    client.subscribe(1, (topic, 0))
+    publisher = Client5(port, fresh("c"))
+    publisher.publish(topic, "x", 1, 1, content_type=character, user_property=("name", character))
+    assert publisher.acknowledged(PUBACK, 1) == 0
+    message = client.message()
+    assert message.payload == b"x"
+    assert not {"content_type", "user_property"} & set(message.properties)
 
 
 def test_sys_has_the_common_topics_and_cannot_be_published_to(port):
