@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use mqtt::framing::FramingError;
 use mqtt::limits::CONNECT_BYTES_MAX;
+use mqtt::reason::ReasonCode;
 use node::limit_events::Limit;
 
 macro_rules! limits {
@@ -25,6 +26,18 @@ limits! {
         "check the client's link, or raise memory if other clients were waiting";
     PROTOCOL = "mqtt_protocol", "refusing an MQTT packet",
         "fix the client; no key changes this rule";
+    CONNECT_SIZE = "mqtt_connect_size", "refusing an MQTT client: CONNECT is above 8 KiB",
+        "shorten its will or password; no key changes this limit";
+    TOPIC_NAME = "mqtt_topic_name", "refusing an MQTT packet: invalid topic name",
+        "fix the client; no key changes this rule";
+    FILTER = "mqtt_filter", "refusing an MQTT topic filter",
+        "fix the client; no key changes this rule";
+    RESERVED_TOPIC = "mqtt_reserved_topic", "refusing an MQTT message to $SYS",
+        "publish to another topic; no key changes this rule";
+    PACKET_FIELDS = "mqtt_packet_fields", "refusing an MQTT packet: too many properties or filters",
+        "send fewer in one packet; no key changes this limit";
+    WEBSOCKET = "mqtt_websocket", "closing a WebSocket connection",
+        "fix the client, or check mqtt.websocket.origins";
     LOGIN = "mqtt_login", "refusing an MQTT login",
         "check the client's credentials, mqtt.password.file and mqtt.anonymous";
     APPEND = "mqtt_append", "failed to append MQTT messages",
@@ -61,9 +74,14 @@ pub(super) fn report(peer: SocketAddr, client_id: &str, fault: &FramingError) {
     match fault {
         // Before the session is open the limit is that of a CONNECT, which is fixed.
         FramingError::TooLarge { max, .. } if client_id.is_empty() && *max == CONNECT_BYTES_MAX => {
-            PROTOCOL.reached(format_args!("CONNECT of {detail}"));
+            CONNECT_SIZE.reached(detail);
         }
         FramingError::TooLarge { .. } => PACKET_SIZE.reached(detail),
+        // Each cause has its own rate limit, so that one failing client does not hide the others.
+        FramingError::Rule(_, ReasonCode::TopicNameInvalid) => TOPIC_NAME.reached(detail),
+        FramingError::Rule(_, ReasonCode::TopicFilterInvalid) => FILTER.reached(detail),
+        FramingError::Rule(_, ReasonCode::NotAuthorized) => RESERVED_TOPIC.reached(detail),
+        FramingError::Rule(_, ReasonCode::QuotaExceeded) => PACKET_FIELDS.reached(detail),
         FramingError::RemainingLength | FramingError::Malformed(_) | FramingError::Rule(..) => {
             PROTOCOL.reached(detail);
         }

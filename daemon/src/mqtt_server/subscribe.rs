@@ -53,7 +53,7 @@ pub(super) async fn subscribe(
         };
         let reason = if let Some(refusal) = request.refusal() {
             let rule = "a filter has at most 512 bytes and 32 levels, and no control characters";
-            refusals::PROTOCOL.reached(format_args!("{rule}: {}", detail()));
+            refusals::FILTER.reached(format_args!("{rule}: {}", detail()));
             refusal
         } else if is_shared(&request.filter) {
             let wanted = (request, subscribe.identifier);

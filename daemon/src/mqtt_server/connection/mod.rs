@@ -200,7 +200,7 @@ impl MqttConnection {
         let answer = websocket.poll_send();
         drop(websocket);
         if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
-            refusals::PROTOCOL.reached(format_args!("client at {}: {error}", self.peer));
+            refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer));
         }
         self.sender.send(shard, answer) && taken.is_ok()
     }
