@@ -88,6 +88,8 @@ pub enum DownlinkOutput {
     Compare {
         /// Which partition fetched them.
         lane: SourceKey,
+        /// Its topic at the centre.
+        topic: String,
         /// By the local partition of their originals, with rising offsets.
         records: BTreeMap<SourceKey, Vec<Returned>>,
     },
@@ -309,7 +311,7 @@ impl Downlink {
         self.drive(now);
     }
 
-    /// A comparison ended: the records at these offsets of the centre differ from their originals.
+    /// A comparison ended: the records at these offsets of the centre are not copies.
     pub fn handle_compared(&mut self, now: &Now, key: SourceKey, replies: BTreeSet<i64>) {
         self.with_inlet(key, |_, inlet| {
             inlet.is_asking = false;

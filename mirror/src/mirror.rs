@@ -490,6 +490,20 @@ impl Mirror {
         self.first_held(key, |lane| lane.keep_from(now, self.options.keep))
     }
 
+    /// The name that a local topic has at the centre.
+    #[must_use]
+    pub fn target_of(&self, topic: &str) -> String {
+        let label = self.options.spelling.label(self.options.site.name());
+        self.options.target.of(&label, topic)
+    }
+
+    /// The local topic that would have this name at the centre, if the name determines it.
+    #[must_use]
+    pub fn source_of<'a>(&self, target: &'a str) -> Option<&'a str> {
+        let label = self.options.spelling.label(self.options.site.name());
+        self.options.target.source_of(&label, target)
+    }
+
     fn first_held(&self, key: SourceKey, of_lane: impl Fn(&Lane) -> i64) -> Option<i64> {
         if let Some(unplaced) = self.unplaced.get(&key) {
             return Some(unplaced.start.log_start_offset);

@@ -133,10 +133,14 @@ impl DownlinkRunner {
             DownlinkOutput::Read { lane, first_offset } => {
                 drop(monoio::spawn(Rc::clone(self).read(lane, first_offset)));
             }
-            DownlinkOutput::Compare { lane, records } => {
+            DownlinkOutput::Compare {
+                lane,
+                topic,
+                records,
+            } => {
                 let runner = Rc::clone(self);
                 drop(monoio::spawn(async move {
-                    let replies = replies::find(runner.shard(), records).await;
+                    let replies = replies::find(runner.shard(), &topic, records).await;
                     runner.input(|downlink, now| downlink.handle_compared(now, lane, replies));
                 }));
             }

@@ -8,6 +8,10 @@ pub(crate) const MIRROR_STATE_READ_BYTES: usize = 256 * 1024;
 /// Pause before the topic with the progress of mirrors is looked for again.
 pub(crate) const MIRROR_STATE_RETRY: Duration = Duration::from_secs(1);
 
+/// Attempts to read the original of a record that a downlink has fetched, [`MIRROR_STATE_RETRY`]
+/// apart. Then it counts as no longer stored, so that a corrupt segment blocks no downlink.
+pub(crate) const MIRROR_ORIGINAL_READ_ATTEMPTS: usize = 5;
+
 /// Names of brokers that a shard's mirrors look up at the same time, each on a thread: without an
 /// answer that takes tens of seconds. Further ones wait.
 pub(crate) const MIRROR_LOOKUP_THREADS: usize = 4;

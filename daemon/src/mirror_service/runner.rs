@@ -116,6 +116,18 @@ impl Runner {
         self.mirror.borrow().keep_from(&now(&self.shard), key)
     }
 
+    /// Whether this mirror sends a local topic to `target`; for a deleted topic, whose name is
+    /// unknown, whether it would send any there.
+    pub(super) fn sends_to(&self, topic: Option<&str>, target: &str) -> bool {
+        let mirror = self.mirror.borrow();
+        let is_forwarded = |source| self.config.priority_of(source).is_some();
+        match topic {
+            Some(topic) => mirror.target_of(topic) == target,
+            None if mirror.target_of("") == target => true,
+            None => mirror.source_of(target).is_some_and(is_forwarded),
+        }
+    }
+
     /// Until when the link may not be used, if it may not.
     pub(super) fn gate(&self, now: &Now) -> Option<Duration> {
         self.mirror.borrow().closed_until(now)

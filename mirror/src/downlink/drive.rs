@@ -316,8 +316,8 @@ impl Downlink {
         self.counters.aborted_records += taken.aborted;
         if taken.loops > 0 && !std::mem::replace(&mut inlet.has_reported_loops, true) {
             let text = format!(
-                "skipping records of topic {} to prevent a loop: site {} sent them; each gateway \
-                 needs a mirror.site of its own",
+                "skipping records of topic {} to prevent a loop: they are copies of records \
+                 that site {} sent there",
                 inlet.topic,
                 self.options.site.name()
             );
@@ -333,6 +333,7 @@ impl Downlink {
             inlet.is_asking = true;
             self.outputs.push_back(DownlinkOutput::Compare {
                 lane: inlet.key,
+                topic: inlet.topic.to_string(),
                 records: returned::find(fetched.bytes(), &self.options.site),
             });
         }

@@ -1,15 +1,17 @@
 //! Fetched records that carry this gateway's origin header.
 //!
 //! What it is        the test that tells the gateway's own record from a reply that a program at
-//!                   the centre wrote with its headers: the header names the local original, and a
-//!                   reply has another key or value.
-//! Invariants        1. a record whose original is no longer stored counts as the gateway's own.
+//!                   the centre wrote with its headers: a copy has the key, value and headers of
+//!                   the local original that the header names. If that is no longer stored, a copy
+//!                   is what a mirror produced to the original's target topic.
+//! Invariants        1. in doubt a record is a reply. That cannot close a loop, because no topic
+//!                   that a downlink fills is forwarded.
 
 use std::collections::BTreeMap;
 
-use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 
-use crate::origin::{Site, stable_hash};
+use crate::origin::{Site, is_mirror_header, is_mirrored, stable_hash};
 use crate::output::SourceKey;
 
 /// A fetched record that claims to be a copy of a local one.
@@ -19,19 +21,34 @@ pub struct Returned {
     pub centre_offset: i64,
     /// Offset of the original.
     pub offset: i64,
-    /// Of its key and value, to compare with [`fingerprints`].
+    /// Of its key, value and own headers, to compare with [`fingerprints`].
     pub fingerprint: u64,
+    /// Whether it was produced in the way of a mirror.
+    pub is_mirrored: bool,
+}
+
+impl Returned {
+    /// Whether it is the gateway's own record, given the fingerprint of its original if that is
+    /// still stored, and whether it was fetched from the original's target topic.
+    #[must_use]
+    pub fn is_copy(&self, original: Option<u64>, is_in_target: bool) -> bool {
+        match original {
+            Some(original) => original == self.fingerprint,
+            None => is_in_target && self.is_mirrored,
+        }
+    }
 }
 
 /// Such records among these batches, by the partition of their originals and in their order there.
 pub(super) fn find(batches: &[u8], site: &Site) -> BTreeMap<SourceKey, Vec<Returned>> {
     let mut found: BTreeMap<SourceKey, Vec<Returned>> = BTreeMap::new();
-    visit(batches, |record| {
+    visit(batches, |batch, record| {
         if let Some(origin) = site.own_origin(record.headers) {
             found.entry(origin.source).or_default().push(Returned {
                 centre_offset: record.offset,
                 offset: origin.offset,
                 fingerprint: fingerprint(record),
+                is_mirrored: is_mirrored(batch, record.headers),
             });
         }
     });
@@ -46,7 +63,7 @@ pub(super) fn find(batches: &[u8], site: &Site) -> BTreeMap<SourceKey, Vec<Retur
 pub fn fingerprints(pieces: &[impl AsRef<[u8]>]) -> BTreeMap<i64, u64> {
     let mut all = BTreeMap::new();
     for piece in pieces {
-        visit(piece.as_ref(), |record| {
+        visit(piece.as_ref(), |_, record| {
             all.insert(record.offset, fingerprint(record));
         });
     }
@@ -55,11 +72,16 @@ pub fn fingerprints(pieces: &[impl AsRef<[u8]>]) -> BTreeMap<i64, u64> {
 
 fn fingerprint(record: &Record<'_>) -> u64 {
     let hash = |bytes: Option<&[u8]>| bytes.map_or(0, stable_hash);
-    hash(record.key).rotate_left(32) ^ hash(record.value)
+    let headers = record.headers.filter(|header| !is_mirror_header(header));
+    let fields = headers.flat_map(|header| [Some(header.key), header.value]);
+    let fields = [record.key, record.value].into_iter().chain(fields);
+    fields.fold(0, |all, field| {
+        stable_hash(&(all ^ hash(field)).to_be_bytes())
+    })
 }
 
 /// Visits the records up to the first batch that cannot be read; whoever takes them reports that.
-fn visit(mut batches: &[u8], mut each: impl FnMut(&Record<'_>)) {
+fn visit(mut batches: &[u8], mut each: impl FnMut(&BatchHeader, &Record<'_>)) {
     let mut scratch = Vec::new();
     while let Ok(Some((view, rest))) = BatchView::split_first(batches) {
         batches = rest;
@@ -67,7 +89,7 @@ fn visit(mut batches: &[u8], mut each: impl FnMut(&Record<'_>)) {
             return;
         };
         for record in records.map_while(Result::ok) {
-            each(&record);
+            each(view.header(), &record);
         }
     }
 }
