@@ -5,12 +5,13 @@ import random
 import re
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
 from downlink import KEYS, TOPIC, has_topic, wait_until_brought
 from mirror import (
     create_topic,
+    delete_topic,
     mirror_command,
     read_messages,
     status,
@@ -94,6 +95,88 @@ def test_replies_that_hand_on_headers_arrive_in_both_directions(mirrored):
     brought = [one.value() for one in wait_until_brought(gateway, 2)]
     assert brought == [b"open the valve", b"half"]
     assert "to prevent a loop" in gateway.log()
+
+
+@pytest.mark.default
+def test_a_reply_arrives_after_its_original_is_deleted(mirrored):
+    pair = mirrored("sluice", **KEYS)
+    gateway, centre = pair.gateway, pair.centre
+    create_topic(centre, TOPIC, {}, partitions=1)
+    produce(gateway, "events", b"how far?")
+    wait_for(lambda: counter(gateway, "records") == 1)
+    (question,) = read_messages(centre.bootstrap, "events")
+    delete_topic(gateway, "events")
+    produce(centre, TOPIC, b"half", headers=question.headers())
+    assert [one.value() for one in wait_until_brought(gateway, 1, seconds=20)] == [b"half"]
+
+
+@pytest.mark.default
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_in_a_target_topic_only_the_copy_is_skipped(mirrored, is_deleted):
+    pair = mirrored("sluice", **KEYS, target="commands.{topic}")
+    gateway, centre, target = pair.gateway, pair.centre, "commands.events"
+    produce(gateway, "events", b"order", headers=[("status", b"new")])
+    wait_for(lambda: "they are copies of records that site gateway-1 sent" in gateway.log())
+    (copy,) = read_messages(centre.bootstrap, target)
+    if is_deleted:
+        delete_topic(gateway, "events")
+    produce(centre, target, b"order", headers=copy.headers())
+    produce(centre, target, b"order", headers=[*copy.headers(), ("status", b"approved")])
+    (reply,) = wait_until_brought(gateway, 1, target, seconds=20)
+    assert ("status", b"approved") in reply.headers()
+
+
+@pytest.mark.default
+def test_a_retry_of_a_compacted_topic_needs_force(mirrored):
+    pair = mirrored("sluice", shards=2)
+    gateway, centre = pair.gateway, pair.centre
+    old = random.Random(1).randbytes(5000)
+    create_topic(centre, "events", {"max.message.bytes": "1000"}, partitions=1)
+    create_topic(gateway, "events", {"cleanup.policy": "compact"}, partitions=1)
+    produce(gateway, "events", old, key=b"dev")
+    produce(gateway, "events", b"new", key=b"dev")
+    wait_for(lambda: (counter(gateway, "dead_letters"), counter(gateway, "records")) == (1, 1))
+    set_config(centre, "events", "max.message.bytes", "100000")
+    with pytest.raises(AssertionError, match="overwrite newer values of their keys: events;"):
+        mirror_command(gateway, "retry", "hq")
+    assert placed(centre, "events") == [(0, b"new")]
+    rows = json.loads(mirror_command(gateway, "retry", "hq", "--force", "--output", "json"))
+    assert [row["queued"] for row in rows] == [1]
+    wait_for(lambda: counter(gateway, "records") == 2)
+    assert [one.value() for one in read_messages(centre.bootstrap, "events")] == [b"new", old]
+
+
+@pytest.mark.default
+def test_retention_keeps_queued_dead_letters_until_they_are_sent(mirrored):
+    flags = ["--log-retention-check-interval-ms", "100"]
+    pair = mirrored("sluice", topics=["events"], flags=flags)
+    gateway, centre, letters = pair.gateway, pair.centre, "events.dead-letter"
+    large = random.Random(1).randbytes(5000)
+    create_topic(centre, "events", {"max.message.bytes": "1000"}, partitions=1)
+    create_topic(gateway, "events", {}, partitions=1)
+    produce(gateway, "events", large)
+    wait_for(lambda: counter(gateway, "dead_letters") == 1)
+    set_config(centre, "events", "max.message.bytes", "100000")
+    mirror_command(gateway, "pause", "hq")
+    mirror_command(gateway, "retry", "hq")
+    set_config(gateway, letters, "retention.ms", "1")
+
+    def expires(topic):
+        """Waits until retention has deleted a new record, and all before it."""
+        produce(gateway, topic, b"expires")
+        consumer = Consumer({"bootstrap.servers": gateway.bootstrap, "group.id": "-"})
+        wait_for(lambda: len(set(consumer.get_watermark_offsets(TopicPartition(topic, 0)))) == 1)
+        consumer.close()
+
+    create_topic(gateway, "witness", {"retention.ms": "1"}, partitions=1)
+    expires("witness")
+    assert gateway.stop() == 0
+    gateway.start()
+    expires("witness")
+    assert placed(gateway, letters) == [(0, large)]
+    mirror_command(gateway, "resume", "hq")
+    wait_for(lambda: placed(centre, "events") == [(0, large)])
+    expires(letters)
 
 
 @pytest.mark.parametrize("kind", BOTH)

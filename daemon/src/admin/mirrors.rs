@@ -1,7 +1,7 @@
 //! Mirrors over admin HTTP: what they do, pausing them, and retrying dead letters.
 //!
 //! What it is        `GET /mirrors`, `POST /mirrors/NAME/pause`, `POST /mirrors/NAME/resume`,
-//!                   `POST /mirrors/NAME/retry[/TOPIC]`; JSON.
+//!                   `POST /mirrors/NAME/retry[/TOPIC][?force=true]`; JSON.
 //! Invariants        1. a pause is durable before it is answered.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{DEAD_LETTER_SUFFIX, LaneStatus, LinkState, MirrorStatus};
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::Admin;
 use crate::mirror_service::metrics::{lag_records, lag_seconds, last_success_seconds};
-use crate::mirror_service::retry::Queued;
+use crate::mirror_service::retry::{Queued, Retried};
 use crate::mirror_service::{MirrorReport, MirrorService, write_paused};
 
 /// What one shard says of a mirror.
@@ -44,26 +44,39 @@ pub(super) async fn resume(admin: State<Arc<Admin>>, name: Path<String>) -> Resp
 }
 
 /// Sends all dead letters of a mirror again.
-pub(super) async fn retry(State(admin): State<Arc<Admin>>, Path(name): Path<String>) -> Response {
-    queue_retry(&admin.control, &name, None).await
+pub(super) async fn retry(
+    State(admin): State<Arc<Admin>>,
+    Path(name): Path<String>,
+    uri: Uri,
+) -> Response {
+    queue_retry(&admin.control, &name, None, &uri).await
 }
 
 /// Sends the dead letters of one topic again.
 pub(super) async fn retry_topic(
     State(admin): State<Arc<Admin>>,
     Path((name, topic)): Path<(String, String)>,
+    uri: Uri,
 ) -> Response {
-    queue_retry(&admin.control, &name, Some(topic)).await
+    queue_retry(&admin.control, &name, Some(topic), &uri).await
 }
 
-async fn queue_retry(control: &Control, name: &str, topic: Option<String>) -> Response {
-    let mut topics = Vec::new();
+async fn queue_retry(control: &Control, name: &str, topic: Option<String>, uri: &Uri) -> Response {
+    let is_forced = match uri.query() {
+        None | Some("" | "force=false") => false,
+        Some("force=true") => true,
+        Some(_) => {
+            let line = "the only parameter is force=true or force=false\n";
+            return (StatusCode::BAD_REQUEST, line).into_response();
+        }
+    };
+    let (mut topics, mut refused) = (Vec::new(), Vec::new());
     for shard in control.shards() {
         let (name, topic) = (name.to_owned(), topic.clone());
         let queued = control.ask_later(shard, move |shard, answer| {
             let shard = Rc::clone(shard);
             drop(monoio::spawn(async move {
-                let queued = retry_on(&shard, &name, topic.as_deref()).await;
+                let queued = retry_on(&shard, &name, topic.as_deref(), is_forced).await;
                 // The asker may have given up.
                 drop(answer.send(queued));
             }));
@@ -71,8 +84,22 @@ async fn queue_retry(control: &Control, name: &str, topic: Option<String>) -> Re
         match queued.await {
             Err(no_answer) => return failed(&no_answer),
             Ok(Err(refusal)) => return refusal.into_response(),
-            Ok(Ok(queued)) => topics.extend(queued),
+            Ok(Ok(retried)) => {
+                topics.extend(retried.queued);
+                refused.extend(retried.refused);
+            }
         }
+    }
+    if !refused.is_empty() {
+        refused.sort();
+        let others: i64 = topics.iter().map(|(_, records)| records).sum();
+        let line = format!(
+            "dead letters of compacted topics were not queued, because they would overwrite newer \
+             values of their keys: {}; use --force (?force=true) to send them anyway; queued from \
+             other topics: {others}\n",
+            refused.join(", ")
+        );
+        return (StatusCode::CONFLICT, line).into_response();
     }
     topics.sort();
     let row = |(topic, records): Queued| json!({ "topic": topic, "records": records });
@@ -84,7 +111,8 @@ async fn retry_on(
     shard: &Rc<Shard>,
     name: &str,
     topic: Option<&str>,
-) -> Result<Vec<Queued>, (StatusCode, String)> {
+    is_forced: bool,
+) -> Result<Retried, (StatusCode, String)> {
     if !shard.config().mirrors.iter().any(|one| one.name == name) {
         return Err((
             StatusCode::NOT_FOUND,
@@ -101,7 +129,9 @@ async fn retry_on(
             ));
         }
     }
-    let queued = shard.service::<MirrorService>().retry(shard, name, topic);
+    let queued = shard
+        .service::<MirrorService>()
+        .retry(shard, name, topic, is_forced);
     let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
     queued.await.map_err(unavailable)
 }

@@ -137,7 +137,8 @@ impl RetentionHold for MirrorService {
             return Unmirrored::Stays;
         }
         let wanted = configs.filter_map(|config| {
-            let priority = config.priority_of(partition.topic())?;
+            let of_retry = || Some(self.pending_retry(config, partition)?.1);
+            let priority = config.priority_of(partition.topic()).or_else(of_retry)?;
             Some(config.drops_oldest.then_some(priority))
         });
         // One that keeps them decides for all, and so does the one to which they matter most.
@@ -442,7 +443,9 @@ impl MirrorService {
                 .unwrap_or_else(|| partition.log().log_start_offset())
         });
         let brought = self.hold_for_downlink(shard, partition);
-        held.chain(brought).min()
+        let mirrors = shard.config().mirrors.iter();
+        let retried = mirrors.filter_map(|config| Some(self.pending_retry(config, partition)?.0));
+        held.chain(brought).chain(retried).min()
     }
 
     /// First offset that a downlink may have to look at after a crash.

@@ -125,6 +125,9 @@ pub struct RetryArguments {
     /// Only the dead letters of this topic
     #[arg(long, value_parser = topic_name)]
     topic: Option<String>,
+    /// Also send those of compacted topics, which overwrite newer values of their keys
+    #[arg(long)]
+    force: bool,
     /// Output format
     #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
@@ -264,7 +267,8 @@ impl RetryArguments {
             Some(topic) => format!("/mirrors/{}/retry/{topic}", self.name),
             None => format!("/mirrors/{}/retry", self.name),
         };
-        let response = self.admin.ask("POST", &path)?;
+        let query = if self.force { "?force=true" } else { "" };
+        let response = self.admin.ask("POST", &format!("{path}{query}"))?;
         let response: Value = serde_json::from_str(&response).unwrap_or_default();
         let topics = response.get("topics").and_then(Value::as_array);
         let mut table = Table::new(&["TOPIC", "QUEUED"]);
