@@ -185,7 +185,7 @@ def test_a_subscriber_that_outgrows_the_bound_is_disconnected_and_misses_nothing
     create(broker, {"u": 1_000})
     with pytest.raises(Closed):
         lasting.receive()
-    assert "no memory for its partitions" in broker.log()
+    assert "mqtt_subscribed_partitions" in broker.log()
     produce(broker, "u", [0, 999], 10)
     for other in others:
         other.close()

@@ -21,7 +21,8 @@ PARTITIONS = 100
 MEMORY_BYTES = 130_000_000
 # The budget of MQTT, which has no client here.
 RESERVED_FOR_OTHERS_BYTES = 17_000_000
-FLAGS = ("--memory", "130M", "--shards", "1")
+# The batches are dated 2023: retention would delete them 30 s after the restart.
+FLAGS = ("--memory", "130M", "--shards", "1", "--log-retention-ms", "-1")
 
 
 def high_water_bytes(broker):
