@@ -156,7 +156,7 @@ fn values_that_nobody_can_mean_are_one_line_and_exit_code_2() {
     let output = elsewhere.output().unwrap();
     let line = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{line}");
-    assert!(line.contains("variable SLUICE_DATA_DIR: UTF-8"), "{line}");
+    assert!(line.contains("SLUICE_DATA_DIR: expected UTF-8"), "{line}");
     assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 0);
 }
 
