@@ -619,7 +619,8 @@ def test_topic_is_deleted_and_made_again_under_running_clients(
     admin, new_topic, new_producer, new_consumer
 ):
     topic = new_topic(partitions=2)
-    producer = new_producer(topic_metadata_refresh_interval_ms=300)
+    # By default the producer's metadata refresh could create the topic before the test does.
+    producer = new_producer(topic_metadata_refresh_interval_ms=300, allow_auto_create_topics=False)
     consumer = new_consumer(topic_metadata_refresh_interval_ms=300)
     produce(producer, topic, [{"value": b"old", "partition": 0} for _ in range(50)])
     consumer.subscribe([topic])

@@ -406,15 +406,18 @@ def test_topic_is_deleted_and_made_again_under_a_running_producer(
     topic = new_topic()
     producer = new_producer(metadata_max_age_ms=300)
     produce(producer, topic, [{"value": b"old"} for _ in range(20)])
+    (old,) = admin.describe_topics([topic])
     admin.delete_topics([topic])
-    eventually(lambda: topic not in admin.list_topics())
 
     def made_again():
         try:
             admin.create_topics({topic: {"num_partitions": 1, "replication_factor": 1}})
         except errors.TopicAlreadyExistsError:
-            return topic in admin.list_topics()
-        return True
+            # The producer's metadata refresh may create it first: kafka-python ignores
+            # allow_auto_create_topics. Either way the topic must have a new id.
+            pass
+        (new,) = admin.describe_topics([topic])
+        return new["partitions"] and new["topic_id"] != old["topic_id"]
 
     eventually(made_again)
     assert produce(producer, topic, [{"value": b"new"}])[0].offset == 0

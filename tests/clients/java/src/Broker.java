@@ -13,6 +13,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.admin.TopicDescription;
 import org.apache.kafka.clients.consumer.CloseOptions;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
@@ -22,6 +23,7 @@ import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
@@ -91,21 +93,36 @@ final class Broker implements AutoCloseable {
         });
     }
 
-    /** Deletes a topic and makes it again under the same name. */
-    void makeAgain(String name, int partitions) throws Exception {
+    /**
+     * Deletes a topic and makes it again under the same name, with one partition. The metadata
+     * refresh of a running producer may create it first, and the Java producer has no setting
+     * against that. Either way the topic must have a new id.
+     */
+    void makeAgain(String name) throws Exception {
+        Uuid oldId = describe(name).topicId();
         admin.deleteTopics(List.of(name)).all().get(15L * Suite.PATIENCE, TimeUnit.SECONDS);
         eventually("topic made again", () -> {
             try {
-                admin.createTopics(List.of(new NewTopic(name, partitions, (short) 1))).all().get();
-                return true;
+                admin.createTopics(List.of(new NewTopic(name, 1, (short) 1))).all().get();
             } catch (ExecutionException failure) {
-                if (failure.getCause() instanceof TopicExistsException) {
+                if (!(failure.getCause() instanceof TopicExistsException)) {
+                    throw failure;
+                }
+            }
+            try {
+                return !describe(name).topicId().equals(oldId);
+            } catch (ExecutionException failure) {
+                if (failure.getCause() instanceof UnknownTopicOrPartitionException) {
                     return false;
                 }
                 throw failure;
             }
         });
-        awaitTopic(name);
+        equal(1, describe(name).partitions().size(), "partitions of the new topic");
+    }
+
+    private TopicDescription describe(String name) throws Exception {
+        return admin.describeTopics(List.of(name)).allTopicNames().get().get(name);
     }
 
     Producer<byte[], byte[]> producer(String... configs) {

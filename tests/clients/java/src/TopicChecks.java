@@ -74,7 +74,7 @@ final class TopicChecks {
         for (int i = 0; i < 10; i++) {
             producer.send(new ProducerRecord<>(topic, Broker.text(i))).get();
         }
-        broker.makeAgain(topic, 1);
+        broker.makeAgain(topic);
         RecordMetadata[] stored = new RecordMetadata[1];
         Broker.eventually("a record in the new topic", () -> {
             try {
@@ -101,7 +101,7 @@ final class TopicChecks {
             broker.consumer("group.id", broker.fresh("group"), "metadata.max.age.ms", "200");
         consumer.subscribe(List.of(topic));
         Broker.take(consumer, 5);
-        broker.makeAgain(topic, 1);
+        broker.makeAgain(topic);
         broker.sendNumbers(topic, 0, 100, 102);
         String first = Broker.text(Broker.take(consumer, 2).get(0).value());
         Broker.equal("100", first, "first new record");
@@ -117,7 +117,7 @@ final class TopicChecks {
             Broker.take(consumer, 5);
             consumer.commitSync();
         }
-        broker.makeAgain(topic, 1);
+        broker.makeAgain(topic);
         Consumer<byte[], byte[]> consumer = broker.consumer("group.id", group);
         Broker.eventually("no committed offset", () ->
             consumer.committed(Set.of(partition)).get(partition) == null);
