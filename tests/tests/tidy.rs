@@ -14,10 +14,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 10] = [
+const ARROWS: [(&str, &[&str]); 11] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
+    ("cluster", &["kafka-lite", "replication", "storage"]),
     ("mirror", &["kafka-lite"]),
     ("mqtt", &["kafka-lite"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
@@ -38,6 +39,7 @@ const ARROWS: [(&str, &[&str]); 10] = [
     (
         "daemon-node",
         &[
+            "cluster",
             "daemon-config",
             "daemon-runtime",
             "kafka-lite",
@@ -48,6 +50,7 @@ const ARROWS: [(&str, &[&str]); 10] = [
     (
         "sluice",
         &[
+            "cluster",
             "daemon-node",
             "daemon-cli",
             "daemon-config",
@@ -62,7 +65,14 @@ const ARROWS: [(&str, &[&str]); 10] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 5] = ["kafka-lite", "storage", "replication", "mirror", "mqtt"];
+const CORES: [&str; 6] = [
+    "kafka-lite",
+    "storage",
+    "replication",
+    "replication/cluster",
+    "mirror",
+    "mqtt",
+];
 
 /// Names that are not used in the code of a core, each with what to use instead.
 const WORDS_IN_CORES: [(&str, &str); 6] = [
