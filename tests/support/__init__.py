@@ -1,7 +1,8 @@
 """What the Python tests share: a broker process, the command line, waiting and metrics.
 
 `tests/` must be on the import path (`pythonpath` in pytest.ini). `support.kafka` sends single
-Kafka requests; it also needs `tests/clients/python` there and is imported separately.
+Kafka requests; it also needs `tests/clients/python` there and is imported separately, as are
+`support.cluster` (several nodes) and `support.history_workload` (clients whose history is checked).
 """
 
 from broker_process import free_port

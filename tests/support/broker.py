@@ -26,19 +26,26 @@ class Broker:
     """
 
     def __init__(
-        self, directory: Path, settings: Mapping[str, object] | None = None, tables: str = ""
+        self,
+        directory: Path,
+        settings: Mapping[str, object] | None = None,
+        tables: str = "",
+        host: str = HOST,
     ) -> None:
+        self.host = host
+        # Put before the command, for example to enter a network namespace.
+        self.prefix: list[str] = []
         directory.mkdir(parents=True, exist_ok=True)
         self.data_dir = directory / "data"
         self.config_file = directory / "sluice.toml"
         self.log_file = directory / "sluice.log"
         self.kafka_port, self.mqtt_port, self.admin_port = free_port(), free_port(), free_port()
-        self.bootstrap = f"{HOST}:{self.kafka_port}"
-        self.admin_address = f"{HOST}:{self.admin_port}"
+        self.bootstrap = f"{host}:{self.kafka_port}"
+        self.admin_address = f"{host}:{self.admin_port}"
         self.settings: dict[str, object] = {
             "data.dir": str(self.data_dir),
             "kafka.listen": self.bootstrap,
-            "mqtt.listen": f"{HOST}:{self.mqtt_port}",
+            "mqtt.listen": f"{host}:{self.mqtt_port}",
             "admin.listen": self.admin_address,
             "memory": "130M",
             "shards": 1,
@@ -69,19 +76,29 @@ class Broker:
         self.config_file.write_text("".join(lines) + self.tables, encoding="utf-8")
         return self.config_file
 
-    def try_start(self, *flags: str, variables: Mapping[str, str] | None = None) -> int | None:
-        """Returns None once the broker serves Kafka requests, or the exit code if it ends first."""
+    def spawn(self, *flags: str, variables: Mapping[str, str] | None = None) -> None:
+        """Starts the process without waiting for it."""
         if self.process is not None and self.process.poll() is None:
             raise AssertionError("the broker is already running")
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
-                [binary(), "start", "--config", self.write_config(), *flags],
+                [*self.prefix, binary(), "start", "--config", self.write_config(), *flags],
                 env=environment(variables),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
             )
-        if wait_until_ready(HOST, self.kafka_port, self.process, PATIENCE_SECONDS):
+
+    def try_start(self, *flags: str, variables: Mapping[str, str] | None = None) -> int | None:
+        """Returns None once the broker serves Kafka requests, or the exit code if it ends first."""
+        self.spawn(*flags, variables=variables)
+        return self.wait_until_serving()
+
+    def wait_until_serving(self) -> int | None:
+        """Waits for a process that was spawned. The result is that of `try_start`."""
+        if self.process is None:
+            raise AssertionError("the broker was never started")
+        if wait_until_ready(self.host, self.kafka_port, self.process, PATIENCE_SECONDS):
             return None
         if self.process.poll() is None:
             self.kill()
@@ -118,7 +135,9 @@ class Broker:
 
     def admin(self, method: str, path: str, body: bytes | None = None) -> tuple[int, str]:
         """Sends a request to the admin listener and returns the status and the body."""
-        connection = http.client.HTTPConnection(HOST, self.admin_port, timeout=PATIENCE_SECONDS)
+        connection = http.client.HTTPConnection(
+            self.host, self.admin_port, timeout=PATIENCE_SECONDS
+        )
         try:
             connection.request(method, path, body)
             response = connection.getresponse()

@@ -41,8 +41,8 @@ def batch(
 class Connection(Wire):
     """One connection. `ask(api, version, **fields)` sends any other request."""
 
-    def __init__(self, bootstrap: str) -> None:
-        super().__init__(bootstrap, PATIENCE_SECONDS)
+    def __init__(self, bootstrap: str, seconds: float = PATIENCE_SECONDS) -> None:
+        super().__init__(bootstrap, seconds)
 
     def try_produce(self, topic: str, partition: int, records: bytes) -> Any:
         """Sends a batch with acks=all and returns the response for its partition."""
