@@ -14,6 +14,7 @@ pub mod memory_budget;
 pub mod metrics;
 pub mod notify;
 pub mod promise;
+pub mod stream;
 pub mod sys;
 
 #[cfg(test)]

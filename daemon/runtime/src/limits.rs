@@ -22,6 +22,14 @@ pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
 /// Frame buffers in bytes that a shard keeps for reuse at most. More are freed.
 pub const FRAME_POOL_BYTES_MAX: usize = 8 * 1024 * 1024;
 
+/// Bytes that a TLS stream encrypts or fetches from its socket at once: four records, so that a
+/// system call is worth its cost. The rest waits for the next call.
+pub const TLS_CHUNK_BYTES: usize = 64 * 1024;
+
+/// Bytes of the buffer with which a TLS stream waits for input. It holds a small request; for more,
+/// a larger buffer is taken until that input is decrypted.
+pub const TLS_IDLE_BUFFER_BYTES: usize = 1024;
+
 /// Time after a stop signal in which others mean the same: a supervisor may signal a process and
 /// its group. A later one ends the process at once.
 pub const SAME_SIGNAL: Duration = Duration::from_millis(500);

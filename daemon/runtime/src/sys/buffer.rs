@@ -62,3 +62,45 @@ unsafe impl IoBufMut for LentBuffer {
         // The caller sets the length of the buffer from the count that the read returned.
     }
 }
+
+/// Copies bytes into a buffer of monoio from its start, as a read would.
+#[derive(Debug)]
+pub struct Filler<'a, B> {
+    buffer: &'a mut B,
+    filled: usize,
+    capacity: usize,
+}
+
+impl<'a, B: IoBufMut> Filler<'a, B> {
+    /// Starts at the beginning of the buffer.
+    pub fn new(buffer: &'a mut B) -> Self {
+        Self {
+            capacity: buffer.bytes_total(),
+            buffer,
+            filled: 0,
+        }
+    }
+
+    /// Bytes copied so far.
+    pub fn filled(&self) -> usize {
+        self.filled
+    }
+
+    /// Bytes that still fit.
+    pub fn remaining(&self) -> usize {
+        self.capacity - self.filled
+    }
+
+    /// Appends as many of the bytes as fit and returns their count.
+    pub fn push(&mut self, bytes: &[u8]) -> usize {
+        let count = bytes.len().min(self.remaining());
+        let target = self.buffer.write_ptr().wrapping_add(self.filled);
+        // SAFETY: `IoBufMut` promises `capacity` writable bytes, and `filled + count` is within
+        // them. The buffer is borrowed exclusively, so `bytes` lies elsewhere.
+        unsafe { target.copy_from_nonoverlapping(bytes.as_ptr(), count) };
+        self.filled += count;
+        // SAFETY: this call and the earlier ones have written the first `filled` bytes.
+        unsafe { self.buffer.set_init(self.filled) };
+        count
+    }
+}

@@ -22,6 +22,20 @@ pub fn try_send(descriptor: RawFd, slices: &[IoSlice<'_>]) -> io::Result<usize> 
     Ok(sendmsg(socket, slices, &mut ancillary, flags)?)
 }
 
+/// Appends what has arrived to the buffer, up to its capacity, and returns the count of bytes;
+/// `WouldBlock` when nothing has.
+///
+/// The caller owns the socket: `descriptor` is open during the call.
+///
+/// # Errors
+/// What the system says.
+pub fn try_receive(descriptor: RawFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    // SAFETY: the caller owns the open socket and keeps it open during this call.
+    let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
+    let spare = rustix::buffer::spare_capacity(buffer);
+    Ok(rustix::net::recv(socket, spare, rustix::net::RecvFlags::DONTWAIT)?.0)
+}
+
 /// Ends both directions of a socket, so that every pending operation on it returns.
 ///
 /// The caller owns the socket. An error means that it is already closed, which is what was wanted.

@@ -1,0 +1,247 @@
+//! A TCP connection, in clear text or through TLS, as a client or as a server.
+//!
+//! What it is        one type for both cases, with a [`Reader`] and a [`Writer`] for separate
+//!                   tasks. Without TLS every call goes straight to the socket.
+//! What it is not    a choice of whom to trust: that is in the `rustls` configuration.
+//! Invariants        1. a count of written bytes covers only bytes that the socket has taken.
+//!                   2. an idle TLS connection holds about 5 KiB of buffers. A busy one holds two
+//!                      records and at most [`TLS_CHUNK_BYTES`] in each direction.
+//!                   3. reads and writes must not be cancelled: shut the descriptor down
+//!                      ([`socket::shut_down`]) and they return.
+
+mod session;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, IoSlice};
+use std::os::fd::{AsRawFd, RawFd};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use monoio::BufResult;
+use monoio::buf::{IoBuf, IoBufMut, SliceMut};
+use monoio::io::{AsyncReadRent, AsyncWriteRent, OwnedReadHalf, OwnedWriteHalf, Splitable};
+use monoio::net::TcpStream;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+
+use self::session::{Receiving, Sending, Session};
+#[cfg(doc)]
+use crate::limits::TLS_CHUNK_BYTES;
+use crate::sys::socket;
+
+/// A connection. It starts in clear text; a handshake turns it into TLS.
+pub struct Stream {
+    /// The receiving half.
+    pub reader: Reader,
+    /// The sending half.
+    pub writer: Writer,
+}
+
+/// The receiving half of a [`Stream`].
+pub struct Reader {
+    half: OwnedReadHalf<TcpStream>,
+    tls: Option<Box<Receiving>>,
+}
+
+/// The sending half of a [`Stream`]. Dropping it ends the outgoing direction.
+pub struct Writer {
+    half: OwnedWriteHalf<TcpStream>,
+    descriptor: RawFd,
+    tls: Option<Sending>,
+}
+
+impl Stream {
+    /// Wraps a socket.
+    pub fn new(socket: TcpStream) -> Self {
+        let descriptor = socket.as_raw_fd();
+        let (read_half, write_half) = socket.into_split();
+        Self {
+            reader: Reader {
+                half: read_half,
+                tls: None,
+            },
+            writer: Writer {
+                half: write_half,
+                descriptor,
+                tls: None,
+            },
+        }
+    }
+
+    /// The socket, which stays open until both halves are dropped.
+    pub fn descriptor(&self) -> RawFd {
+        self.writer.descriptor
+    }
+
+    /// Performs the server's side of the TLS handshake.
+    ///
+    /// # Errors
+    /// `TimedOut`, `UnexpectedEof`, an error of the socket, or one that [`tls_error`] recognizes.
+    /// The socket is shut down then.
+    pub async fn accept_tls(
+        &mut self,
+        config: Arc<ServerConfig>,
+        timeout: Duration,
+    ) -> io::Result<()> {
+        let connection = ServerConnection::new(config).map_err(session::io_error)?;
+        let session = Session::new(connection.into(), self.descriptor());
+        Box::pin(self.handshake(session, timeout)).await
+    }
+
+    /// Performs the client's side of the TLS handshake with the server `name`.
+    ///
+    /// # Errors
+    /// As [`Stream::accept_tls`].
+    pub async fn connect_tls(
+        &mut self,
+        config: Arc<ClientConfig>,
+        name: ServerName<'static>,
+        timeout: Duration,
+    ) -> io::Result<()> {
+        let connection = ClientConnection::new(config, name).map_err(session::io_error)?;
+        let session = Session::new(connection.into(), self.descriptor());
+        Box::pin(self.handshake(session, timeout)).await
+    }
+
+    async fn handshake(&mut self, session: Rc<Session>, timeout: Duration) -> io::Result<()> {
+        let mut receiving = Box::new(Receiving::new(Rc::clone(&session)));
+        let sending = Sending::new(Rc::clone(&session));
+        let exchange = async {
+            loop {
+                sending.flush(&mut self.writer.half).await?;
+                if !session.is_handshaking() {
+                    return Ok(());
+                }
+                if !receiving.receive(&mut self.reader.half, 0).await? {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+            }
+        };
+        let result = monoio::time::timeout(timeout, exchange).await;
+        let result: io::Result<()> = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        if result.is_err() {
+            socket::shut_down(self.descriptor());
+        }
+        self.reader.tls = Some(receiving);
+        self.writer.tls = Some(sending);
+        result
+    }
+
+    /// The certificate that the peer presented in the handshake.
+    pub fn peer_certificate(&self) -> Option<CertificateDer<'static>> {
+        self.reader.tls.as_ref()?.session().peer_certificate()
+    }
+
+    /// The two halves.
+    pub fn split(self) -> (Reader, Writer) {
+        (self.reader, self.writer)
+    }
+}
+
+/// The TLS failure behind an error of a [`Stream`], if it is one.
+pub fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+impl Reader {
+    /// Reads at least one byte to the start of the buffer, as monoio does. 0 is the end of the
+    /// stream, with or without TLS's closing alert: protocols with frames notice a truncation.
+    pub async fn read<B: IoBufMut>(&mut self, mut buffer: B) -> BufResult<usize, B> {
+        match &mut self.tls {
+            None => self.half.read(buffer).await,
+            // Boxed, so that connections without TLS do not carry its state.
+            Some(tls) => {
+                let result = Box::pin(tls.read(&mut self.half, &mut buffer)).await;
+                (result, buffer)
+            }
+        }
+    }
+
+    /// Fills the buffer up to its length. `on_progress` receives the size of each part.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the stream ends first, or an error of the socket or of TLS.
+    pub async fn read_exact(
+        &mut self,
+        mut buffer: Vec<u8>,
+        on_progress: impl Fn(usize),
+    ) -> io::Result<Vec<u8>> {
+        let end = buffer.len();
+        let mut filled = 0;
+        while filled < end {
+            let (result, part) = self.read(SliceMut::new(buffer, filled, end)).await;
+            buffer = part.into_inner();
+            match result? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                count => {
+                    filled += count;
+                    on_progress(count);
+                }
+            }
+        }
+        Ok(buffer)
+    }
+
+    /// Bytes that TLS added on the wire since the last call: sent and received.
+    pub fn take_overhead(&self) -> (u64, u64) {
+        let tls = self.tls.as_ref();
+        tls.map_or((0, 0), |tls| tls.session().take_overhead())
+    }
+}
+
+impl Writer {
+    /// Sends what the socket takes without waiting, and returns the count.
+    ///
+    /// The next call of this or of [`Writer::write`] must continue with the first byte that was not
+    /// counted, since TLS may have encrypted it already.
+    ///
+    /// # Errors
+    /// `WouldBlock` if the socket is full, or another error of the socket.
+    pub fn try_send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match &mut self.tls {
+            None => socket::try_send(self.descriptor, slices),
+            Some(tls) => tls.try_send(slices),
+        }
+    }
+
+    /// Writes at least one byte, waiting for the socket, and returns the count.
+    pub async fn write<B: IoBuf + AsRef<[u8]>>(&mut self, buffer: B) -> BufResult<usize, B> {
+        match &mut self.tls {
+            None => self.half.write(buffer).await,
+            Some(tls) => {
+                let result = Box::pin(tls.write(&mut self.half, buffer.as_ref())).await;
+                (result, buffer)
+            }
+        }
+    }
+
+    /// Writes all bytes.
+    ///
+    /// # Errors
+    /// An error of the socket.
+    pub async fn write_all(&mut self, mut bytes: Bytes) -> io::Result<()> {
+        while !bytes.is_empty() {
+            match self.write(bytes.clone()).await.0? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => bytes.advance(count),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends TLS's closing alert, if the socket takes it at once. Nothing may be written after it.
+    pub fn send_close_notify(&mut self) {
+        if let Some(tls) = &self.tls {
+            tls.send_close_notify();
+        }
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.send_close_notify();
+    }
+}

@@ -1,0 +1,306 @@
+//! The TLS session that the two halves of a stream share.
+//!
+//! Invariants        1. the session is not borrowed across an await.
+//!                   2. records leave in order: only a fatal alert is sent by the receiving half,
+//!                      and not while the sending half waits for the socket.
+//!                   3. the session is given input only when it holds no decrypted bytes.
+
+use std::cell::{Cell, RefCell};
+use std::io::{self, BufRead, IoSlice, Read, Write};
+use std::os::fd::RawFd;
+use std::rc::Rc;
+
+use monoio::buf::IoBufMut;
+use monoio::io::{AsyncReadRent, AsyncWriteRentExt, OwnedReadHalf, OwnedWriteHalf};
+use monoio::net::TcpStream;
+use rustls::Connection;
+use rustls::pki_types::CertificateDer;
+
+use crate::limits::{TLS_CHUNK_BYTES, TLS_IDLE_BUFFER_BYTES};
+use crate::sys::buffer::Filler;
+use crate::sys::socket;
+
+/// One `rustls` connection on one socket.
+pub(super) struct Session {
+    connection: RefCell<Connection>,
+    descriptor: RawFd,
+    /// The sending half has taken records out and waits for the socket.
+    is_flushing: Cell<bool>,
+    sent: Traffic,
+    received: Traffic,
+}
+
+/// Bytes in one direction: on the wire less those of the application.
+#[derive(Default)]
+struct Traffic(Cell<i64>);
+
+/// The state of the receiving half.
+pub(super) struct Receiving {
+    session: Rc<Session>,
+    /// Bytes from the socket; the session has taken those before `start`.
+    input: Vec<u8>,
+    start: usize,
+}
+
+/// The state of the sending half.
+pub(super) struct Sending {
+    session: Rc<Session>,
+    /// Bytes that are encrypted and that the caller has not been told about yet.
+    encrypted_bytes: usize,
+}
+
+/// Writes to a socket without waiting.
+struct Socket(RawFd);
+
+/// A source that never has anything.
+struct NoInput;
+
+pub(super) fn io_error(error: rustls::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+impl Session {
+    pub(super) fn new(mut connection: Connection, descriptor: RawFd) -> Rc<Self> {
+        connection.set_buffer_limit(Some(TLS_CHUNK_BYTES));
+        Rc::new(Self {
+            connection: RefCell::new(connection),
+            descriptor,
+            is_flushing: Cell::new(false),
+            sent: Traffic::default(),
+            received: Traffic::default(),
+        })
+    }
+
+    pub(super) fn is_handshaking(&self) -> bool {
+        self.connection.borrow().is_handshaking()
+    }
+
+    pub(super) fn peer_certificate(&self) -> Option<CertificateDer<'static>> {
+        let connection = self.connection.borrow();
+        connection.peer_certificates()?.first().cloned()
+    }
+
+    pub(super) fn take_overhead(&self) -> (u64, u64) {
+        (self.sent.take(), self.received.take())
+    }
+
+    /// Sends the queued records; `WouldBlock` if the socket does not take them all.
+    fn try_flush(&self) -> io::Result<()> {
+        if self.is_flushing.get() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let mut connection = self.connection.borrow_mut();
+        while connection.wants_write() {
+            match connection.write_tls(&mut Socket(self.descriptor))? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => self.sent.add(count),
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves decrypted bytes into the buffer. Returns false at the peer's closing alert.
+    fn take_plaintext<B: IoBufMut>(&self, filler: &mut Filler<'_, B>) -> io::Result<bool> {
+        let mut connection = self.connection.borrow_mut();
+        let mut reader = connection.reader();
+        while filler.remaining() > 0 {
+            let count = match reader.fill_buf() {
+                Ok([]) => return Ok(false),
+                Ok(chunk) => filler.push(chunk),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            };
+            reader.consume(count);
+            self.received.subtract(count);
+        }
+        Ok(true)
+    }
+}
+
+impl Traffic {
+    fn add(&self, count: usize) {
+        let count = i64::try_from(count).unwrap_or(0);
+        self.0.set(self.0.get().saturating_add(count));
+    }
+
+    fn subtract(&self, count: usize) {
+        let count = i64::try_from(count).unwrap_or(0);
+        self.0.set(self.0.get().saturating_sub(count));
+    }
+
+    /// Takes the surplus. A deficit stays until the bytes behind it have been counted.
+    fn take(&self) -> u64 {
+        let surplus = self.0.get().max(0);
+        self.0.set(self.0.get() - surplus);
+        surplus.unsigned_abs()
+    }
+}
+
+impl Receiving {
+    pub(super) fn new(session: Rc<Session>) -> Self {
+        Self {
+            session,
+            input: Vec::new(),
+            start: 0,
+        }
+    }
+
+    pub(super) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    /// Decrypts into the buffer until it is full or the socket would have to be waited for again.
+    pub(super) async fn read<B: IoBufMut>(
+        &mut self,
+        half: &mut OwnedReadHalf<TcpStream>,
+        buffer: &mut B,
+    ) -> io::Result<usize> {
+        let mut filler = Filler::new(buffer);
+        loop {
+            let is_open = self.session.take_plaintext(&mut filler)?;
+            let must_wait = self.start == self.input.len();
+            let has_result = filler.remaining() == 0 || (must_wait && filler.filled() > 0);
+            if !is_open || has_result || !self.receive(half, filler.remaining()).await? {
+                return Ok(filler.filled());
+            }
+        }
+    }
+
+    /// Gives the session more input, waiting for it if necessary. Returns false at the end of the
+    /// stream. About `wanted_bytes` are fetched at once if they have arrived.
+    pub(super) async fn receive(
+        &mut self,
+        half: &mut OwnedReadHalf<TcpStream>,
+        wanted_bytes: usize,
+    ) -> io::Result<bool> {
+        if self.start == self.input.len() && !self.fetch(half, wanted_bytes).await? {
+            return Ok(false);
+        }
+        let mut rest = self.input.get(self.start..).unwrap_or_default();
+        let mut connection = self.session.connection.borrow_mut();
+        let count = connection.read_tls(&mut rest)?;
+        self.start += count;
+        self.session.received.add(count);
+        let processed = connection.process_new_packets();
+        drop(connection);
+        if let Err(error) = processed {
+            // The alert tells the peer why, if it still listens.
+            let _best_effort: io::Result<()> = self.session.try_flush();
+            return Err(io_error(error));
+        }
+        Ok(count > 0)
+    }
+
+    /// Waits with a small buffer, and takes a larger one only for bytes that are there.
+    async fn fetch(
+        &mut self,
+        half: &mut OwnedReadHalf<TcpStream>,
+        wanted_bytes: usize,
+    ) -> io::Result<bool> {
+        let mut input = std::mem::take(&mut self.input);
+        self.start = 0;
+        input.clear();
+        if input.capacity() != TLS_IDLE_BUFFER_BYTES {
+            input = Vec::with_capacity(TLS_IDLE_BUFFER_BYTES);
+            // The session shrinks its own buffer when it is asked to read.
+            let mut connection = self.session.connection.borrow_mut();
+            let _would_block: io::Result<usize> = connection.read_tls(&mut NoInput);
+        }
+        let (result, mut input) = half.read(input).await;
+        if result? == input.capacity() {
+            input.reserve_exact(wanted_bytes.clamp(3 * TLS_IDLE_BUFFER_BYTES, TLS_CHUNK_BYTES));
+            match socket::try_receive(self.session.descriptor, &mut input) {
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        self.input = input;
+        Ok(!self.input.is_empty())
+    }
+}
+
+impl Sending {
+    pub(super) fn new(session: Rc<Session>) -> Self {
+        Self {
+            session,
+            encrypted_bytes: 0,
+        }
+    }
+
+    pub(super) fn try_send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.encrypt(slices)?;
+        self.session.try_flush()?;
+        Ok(self.take_count(slices.iter().map(|slice| slice.len()).sum()))
+    }
+
+    pub(super) async fn write(
+        &mut self,
+        half: &mut OwnedWriteHalf<TcpStream>,
+        bytes: &[u8],
+    ) -> io::Result<usize> {
+        self.encrypt(&[IoSlice::new(bytes)])?;
+        self.flush(half).await?;
+        Ok(self.take_count(bytes.len()))
+    }
+
+    /// Sends the queued records, waiting for the socket.
+    pub(super) async fn flush(&self, half: &mut OwnedWriteHalf<TcpStream>) -> io::Result<()> {
+        let mut records = Vec::new();
+        {
+            let mut connection = self.session.connection.borrow_mut();
+            while connection.wants_write() {
+                connection.write_tls(&mut records)?;
+            }
+        }
+        if records.is_empty() {
+            return Ok(());
+        }
+        self.session.sent.add(records.len());
+        self.session.is_flushing.set(true);
+        let (result, _records) = half.write_all(records).await;
+        self.session.is_flushing.set(false);
+        result.map(drop)
+    }
+
+    pub(super) fn send_close_notify(&self) {
+        self.session.connection.borrow_mut().send_close_notify();
+        let _best_effort: io::Result<()> = self.session.try_flush();
+    }
+
+    /// Encrypts the start of the slices, unless an earlier call has done so.
+    fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<()> {
+        if self.encrypted_bytes == 0 {
+            let mut connection = self.session.connection.borrow_mut();
+            self.encrypted_bytes = connection.writer().write_vectored(slices)?;
+            self.session.sent.subtract(self.encrypted_bytes);
+        }
+        Ok(())
+    }
+
+    /// How many of `offered_bytes` are sent, now that no record is queued.
+    fn take_count(&mut self, offered_bytes: usize) -> usize {
+        let count = self.encrypted_bytes.min(offered_bytes);
+        self.encrypted_bytes -= count;
+        count
+    }
+}
+
+impl Write for Socket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        socket::try_send(self.0, slices)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Read for NoInput {
+    fn read(&mut self, _buffer: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+}
