@@ -112,6 +112,20 @@ pub const PARTITIONS_MAX: usize = 200_000;
 /// Replicas of one partition; more are refused with INVALID_REPLICATION_FACTOR.
 pub const REPLICAS_PER_PARTITION_MAX: usize = 9;
 
+/// The default replication factor of a cluster that has at least this many nodes: the smallest
+/// that keeps a majority when one node fails.
+pub const CLUSTER_REPLICATION_FACTOR: usize = 3;
+
+/// Bytes of one entry of the catalog, with its key; a larger one is refused with POLICY_VIOLATION.
+pub const ENTRY_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of all entries of the catalog, which every node keeps in memory: about 10,000 ACLs. At
+/// the bound, a change that adds bytes is refused with POLICY_VIOLATION.
+pub const ENTRIES_BYTES_MAX: usize = 2 << 20;
+
+/// Bytes counted for an entry besides its key and value: two allocations and a slot in a map.
+pub const ENTRY_OVERHEAD_BYTES: usize = 96;
+
 const _: () = assert!(PARTITIONS_PER_TOPIC_MAX <= PARTITIONS_MAX);
 
 /// Iterations of SCRAM that a server may ask for: RFC 7677 asks for 4,096 at least, Kafka allows

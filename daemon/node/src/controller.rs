@@ -48,6 +48,8 @@ pub struct PlanContext {
     pub static_configs: Arc<ConfigMap>,
     /// Partitions that the memory allows; more are refused. The broker's own topics do not ask.
     pub partitions_max: usize,
+    /// The nodes of the catalog that this one cannot reach.
+    pub nodes_down: Vec<i32>,
 }
 
 impl PlanContext {
@@ -55,6 +57,7 @@ impl PlanContext {
     pub fn planner<'a>(&self, catalog: &'a Catalog, layers: ConfigLayers<'a>) -> Planner<'a> {
         Planner::new(catalog, layers)
             .with_partitions_max(self.partitions_max)
+            .with_nodes_down(&self.nodes_down)
             .with_limit_observer(refusals::report_catalog)
     }
 }
@@ -89,7 +92,8 @@ pub(crate) struct Controller {
 
 /// Plans on the latest catalog, commits the commands, and resolves when every shard has applied
 /// them. Who drops the future does not know whether the change is made: one that has begun is
-/// finished, one that has not gives way to the next that comes.
+/// finished, one that has not gives way to the next that comes. `plan` runs again if another
+/// node's change comes first.
 ///
 /// # Errors
 /// The code of a controller that cannot write its log; a retry may succeed.
@@ -99,7 +103,7 @@ pub fn change<T, P>(
 ) -> impl Future<Output = Result<T, ErrorCode>> + use<T, P>
 where
     T: Send + 'static,
-    P: FnOnce(&Catalog, &PlanContext) -> (Vec<Command>, T) + Send + 'static,
+    P: Fn(&Catalog, &PlanContext) -> (Vec<Command>, T) + Send + 'static,
 {
     let waiting = Arc::new(());
     let requester = Some(Arc::downgrade(&waiting));
@@ -121,6 +125,19 @@ where
         let _waiting = waiting;
         changed.await
     }
+}
+
+/// Waits until this node has applied every change that was committed before the call.
+///
+/// # Errors
+/// The code of a controller without a quorum; a retry may succeed.
+pub fn catch_up(_shard: &Rc<Shard>) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    std::future::ready(Ok(()))
+}
+
+/// The node that leads the controller's group, as far as this one knows.
+pub fn leader(shard: &Shard) -> Option<i32> {
+    Some(shard.node_id())
 }
 
 /// The shard of this node that owns a partition; `None` if it does not exist or lives elsewhere.
@@ -217,7 +234,7 @@ fn ensure_topic<P>(
     plan: P,
 ) -> impl Future<Output = Result<(), ErrorCode>> + use<P>
 where
-    P: FnOnce(&mut Planner<'_>, TopicId) -> Result<Command, CatalogFault> + Send + 'static,
+    P: Fn(&mut Planner<'_>, TopicId) -> Result<Command, CatalogFault> + Send + 'static,
 {
     let exists = shard.catalog().topic(name).is_some();
     let topic_id = *uuid::Uuid::new_v4().as_bytes();
@@ -382,6 +399,9 @@ impl Controller {
             | Applied::TopicConfigsAltered(_)
             | Applied::BrokerConfigsAltered
             | Applied::ProducerIds { .. }
+            | Applied::EntryChanged
+            | Applied::ReplicasChanged(_)
+            | Applied::NodeRemoved { .. }
             | Applied::Rejected(_) => {}
         }
     }

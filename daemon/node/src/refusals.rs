@@ -52,6 +52,11 @@ static TOPIC_CONFIG_BYTES: Limit = Limit::new(
     "topic configs refused: too large in total",
     "remove configs or raise `memory`",
 );
+static METADATA_ENTRY_BYTES: Limit = Limit::new(
+    "metadata_entry_bytes",
+    "metadata entry refused: too large, alone or in total",
+    "the limit is fixed, remove entries that are no longer needed",
+);
 
 /// Exports the counters of these limits.
 pub fn register() {
@@ -65,6 +70,7 @@ pub fn register() {
         &PARTITIONS,
         &PARTITIONS_PER_TOPIC,
         &TOPIC_CONFIG_BYTES,
+        &METADATA_ENTRY_BYTES,
     ];
     all.into_iter().for_each(Limit::register);
 }
@@ -91,6 +97,7 @@ pub fn report_catalog(limit: CatalogLimit, message: &str) {
         CatalogLimit::Partitions => &PARTITIONS,
         CatalogLimit::PartitionsPerTopic => &PARTITIONS_PER_TOPIC,
         CatalogLimit::ConfigBytes => &TOPIC_CONFIG_BYTES,
+        CatalogLimit::EntryBytes => &METADATA_ENTRY_BYTES,
     };
     limit.reached(message);
 }

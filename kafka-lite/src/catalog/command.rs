@@ -51,6 +51,16 @@ pub struct NodeRegistration {
     pub rack: Option<String>,
 }
 
+/// What the members of a cluster record of each node beside its registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeState {
+    /// Replicas that its memory allows.
+    pub replicas_max: u32,
+    /// Starts of its data directory that the cluster has seen. A directory that has counted fewer
+    /// was restored from a copy.
+    pub starts: u64,
+}
+
 /// One change of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -98,6 +108,34 @@ pub enum Command {
     /// Hands out the next block of producer ids.
     AllocateProducerIds {
         /// Node that asked; only it uses the block.
+        node_id: i32,
+    },
+    /// Sets or removes an entry.
+    SetEntry {
+        /// The feature that the entry belongs to.
+        space: String,
+        /// Key inside the space.
+        key: String,
+        /// New value; `None` removes the entry.
+        value: Option<Vec<u8>>,
+    },
+    /// Changes the replicas of partitions of one topic.
+    SetReplicas {
+        /// Its id.
+        topic_id: TopicId,
+        /// Number and new replicas of each partition that changes.
+        partitions: Vec<(u32, PartitionAssignment)>,
+    },
+    /// Records the state of a registered node. Only a cluster writes it.
+    SetNodeState {
+        /// Its id.
+        node_id: i32,
+        /// Its state.
+        state: NodeState,
+    },
+    /// Removes a node that has no replicas; its id is never used again.
+    RemoveNode {
+        /// Its id.
         node_id: i32,
     },
 }

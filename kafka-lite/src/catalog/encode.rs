@@ -7,13 +7,14 @@
 //! Invariants        1. unknown versions are refused: a node never applies what it does not know.
 //! Source            our own; postcard 1 wire format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::command::{Command, NodeRegistration, PartitionAssignment, TopicId};
+use super::command::{Command, NodeRegistration, NodeState, PartitionAssignment, TopicId};
+use super::entries::{Entries, SpaceImage};
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::Catalog;
 use crate::topic_config::ConfigMap;
@@ -21,6 +22,8 @@ use crate::topic_config::ConfigMap;
 const COMMAND_VERSION: u8 = 1;
 const MAGIC: [u8; 4] = *b"SLCT";
 const SNAPSHOT_VERSION: u16 = 1;
+/// A snapshot in which [`Additions`] follow the content.
+const SNAPSHOT_VERSION_ADDITIONS: u16 = 2;
 /// Magic, version, reserved, CRC.
 const PREFIX_BYTES: usize = 12;
 
@@ -87,9 +90,17 @@ impl Catalog {
     pub fn encode(&self) -> Result<Vec<u8>, CatalogFormatError> {
         let mut out = Vec::with_capacity(1 << 10);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&SNAPSHOT_VERSION.to_be_bytes());
+        let additions = Some(Additions::of(self.view())).filter(|one| *one != Additions::default());
+        let version = match additions {
+            Some(_) => SNAPSHOT_VERSION_ADDITIONS,
+            None => SNAPSHOT_VERSION,
+        };
+        out.extend_from_slice(&version.to_be_bytes());
         out.extend_from_slice(&[0; 6]);
         let mut out = postcard::to_extend(&Image::of(self.view()), out).map_err(malformed)?;
+        if let Some(additions) = additions {
+            out = postcard::to_extend(&additions, out).map_err(malformed)?;
+        }
         let crc = crc32c::crc32c(out.get(PREFIX_BYTES..).unwrap_or_default());
         if let Some(target) = out.get_mut(PREFIX_BYTES - 4..PREFIX_BYTES) {
             target.copy_from_slice(&crc.to_be_bytes());
@@ -107,10 +118,9 @@ impl Catalog {
             return Err(CatalogFormatError::Magic);
         }
         let (version, rest) = split::<2>(rest)?;
-        if u16::from_be_bytes(version) != SNAPSHOT_VERSION {
-            return Err(CatalogFormatError::Version {
-                got: u16::from_be_bytes(version),
-            });
+        let version = u16::from_be_bytes(version);
+        if ![SNAPSHOT_VERSION, SNAPSHOT_VERSION_ADDITIONS].contains(&version) {
+            return Err(CatalogFormatError::Version { got: version });
         }
         let (_reserved, rest) = split::<2>(rest)?;
         let (expected, body) = split::<4>(rest)?;
@@ -118,7 +128,12 @@ impl Catalog {
         if expected != got {
             return Err(CatalogFormatError::Crc { expected, got });
         }
-        whole::<Image>(body)?.into_catalog()
+        let (image, additions): (Image, Additions) = if version == SNAPSHOT_VERSION {
+            (whole(body)?, Additions::default())
+        } else {
+            whole(body)?
+        };
+        image.into_catalog(additions)
     }
 }
 
@@ -142,6 +157,29 @@ struct TopicImage {
     partitions: Vec<PartitionAssignment>,
 }
 
+/// What version 1 has no place for.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Additions {
+    entries: Vec<SpaceImage>,
+    node_states: BTreeMap<i32, NodeState>,
+    removed_nodes: BTreeSet<i32>,
+    founders: BTreeMap<TopicId, BTreeMap<u32, Box<[i32]>>>,
+}
+
+impl Additions {
+    fn of(view: &CatalogSnapshot) -> Self {
+        let changed = view.topics().filter(|topic| !topic.founders.is_empty());
+        Self {
+            entries: view.entries.image(),
+            node_states: BTreeMap::clone(&view.node_states),
+            removed_nodes: BTreeSet::clone(&view.removed_nodes),
+            founders: changed
+                .map(|topic| (topic.topic_id, BTreeMap::clone(&topic.founders)))
+                .collect(),
+        }
+    }
+}
+
 impl Image {
     fn of(view: &CatalogSnapshot) -> Self {
         let topic_image = |topic: &Arc<Topic>| TopicImage {
@@ -161,8 +199,11 @@ impl Image {
         }
     }
 
-    fn into_catalog(self) -> Result<Catalog, CatalogFormatError> {
+    fn into_catalog(self, mut additions: Additions) -> Result<Catalog, CatalogFormatError> {
         let mut view = CatalogSnapshot::new();
+        view.entries = Entries::from_image(&additions.entries);
+        view.node_states = Arc::new(additions.node_states);
+        view.removed_nodes = Arc::new(additions.removed_nodes);
         view.version = self.version;
         view.next_producer_id = self.next_producer_id;
         view.broker_configs_changed_at = self.broker_configs_changed_at;
@@ -190,6 +231,7 @@ impl Image {
             view.names
                 .insert(Box::from(topic.name.as_bytes()), topic.topic_id);
             let name = Arc::from(topic.name);
+            let founders = additions.founders.remove(&topic.topic_id);
             view.topics.insert(
                 topic.topic_id,
                 Arc::new(Topic {
@@ -198,6 +240,7 @@ impl Image {
                     partitions: Arc::from(topic.partitions),
                     configs: Arc::new(topic.configs),
                     partitions_made_at: topic.partitions_made_at,
+                    founders: Arc::new(founders.unwrap_or_default()),
                 }),
             );
         }

@@ -1,4 +1,4 @@
-//! The catalog: topics, configs, nodes and producer-id blocks of the whole cluster.
+//! The catalog: topics, configs, nodes, entries and producer-id blocks of the whole cluster.
 //!
 //! What it is        the state machine of the controller. Requests become [`Command`]s or Kafka
 //!                   errors ([`Planner`]); committed commands are applied in log order
@@ -13,6 +13,8 @@
 
 mod command;
 mod encode;
+mod entries;
+mod load;
 mod plan;
 mod shelf;
 mod snapshot;
@@ -22,7 +24,7 @@ mod topic_name;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Command, NodeRegistration, PartitionAssignment, Replica, TopicId};
+pub use command::{Command, NodeRegistration, NodeState, PartitionAssignment, Replica, TopicId};
 pub use encode::CatalogFormatError;
 pub use plan::{CatalogLimit, NewPartitions, NewTopic, Planner};
 pub use snapshot::{CatalogSnapshot, Node, Topic};

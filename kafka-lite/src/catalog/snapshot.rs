@@ -5,12 +5,14 @@
 //! Invariants        1. `topics` and `names` hold the same topics.
 //! Ownership         one shard writes the catalog; the others read published snapshots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::command::{NodeRegistration, PartitionAssignment, TopicId};
+use super::command::{NodeRegistration, NodeState, PartitionAssignment, TopicId};
+use super::entries::Entries;
 use super::shelf::Shelf;
 use super::topic_name::{INTERNAL_TOPICS, is_internal};
+use crate::limits;
 use crate::topic_config::{ConfigLayers, ConfigMap, TopicConfig};
 
 /// A registered node.
@@ -29,6 +31,8 @@ pub struct Topic {
     pub configs: Arc<ConfigMap>,
     /// Version of the catalog when the newest partitions were made.
     pub partitions_made_at: u64,
+    /// The original nodes of the partitions whose replicas have changed, by partition number.
+    pub(super) founders: Arc<BTreeMap<u32, Box<[i32]>>>,
 }
 
 impl Topic {
@@ -43,6 +47,19 @@ impl Topic {
     pub fn partition(&self, partition: i32) -> Option<&PartitionAssignment> {
         self.partitions.get(usize::try_from(partition).ok()?)
     }
+
+    /// Returns the nodes with which a partition was created: the voters of a log that has no voter
+    /// set. Empty for a number that does not exist.
+    #[must_use]
+    pub fn founders(&self, partition: i32) -> Vec<i32> {
+        let index = u32::try_from(partition).ok();
+        if let Some(founders) = index.and_then(|index| self.founders.get(&index)) {
+            return founders.to_vec();
+        }
+        let assignment = self.partition(partition);
+        let replicas = assignment.into_iter().flat_map(|one| &one.replicas);
+        replicas.map(|replica| replica.node_id).collect()
+    }
 }
 
 /// The catalog after some command.
@@ -52,6 +69,9 @@ pub struct CatalogSnapshot {
     pub(super) topics: Shelf<TopicId, Arc<Topic>>,
     pub(super) names: Shelf<Box<[u8]>, TopicId>,
     pub(super) nodes: Arc<BTreeMap<i32, Node>>,
+    pub(super) node_states: Arc<BTreeMap<i32, NodeState>>,
+    pub(super) removed_nodes: Arc<BTreeSet<i32>>,
+    pub(super) entries: Entries,
     pub(super) broker_configs: Arc<BTreeMap<Option<i32>, ConfigMap>>,
     pub(super) broker_configs_changed_at: u64,
     pub(super) partitions_count: usize,
@@ -65,6 +85,9 @@ impl CatalogSnapshot {
             topics: Shelf::new(),
             names: Shelf::new(),
             nodes: Arc::default(),
+            node_states: Arc::default(),
+            removed_nodes: Arc::default(),
+            entries: Entries::default(),
             broker_configs: Arc::default(),
             broker_configs_changed_at: 0,
             partitions_count: 0,
@@ -130,6 +153,73 @@ impl CatalogSnapshot {
     #[must_use]
     pub fn nodes(&self) -> &BTreeMap<i32, Node> {
         &self.nodes
+    }
+
+    /// Returns the state of a member of a cluster; a single node has none.
+    #[must_use]
+    pub fn node_state(&self, node_id: i32) -> Option<NodeState> {
+        self.node_states.get(&node_id).copied()
+    }
+
+    /// Returns whether a node was removed from the cluster.
+    #[must_use]
+    pub fn is_removed(&self, node_id: i32) -> bool {
+        self.removed_nodes.contains(&node_id)
+    }
+
+    /// Returns whether a node has or ever had this id.
+    #[must_use]
+    pub fn is_node_id_used(&self, node_id: i32) -> bool {
+        self.nodes.contains_key(&node_id) || self.is_removed(node_id)
+    }
+
+    /// Says why a node with this many replicas cannot be removed, if it cannot.
+    pub(super) fn removal_obstacle(&self, node_id: i32, replicas: u64) -> Option<String> {
+        if !self.nodes.contains_key(&node_id) {
+            Some(format!("Broker {node_id} is not registered."))
+        } else if self.nodes.len() == 1 {
+            Some(format!("Broker {node_id} is the last one of the cluster."))
+        } else if replicas > 0 {
+            Some(format!("Broker {node_id} still has {replicas} replica(s)."))
+        } else {
+            None
+        }
+    }
+
+    /// Returns the replication factor of a topic whose creator names none: the configured one, or
+    /// else 3 from three nodes on and 1 before.
+    #[must_use]
+    pub fn default_replication_factor(&self, topic: &str, layers: &ConfigLayers<'_>) -> usize {
+        let name = if is_internal(topic) {
+            "offsets.topic.replication.factor"
+        } else {
+            "default.replication.factor"
+        };
+        let is_configured = layers.static_broker.contains_key(name);
+        if !is_configured && self.nodes.len() >= limits::CLUSTER_REPLICATION_FACTOR {
+            return limits::CLUSTER_REPLICATION_FACTOR;
+        }
+        usize::try_from(layers.broker_number(name)).unwrap_or(1)
+    }
+
+    /// Returns the value of an entry.
+    #[must_use]
+    pub fn entry(&self, space: &str, key: &str) -> Option<&[u8]> {
+        self.entries.get(space, key)
+    }
+
+    /// Iterates over the keys and values of a space, in the order of the keys.
+    pub fn entries<'a>(
+        &'a self,
+        space: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
+        self.entries.iter(space)
+    }
+
+    /// Returns the version at the last change in a space; 0 if there was none.
+    #[must_use]
+    pub fn entries_changed_at(&self, space: &str) -> u64 {
+        self.entries.changed_at(space)
     }
 
     /// Returns configs set on one broker, or with `None` on all, while running.

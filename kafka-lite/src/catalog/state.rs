@@ -8,15 +8,18 @@
 //!                   3. the load per shard is the number of replicas that live there.
 //!                   4. producer ids are never handed out twice.
 //!                   5. the bytes of configs are those of all topics; only plans are bounded.
+//!                   6. the id of a removed node is never registered again.
 //! Ownership         only the controller changes the catalog, by applying committed commands.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::command::{Command, NodeRegistration, PartitionAssignment, Replica, TopicId};
+use super::command::{Command, NodeRegistration, NodeState, PartitionAssignment, TopicId};
+use super::load::Load;
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::topic_name::collision_key;
 use crate::error_code::ErrorCode;
@@ -48,6 +51,11 @@ impl CatalogFault {
         )
     }
 
+    pub(super) fn unknown_partition(name: &str, partition: impl std::fmt::Display) -> Self {
+        let message = format!("Topic '{name}' has no partition {partition}.");
+        Self::new(ErrorCode::UnknownTopicOrPartition, message)
+    }
+
     pub(super) fn unknown_topic_id() -> Self {
         Self::new(
             ErrorCode::UnknownTopicId,
@@ -77,7 +85,7 @@ impl From<ConfigFault> for CatalogFault {
 /// What a command did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// A node is registered.
+    /// A node is registered, or its registration or state has changed.
     NodeRegistered {
         /// Its id.
         node_id: i32,
@@ -104,18 +112,26 @@ pub enum Applied {
         /// The block.
         block: Range<i64>,
     },
+    /// An entry is set or removed.
+    EntryChanged,
+    /// Partitions of a topic have other replicas; this is the topic as it is now.
+    ReplicasChanged(Arc<Topic>),
+    /// A node is no member any more.
+    NodeRemoved {
+        /// Its id.
+        node_id: i32,
+    },
     /// The command came too late; nothing is changed.
     Rejected(CatalogFault),
 }
 
 /// The state machine.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Catalog {
     current: Arc<CatalogSnapshot>,
     /// Topic names by collision key.
     collisions: BTreeMap<String, Arc<str>>,
-    /// Replicas per place.
-    load: BTreeMap<Replica, u64>,
+    load: Load,
     /// Of all topics, by [`config_bytes`].
     config_bytes: usize,
 }
@@ -138,13 +154,13 @@ impl Catalog {
         let mut catalog = Self {
             current: Arc::new(snapshot),
             collisions: BTreeMap::new(),
-            load: BTreeMap::new(),
+            load: Load::default(),
             config_bytes: 0,
         };
         let topics: Vec<Arc<Topic>> = catalog.current.topics().cloned().collect();
         for topic in topics {
             catalog.note_name(&topic.name);
-            catalog.note_load(&topic.partitions, 1);
+            catalog.load.count_partitions(&topic.partitions, 1);
             catalog.config_bytes += config_bytes(&topic.configs);
         }
         catalog
@@ -158,7 +174,7 @@ impl Catalog {
         let version = self.current.version + 1;
         Arc::make_mut(&mut self.current).version = version;
         let applied = match command {
-            Command::RegisterNode(node) => Ok(self.register_node(node)),
+            Command::RegisterNode(node) => self.register_node(node),
             Command::CreateTopic {
                 name,
                 topic_id,
@@ -178,6 +194,17 @@ impl Catalog {
                 Ok(self.alter_broker_configs(*node_id, edits))
             }
             Command::AllocateProducerIds { node_id } => self.allocate_producer_ids(*node_id),
+            Command::SetEntry { space, key, value } => {
+                let entries = &mut self.change().entries;
+                entries.set(space, key, value.as_deref(), version);
+                Ok(Applied::EntryChanged)
+            }
+            Command::SetReplicas {
+                topic_id,
+                partitions,
+            } => self.set_replicas(topic_id, partitions),
+            Command::SetNodeState { node_id, state } => self.set_node_state(*node_id, *state),
+            Command::RemoveNode { node_id } => self.remove_node(*node_id),
         };
         applied.unwrap_or_else(Applied::Rejected)
     }
@@ -194,7 +221,13 @@ impl Catalog {
         &self.current
     }
 
-    pub(super) fn load(&self) -> &BTreeMap<Replica, u64> {
+    /// Returns how many replicas are assigned to a node.
+    #[must_use]
+    pub fn replicas_on_node(&self, node_id: i32) -> u64 {
+        self.load.replicas_on_node(node_id)
+    }
+
+    pub(super) fn load(&self) -> &Load {
         &self.load
     }
 
@@ -213,7 +246,7 @@ impl Catalog {
     /// When one does not hold.
     pub fn check_invariants(&self) {
         let view = self.view();
-        let mut load: BTreeMap<Replica, u64> = BTreeMap::new();
+        let mut load = Load::default();
         let mut partitions_count = 0;
         for topic in view.topics() {
             let found = view.topic(&topic.name).map(|found| found.topic_id);
@@ -222,11 +255,8 @@ impl Catalog {
             partitions_count += topic.partitions.len();
             for partition in topic.partitions.iter() {
                 assert!(!partition.replicas.is_empty(), "invariant 2");
-                partition
-                    .replicas
-                    .iter()
-                    .for_each(|replica| *load.entry(*replica).or_default() += 1);
             }
+            load.count_partitions(&topic.partitions, 1);
         }
         assert_eq!(view.names.len(), view.topics_count(), "invariant 1");
         let keyed = view
@@ -240,10 +270,62 @@ impl Catalog {
         assert_eq!(bytes.sum::<usize>(), self.config_bytes, "invariant 5");
     }
 
-    fn register_node(&mut self, node: &NodeRegistration) -> Applied {
+    fn register_node(&mut self, node: &NodeRegistration) -> Result<Applied, CatalogFault> {
         let node_id = node.node_id;
+        if self.current.is_removed(node_id) {
+            let message = format!("Broker {node_id} was removed; its id cannot be used again.");
+            return Err(CatalogFault::new(ErrorCode::InvalidRequest, message));
+        }
         Arc::make_mut(&mut self.change().nodes).insert(node_id, node.clone());
-        Applied::NodeRegistered { node_id }
+        Ok(Applied::NodeRegistered { node_id })
+    }
+
+    fn set_node_state(&mut self, node_id: i32, state: NodeState) -> Result<Applied, CatalogFault> {
+        if !self.current.nodes.contains_key(&node_id) {
+            let message = format!("Broker {node_id} is not registered.");
+            return Err(CatalogFault::new(ErrorCode::InvalidRequest, message));
+        }
+        Arc::make_mut(&mut self.change().node_states).insert(node_id, state);
+        Ok(Applied::NodeRegistered { node_id })
+    }
+
+    fn remove_node(&mut self, node_id: i32) -> Result<Applied, CatalogFault> {
+        let replicas = self.load.replicas_on_node(node_id);
+        if let Some(message) = self.current.removal_obstacle(node_id, replicas) {
+            return Err(CatalogFault::new(ErrorCode::InvalidRequest, message));
+        }
+        let change = self.change();
+        Arc::make_mut(&mut change.nodes).remove(&node_id);
+        Arc::make_mut(&mut change.node_states).remove(&node_id);
+        Arc::make_mut(&mut change.broker_configs).remove(&Some(node_id));
+        Arc::make_mut(&mut change.removed_nodes).insert(node_id);
+        Ok(Applied::NodeRemoved { node_id })
+    }
+
+    fn set_replicas(
+        &mut self,
+        topic_id: &TopicId,
+        changes: &[(u32, PartitionAssignment)],
+    ) -> Result<Applied, CatalogFault> {
+        let topic = self.existing(topic_id)?;
+        let mut partitions = topic.partitions.to_vec();
+        let mut founders = BTreeMap::clone(&topic.founders);
+        for (index, assignment) in changes {
+            check_partitions(slice::from_ref(assignment))?;
+            let position = usize::try_from(*index).unwrap_or(usize::MAX);
+            let current = partitions
+                .get_mut(position)
+                .ok_or_else(|| CatalogFault::unknown_partition(&topic.name, index))?;
+            let nodes = current.replicas.iter().map(|replica| replica.node_id);
+            founders.entry(*index).or_insert_with(|| nodes.collect());
+            current.clone_from(assignment);
+        }
+        self.load.count_partitions(&topic.partitions, -1);
+        self.load.count_partitions(&partitions, 1);
+        Ok(Applied::ReplicasChanged(self.replace(&topic, |topic| {
+            topic.partitions = Arc::from(partitions);
+            topic.founders = Arc::new(founders);
+        })))
     }
 
     fn create_topic(
@@ -266,10 +348,11 @@ impl Catalog {
             partitions: Arc::from(partitions),
             configs: Arc::new(configs.clone()),
             partitions_made_at: self.current.version,
+            founders: Arc::default(),
         });
         self.note_name(&topic.name);
         self.config_bytes += config_bytes(configs);
-        self.note_load(partitions, 1);
+        self.load.count_partitions(partitions, 1);
         let change = self.change();
         change.partitions_count += partitions.len();
         change.names.insert(Box::from(name.as_bytes()), topic_id);
@@ -285,7 +368,7 @@ impl Catalog {
             .ok_or_else(CatalogFault::unknown_topic_id)?;
         change.names.remove(topic.name.as_bytes());
         change.partitions_count -= topic.partitions.len();
-        self.note_load(&topic.partitions, -1);
+        self.load.count_partitions(&topic.partitions, -1);
         self.config_bytes -= config_bytes(&topic.configs);
         if let Some(key) = collision_key(&topic.name) {
             self.collisions.remove(&key);
@@ -310,7 +393,7 @@ impl Catalog {
         check_partitions(partitions)?;
         let all: Arc<[PartitionAssignment]> =
             topic.partitions.iter().chain(partitions).cloned().collect();
-        self.note_load(partitions, 1);
+        self.load.count_partitions(partitions, 1);
         self.change().partitions_count += partitions.len();
         let version = self.current.version;
         let topic = self.replace(&topic, |topic| {
@@ -388,19 +471,6 @@ impl Catalog {
     fn note_name(&mut self, name: &Arc<str>) {
         if let Some(key) = collision_key(name) {
             self.collisions.insert(key, Arc::clone(name));
-        }
-    }
-
-    fn note_load(&mut self, partitions: &[PartitionAssignment], by: i64) {
-        for replica in partitions
-            .iter()
-            .flat_map(|partition| partition.replicas.iter())
-        {
-            let count = self.load.entry(*replica).or_default();
-            *count = count.saturating_add_signed(by);
-            if *count == 0 {
-                self.load.remove(replica);
-            }
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Tests of the catalog: planning, applying, sharing.
 
 mod configs;
+mod entries;
 mod formats;
 mod internal_topics;
+mod nodes;
 
 use std::collections::BTreeMap;
 
@@ -95,6 +97,10 @@ fn shards_of(command: &Command) -> Vec<u16> {
         | Command::DeleteTopic { .. }
         | Command::AlterTopicConfigs { .. }
         | Command::AlterBrokerConfigs { .. }
+        | Command::SetEntry { .. }
+        | Command::SetReplicas { .. }
+        | Command::SetNodeState { .. }
+        | Command::RemoveNode { .. }
         | Command::AllocateProducerIds { .. } => Vec::new(),
     }
 }

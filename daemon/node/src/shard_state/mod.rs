@@ -160,6 +160,7 @@ impl ShardState {
             node_id: shard.node_id(),
             static_configs: Arc::clone(&self.static_configs),
             partitions_max: partitions_max(shard),
+            nodes_down: Vec::new(),
         };
         let controller = Controller::open(shard, self.engine(), context).await?;
         drop(monoio::spawn(Rc::clone(&controller).run(Rc::clone(shard))));

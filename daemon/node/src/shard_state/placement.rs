@@ -197,6 +197,9 @@ impl ShardState {
                 | Applied::TopicDeleted(_)
                 | Applied::NodeRegistered { .. }
                 | Applied::ProducerIds { .. }
+                | Applied::EntryChanged
+                | Applied::ReplicasChanged(_)
+                | Applied::NodeRemoved { .. }
                 | Applied::Rejected(_) => {}
             }
         }
@@ -268,6 +271,9 @@ fn created(applied: &[Applied]) -> impl Iterator<Item = (&Arc<Topic>, u32)> {
         | Applied::TopicConfigsAltered(_)
         | Applied::BrokerConfigsAltered
         | Applied::ProducerIds { .. }
+        | Applied::EntryChanged
+        | Applied::ReplicasChanged(_)
+        | Applied::NodeRemoved { .. }
         | Applied::Rejected(_) => None,
     })
 }

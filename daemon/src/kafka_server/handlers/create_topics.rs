@@ -249,6 +249,7 @@ mod tests {
                 node_id: 1,
                 static_configs,
                 partitions_max: usize::MAX,
+                nodes_down: Vec::new(),
             },
         )
     }

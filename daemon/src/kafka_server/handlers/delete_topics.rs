@@ -238,6 +238,7 @@ mod tests {
             node_id: 1,
             static_configs,
             partitions_max: usize::MAX,
+            nodes_down: Vec::new(),
         };
         let (commands, outcomes) = plan(catalog, &context, wanted);
         let code = |fault: Option<super::CatalogFault>| fault.map(|fault| fault.error_code);
@@ -296,6 +297,7 @@ mod tests {
             node_id: 1,
             static_configs,
             partitions_max: usize::MAX,
+            nodes_down: Vec::new(),
         };
         let (_, outcomes) = plan(&catalog, &context, &[named("a"), with_id(2)]);
         let told: Vec<_> = outcomes

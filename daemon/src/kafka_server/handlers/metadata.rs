@@ -205,12 +205,12 @@ async fn create_missing(shard: &Rc<Shard>, question: &Question) -> Faults {
             .layers(context.node_id, &context.static_configs);
         let mut planner = context.planner(catalog, layers);
         let (mut commands, mut faults) = (Vec::<Command>::new(), Faults::new());
-        for name in wanted {
-            match planner.auto_create_topic(&name, uuid::Uuid::new_v4().into_bytes()) {
+        for name in &wanted {
+            match planner.auto_create_topic(name, uuid::Uuid::new_v4().into_bytes()) {
                 Ok(command) => commands.push(command),
                 // Somebody else was faster.
                 Err(fault) if fault.error_code == ErrorCode::TopicAlreadyExists => {}
-                Err(fault) => drop(faults.insert(name, fault.error_code)),
+                Err(fault) => drop(faults.insert(name.clone(), fault.error_code)),
             }
         }
         (commands, faults)

@@ -6,14 +6,18 @@
 //! Invariants        1. a planned command applies unless another one came first.
 //! Source            Kafka 4.3 `ReplicationControlManager.createTopics`, `createPartitions`,
 //!                   `deleteTopics`; `Topic.hasCollision`.
-//! Reading order     here: topics and partitions; `placement`: on which nodes; `configs`.
+//! Reading order     here: topics and partitions; `placement`: on which nodes; `configs`,
+//!                   `replicas`, `entries`.
 
 mod configs;
+mod entries;
 mod placement;
+mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::command::{Command, PartitionAssignment, Replica, TopicId};
+use super::command::{Command, PartitionAssignment, TopicId};
+use super::load::Load;
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::{Catalog, CatalogFault, config_bytes};
 use super::topic_name::{
@@ -57,11 +61,14 @@ pub struct NewPartitions<'a> {
 pub struct Planner<'a> {
     catalog: &'a Catalog,
     layers: ConfigLayers<'a>,
-    load: BTreeMap<Replica, u64>,
+    load: Load,
+    nodes_down: Vec<i32>,
+    enforces_node_limits: bool,
     planned_names: BTreeSet<String>,
     planned_keys: BTreeMap<String, String>,
     planned_partitions: usize,
     planned_config_bytes: usize,
+    planned_entry_bytes: usize,
     partitions_max: usize,
     on_limit: fn(CatalogLimit, &str),
 }
@@ -69,12 +76,14 @@ pub struct Planner<'a> {
 /// A limit that made the planner refuse a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatalogLimit {
-    /// Partitions of all topics.
+    /// Partitions of all topics, or replicas on one node.
     Partitions,
     /// Partitions of one topic.
     PartitionsPerTopic,
     /// Bytes of the configs of all topics.
     ConfigBytes,
+    /// Bytes of one entry or of all.
+    EntryBytes,
 }
 
 impl<'a> Planner<'a> {
@@ -85,20 +94,32 @@ impl<'a> Planner<'a> {
             catalog,
             layers,
             load: catalog.load().clone(),
+            nodes_down: Vec::new(),
+            enforces_node_limits: false,
             planned_names: BTreeSet::new(),
             planned_keys: BTreeMap::new(),
             planned_partitions: 0,
             planned_config_bytes: 0,
+            planned_entry_bytes: 0,
             partitions_max: limits::PARTITIONS_MAX,
             on_limit: |_, _| {},
         }
     }
 
     /// Lowers the number of partitions that all topics may have, to what the memory allows, and
-    /// with it the bytes of their configs ([`limits::CONFIG_BYTES_PER_PARTITION`]).
+    /// with it the bytes of their configs ([`limits::CONFIG_BYTES_PER_PARTITION`]). In a cluster
+    /// the replica limit of each node takes the place of the first of these.
     #[must_use]
     pub fn with_partitions_max(mut self, partitions_max: usize) -> Self {
         self.partitions_max = partitions_max.min(limits::PARTITIONS_MAX);
+        self.enforces_node_limits = true;
+        self
+    }
+
+    /// Names the nodes that are down: they get replicas only where the others do not suffice.
+    #[must_use]
+    pub fn with_nodes_down(mut self, node_ids: &[i32]) -> Self {
+        self.nodes_down = node_ids.to_vec();
         self
     }
 
@@ -204,7 +225,7 @@ impl<'a> Planner<'a> {
             _ => return Err(CatalogFault::unknown_topic()),
         };
         let count = usize::try_from(count).unwrap_or(1);
-        let factor = usize::try_from(number("offsets.topic.replication.factor")).unwrap_or(1);
+        let factor = self.view().default_replication_factor(name, &self.layers);
         let segment_bytes = number("offsets.topic.segment.bytes").to_string();
         let configs = [
             ("cleanup.policy", Some("compact")),
@@ -213,7 +234,7 @@ impl<'a> Planner<'a> {
         let edits = replace_topic_configs(&ConfigMap::new(), &configs, &self.layers)?;
         self.check_factor(factor)?;
         self.check_room(count)?;
-        let partitions = self.place_many(count, factor);
+        let partitions = self.place_many(count, factor)?;
         Ok(self.planned(name, topic_id, partitions, &edits))
     }
 
@@ -319,7 +340,7 @@ impl<'a> Planner<'a> {
             Some(assignments) => self.place_as_told(assignments.iter().copied())?,
             None => {
                 self.check_factor(factor)?;
-                self.place_many(added, factor)
+                self.place_many(added, factor)?
             }
         };
         if partitions
@@ -367,22 +388,22 @@ impl<'a> Planner<'a> {
                 let message = "Number of partitions was set to an invalid non-positive value.";
                 CatalogFault::new(ErrorCode::InvalidPartitions, message)
             })?;
-        let factor = match i64::from(topic.replication_factor) {
-            -1 => self.layers.broker_number("default.replication.factor"),
-            factor => factor,
+        let factor = match topic.replication_factor {
+            -1 => Some(
+                self.view()
+                    .default_replication_factor(topic.name, &self.layers),
+            ),
+            factor => usize::try_from(factor).ok(),
         };
-        let factor = usize::try_from(factor)
-            .ok()
-            .filter(|factor| *factor > 0)
-            .ok_or_else(|| {
-                let message =
-                    "Replication factor must be larger than 0, or -1 to use the default value.";
-                CatalogFault::new(ErrorCode::InvalidReplicationFactor, message)
-            })?;
+        let factor = factor.filter(|factor| *factor > 0).ok_or_else(|| {
+            let message =
+                "Replication factor must be larger than 0, or -1 to use the default value.";
+            CatalogFault::new(ErrorCode::InvalidReplicationFactor, message)
+        })?;
         self.check_topic_size(count)?;
         self.check_room(count)?;
         self.check_factor(factor)?;
-        Ok(self.place_many(count, factor))
+        self.place_many(count, factor)
     }
 
     /// Partitions where the client has chosen.
@@ -444,13 +465,17 @@ impl<'a> Planner<'a> {
 
     fn check_room(&self, added: usize) -> Result<(), CatalogFault> {
         let present = self.view().partitions_count() + self.planned_partitions;
-        if present.saturating_add(added) <= self.partitions_max {
+        let partitions_max = if self.view().node_states.is_empty() {
+            self.partitions_max
+        } else {
+            limits::PARTITIONS_MAX
+        };
+        if present.saturating_add(added) <= partitions_max {
             return Ok(());
         }
         let message = format!(
-            "The cluster is limited to {} partitions; it has {present} and {added} more were \
-             requested. Delete topics or raise the broker's `memory`.",
-            self.partitions_max
+            "The cluster is limited to {partitions_max} partitions; it has {present} and {added} \
+             more were requested. Delete topics or raise the broker's `memory`."
         );
         (self.on_limit)(CatalogLimit::Partitions, &message);
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))

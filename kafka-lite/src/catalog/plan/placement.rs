@@ -1,8 +1,14 @@
-//! Chooses nodes and shards for new partitions: the least loaded, or as the client says.
+//! Chooses nodes and shards for replicas: the least loaded, or as the client says.
 //!
-//! Source            Kafka 4.3 `StripedReplicaPlacer`. A partition lives on exactly one shard.
+//! Rules             in this order: nodes that are up, racks that the partition does not have yet,
+//!                   the fewest replicas. A node at its limit is never chosen. Preferred leaders are
+//!                   spread within the topic first, then over all topics.
+//! Source            Kafka 4.3 `StripedReplicaPlacer`. A replica lives on exactly one shard.
 
-use super::Planner;
+use std::collections::BTreeMap;
+use std::slice;
+
+use super::{CatalogLimit, Planner};
 use crate::catalog::command::{PartitionAssignment, Replica};
 use crate::catalog::snapshot::Node;
 use crate::catalog::state::CatalogFault;
@@ -25,80 +31,162 @@ impl Planner<'_> {
         ))
     }
 
-    pub(super) fn place_many(&mut self, count: usize, factor: usize) -> Vec<PartitionAssignment> {
-        (0..count).map(|_| self.place(factor)).collect()
+    /// Undoes the load that `step` has counted if it fails.
+    pub(super) fn all_or_nothing<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, CatalogFault>,
+    ) -> Result<T, CatalogFault> {
+        let before = self.load.clone();
+        step(self).inspect_err(|_| self.load = before)
     }
 
-    /// Takes the nodes with the fewest replicas, and on each the shard with the fewest.
-    fn place(&mut self, factor: usize) -> PartitionAssignment {
-        let nodes = self.view().nodes();
-        let mut by_load: Vec<(u64, i32)> = nodes
-            .values()
-            .map(|node| (self.node_load(node), node.node_id))
-            .collect();
-        by_load.sort_unstable();
-        let chosen = by_load.into_iter().take(factor);
-        let nodes = chosen.filter_map(|(_, node_id)| nodes.get(&node_id));
-        PartitionAssignment {
-            replicas: nodes.map(|node| self.place_on(node)).collect(),
+    pub(super) fn place_many(
+        &mut self,
+        count: usize,
+        factor: usize,
+    ) -> Result<Vec<PartitionAssignment>, CatalogFault> {
+        let mut leaders = BTreeMap::new();
+        self.all_or_nothing(|planner| {
+            (0..count)
+                .map(|_| planner.place(&[], factor, &mut leaders))
+                .collect()
+        })
+    }
+
+    /// Adds replicas to `kept` until there are `factor`, and counts the partition into the load.
+    /// `leaders` counts the preferred leaders of the topic's partitions so far.
+    pub(super) fn place(
+        &mut self,
+        kept: &[Replica],
+        factor: usize,
+        leaders: &mut BTreeMap<i32, u64>,
+    ) -> Result<PartitionAssignment, CatalogFault> {
+        let mut replicas = kept.to_vec();
+        while replicas.len() < factor {
+            let node = self.next_node(&replicas)?;
+            replicas.push(self.replica_on(node));
         }
+        let rank = |(_, replica): &(usize, &Replica)| {
+            (
+                self.nodes_down.contains(&replica.node_id),
+                leaders.get(&replica.node_id).copied().unwrap_or(0),
+                self.load.leaders_on_node(replica.node_id),
+            )
+        };
+        if let Some((position, leader)) = replicas.iter().enumerate().min_by_key(rank) {
+            *leaders.entry(leader.node_id).or_default() += 1;
+            replicas.rotate_left(position);
+        }
+        let replicas = replicas.into_boxed_slice();
+        let assignment = PartitionAssignment { replicas };
+        self.load.count_partitions(slice::from_ref(&assignment), 1);
+        Ok(assignment)
     }
 
-    fn place_on(&mut self, node: &Node) -> Replica {
-        let replica = |shard| Replica {
-            node_id: node.node_id,
-            shard,
+    /// The best node for one more replica of a partition that has `chosen`.
+    fn next_node(&self, chosen: &[Replica]) -> Result<&Node, CatalogFault> {
+        let nodes = self.view().nodes();
+        let in_same_rack = |node: &Node| {
+            let others = chosen.iter().filter_map(|one| nodes.get(&one.node_id));
+            others
+                .filter(|other| other.rack.is_some() && other.rack == node.rack)
+                .count()
         };
-        let load = |shard: &u16| self.load.get(&replica(*shard)).copied().unwrap_or(0);
+        let rank = |node: &&Node| {
+            (
+                self.limit_reached(node.node_id).is_some(),
+                self.nodes_down.contains(&node.node_id),
+                in_same_rack(node),
+                self.load.replicas_on_node(node.node_id),
+            )
+        };
+        let is_free = |node: &&Node| chosen.iter().all(|one| one.node_id != node.node_id);
+        let best = nodes.values().filter(is_free).min_by_key(rank);
+        let best = best.ok_or_else(|| {
+            let message = "Too few brokers are registered.";
+            CatalogFault::new(ErrorCode::InvalidReplicationFactor, message)
+        })?;
+        self.check_node_limit(best.node_id)?;
+        Ok(best)
+    }
+
+    /// The node's limit, if it is enforced and one more replica would exceed it.
+    fn limit_reached(&self, node_id: i32) -> Option<u32> {
+        let limit = self.view().node_state(node_id)?.replicas_max;
+        let is_reached = self.load.replicas_on_node(node_id) >= u64::from(limit);
+        (self.enforces_node_limits && is_reached).then_some(limit)
+    }
+
+    fn check_node_limit(&self, node_id: i32) -> Result<(), CatalogFault> {
+        let Some(limit) = self.limit_reached(node_id) else {
+            return Ok(());
+        };
+        let message = format!(
+            "Broker {node_id} is limited to {limit} partition replicas, and the request needs \
+             more. Delete topics or raise that broker's `memory`."
+        );
+        (self.on_limit)(CatalogLimit::Partitions, &message);
+        Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))
+    }
+
+    /// A replica on the node's least loaded shard.
+    fn replica_on(&self, node: &Node) -> Replica {
+        let node_id = node.node_id;
+        let load = |shard: &u16| self.load.replicas_on_shard(node_id, *shard);
         let shard = (0..node.shards.max(1)).min_by_key(load).unwrap_or(0);
-        *self.load.entry(replica(shard)).or_default() += 1;
-        replica(shard)
-    }
-
-    fn node_load(&self, node: &Node) -> u64 {
-        let first = Replica {
-            node_id: node.node_id,
-            shard: 0,
-        };
-        let last = Replica {
-            node_id: node.node_id,
-            shard: u16::MAX,
-        };
-        self.load.range(first..=last).map(|(_, count)| *count).sum()
+        Replica { node_id, shard }
     }
 
     pub(super) fn place_as_told<'b>(
         &mut self,
         assignments: impl Iterator<Item = &'b [i32]>,
     ) -> Result<Vec<PartitionAssignment>, CatalogFault> {
+        self.all_or_nothing(|planner| {
+            let place = |node_ids: &[i32]| {
+                let assignment = planner.assign(node_ids, &[])?;
+                planner
+                    .load
+                    .count_partitions(slice::from_ref(&assignment), 1);
+                Ok(assignment)
+            };
+            assignments.map(place).collect()
+        })
+    }
+
+    /// Checks the nodes that a client has chosen for a partition that has `current` so far.
+    pub(super) fn assign(
+        &self,
+        node_ids: &[i32],
+        current: &[Replica],
+    ) -> Result<PartitionAssignment, CatalogFault> {
         let refusal = |message| CatalogFault::new(ErrorCode::InvalidReplicaAssignment, message);
-        let mut partitions = Vec::new();
-        for node_ids in assignments {
-            if node_ids.is_empty() || node_ids.len() > limits::REPLICAS_PER_PARTITION_MAX {
+        if node_ids.is_empty() || node_ids.len() > limits::REPLICAS_PER_PARTITION_MAX {
+            return Err(refusal(format!(
+                "The manual partition assignment has {} replicas.",
+                node_ids.len()
+            )));
+        }
+        let mut replicas: Vec<Replica> = Vec::with_capacity(node_ids.len());
+        for node_id in node_ids {
+            if replicas.iter().any(|replica| replica.node_id == *node_id) {
                 return Err(refusal(format!(
-                    "The manual partition assignment has {} replicas.",
-                    node_ids.len()
+                    "The manual partition assignment includes the broker {node_id} more than once."
                 )));
             }
-            let mut replicas: Vec<Replica> = Vec::with_capacity(node_ids.len());
-            for node_id in node_ids {
-                if replicas.iter().any(|replica| replica.node_id == *node_id) {
-                    return Err(refusal(format!(
-                        "The manual partition assignment includes the broker {node_id} more than once."
-                    )));
-                }
-                let node = self.view().nodes().get(node_id).ok_or_else(|| {
-                    refusal(format!(
-                        "The manual partition assignment includes broker {node_id}, but no such \
-                         broker is registered."
-                    ))
-                })?;
-                replicas.push(self.place_on(node));
+            let node = self.view().nodes().get(node_id).ok_or_else(|| {
+                refusal(format!(
+                    "The manual partition assignment includes broker {node_id}, but no such \
+                     broker is registered."
+                ))
+            })?;
+            if let Some(kept) = current.iter().find(|one| one.node_id == *node_id) {
+                replicas.push(*kept);
+            } else {
+                self.check_node_limit(*node_id)?;
+                replicas.push(self.replica_on(node));
             }
-            partitions.push(PartitionAssignment {
-                replicas: replicas.into_boxed_slice(),
-            });
         }
-        Ok(partitions)
+        let replicas = replicas.into_boxed_slice();
+        Ok(PartitionAssignment { replicas })
     }
 }
