@@ -83,6 +83,9 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
     if let Some(file) = &config.mqtt_password_file {
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
     }
+    if let Some(cluster) = &config.cluster {
+        drop(cluster.read_secret()?);
+    }
     for mirror in &config.mirrors {
         let refused = |reason| format!("mirror.{reason} (mirror {})", mirror.name);
         drop(Security::load(mirror).map_err(refused)?);

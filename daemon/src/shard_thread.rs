@@ -142,8 +142,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     })
     .map_err(|error| error.to_string())?;
     let shards = u16::try_from(start.process.mailboxes.len()).unwrap_or(u16::MAX);
-    let has_mirrors = !start.process.config.mirrors.is_empty();
-    let plan = ShardPlan::new(start.process_memory_bytes, shards, has_mirrors);
+    let plan = ShardPlan::of(&start.process.config, start.process_memory_bytes, shards);
     let cache_bytes = usize::try_from(plan.batch_cache_bytes).unwrap_or(usize::MAX);
     limit_kept_frames(plan.kept_buffer_bytes());
     storage::limit_kept_buffers(plan.kept_buffer_bytes(), cache_bytes);

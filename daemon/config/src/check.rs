@@ -66,6 +66,7 @@ fn check_listeners(config: &Config) -> Result<(), Fault> {
             config.mqtt_websocket_listen.as_ref(),
         ),
         ("admin.listen", config.admin_listen.as_ref()),
+        ("rpc.listen", config.cluster.as_ref().map(|one| &one.listen)),
     ];
     let mut taken: Vec<(&str, &HostPort)> = Vec::new();
     for (key, listen) in listeners {
@@ -127,8 +128,7 @@ pub fn check_memory(config: &Config, memory_bytes: u64, shards: u16) -> Result<(
             reason: format!("{memory} of memory is enough for {fitting} shard(s), not {shards}"),
         });
     }
-    let largest =
-        ShardPlan::new(memory_bytes, shards, !config.mirrors.is_empty()).request_bytes_max();
+    let largest = ShardPlan::of(config, memory_bytes, shards).request_bytes_max();
     let wanted = u64::from(config.socket_request_max_bytes);
     if wanted > largest {
         return Err(Fault {

@@ -8,6 +8,7 @@
 
 pub mod address;
 pub mod check;
+pub mod cluster;
 pub mod downlink;
 pub mod environment;
 pub mod hint;
@@ -75,6 +76,10 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// `node.id`
     pub node_id: u32,
+    /// `cluster.seeds` and the keys that depend on it; `None` is a single node.
+    pub cluster: Option<cluster::ClusterConfig>,
+    /// `broker.rack`
+    pub rack: Option<String>,
     /// `shards`; `None` chooses.
     pub shards: Option<u16>,
     /// `memory` in bytes; `None` chooses.

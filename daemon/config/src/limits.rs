@@ -34,3 +34,10 @@ pub const CERTIFICATE_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 const _: () = assert!(SHARDS_MAX as usize + 4 <= runtime::limits::MAIL_SENDERS_MAX);
+
+/// Seeds of a cluster. Every node contacts all of them when it starts; more are refused.
+pub const SEEDS_MAX: usize = 16;
+
+/// Characters of a cluster's secret. Whoever reaches the RPC port can test guesses offline, so a
+/// shorter one is refused.
+pub const CLUSTER_SECRET_CHARS_MIN: usize = 16;

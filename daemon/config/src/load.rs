@@ -23,7 +23,7 @@ use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
 use super::tables::{Source, Table as _};
 use super::toml_text::valid_toml;
-use super::{Config, ConfigError, hint, test_timeouts, text_file};
+use super::{Config, ConfigError, cluster, hint, test_timeouts, text_file};
 
 /// The file that is read when it exists and none is named.
 pub const DEFAULT_FILE: &str = "/etc/sluice/sluice.toml";
@@ -254,7 +254,10 @@ impl Values {
         }
         config.files = self.files;
         config.mqtt_bridges = self.bridges;
-        check_together(&config).map_err(|fault| {
+        let is_set = |key: &str| self.by_key.contains_key(key);
+        let settled = cluster::settle(&mut config, !self.mirrors.is_empty(), is_set);
+        let checked = settled.and_then(|()| check_together(&config));
+        checked.map_err(|fault| {
             let given = self.by_key.get(fault.key);
             let place = given.map_or("its default", |(_, place)| place.as_str());
             ConfigError(format!("{} in {place}: {}", fault.key, fault.reason))

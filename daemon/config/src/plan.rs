@@ -11,6 +11,7 @@
 
 use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 
+use crate::Config;
 use crate::limits::REQUEST_ELEMENTS_PER_PARTITION;
 
 /// Bytes for the process itself: code 6 MiB, control thread, logs, allocator waste.
@@ -72,6 +73,17 @@ const _: () = assert!(
         == 100
 );
 
+/// What the links to other nodes get of a shard's part before the others share the rest, in per
+/// cent. Only in a cluster.
+const PEERS_PERCENT: u64 = 12;
+
+/// Share of each purpose in per cent of the links' part, with what happens when it is used up.
+const PEER_RECEIVE_PERCENT: u64 = 40; // data links are not read
+const PEER_SEND_PERCENT: u64 = 40; // fewer batches are read for one write
+const PEER_CALLS_PERCENT: u64 = 20; // request links are not read
+
+const _: () = assert!(PEER_RECEIVE_PERCENT + PEER_SEND_PERCENT + PEER_CALLS_PERCENT == 100);
+
 /// Where a shard has more memory than a gateway, partitions get this much and
 /// [`MORE_PARTITIONS_PERCENT`] of the shard's part; the rest of their share goes to the cache.
 const PARTITIONS_BYTES: u64 = 64 * 1024 * 1024;
@@ -112,12 +124,24 @@ pub struct ShardPlan {
     pub compaction_bytes: u64,
     /// Everything of the mirrors; 0 where there is none.
     pub mirror_bytes: u64,
+    /// The links to other nodes; 0 on a single node.
+    pub peers_bytes: u64,
 }
 
 impl ShardPlan {
-    /// The part of one of `shards` shards in a process of `process_bytes`, with or without
-    /// mirrors.
+    /// The part of one of `shards` shards in a process of `process_bytes` with this configuration.
+    pub fn of(config: &Config, process_bytes: u64, shards: u16) -> Self {
+        let has_mirrors = !config.mirrors.is_empty();
+        Self::split(process_bytes, shards, has_mirrors, config.cluster.is_some())
+    }
+
+    /// As [`ShardPlan::of`], for a single node with or without mirrors.
     pub fn new(process_bytes: u64, shards: u16, has_mirrors: bool) -> Self {
+        Self::split(process_bytes, shards, has_mirrors, false)
+    }
+
+    /// As [`ShardPlan::of`], from the two facts that matter.
+    pub fn split(process_bytes: u64, shards: u16, has_mirrors: bool, has_peers: bool) -> Self {
         let shards = u64::from(shards.max(1));
         let fixed = FIXED_PROCESS_BYTES + shards * FIXED_SHARD_BYTES;
         let shard_bytes = process_bytes.saturating_sub(fixed).div_euclid(shards);
@@ -125,7 +149,11 @@ impl ShardPlan {
             true => percent_of(shard_bytes, MIRROR_PERCENT),
             false => 0,
         };
-        let share = |percent: u64| percent_of(shard_bytes - mirror_bytes, percent);
+        let peers_bytes = match has_peers {
+            true => percent_of(shard_bytes, PEERS_PERCENT),
+            false => 0,
+        };
+        let share = |percent: u64| percent_of(shard_bytes - mirror_bytes - peers_bytes, percent);
         let partitions_share = share(PARTITIONS_PERCENT);
         let partitions_bytes =
             partitions_share.min(PARTITIONS_BYTES + share(MORE_PARTITIONS_PERCENT));
@@ -149,6 +177,7 @@ impl ShardPlan {
             mqtt_bytes: share(MQTT_PERCENT),
             compaction_bytes: share(COMPACTION_PERCENT),
             mirror_bytes,
+            peers_bytes,
         }
     }
 
@@ -162,7 +191,7 @@ impl ShardPlan {
     /// Largest request that a shard may let in, in bytes: one that exceeds its budget is served
     /// alone, and then the shard's other budgets leave it half of the whole.
     pub fn request_bytes_max(&self) -> u64 {
-        (self.shard_bytes - self.mirror_bytes).div_euclid(2)
+        (self.shard_bytes - self.mirror_bytes - self.peers_bytes).div_euclid(2)
     }
 
     /// Bytes that a produced batch may have after decompression, where its records are looked at.
@@ -197,14 +226,33 @@ impl ShardPlan {
         percent_of(self.mirror_bytes, MIRROR_LANES_PERCENT).div_euclid(LANE_BYTES)
     }
 
+    /// Bytes of replicated batches that the shard has received and not yet stored.
+    pub fn peer_receive_bytes(&self) -> u64 {
+        percent_of(self.peers_bytes, PEER_RECEIVE_PERCENT)
+    }
+
+    /// Bytes of replicated batches that the shard is writing to all its peers together.
+    pub fn peer_send_bytes(&self) -> u64 {
+        percent_of(self.peers_bytes, PEER_SEND_PERCENT)
+    }
+
+    /// Bytes of calls from other nodes that the shard works on at once.
+    pub fn peer_calls_bytes(&self) -> u64 {
+        percent_of(self.peers_bytes, PEER_CALLS_PERCENT)
+    }
+
     /// Connections that fit their budget: [`CONNECTION_BYTES`] each.
     pub fn connections_max(&self) -> u64 {
         self.idle_connections_bytes.div_euclid(CONNECTION_BYTES)
     }
 
-    /// Partitions that fit their budget: [`PARTITION_BYTES`] each.
+    /// Partitions that fit their budget: [`PARTITION_BYTES`] each, or [`REPLICA_BYTES`].
     pub fn partitions_max(&self) -> u64 {
-        self.partitions_bytes.div_euclid(PARTITION_BYTES)
+        let each = match self.peers_bytes {
+            0 => PARTITION_BYTES,
+            _ => REPLICA_BYTES,
+        };
+        self.partitions_bytes.div_euclid(each)
     }
 
     /// Elements that all arrays of one request may have together, on a node of `shards` shards.
@@ -255,6 +303,10 @@ pub const FETCH_SESSION_PARTITION_BYTES: u64 = 200;
 /// log, places in tables, catalog), the rest is for its active segment and the copy of its state
 /// that a checkpoint makes.
 pub const PARTITION_BYTES: u64 = 3 * 1024;
+
+/// Memory of one partition in a cluster, in bytes: a leader also tracks its followers, and every
+/// node knows the leader. Followers count the same, since one node may have to lead everything.
+pub const REPLICA_BYTES: u64 = 4 * 1024;
 
 /// Memory of one lane of a mirror in bytes while nothing is in flight: its state, the watch on its
 /// partition, and its progress and marks in the table of the state topic.
@@ -307,6 +359,19 @@ mod tests {
         assert!(plan.mirror_responses_bytes() >= 8 << 20);
         let none = ShardPlan::new(130 * 1000 * 1000, 1, false);
         assert_eq!((none.mirror_bytes, none.mirror_lanes_max()), (0, 0));
+    }
+
+    #[test]
+    fn a_gateway_in_a_cluster_takes_12_megabytes_for_its_links_from_the_other_shares() {
+        let alone = ShardPlan::new(130_000_000, 1, false);
+        let plan = ShardPlan::split(130_000_000, 1, false, true);
+        assert_eq!(alone.peers_bytes, 0);
+        assert!((12_000_000..13_000_000).contains(&plan.peers_bytes));
+        assert!(plan.requests_bytes < alone.requests_bytes);
+        assert!(plan.peer_calls_bytes() >= 2 << 20, "{plan:?}");
+        assert!(plan.partitions_max() >= 6_000, "{plan:?}");
+        let smallest = ShardPlan::split(crate::limits::MEMORY_BYTES_MIN, 1, false, true);
+        assert!(smallest.request_bytes_max() >= 8 << 20, "{smallest:?}");
     }
 
     #[test]

@@ -93,6 +93,11 @@ impl Step {
         self.taken.notify();
     }
 
+    /// Whether the step is taken.
+    pub fn is_taken(&self) -> bool {
+        self.is_taken.get()
+    }
+
     /// Waits until the step is taken.
     pub async fn taken(&self) {
         while !self.is_taken.get() {

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use cli::command::show;
 use config::{Config, HostPort};
+use node::shard::Process;
 use runtime::io::disk::FileDriver;
 use tracing::{info, warn};
 
@@ -16,6 +17,7 @@ pub(super) fn announce(
     listeners: &Listeners,
     driver: FileDriver,
     sizes: &Sizes,
+    process: &Process,
 ) {
     let driver = driver.name();
     let advertised = super::advertised(config, kafka);
@@ -49,6 +51,7 @@ pub(super) fn announce(
     if let Some(admin) = address(&listeners.admin) {
         text.push_str(&format!("  Admin   http://{admin}/metrics\n"));
     }
+    text.push_str(&cluster_lines(process));
     text.push_str(&configuration_lines(config));
     let kafka = dialable(kafka);
     text.push_str(&format!(
@@ -85,6 +88,21 @@ fn advertised_note(config: &Config, kafka: SocketAddr, advertised: &HostPort) ->
     } else {
         ""
     }
+}
+
+/// The node's place in its cluster; nothing for a single node.
+fn cluster_lines(process: &Process) -> String {
+    let Some(endpoint) = &process.endpoint else {
+        return String::new();
+    };
+    info!("the MQTT listener is off: a cluster does not serve MQTT");
+    format!(
+        "  MQTT    off: a cluster does not serve MQTT\n  \
+         Cluster {}, node {}; other nodes connect to {}\n",
+        process.identity.cluster_id,
+        process.identity.node_id,
+        endpoint.advertised(),
+    )
 }
 
 /// The mirrors and bridges, and the files that were read.

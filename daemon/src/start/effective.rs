@@ -17,6 +17,12 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
     } = prepared;
     set_effective("kafka.listen", prepared.kafka_address);
     set_effective("kafka.advertise", &process.advertised);
+    if let Some(endpoint) = &process.endpoint {
+        set_effective("rpc.advertise", endpoint.advertised());
+        if let Ok(address) = endpoint.listener().local_addr() {
+            set_effective("rpc.listen", address);
+        }
+    }
     let others = [
         ("mqtt.listen", &listeners.mqtt),
         ("mqtt.websocket.listen", &listeners.mqtt_websocket),

@@ -165,7 +165,14 @@ fn serve_all(
         data,
         ..
     } = prepared;
-    announce(&config, kafka_address, &listeners, admin.driver, &sizes);
+    announce(
+        &config,
+        kafka_address,
+        &listeners,
+        admin.driver,
+        &sizes,
+        process,
+    );
     runtime.block_on(serve(
         admin,
         supervision,
@@ -195,11 +202,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         mailboxes.push(receiver.mailbox());
         ends.push(ShardEnds { id, receiver, bell });
     }
-    let plan = ShardPlan::new(
-        sizes.shards_memory_bytes,
-        sizes.shards,
-        !config.mirrors.is_empty(),
-    );
+    let plan = ShardPlan::of(config, sizes.shards_memory_bytes, sizes.shards);
     let of_all = |fitting: u64| fitting.saturating_mul(u64::from(sizes.shards));
     let advertised = advertised(config, *kafka_address);
     let listen = HostPort {
@@ -215,6 +218,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         open_files: sizes.open_files,
         advertised,
         identity: data.identity().clone(),
+        endpoint: prepared.endpoint.clone(),
         mailboxes,
         connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
         mqtt_connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),

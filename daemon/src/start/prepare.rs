@@ -6,6 +6,7 @@
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
@@ -14,6 +15,7 @@ use config::check::check_memory;
 use config::load::{self, Flags};
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, memory};
+use node::peers::Endpoint;
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::mount::{Mount, nearest_existing};
@@ -48,6 +50,7 @@ pub(super) struct Prepared {
     pub(super) kafka: TcpListener,
     pub(super) kafka_address: SocketAddr,
     pub(super) listeners: Listeners,
+    pub(super) endpoint: Option<Arc<Endpoint>>,
     pub(super) data: DataDirectory,
     pub(super) disk_bytes: u64,
     pub(super) abilities: Abilities,
@@ -75,6 +78,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     let kafka = bind("kafka.listen", &config.kafka_listen, signals)?;
     let kafka_address = kafka.local_addr().map_err(failure("kafka.listen"))?;
     let listeners = Listeners::bind(&config, signals)?;
+    let endpoint = open_endpoint(&mut config, kafka_address, signals)?;
     let disk_bytes = disk_bytes(&config.data_dir)?;
     if config.memory_lock {
         lock_memory()?;
@@ -97,10 +101,33 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         kafka,
         kafka_address,
         listeners,
+        endpoint,
         data,
         disk_bytes,
         abilities,
     })
+}
+
+/// Binds the RPC port of a clustered node.
+fn open_endpoint(
+    config: &mut Config,
+    kafka: SocketAddr,
+    signals: &StopSignals,
+) -> Result<Option<Arc<Endpoint>>, NotStarted> {
+    let Some(cluster) = &config.cluster else {
+        return Ok(None);
+    };
+    let listener = bind("rpc.listen", &cluster.listen, signals)?;
+    let secret = cluster.read_secret().map_err(usage)?;
+    let endpoint = Endpoint::new(cluster, &secret, listener).map_err(failure("rpc.listen"))?;
+    if config.kafka_advertise.is_none() && kafka.ip().is_unspecified() && !cluster.is_local() {
+        // Gateways often share one host name; this address is known to work between them.
+        config.kafka_advertise = Some(HostPort {
+            host: endpoint.advertised().host.clone(),
+            port: kafka.port(),
+        });
+    }
+    Ok(Some(Arc::new(endpoint)))
 }
 
 /// Stays degraded for as long as the data directory is on a read-only file system.
@@ -285,7 +312,7 @@ fn bind_advice(key: &str, address: &HostPort, kind: ErrorKind) -> String {
     } else {
         "failed to listen: the host must be a name or an address of this machine, or 0.0.0.0"
     };
-    let off = if key == "kafka.listen" {
+    let off = if matches!(key, "kafka.listen" | "rpc.listen") {
         ""
     } else {
         ", or turn it off with the value off"

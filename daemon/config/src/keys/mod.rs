@@ -7,6 +7,7 @@
 //!                      all).
 
 mod broker;
+mod cluster;
 mod mqtt;
 mod network;
 mod process;
@@ -64,7 +65,9 @@ impl Key {
 
     /// Whether a file may give the value as an array.
     pub fn is_list(&self) -> bool {
-        self.value.starts_with("RULES") || self.value.starts_with("ORIGINS")
+        self.value.starts_with("ADDRESSES")
+            || self.value.starts_with("RULES")
+            || self.value.starts_with("ORIGINS")
     }
 
     /// The environment variable.
@@ -78,6 +81,7 @@ impl Key {
 pub fn areas() -> impl Iterator<Item = (&'static str, &'static [Key])> {
     let areas = [
         ("Network", network::KEYS),
+        ("Cluster", cluster::KEYS),
         ("MQTT", mqtt::KEYS),
         ("Storage", storage::KEYS),
         ("Topics and consumer groups", broker::KEYS),

@@ -38,6 +38,12 @@ pub const ADMIN: Protocol = Protocol {
     port: 9644,
 };
 
+/// The listener for the other nodes of a cluster.
+pub const RPC: Protocol = Protocol {
+    schemes: &["tcp"],
+    port: 33145,
+};
+
 /// An address in its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {

@@ -10,8 +10,8 @@ mod quantity;
 mod word;
 
 pub use address::{
-    ADMIN, KAFKA, MQTT, Protocol, Url, WEBSOCKET, broker_addresses, listen_address, remote_address,
-    url,
+    ADMIN, KAFKA, MQTT, Protocol, RPC, Url, WEBSOCKET, broker_addresses, listen_address,
+    remote_address, url,
 };
 pub use kafka::kafka_value;
 pub use path::path;

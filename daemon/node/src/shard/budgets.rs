@@ -71,6 +71,8 @@ pub struct ShardBudgets {
     pub mirror_reads: Rc<MemoryBudget>,
     /// Large answers of the centre. Used up: the next one stays in its socket.
     pub mirror_responses: Rc<MemoryBudget>,
+    /// Calls of other nodes, until their response is sent. Used up: request links are not read.
+    pub peer_calls: Rc<MemoryBudget>,
 }
 
 impl ShardBudgets {
@@ -105,6 +107,7 @@ impl ShardBudgets {
             waiting_appends: MemoryBudget::new("waiting_appends", plan.waiting_appends_bytes),
             mirror_reads: MemoryBudget::new("mirror_reads", plan.mirror_reads_bytes()),
             mirror_responses: MemoryBudget::new("mirror_responses", plan.mirror_responses_bytes()),
+            peer_calls: MemoryBudget::new("peer_calls", plan.peer_calls_bytes()),
         }
     }
 
@@ -163,6 +166,7 @@ impl ShardBudgets {
             &self.waiting_appends,
             &self.mirror_reads,
             &self.mirror_responses,
+            &self.peer_calls,
         ];
         for budget in all.into_iter().filter(|budget| budget.limit_bytes() > 0) {
             let labels = [("budget", budget.name())];

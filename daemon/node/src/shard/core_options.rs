@@ -24,6 +24,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         open_files: process.open_files,
         connections_max: process.connections_max,
         has_mirrors: !process.config.mirrors.is_empty(),
+        has_peers: shard.is_clustered(),
     });
     Options {
         disk_limit_bytes: config.storage_bytes_max,

@@ -50,11 +50,18 @@ pub struct EngineFacts {
     pub connections_max: u64,
     /// Whether mirrors have a part of the memory.
     pub has_mirrors: bool,
+    /// Whether links to other nodes have a part of the memory.
+    pub has_peers: bool,
 }
 
 /// The engine's sizes; intervals and the like are left as they are by default.
 pub fn engine_sizes(facts: &EngineFacts) -> Options {
-    let plan = ShardPlan::new(facts.memory_bytes, facts.shards, facts.has_mirrors);
+    let plan = ShardPlan::split(
+        facts.memory_bytes,
+        facts.shards,
+        facts.has_mirrors,
+        facts.has_peers,
+    );
     let id = u32::from(facts.shard);
     let base = if facts.memory_bytes <= SMALL_MEMORY_BYTES {
         Options::gateway(id)
@@ -129,6 +136,7 @@ mod tests {
         open_files: 1024,
         connections_max: 501,
         has_mirrors: true,
+        has_peers: false,
     };
 
     #[test]

@@ -48,6 +48,7 @@ use self::failure::Failure;
 use self::pressure::Pressure;
 use self::service::{Service, Services};
 use crate::controller::Controller;
+use crate::peers::{Endpoint, Peers};
 use crate::shard_state::ShardState;
 
 /// Number of a shard, from 0.
@@ -82,6 +83,8 @@ pub struct Process {
     pub config: Config,
     /// Who this broker is.
     pub identity: Identity,
+    /// The RPC listener and what the links of all shards share; `None` on a single node.
+    pub endpoint: Option<Arc<Endpoint>>,
     /// One mailbox per shard, in the order of their ids.
     pub mailboxes: Vec<Arc<Mailbox<Message>>>,
     /// Open connections per shard, for the acceptor.
@@ -126,6 +129,7 @@ pub struct Shard {
     clock: ShardClock,
     state: OnceCell<ShardState>,
     services: OnceCell<Services>,
+    peers: Peers,
     collectors: RefCell<Vec<CollectorFunction>>,
     stopping: Cell<bool>,
     stop_begun: Notify,
@@ -189,6 +193,7 @@ impl Shard {
             clock: parts.clock,
             state: OnceCell::new(),
             services: OnceCell::new(),
+            peers: Peers::default(),
             collectors: RefCell::default(),
             stopping: Cell::new(false),
             stop_begun: Notify::default(),
@@ -353,6 +358,16 @@ impl Shard {
     /// Id of this node.
     pub fn node_id(&self) -> i32 {
         i32::try_from(self.process.config.node_id).unwrap_or(i32::MAX)
+    }
+
+    /// Whether this node was started with seeds.
+    pub fn is_clustered(&self) -> bool {
+        self.process.endpoint.is_some()
+    }
+
+    /// The links of this shard to other nodes.
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
     }
 
     /// The wall clock, ms since 1970.

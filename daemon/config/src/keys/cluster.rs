@@ -1,0 +1,102 @@
+//! Keys of a cluster. `cluster.seeds` comes first: the others complete what it creates.
+
+use super::Key;
+use super::values::{set, unless};
+use crate::cluster::{ClusterConfig, is_unspecified};
+use crate::value::{RPC, clean, expected, listen_address, path, url};
+use crate::{Config, HostPort};
+
+/// Longest name of a rack in bytes.
+const RACK_BYTES_MAX: usize = 255;
+
+/// In the order of the help.
+pub(super) static KEYS: &[Key] = &[
+    Key {
+        name: "cluster.seeds",
+        flag: Some("seeds"),
+        default: "off",
+        value: "ADDRESSES|off",
+        help: "RPC addresses (HOST:PORT) of the nodes that form the cluster, the same list on \
+               every node; off is a single node",
+        apply: |config, text| {
+            let parsed = unless("off", text, ClusterConfig::from_seeds);
+            set(&mut config.cluster, parsed)
+        },
+    },
+    Key {
+        name: "cluster.secret.file",
+        flag: None,
+        default: "off",
+        value: "FILE|off",
+        help: "File with the secret that all nodes share, at least 16 characters; required unless \
+               every RPC address is loopback",
+        apply: |config, text| {
+            let file = unless("off", text, path)?;
+            change(config, |cluster| cluster.secret_file = file);
+            Ok(())
+        },
+    },
+    Key {
+        name: "rpc.listen",
+        flag: None,
+        default: "auto",
+        value: "HOST:PORT",
+        help: "Address of the listener for other nodes; auto is all interfaces with the port of \
+               the first seed. Unless kafka.listen is set, a cluster of several machines serves \
+               Kafka on this host too",
+        apply: |config, text| {
+            if let Some(listen) = unless("auto", text, |text| listen_address(text, RPC))? {
+                change(config, |cluster| cluster.listen = listen);
+            }
+            Ok(())
+        },
+    },
+    Key {
+        name: "rpc.advertise",
+        flag: None,
+        default: "auto",
+        value: "HOST:PORT",
+        help: "Address that other nodes connect to; auto is rpc.listen, with the address from \
+               which this machine reaches the seeds in place of 0.0.0.0",
+        apply: |config, text| {
+            let port = config.cluster.as_ref().map(|cluster| cluster.listen.port);
+            let parse = |text: &str| advertised(text, port.unwrap_or(RPC.port));
+            let advertise = unless("auto", text, parse)?;
+            change(config, |cluster| cluster.advertise = advertise);
+            Ok(())
+        },
+    },
+    Key {
+        name: "broker.rack",
+        flag: Some("rack"),
+        default: "off",
+        value: "NAME|off",
+        help: "Rack of this node, as clients see it in the cluster's metadata",
+        apply: |config, text| set(&mut config.rack, rack(text)),
+    },
+];
+
+fn change(config: &mut Config, change: impl FnOnce(&mut ClusterConfig)) {
+    if let Some(cluster) = &mut config.cluster {
+        change(cluster);
+    }
+}
+
+fn advertised(text: &str, listen_port: u16) -> Result<HostPort, String> {
+    let address = url(text, RPC.schemes)?.remote(listen_port)?;
+    if is_unspecified(&address) {
+        return Err(format!(
+            "nodes cannot connect to `{address}`; give a name or an address of this machine"
+        ));
+    }
+    Ok(address)
+}
+
+/// Only `off` itself is no rack: `0` and `no` are ordinary names.
+fn rack(text: &str) -> Result<Option<String>, String> {
+    let name = clean(text);
+    if name.is_empty() || name.len() > RACK_BYTES_MAX || name.contains(char::is_control) {
+        return Err(expected("a name of up to 255 bytes", text));
+    }
+    Ok((name != "off").then(|| name.to_owned()))
+}

@@ -1,0 +1,108 @@
+//! The RPC port of a node, and what the links of all its shards share.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use cluster::leaders::LeaderTable;
+use config::cluster::{ClusterConfig, is_unspecified};
+use config::{HostPort, machine_name};
+
+use super::tls::Tls;
+
+/// A bound RPC port with the keys of the cluster. It exists before the node has an identity.
+#[derive(Debug)]
+pub struct Endpoint {
+    listener: TcpListener,
+    advertised: HostPort,
+    process_id: u64,
+    pub(super) tls: Tls,
+    leaders: Mutex<LeaderTable>,
+}
+
+impl Endpoint {
+    /// Derives the keys and chooses the advertised address; this may look up the seeds' names.
+    ///
+    /// # Errors
+    /// The listener has no address, or no address of this machine leads to a seed.
+    pub fn new(config: &ClusterConfig, secret: &str, listener: TcpListener) -> io::Result<Self> {
+        let bound = listener.local_addr()?;
+        Ok(Self {
+            advertised: advertised(config, bound)?,
+            listener,
+            process_id: uuid::Uuid::new_v4().as_u64_pair().1,
+            tls: Tls::from_secret(secret).map_err(io::Error::other)?,
+            leaders: Mutex::default(),
+        })
+    }
+
+    /// The listening socket. Shard 0 accepts on it once the shards are open.
+    pub fn listener(&self) -> &TcpListener {
+        &self.listener
+    }
+
+    /// The address that other nodes connect to.
+    pub fn advertised(&self) -> &HostPort {
+        &self.advertised
+    }
+
+    /// Random, and new with every start.
+    pub fn process_id(&self) -> u64 {
+        self.process_id
+    }
+
+    /// The leaders of all partitions. The guard must not be held across an await.
+    pub(crate) fn leaders(&self) -> MutexGuard<'_, LeaderTable> {
+        self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn advertised(config: &ClusterConfig, bound: SocketAddr) -> io::Result<HostPort> {
+    if let Some(advertise) = &config.advertise {
+        return Ok(advertise.clone());
+    }
+    let port = bound.port();
+    // Debian resolves the machine's own name to 127.0.1.1.
+    if bound.ip().is_loopback() && !config.is_local() {
+        return Err(io::Error::other(format!(
+            "{} resolves to the loopback address {bound}, which other machines cannot reach; give \
+             an address of this machine, or 0.0.0.0:{port}",
+            config.listen
+        )));
+    }
+    if !is_unspecified(&config.listen) {
+        let host = config.listen.host.clone();
+        return Ok(HostPort { host, port });
+    }
+    let seeds = config.seeds.iter();
+    let sources: Vec<(IpAddr, IpAddr)> = seeds
+        .filter_map(|seed| (seed.host.as_str(), seed.port).to_socket_addrs().ok())
+        .flatten()
+        .filter(|seed| seed.is_ipv4() || bound.is_ipv6())
+        .filter_map(|seed| Some((seed.ip(), source_towards(seed).ok()?)))
+        .filter(|(_, source)| config.is_local() || !source.is_loopback())
+        .collect();
+    let own_seed = sources.iter().find(|(seed, source)| seed == source);
+    let host = match own_seed.or_else(|| sources.first()) {
+        Some((_, source)) => source.to_string(),
+        None if config.seeds.iter().any(|seed| seed.host == machine_name()) => machine_name(),
+        None => {
+            return Err(io::Error::other(
+                "no network interface leads to a seed, so this node's address is unknown; check \
+                 the network, or set rpc.advertise",
+            ));
+        }
+    };
+    Ok(HostPort { host, port })
+}
+
+/// The local address that the routing table chooses for `target`. No packet is sent.
+fn source_towards(target: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = match target {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(target)?;
+    Ok(socket.local_addr()?.ip())
+}

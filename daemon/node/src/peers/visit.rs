@@ -1,0 +1,200 @@
+//! Visits on blocking sockets, for a process that has no identity and no shards yet.
+//!
+//! A visit is one request and one response of opaque bytes. Only the secret is checked.
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+use cluster::link::{FrameLimits, FrameSize, PREAMBLE_BYTES, PREFIX_BYTES, Preamble, encode_frame};
+use config::HostPort;
+use rustls::{ClientConnection, ServerConnection, StreamOwned};
+
+use super::rejections::{self, invalid};
+use super::{Endpoint, tls};
+
+impl Endpoint {
+    /// Sends a request to the node at `address` and returns its response. Blocks.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the secrets differ, which is also logged; otherwise the socket's.
+    pub fn visit(
+        &self,
+        address: &HostPort,
+        request: &[u8],
+        timeout: Duration,
+    ) -> io::Result<Vec<u8>> {
+        let exchange = || {
+            let mut socket = Timed::new(connect(address, timeout)?, timeout)?;
+            socket.write_all(&Preamble::Visit.encode())?;
+            let session = ClientConnection::new(self.tls.client.clone(), tls::server_name());
+            let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
+            write_message(&mut stream, request)?;
+            read_message(&mut stream)
+        };
+        exchange().map_err(|error| {
+            rejections::report(address, &error);
+            match tls::is_wrong_secret(&error) {
+                true => io::Error::new(
+                    io::ErrorKind::PermissionDenied,
+                    "it has a different cluster secret (cluster.secret.file)",
+                ),
+                false => error,
+            }
+        })
+    }
+
+    /// Answers an accepted connection if it is a visit, and closes it. Blocks.
+    ///
+    /// # Errors
+    /// Why there was no answer. What the operator has to know of it is logged.
+    pub fn answer_visit(
+        &self,
+        socket: TcpStream,
+        timeout: Duration,
+        answer: impl FnOnce(&[u8]) -> Vec<u8>,
+    ) -> io::Result<()> {
+        let visitor = socket.peer_addr()?;
+        let exchange = || {
+            let mut socket = Timed::new(socket, timeout)?;
+            let mut preamble = [0; PREAMBLE_BYTES];
+            socket.read_exact(&mut preamble)?;
+            if Preamble::decode(preamble).map_err(invalid)? != Preamble::Visit {
+                return Ok(());
+            }
+            let session = ServerConnection::new(self.tls.server.clone());
+            let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
+            let request = read_message(&mut stream)?;
+            write_message(&mut stream, &answer(&request))
+        };
+        exchange().inspect_err(|error| rejections::report(visitor, error))
+    }
+}
+
+fn connect(address: &HostPort, timeout: Duration) -> io::Result<TcpStream> {
+    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
+    for resolved in (address.host.as_str(), address.port).to_socket_addrs()? {
+        result = result.or_else(|_: io::Error| TcpStream::connect_timeout(&resolved, timeout));
+    }
+    result
+}
+
+fn write_message(stream: &mut impl Write, message: &[u8]) -> io::Result<()> {
+    let mut frame = Vec::new();
+    let size = encode_frame(&mut frame, &(), message.len());
+    size.and_then(|size| FrameLimits::VISIT.check(size))
+        .map_err(io::Error::other)?;
+    frame.extend_from_slice(message);
+    stream.write_all(&frame)?;
+    stream.flush()
+}
+
+fn read_message(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut prefix = [0; PREFIX_BYTES];
+    stream.read_exact(&mut prefix)?;
+    let size = FrameSize::decode(prefix, FrameLimits::VISIT).map_err(invalid)?;
+    let mut message = vec![0; size.payload_bytes];
+    stream.read_exact(&mut message)?;
+    Ok(message)
+}
+
+/// A socket with one deadline for all its reads.
+struct Timed {
+    socket: TcpStream,
+    deadline: Instant,
+}
+
+impl Timed {
+    fn new(socket: TcpStream, timeout: Duration) -> io::Result<Self> {
+        socket.set_nonblocking(false)?;
+        socket.set_nodelay(true)?;
+        socket.set_write_timeout(Some(timeout))?;
+        let deadline = Instant::now() + timeout;
+        Ok(Self { socket, deadline })
+    }
+}
+
+impl Read for Timed {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.socket.set_read_timeout(Some(left))?;
+        match self.socket.read(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(io::ErrorKind::TimedOut.into())
+            }
+            other => other,
+        }
+    }
+}
+
+impl Write for Timed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.socket.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, ErrorKind};
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use config::HostPort;
+    use config::cluster::ClusterConfig;
+
+    use crate::peers::{Endpoint, tls};
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn endpoint(secret: &str) -> Endpoint {
+        let listen = HostPort {
+            host: "127.0.0.1".to_owned(),
+            port: 0,
+        };
+        let config = ClusterConfig {
+            seeds: vec![listen.clone()],
+            listen,
+            ..ClusterConfig::default()
+        };
+        Endpoint::new(&config, secret, TcpListener::bind("127.0.0.1:0").unwrap()).unwrap()
+    }
+
+    fn visit(host: &Endpoint, visitor: &Endpoint) -> (io::Result<()>, io::Result<Vec<u8>>) {
+        std::thread::scope(|scope| {
+            let visited = scope.spawn(|| visitor.visit(host.advertised(), b"ping", TIMEOUT));
+            let (socket, _) = host.listener().accept().unwrap();
+            let answered = host.answer_visit(socket, TIMEOUT, |request| request.repeat(2));
+            (answered, visited.join().unwrap())
+        })
+    }
+
+    #[test]
+    fn only_a_node_with_the_same_secret_is_answered() {
+        let host = endpoint("one");
+        let (answered, response) = visit(&host, &endpoint("one"));
+        answered.unwrap();
+        assert_eq!(response.unwrap(), b"pingping");
+
+        let (answered, response) = visit(&host, &endpoint("other"));
+        assert!(tls::is_wrong_secret(&answered.unwrap_err()));
+        assert_eq!(response.unwrap_err().kind(), ErrorKind::PermissionDenied);
+    }
+
+    #[test]
+    fn a_visitor_that_accepts_the_host_still_needs_the_key() {
+        let (host, mut visitor) = (endpoint("one"), endpoint("other"));
+        let mut client = (*host.tls.client).clone();
+        client.client_auth_cert_resolver = visitor.tls.client.client_auth_cert_resolver.clone();
+        visitor.tls.client = client.into();
+        let (answered, response) = visit(&host, &visitor);
+        assert!(tls::is_wrong_secret(&answered.unwrap_err()));
+        response.unwrap_err();
+    }
+}

@@ -1,0 +1,78 @@
+//! Where the leader of a partition is.
+//!
+//! In a cluster the answer comes from the leaders' announcements and may be slightly out of date:
+//! the partition itself has the last word. A single node leads all its partitions.
+
+use kafka_lite::catalog::Topic;
+use storage::LogKey;
+
+use crate::controller;
+use crate::shard::{Shard, ShardId};
+
+/// Where requests for a partition's leader go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// This node leads it, on that shard.
+    Here(ShardId),
+    /// Another node leads it.
+    At(i32),
+    /// No node that is up is known to lead it.
+    NoLeader,
+    /// The topic has no such partition.
+    Absent,
+}
+
+/// The leader of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leader {
+    /// Its node id.
+    pub node: i32,
+    /// Its leader epoch, which is its Raft term; -1 on a single node, where only the partition
+    /// knows it.
+    pub epoch: i32,
+    /// The replicas that are in sync.
+    pub in_sync: Vec<i32>,
+}
+
+/// Finds the leader of a partition.
+pub fn route(shard: &Shard, topic: &Topic, index: i32) -> Route {
+    let here = || controller::place(shard, topic, index).map(Route::Here);
+    let Some(endpoint) = &shard.process().endpoint else {
+        return here().unwrap_or(Route::Absent);
+    };
+    if topic.partition(index).is_none() {
+        return Route::Absent;
+    }
+    let leaders = endpoint.leaders();
+    match leaders.leader(&key(topic, index)) {
+        Some((node, _)) if node == shard.node_id() => here().unwrap_or(Route::NoLeader),
+        Some((node, _)) => Route::At(node),
+        None => Route::NoLeader,
+    }
+}
+
+/// The leader of a partition with its epoch and in-sync set; `None` if there is none.
+pub fn leader(shard: &Shard, topic: &Topic, index: i32) -> Option<Leader> {
+    topic.partition(index)?;
+    let Some(endpoint) = &shard.process().endpoint else {
+        return Some(Leader {
+            node: shard.node_id(),
+            epoch: -1,
+            in_sync: vec![shard.node_id()],
+        });
+    };
+    let leaders = endpoint.leaders();
+    let (node, claim) = leaders.leader(&key(topic, index))?;
+    Some(Leader {
+        node,
+        epoch: i32::try_from(claim.term).unwrap_or(i32::MAX),
+        in_sync: claim.in_sync.to_vec(),
+    })
+}
+
+fn key(topic: &Topic, partition: i32) -> LogKey {
+    LogKey {
+        topic_id: topic.topic_id,
+        partition,
+    }
+}
