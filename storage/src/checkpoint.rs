@@ -48,6 +48,38 @@ pub(crate) struct LogCheckpoint {
     /// `ProducerSnapshot` of every batch that was in the log, durable or not; empty for no
     /// producer.
     pub(crate) producers: Vec<u8>,
+    /// Stored after the body, in version 2 only.
+    #[serde(skip)]
+    pub(crate) replica: Option<ReplicaState>,
+}
+
+/// What only a replicated log has. All zero on a single node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaState {
+    /// Entries up to here are committed and persisted.
+    pub(crate) commit_index: u64,
+    /// Entries below are committed and may have holes.
+    pub(crate) dense_mark: u64,
+    /// Number of installs; names the log's directory.
+    pub(crate) generation: u32,
+    /// Journal commits up to here describe the log that the last install replaced.
+    pub(crate) installed_commit: u64,
+    /// Log end offset of the last install. Closed segments reach it, possibly with a hole.
+    pub(crate) installed_end_offset: i64,
+    /// The directories of the previous and the next generation may exist.
+    pub(crate) has_other_directories: bool,
+}
+
+impl ReplicaState {
+    /// The generations besides the current one whose directories may exist.
+    pub(crate) fn other_generations(&self) -> impl Iterator<Item = u32> + use<> {
+        let others = [
+            self.generation.checked_sub(1),
+            self.generation.checked_add(1),
+        ];
+        let may_exist = self.has_other_directories;
+        others.into_iter().flatten().filter(move |_| may_exist)
+    }
 }
 
 /// Whether the log had stopped, so that its segments are looked at again.
@@ -69,6 +101,7 @@ impl LogCheckpoint {
         let follow = segments.is_sorted_by(|one, next| one.next_offset <= next.base_offset);
         let rise = |one: &ClosedCheckpoint| one.base_offset <= one.next_offset;
         self.side.is_sound()
+            && (self.replica.is_some() || self.side.fits_version_1())
             && follow
             && self.closed.iter().all(rise)
             && self.log_start_offset >= 0
@@ -148,6 +181,25 @@ pub(crate) fn checkpoint_path(directory: &str) -> String {
     format!("{directory}/checkpoint")
 }
 
+/// The body of a framed file. Version 2 appends the replica state of each log in it.
+pub(crate) trait Framed: Serialize + DeserializeOwned {
+    /// The checkpoints that the body contains.
+    fn checkpoints(&self) -> &[Checkpoint];
+
+    /// The same, to fill in the replica states.
+    fn checkpoints_mut(&mut self) -> &mut [Checkpoint];
+}
+
+impl Framed for Checkpoint {
+    fn checkpoints(&self) -> &[Checkpoint] {
+        std::slice::from_ref(self)
+    }
+
+    fn checkpoints_mut(&mut self) -> &mut [Checkpoint] {
+        std::slice::from_mut(self)
+    }
+}
+
 impl Checkpoint {
     /// Replaces the shard's checkpoint; durable when it returns.
     pub(crate) async fn write<D: Disk>(&self, disk: &D, directory: &str) -> Result<u64, DiskError> {
@@ -163,8 +215,18 @@ impl Checkpoint {
     }
 }
 
+/// Encodes version 1 unless a log is replicated.
+fn framed(magic: [u8; 8], value: &impl Framed) -> postcard::Result<AlignedBuffer> {
+    let logs = value.checkpoints().iter().flat_map(|one| &one.logs);
+    let replicas = logs.map(|log| log.replica);
+    if replicas.clone().all(|replica| replica.is_none()) {
+        return encode(magic, 1, value);
+    }
+    encode(magic, 2, &(value, replicas.collect::<Vec<_>>()))
+}
+
 /// Header and value in a buffer of just their size: ten thousand logs take megabytes.
-fn framed(magic: [u8; 8], value: &impl Serialize) -> postcard::Result<AlignedBuffer> {
+fn encode(magic: [u8; 8], version: u32, value: &impl Serialize) -> postcard::Result<AlignedBuffer> {
     let counter = postcard::ser_flavors::Size::default();
     let body_bytes = postcard::serialize_with_flavor(value, counter)?;
     let mut buffer = AlignedBuffer::with_capacity(HEADER_BYTES + body_bytes);
@@ -173,7 +235,7 @@ fn framed(magic: [u8; 8], value: &impl Serialize) -> postcard::Result<AlignedBuf
     let crc = crc32c::crc32c(postcard::to_slice(value, body)?);
     let fields: [&[u8]; 4] = [
         &magic,
-        &1_u32.to_le_bytes(),
+        &version.to_le_bytes(),
         &crc.to_le_bytes(),
         &(body_bytes as u64).to_le_bytes(),
     ];
@@ -187,7 +249,7 @@ pub(crate) async fn write_framed<D: Disk>(
     disk: &D,
     path: &str,
     magic: [u8; 8],
-    value: &impl Serialize,
+    value: &impl Framed,
 ) -> Result<u64, DiskError> {
     let temporary = format!("{path}.tmp");
     let buffer = framed(magic, value).map_err(|error| DiskError::Io {
@@ -214,7 +276,7 @@ pub(crate) async fn write_framed<D: Disk>(
 }
 
 /// Reads what [`write_framed`] wrote; `None` when there is no such file.
-pub(crate) async fn read_framed<D: Disk, T: DeserializeOwned>(
+pub(crate) async fn read_framed<D: Disk, T: Framed>(
     disk: &D,
     path: &str,
     magic: [u8; 8],
@@ -253,14 +315,12 @@ pub(crate) async fn read_framed<D: Disk, T: DeserializeOwned>(
     value.map(Some)
 }
 
-fn decode_framed<T: DeserializeOwned>(
-    bytes: &[u8],
-    magic: [u8; 8],
-) -> Result<T, (u64, &'static str)> {
+fn decode_framed<T: Framed>(bytes: &[u8], magic: [u8; 8]) -> Result<T, (u64, &'static str)> {
     let mut reader = Reader::new(bytes);
-    if reader.array() != Some(magic) || reader.u32() != Some(1) {
-        return Err((0, "a valid magic number and version 1"));
-    }
+    let version = match (reader.array(), reader.u32()) {
+        (Some(found), Some(version @ 1..=2)) if found == magic => version,
+        _ => return Err((0, "a valid magic number and version 1 or 2")),
+    };
     let crc = reader.u32().ok_or((12, "a CRC"))?;
     let length = reader.u64().ok_or((16, "a length"))?;
     let body = reader.rest();
@@ -270,5 +330,19 @@ fn decode_framed<T: DeserializeOwned>(
     if crc32c::crc32c(body) != crc {
         return Err((12, "a matching CRC"));
     }
-    postcard::from_bytes(body).map_err(|_| (HEADER_BYTES as u64, "a valid body"))
+    decode_body(body, version).ok_or((HEADER_BYTES as u64, "a valid body"))
+}
+
+fn decode_body<T: Framed>(body: &[u8], version: u32) -> Option<T> {
+    let (mut value, rest) = postcard::take_from_bytes::<T>(body).ok()?;
+    if version == 2 {
+        let replicas: Vec<Option<ReplicaState>> = postcard::from_bytes(rest).ok()?;
+        let mut replicas = replicas.into_iter();
+        for checkpoint in value.checkpoints_mut() {
+            for log in &mut checkpoint.logs {
+                log.replica = replicas.next()?;
+            }
+        }
+    }
+    Some(value)
 }

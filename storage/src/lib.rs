@@ -43,7 +43,8 @@ pub use journal::JournalStats;
 pub use log_key::LogKey;
 pub use options::{LogConfig, Options};
 pub use partition::{
-    AppendedEntry, CompactionRequest, Entry, LogRead, PartitionLog, SegmentFacts, join_parts,
+    AppendedEntry, CompactionRequest, Entry, Install, LogRead, Manifest, ManifestError,
+    PartitionLog, SegmentFacts, join_parts,
 };
 pub use side_table::{SideEntry, SideKind, SideTable};
 pub use transfer_buffers::{free_kept_buffers, limit_kept_buffers};

@@ -146,6 +146,13 @@ pub const PRODUCERS_GATEWAY: usize = 1_000;
 /// Idempotent producers that a server's shard remembers: 22 MB at most.
 pub const PRODUCERS_SERVER: usize = 100_000;
 
+/// Bytes of a log that are searched backwards for the producers that a truncation removed. The
+/// search delays the follower and checkpoints; a producer whose last batch is older is forgotten.
+pub const PRODUCER_SEARCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Offsets in the first step of that search; each further step is twice as long.
+pub const PRODUCER_SEARCH_FIRST_OFFSETS: i64 = 256;
+
 /// Time between two lines in the log about producers that are forgotten for want of memory.
 pub const FORGOTTEN_TOLD_INTERVAL: Duration = Duration::from_secs(60 * 60);
 

@@ -27,8 +27,16 @@ impl LogKey {
     /// and created again never meets its predecessor's files. A topic's name that would make the
     /// whole longer than a file system takes loses its end; the digits tell such topics apart.
     pub fn directory(&self, topic: &str) -> String {
+        self.directory_of_generation(topic, 0)
+    }
+
+    /// The directory after `generation` installs: from 1 on, `.<generation>` follows the digits.
+    pub(crate) fn directory_of_generation(&self, topic: &str, generation: u32) -> String {
         let [a, b, c, d, ..] = self.topic_id;
-        let place = format!("-{}~{a:02x}{b:02x}{c:02x}{d:02x}", self.partition);
+        let mut place = format!("-{}~{a:02x}{b:02x}{c:02x}{d:02x}", self.partition);
+        if generation > 0 {
+            place = format!("{place}.{generation}");
+        }
         let mut end = topic.len().min(FILE_NAME_BYTES_MAX - place.len());
         while !topic.is_char_boundary(end) {
             end -= 1;

@@ -1,14 +1,17 @@
 //! Side table: where Raft's indices and Kafka's offsets differ.
 //!
-//! What it is        the sorted list of side entries of one log (term starts and voter sets). A
-//!                   side entry covers one index and no offset; every other index is one record.
+//! What it is        the sorted list of side entries of one log (term starts, voter sets, notes).
+//!                   A side entry covers one index and no offset; every other index is one record.
 //! What it is not    a copy of the log; it holds nothing per record.
 //! Invariants        1. entries strictly rise in index and do not fall in offset.
 //!                   2. `offset = index - 1 - side entries before it`, for every entry and record.
 //!                   3. terms of entries do not fall.
+//!                   4. entries may be missing below the log's dense start, but never the last one
+//!                   before a record that is kept: it gives that record's index and term.
 //! Source            decision 2026-11-23 "one gateway"; Raft §5.3; OffsetForLeaderEpoch (KIP-101,
 //!                   KIP-279).
-//!                   (KIP-101, KIP-279).
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +22,8 @@ pub enum SideKind {
     TermStart,
     /// A new set of voters.
     VoterSet,
+    /// An opaque payload whose first byte is a tag. The last note of each tag is never pruned.
+    Note,
 }
 
 /// One side entry.
@@ -47,9 +52,12 @@ pub struct SideTable {
 impl SideTable {
     /// Whether the invariants hold: what was read from a disk may break them.
     pub(crate) fn is_sound(&self) -> bool {
-        let places = (self.pruned_count..).zip(&self.entries);
-        let mut counted = places.map(|(place, entry)| (Some(place), entry));
-        let numbers_fit = counted.all(|(place, entry)| side_entries_before(entry) == place);
+        let mut count = self.pruned_count;
+        let numbers_fit = self.entries.iter().all(|entry| {
+            let before = side_entries_before(entry).filter(|before| *before >= count);
+            count = before.unwrap_or(0).saturating_add(1);
+            before.is_some()
+        });
         let pruned_term = self.pruned_term.map(|(term, _)| term);
         let terms = pruned_term
             .into_iter()
@@ -57,10 +65,19 @@ impl SideTable {
         numbers_fit
             && terms.is_sorted()
             && self.entries.iter().map(|entry| entry.offset).is_sorted()
-            && self.pruned_count <= u64::from(u32::MAX)
+            && count <= u64::from(u32::MAX)
     }
 
-    /// The kept entries in the order of their indices.
+    /// Whether checkpoint version 1 can hold the table: no notes, and no gaps between entries.
+    pub(crate) fn fits_version_1(&self) -> bool {
+        let mut places = (self.pruned_count..).zip(&self.entries);
+        places.all(|(place, entry)| {
+            entry.kind != SideKind::Note && side_entries_before(entry) == Some(place)
+        })
+    }
+
+    /// The kept entries in the order of their indices: all from the log's dense start on. Below it,
+    /// at least the last voter set, the last note of each tag, and the terms that have records.
     pub fn entries(&self) -> &[SideEntry] {
         &self.entries
     }
@@ -99,18 +116,30 @@ impl SideTable {
     /// Offset of the record at `index`; for a side entry the offset of the first record after it.
     pub fn offset_of_index(&self, index: u64) -> i64 {
         let before = self.entries.partition_point(|side| side.index < index);
-        to_offset(
-            index
-                .saturating_sub(1)
-                .saturating_sub(self.pruned_count)
-                .saturating_sub(before as u64),
-        )
+        let records = index.saturating_sub(1 + self.count_through(before));
+        let next = self.entries.get(before);
+        to_offset(records).min(next.map_or(i64::MAX, |side| side.offset))
     }
 
     /// Index of the record with `offset`.
     pub fn index_of_offset(&self, offset: i64) -> u64 {
         let before = self.entries.partition_point(|side| side.offset <= offset);
-        u64::try_from(offset).unwrap_or(0) + 1 + self.pruned_count + before as u64
+        u64::try_from(offset).unwrap_or(0) + 1 + self.count_through(before)
+    }
+
+    /// Term of the entry at `index`, 0 for index 0; exact from the index before the log's dense
+    /// start on. The table does not know where the log ends: above that it returns the last term.
+    pub fn term_at_index(&self, index: u64) -> Option<u32> {
+        if index == 0 {
+            return Some(0);
+        }
+        let mut entries = self.entries.iter();
+        let last = entries.rfind(|side| side.index <= index);
+        last.map(|side| side.term).or_else(|| {
+            let (term, offset) = self.pruned_term?;
+            let pruned_index = u64::try_from(offset).ok()? + self.pruned_count;
+            (pruned_index <= index).then_some(term)
+        })
     }
 
     /// Term of the record at `offset`; `None` below what the table still knows.
@@ -161,26 +190,57 @@ impl SideTable {
         while self.entries.pop_if(is_empty).is_some() {}
     }
 
-    /// Forgets entries that no record at or above `offset` needs; the last voter set stays, since
-    /// it is the configuration in force.
-    pub(crate) fn prune_below(&mut self, offset: i64) {
-        let behind = self.entries.partition_point(|side| side.offset < offset);
-        let newest_set = self
-            .entries
-            .iter()
-            .rposition(|side| side.kind == SideKind::VoterSet);
-        let remove = behind
-            .saturating_sub(1)
-            .min(newest_set.unwrap_or(usize::MAX));
-        for side in self.entries.drain(..remove) {
-            self.pruned_count += 1;
-            self.pruned_term = Some((side.term, side.offset));
+    /// Index of the first entry after the record `offset - 1`; 1 for offset 0.
+    pub(crate) fn index_after_records_below(&self, offset: i64) -> u64 {
+        match offset {
+            ..=0 => 1,
+            _ => self.index_of_offset(offset - 1) + 1,
         }
+    }
+
+    /// Drops the entries below the dense start that nothing needs. The dense start is `dense_index`
+    /// or follows from `log_start_offset`, whichever is later; what is below it is committed.
+    pub(crate) fn prune(&mut self, dense_index: u64, log_start_offset: i64) {
+        let dense_index = dense_index.max(self.index_after_records_below(log_start_offset));
+        let below = self
+            .entries
+            .partition_point(|side| side.index < dense_index);
+        let (mut needed, mut seen) = (Vec::with_capacity(below), BTreeSet::new());
+        let mut next_offset = None;
+        for side in self.entries.iter().take(below).rev() {
+            let is_in_force = match side.kind {
+                SideKind::TermStart => false,
+                SideKind::VoterSet => seen.insert((true, None)),
+                SideKind::Note => seen.insert((false, side.payload.first().copied())),
+            };
+            let precedes_records =
+                next_offset.is_none_or(|next| next > side.offset && next >= log_start_offset);
+            needed.push(is_in_force || precedes_records);
+            next_offset = Some(side.offset);
+        }
+        let mut is_prefix = true;
+        self.entries.retain(|side| {
+            let is_kept = needed.pop().unwrap_or(true);
+            is_prefix &= !is_kept && side.offset < log_start_offset;
+            if is_prefix {
+                self.pruned_count = side_entries_before(side).unwrap_or(0) + 1;
+                self.pruned_term = Some((side.term, side.offset));
+            }
+            is_kept
+        });
+        self.entries.shrink_to_fit();
     }
 
     /// Number of side entries ever, the pruned ones included.
     pub(crate) fn count(&self) -> u64 {
-        self.pruned_count + self.entries.len() as u64
+        self.count_through(self.entries.len())
+    }
+
+    /// Number of side entries up to the last of the first `kept` entries of the table.
+    fn count_through(&self, kept: usize) -> u64 {
+        let last = kept.checked_sub(1).and_then(|last| self.entries.get(last));
+        last.and_then(side_entries_before)
+            .map_or(self.pruned_count, |before| before + 1)
     }
 }
 
@@ -231,7 +291,7 @@ mod tests {
                 .collect();
             let (mut side, all) = table(&pattern);
             for prune in [0_i64, 3, 100] {
-                side.prune_below(prune);
+                side.prune(0, prune);
                 for (index, offset, is_side) in all.iter().copied() {
                     if offset < prune {
                         continue;
@@ -250,7 +310,7 @@ mod tests {
         let (whole, _) = table("srrsrsrrs");
         for prune in [0_i64, 2, 3, 5] {
             let mut side = whole.clone();
-            side.prune_below(prune);
+            side.prune(0, prune);
             let before = side.clone();
             for from in 0..whole.entries().len() {
                 for entry in &whole.entries()[from..] {
@@ -278,7 +338,7 @@ mod tests {
             told.push(entry);
         }
         for prune in [0_i64, 4, 5] {
-            side.prune_below(prune);
+            side.prune(0, prune);
             let before = side.clone();
             for from in 0..told.len() {
                 for entry in &told[from..] {

@@ -10,6 +10,7 @@
 //! Reading order     [`ProducerTable::check`], [`ProducerTable::record`], then `snapshot`.
 
 mod ids;
+mod replica;
 mod snapshot;
 pub mod table;
 

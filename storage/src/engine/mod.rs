@@ -28,6 +28,7 @@ use kafka_lite::producer::ProducerTable;
 pub use redistribute::prepare_shards;
 pub(crate) use state::EngineState;
 pub use stats::EngineStats;
+pub(crate) use write_back::log_checkpoint;
 
 use crate::disk::{Clock, Disk, DiskError};
 use crate::disk_budget::DiskBudget;
@@ -286,6 +287,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
             return Ok(());
         };
         let shared = &self.shared;
+        let _no_install = log.log.install_gate().enter().await;
         // No checkpoint in between: it would bring the log back without its deletion.
         let _no_checkpoint = shared.write_back_gate.enter().await;
         shared.close_log(&log.log);

@@ -31,6 +31,7 @@ use crate::partition::append_buffer::counted_bytes;
 use crate::partition::change::remove_log_files;
 use crate::partition::producers::ProducerReplay;
 use crate::partition::state::{Log, LogState};
+use crate::segment::SegmentError;
 
 /// An engine without its workers.
 pub(crate) struct Recovered<D: Disk, C: Clock> {
@@ -195,8 +196,12 @@ async fn build_logs<D: Disk, C: Clock>(
     shared.next_slot.set(replay.next_slot);
     shared.producers.set_base_ms(replay.producer_time_ms);
     *shared.cursors.borrow_mut() = replay.cursors;
-    for (key, name) in &replay.deleted {
-        remove_log_files(&shared.disk, &key.directory(name)).await?;
+    let leftovers = replay
+        .logs
+        .values()
+        .flat_map(ReplayedLog::other_directories);
+    for directory in leftovers.chain(replay.obsolete) {
+        remove_log_files(&shared.disk, &directory).await?;
     }
     let is_clean = replay.is_clean;
     let replayed: Vec<ReplayedLog> = replay.logs.into_values().collect();
@@ -220,7 +225,16 @@ async fn build_logs<D: Disk, C: Clock>(
             let segments = segments?;
             let unchecked = shared.unchecked_bytes.get() + segments.scanned_bytes;
             shared.unchecked_bytes.set(unchecked);
-            recovered.push(build_log(shared, (log, is_clean), segments));
+            let (log, lost_producers) = build_log(shared, (log, is_clean), segments);
+            match shared.rebuild_producers(&log, lost_producers).await {
+                Err(SegmentError::Disk(error)) => return Err(error.into()),
+                Err(error) => tracing::warn!(
+                    topic = %log.name, partition = log.key.partition, %error,
+                    "failed to rebuild idempotent producers from the log"
+                ),
+                Ok(()) => {}
+            }
+            recovered.push(describe(&log));
         }
     }
     shared.limit_producers();
@@ -241,11 +255,13 @@ fn note_replayed_in_vain<D: Disk, C: Clock>(
         .update(|before| before + bytes as u64);
 }
 
+/// Returns the log and the producers to rebuild from it.
 fn build_log<D: Disk, C: Clock>(
     shared: &Rc<EngineState<D, C>>,
     (mut replayed, is_clean): (ReplayedLog, bool),
     mut found: FoundSegments<D>,
-) -> RecoveredLog {
+) -> (Rc<Log<D>>, Vec<i64>) {
+    let directory = replayed.directory();
     let mut candidates = std::mem::take(&mut replayed.candidates);
     let (slot, key) = (replayed.checkpoint.slot, replayed.checkpoint.key);
     let name = std::mem::take(&mut replayed.checkpoint.name);
@@ -272,6 +288,7 @@ fn build_log<D: Disk, C: Clock>(
         perhaps_settled_end_offset: is_untouched.then_some(end),
         segments: found.segments,
         marked_end_offset: replayed.marked_end_offset,
+        replica: replayed.replica,
         ..LogState::default()
     };
     let was_cut = found.was_cut;
@@ -279,13 +296,19 @@ fn build_log<D: Disk, C: Clock>(
     if damage.is_none() {
         candidates = take_candidates(&mut state, &mut found.producers, candidates);
         begin_at_log_start(&mut state);
-        damage = missing_below_mark(&state, &key.directory(&name));
+        damage = missing_below_mark(&state, &directory);
     }
     if damage.is_some() {
         keep_candidates(&mut state, candidates);
     }
     let seen_end = replayed.seen_end.max(found.producers.known_end());
-    state.producers = found.producers.finish(state.log_end_offset);
+    let (producers, mut lost_producers) = found.producers.finish(state.log_end_offset);
+    state.producers = producers;
+    // On a single node the lost batches may have been acknowledged early (`flush.messages`): their
+    // producers continue with later sequences, which only an unknown producer may do.
+    if !state.is_replicated() || damage.is_some() {
+        lost_producers.clear();
+    }
     // A damaged log keeps those after its end as well, for the day when its files are back.
     state.lasting_side = damage.is_some().then(|| state.side.clone());
     state.switch_end = replayed.compacted_end.filter(|_| damage.is_some());
@@ -299,8 +322,7 @@ fn build_log<D: Disk, C: Clock>(
             .sum(),
     );
     shared.update_dirty(slot, &mut state);
-    let last_index = state.next_index() - 1;
-    state.durable.set_released(last_index);
+    resume_at_end(&mut state);
     match &damage {
         Some(damage) => {
             tracing::error!(
@@ -314,7 +336,20 @@ fn build_log<D: Disk, C: Clock>(
     }
     let log = Rc::new(Log::new(slot, key, &name, state));
     shared.add_log(Rc::clone(&log));
-    describe(&log, damage)
+    (log, lost_producers)
+}
+
+/// Everything recovered is persisted, and no index that is kept lies above it.
+fn resume_at_end<D: Disk>(state: &mut LogState<D>) {
+    let last_index = state.next_index() - 1;
+    state.durable.set_released(last_index);
+    let replica = &mut state.replica;
+    replica.has_other_directories = false;
+    replica.commit_index = replica.commit_index.min(last_index);
+    replica.dense_mark = replica.dense_mark.min(last_index + 1);
+    if replica.dense_mark > 0 {
+        state.prune_side_table();
+    }
 }
 
 /// Where the journal's batches go on: the end of the segments, or the log start when they end below
@@ -444,8 +479,12 @@ fn record_cut<D: Disk, C: Clock>(shared: &EngineState<D, C>, slot: u32, state: &
     }
 }
 
-fn describe<D: Disk>(log: &Log<D>, damaged: Option<Corrupt>) -> RecoveredLog {
+fn describe<D: Disk>(log: &Log<D>) -> RecoveredLog {
     let state = log.state.borrow();
+    let damaged = match &state.failure {
+        Some(AppendError::Halted(damage)) => Some(damage.clone()),
+        _ => None,
+    };
     let first_index = state.side.index_of_offset(state.log_start_offset);
     let last_index = state.next_index() - 1;
     RecoveredLog {

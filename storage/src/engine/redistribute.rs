@@ -20,7 +20,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoint::{Checkpoint, CheckpointError, checkpoint_path, read_framed, write_framed};
+use crate::checkpoint::{
+    Checkpoint, CheckpointError, Framed, checkpoint_path, read_framed, write_framed,
+};
 use crate::disk::{Clock, Disk};
 use crate::engine::{Engine, Worker};
 use crate::errors::{AppendError, OpenError};
@@ -49,6 +51,26 @@ struct Layout {
 struct Manifest {
     old_shards: u32,
     checkpoints: Vec<Checkpoint>,
+}
+
+impl Framed for Layout {
+    fn checkpoints(&self) -> &[Checkpoint] {
+        &[]
+    }
+
+    fn checkpoints_mut(&mut self) -> &mut [Checkpoint] {
+        &mut []
+    }
+}
+
+impl Framed for Manifest {
+    fn checkpoints(&self) -> &[Checkpoint] {
+        &self.checkpoints
+    }
+
+    fn checkpoints_mut(&mut self) -> &mut [Checkpoint] {
+        &mut self.checkpoints
+    }
 }
 
 /// Brings the journals into the layout for `shards` shards; to be called before any

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
 
-use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint};
+use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint, ReplicaState};
 use crate::journal::format::{CommitHeader, FoundCommit, JournalEntry, decode_entry};
 use crate::log_key::LogKey;
 use crate::partition::append_buffer::{BufferedBatch, SharedBlock};
@@ -48,6 +48,8 @@ impl From<Candidate> for BufferedBatch {
 #[derive(Clone, Debug)]
 pub(crate) struct ReplayedLog {
     pub(crate) checkpoint: LogCheckpoint,
+    /// The checkpoint's, or all zero, with the journal's changes.
+    pub(crate) replica: ReplicaState,
     /// By base offset; a batch that was carried forward in the ring comes late.
     pub(crate) candidates: BTreeMap<i64, Candidate>,
     /// The segments hold everything below, said after the checkpoint.
@@ -68,7 +70,8 @@ pub(crate) struct ReplayedLog {
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     pub(crate) logs: BTreeMap<u32, ReplayedLog>,
-    pub(crate) deleted: Vec<(LogKey, String)>,
+    /// Directories to remove: of deleted logs, and what installs left behind.
+    pub(crate) obsolete: Vec<String>,
     pub(crate) cursors: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) next_slot: u32,
     /// Time of the producers' clock at the checkpoint, ms.
@@ -90,7 +93,7 @@ impl Replay {
         let logs = logs.map(|log| (log.slot, ReplayedLog::new(log)));
         Self {
             logs: logs.collect(),
-            deleted: Vec::new(),
+            obsolete: Vec::new(),
             cursors: checkpoint.cursors.into_iter().collect(),
             next_slot: checkpoint.next_slot,
             producer_time_ms: checkpoint.producer_time_ms,
@@ -137,7 +140,8 @@ impl Replay {
             }
             JournalEntry::Deleted => {
                 if let Some(log) = self.logs.remove(&slot) {
-                    self.deleted.push((log.checkpoint.key, log.checkpoint.name));
+                    self.obsolete.extend(log.other_directories());
+                    self.obsolete.push(log.directory());
                 }
                 return true;
             }
@@ -148,7 +152,9 @@ impl Replay {
             | JournalEntry::TruncateDone { .. }
             | JournalEntry::LogStart { .. }
             | JournalEntry::Mark { .. }
-            | JournalEntry::Compacted { .. } => {}
+            | JournalEntry::Compacted { .. }
+            | JournalEntry::DenseStart { .. }
+            | JournalEntry::Staging => {}
         }
         let is_new = commit > self.checkpoint_commit;
         match self.logs.get_mut(&slot) {
@@ -169,6 +175,7 @@ impl ReplayedLog {
         Self {
             marked_end_offset: checkpoint.marked_end_offset,
             seen_end: checkpoint.segments_end_offset,
+            replica: checkpoint.replica.unwrap_or_default(),
             checkpoint,
             candidates: BTreeMap::new(),
             open_cut: None,
@@ -194,7 +201,30 @@ impl ReplayedLog {
             active: None,
             halted: Halted::No,
             producers: Vec::new(),
+            replica: None,
         })
+    }
+
+    /// The directory of the log's segments.
+    pub(crate) fn directory(&self) -> String {
+        self.directory_of(self.replica.generation)
+    }
+
+    /// The directories that an interrupted install may have left.
+    pub(crate) fn other_directories(&self) -> impl Iterator<Item = String> {
+        let generations = self.replica.other_generations();
+        generations.map(|generation| self.directory_of(generation))
+    }
+
+    fn directory_of(&self, generation: u32) -> String {
+        let LogCheckpoint { key, name, .. } = &self.checkpoint;
+        key.directory_of_generation(name, generation)
+    }
+
+    /// Whether the side table takes an entry of the journal. A replicated log's table may have
+    /// gaps, so what its checkpoint already contains cannot be replayed over it.
+    fn replays_side_table(&self, is_new: bool) -> bool {
+        is_new || self.checkpoint.replica.is_none()
     }
 
     /// Whether the files tell more than the checkpoint: the journal mentions the log, or a crash
@@ -218,6 +248,10 @@ impl ReplayedLog {
         entry: JournalEntry<'_>,
         block: &mut SharedBlock,
     ) -> bool {
+        // An install replaces everything but term and vote, and its checkpoint has those.
+        if commit <= self.replica.installed_commit {
+            return true;
+        }
         match entry {
             JournalEntry::Append { batches, .. } => {
                 self.mentioned = true;
@@ -230,13 +264,14 @@ impl ReplayedLog {
                 kind,
                 payload,
             } => {
-                self.handle_side(SideEntry {
+                let entry = SideEntry {
                     index,
                     offset,
                     term,
                     kind,
                     payload: payload.to_vec(),
-                });
+                };
+                self.handle_side(entry, is_new);
             }
             JournalEntry::HardState { term, vote } => {
                 self.checkpoint.term = term;
@@ -261,22 +296,30 @@ impl ReplayedLog {
                 self.mentioned = true;
                 self.compacted_end = self.compacted_end.max(Some(end_offset));
             }
+            JournalEntry::DenseStart { index } => {
+                self.replica.dense_mark = self.replica.dense_mark.max(index);
+            }
+            JournalEntry::Staging => self.replica.has_other_directories = true,
             JournalEntry::Cursor { .. } | JournalEntry::Created { .. } | JournalEntry::Deleted => {}
         }
         true
     }
 
-    fn handle_side(&mut self, entry: SideEntry) {
+    fn handle_side(&mut self, entry: SideEntry, is_new: bool) {
         self.mentioned = true;
         self.seen_end = self.seen_end.max(entry.offset);
-        self.checkpoint.side.replay(entry);
+        if self.replays_side_table(is_new) {
+            self.checkpoint.side.replay(entry);
+        }
     }
 
     /// No checkpoint is taken during a cut, so an older one is in what the newer checkpoint says of
     /// segments and producers; only the journal's own batches from before it must go.
     fn handle_cut(&mut self, from_index: u64, end_offset: i64, is_new: bool) {
         self.mentioned = true;
-        self.checkpoint.side.truncate_from(from_index);
+        if self.replays_side_table(is_new) {
+            self.checkpoint.side.truncate_from(from_index);
+        }
         self.candidates
             .retain(|_, candidate| candidate.header.last_offset() < end_offset);
         let lowest = |before: Option<i64>| Some(before.unwrap_or(i64::MAX).min(end_offset));

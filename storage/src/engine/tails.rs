@@ -50,8 +50,7 @@ pub(crate) async fn recover_segments<D: Disk>(
     replayed: &ReplayedLog,
     producers: ProducerReplay,
 ) -> Result<FoundSegments<D>, OpenError> {
-    let name = &replayed.checkpoint.name;
-    let directory: Rc<str> = Rc::from(replayed.checkpoint.key.directory(name));
+    let directory: Rc<str> = Rc::from(replayed.directory());
     // A crash or a failure may have interrupted the switch of a compaction.
     let finished = match replayed.compacted_end {
         Some(_) => recover_interrupted(store, &directory).await.map(drop),
@@ -240,7 +239,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             .recover_closed(&self.directory, base_offset, size);
         let mut closed = recover.await?;
         closed.next_offset = next_base
-            .unwrap_or(closed.next_offset)
+            .unwrap_or(self.replayed.replica.installed_end_offset)
             .max(closed.next_offset);
         self.found.end_offset = self.found.end_offset.max(closed.next_offset);
         self.found.segments.closed.push(closed);
@@ -335,6 +334,7 @@ impl<'a, D: Disk> Tails<'a, D> {
         tail: KnownTail,
     ) -> Result<bool, SegmentError> {
         let side = &self.replayed.checkpoint.side;
+        let start = self.replayed.checkpoint.log_start_offset;
         let cut = self.replayed.open_cut.unwrap_or(i64::MAX);
         let candidates = &self.replayed.candidates;
         let mut bad: Option<(u32, i64)> = None;
@@ -346,7 +346,9 @@ impl<'a, D: Disk> Tails<'a, D> {
             .scan_tail(epoch, |position, header| {
                 let term = u32::try_from(header.partition_leader_epoch).unwrap_or(0);
                 is_journaled &= candidates.contains_key(&header.base_offset);
-                let known_term = is_term_known(side, header.base_offset, term);
+                // Below the log start the side table may lack a batch's term.
+                let known_term =
+                    header.last_offset() < start || is_term_known(side, header.base_offset, term);
                 if bad.is_none() && (!known_term || header.last_offset() >= cut) {
                     bad = Some((position, header.base_offset));
                 }

@@ -154,7 +154,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 
     /// Bytes at which a log's segments are closed.
-    fn segment_bytes(&self, state: &LogState<D>) -> u32 {
+    pub(crate) fn segment_bytes(&self, state: &LogState<D>) -> u32 {
         let most = self.store.budget().segment_bytes_max();
         state.config.segment_bytes.min(most)
     }
@@ -163,7 +163,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let options = SegmentOptions {
             segment_bytes: self.segment_bytes(&log.state.borrow()),
         };
-        let directory = log.directory();
+        let directory = &log.directory();
         if log.state.borrow().is_fresh {
             self.check_no_segments(directory).await?;
             log.state.borrow_mut().is_fresh = false;
@@ -296,12 +296,14 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 self.write_queue_changed.after(seen).await;
                 continue;
             };
-            let goal = log.state.borrow().write_goal;
+            let (goal, seen) = (log.state.borrow().write_goal, log.rewrites());
             self.write_until_done(&log).await;
             let mut state = log.state.borrow_mut();
             state.queued = false;
             // One writer has a log at a time: what came meanwhile waits behind the other logs.
-            if state.write_goal > goal && state.failure.is_none() {
+            // After a truncation or an install, new appends may end below the earlier goal.
+            let has_more = state.write_goal > goal || log.rewrites() != seen;
+            if has_more && state.failure.is_none() {
                 self.queue_write(&log, &mut state);
             }
         }

@@ -20,7 +20,7 @@ use crate::journal::ring::Ring;
 use crate::limits;
 use crate::notify::run_all;
 use crate::partition::producers::encode_producers;
-use crate::partition::state::Log;
+use crate::partition::state::{Log, LogState};
 use crate::segment::{Durability, SegmentError};
 
 /// Logs that a stop writes between two looks at the clock.
@@ -280,15 +280,29 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// # Errors
     /// The failure of the disk; the old checkpoint stays.
     pub(crate) async fn checkpoint(&self, clean: bool) -> Result<(), DiskError> {
+        self.checkpoint_with(clean, |_| {}).await.map(drop)
+    }
+
+    /// As [`EngineState::checkpoint`]; `edit` may change the state before it is written. Returns
+    /// whether there was anything to write.
+    ///
+    /// # Errors
+    /// The failure of the disk.
+    pub(crate) async fn checkpoint_with(
+        &self,
+        clean: bool,
+        edit: impl FnOnce(&mut Checkpoint),
+    ) -> Result<bool, DiskError> {
         self.mark_large_appends();
         // Those marks, entries carried forward, and side entries that only memory has, must be
         // durable first.
         self.journal.flush().await?;
         let known_bytes = self.unchecked_bytes.get();
         let known_buffer_bytes = self.unchecked_buffer_bytes.get();
-        let Some(checkpoint) = self.build_checkpoint(clean) else {
-            return Ok(());
+        let Some(mut checkpoint) = self.build_checkpoint(clean) else {
+            return Ok(false);
         };
+        edit(&mut checkpoint);
         let kept = self.ends_with_producers();
         self.next_replay_from.set(checkpoint.replay_from);
         let directory = self.options.journal_directory();
@@ -305,7 +319,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         for (log, end_offset) in kept {
             log.state.borrow_mut().producers_kept_to = end_offset;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// The logs that have producers, and how far those know them.
@@ -397,7 +411,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             next_slot: self.next_slot.get(),
             producer_time_ms: self.producers.now_ms(self.clock.now()),
             clean: clean && !logs.values().any(|log| self.is_unsettled(log)),
-            logs: logs.values().map(|log| log_checkpoint(log)).collect(),
+            logs: logs
+                .values()
+                .map(|log| log_checkpoint(log, &log.state.borrow()))
+                .collect(),
             cursors: self
                 .cursors
                 .borrow()
@@ -448,9 +465,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 }
 
-fn log_checkpoint<D: Disk>(log: &Log<D>) -> LogCheckpoint {
-    let state = log.state.borrow();
+/// What a checkpoint holds of `log` when it has this state.
+pub(crate) fn log_checkpoint<D: Disk>(log: &Log<D>, state: &LogState<D>) -> LogCheckpoint {
     let segments = &state.segments;
+    let side = state.lasting_side.as_ref().unwrap_or(&state.side);
     LogCheckpoint {
         slot: log.slot,
         key: log.key,
@@ -458,7 +476,7 @@ fn log_checkpoint<D: Disk>(log: &Log<D>) -> LogCheckpoint {
         home: state.home,
         term: state.term,
         vote: state.vote,
-        side: state.lasting_side.as_ref().unwrap_or(&state.side).clone(),
+        side: side.clone(),
         log_start_offset: state.log_start_offset,
         segments_end_offset: state.segments_end_offset,
         marked_end_offset: state.marked_end_offset,
@@ -473,5 +491,6 @@ fn log_checkpoint<D: Disk>(log: &Log<D>) -> LogCheckpoint {
             None => Halted::No,
         },
         producers: encode_producers(&state.producers, state.log_end_offset),
+        replica: (state.is_replicated() || !side.fits_version_1()).then_some(state.replica),
     }
 }

@@ -205,6 +205,10 @@ pub(crate) enum JournalEntry<'a> {
     },
     /// The log is gone with its files.
     Deleted,
+    /// Entries below `index` are committed and may have holes.
+    DenseStart { index: u64 },
+    /// An install begins: the log may have directories besides its current one.
+    Staging,
 }
 
 impl JournalEntry<'_> {
@@ -225,10 +229,11 @@ impl JournalEntry<'_> {
                 Self::TruncateDone { .. }
                 | Self::LogStart { .. }
                 | Self::Mark { .. }
-                | Self::Compacted { .. } => 8,
+                | Self::Compacted { .. }
+                | Self::DenseStart { .. } => 8,
                 Self::Cursor { key, value } => 4 + key.len() + value.len(),
                 Self::Created { home, name, .. } => 20 + home.map_or(0, |_| 4) + name.len(),
-                Self::Deleted => 0,
+                Self::Deleted | Self::Staging => 0,
             }
     }
 
@@ -246,6 +251,8 @@ impl JournalEntry<'_> {
             Self::Deleted => 10,
             Self::Compacted { .. } => 11,
             Self::Created { home: Some(_), .. } => 12,
+            Self::DenseStart { .. } => 13,
+            Self::Staging => 14,
         }
     }
 
@@ -288,8 +295,8 @@ impl JournalEntry<'_> {
                 buffer.extend_from_slice(&from_index.to_le_bytes());
                 buffer.extend_from_slice(&end_offset.to_le_bytes());
             }
-            Self::TruncateDone { from_index } => {
-                buffer.extend_from_slice(&from_index.to_le_bytes());
+            Self::TruncateDone { from_index: index } | Self::DenseStart { index } => {
+                buffer.extend_from_slice(&index.to_le_bytes());
             }
             Self::LogStart { offset } => buffer.extend_from_slice(&offset.to_le_bytes()),
             Self::Mark { end_offset } | Self::Compacted { end_offset } => {
@@ -309,7 +316,7 @@ impl JournalEntry<'_> {
                 }
                 buffer.extend_from_slice(name.as_bytes());
             }
-            Self::Deleted => {}
+            Self::Deleted | Self::Staging => {}
         }
     }
 }
@@ -360,6 +367,10 @@ fn decode_entry_body(kind: u8, mut inner: Reader<'_>) -> Option<JournalEntry<'_>
             end_offset: inner.i64()?,
         },
         12 => decode_created(inner, true)?,
+        13 => JournalEntry::DenseStart {
+            index: inner.u64()?,
+        },
+        14 => JournalEntry::Staging,
         _ => return None,
     })
 }
@@ -399,6 +410,7 @@ fn encode_side_kind(kind: SideKind) -> u32 {
     match kind {
         SideKind::TermStart => 0,
         SideKind::VoterSet => 1,
+        SideKind::Note => 2,
     }
 }
 
@@ -406,6 +418,7 @@ fn decode_side_kind(number: u32) -> Option<SideKind> {
     match number {
         0 => Some(SideKind::TermStart),
         1 => Some(SideKind::VoterSet),
+        2 => Some(SideKind::Note),
         _ => None,
     }
 }
@@ -520,6 +533,8 @@ mod tests {
                 name: "orders",
             },
             JournalEntry::Deleted,
+            JournalEntry::DenseStart { index: 9 },
+            JournalEntry::Staging,
         ]
     }
 
@@ -539,7 +554,7 @@ mod tests {
                 incarnation: 2,
                 previous_crc: 77,
                 shard: 1,
-                entry_count: 13,
+                entry_count: 15,
                 block_bytes: 512,
             },
         );

@@ -13,7 +13,7 @@ use crate::disk::{Clock, Disk, DiskError};
 use crate::errors::{AppendError, ChangeError};
 use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
-use crate::partition::segments::Readable;
+use crate::partition::segments::SegmentList;
 use crate::segment::{ClosedSegment, Segment, SegmentError, SegmentOptions, parse_file_name};
 
 /// The segments of a log.
@@ -65,6 +65,7 @@ impl From<SegmentError> for ChangeError {
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// Removes the entries at `from_index` and above; durable when it returns. Nothing is appended
     /// meanwhile (the caller's duty). A batch that `from_index` lies inside goes as a whole.
+    /// Producers that lose all their remembered batches are rebuilt from the log.
     ///
     /// # Errors
     /// [`ChangeError`]; the log is then stopped, recovery finishes the cut. A log that had stopped
@@ -81,13 +82,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             // It has dropped what it could not write, and does not know where those batches begin.
             return Err(ChangeError::Closed);
         }
-        let from_index = {
+        let _rewrite = self.log.begin_rewrite();
+        let (from_index, lost_producers) = {
             let mut state = self.log.state.borrow_mut();
             let first_record = state.side.index_of_offset(end_offset);
             let from_index = from_index.min(first_record);
             let freed = state.buffer.truncate_from(end_offset);
             state.side.truncate_from(from_index);
-            state.durable.truncate_from(from_index);
+            let term = state.side.last_term().unwrap_or(0);
+            state.durable.truncate_from(from_index, term);
             state.log_end_offset = state.log_end_offset.min(end_offset);
             state.segments_end_offset = state.segments_end_offset.min(end_offset);
             state.marked_end_offset = state.marked_end_offset.min(end_offset);
@@ -99,15 +102,18 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             state.perhaps_settled_end_offset = None;
             self.shared.remove_buffered(freed);
             self.shared.update_dirty(self.log.slot, &mut state);
-            self.truncate_producers(&mut state, end_offset);
-            from_index
+            (from_index, self.truncate_producers(&mut state, end_offset))
         };
         self.shared
             .cache
             .borrow_mut()
             .truncate(self.log.slot, end_offset);
         self.shared.read_points.borrow_mut().forget(self.log.slot);
-        let cut = self.cut_durably(from_index, end_offset).await;
+        let mut cut = self.cut_durably(from_index, end_offset).await;
+        if cut.is_ok() {
+            let rebuilt = self.shared.rebuild_producers(&self.log, lost_producers);
+            cut = rebuilt.await.map_err(ChangeError::from);
+        }
         // Memory is cut and the files are not: the next start would cut what is appended now.
         cut.inspect_err(|error| self.shared.fail_log(&self.log, stopped_by(error)))
     }
@@ -137,18 +143,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let (offset, Some(readable)) = found else {
             return Ok(found.0);
         };
-        let reader = match &readable {
-            Readable::Closed(closed) => {
-                let store = &self.shared.store;
-                store.reader(self.log.directory(), closed).await?
-            }
-            Readable::Active(active) => active.reader().await?,
-        };
+        let reader = readable.reader(&self.shared.store, &self.log).await?;
         let batch = reader.lookup(offset).await?;
         Ok(batch.map_or(offset, |(_, header)| header.base_offset.min(offset)))
     }
 
-    async fn journal_and_wait(&self, entry: &JournalEntry<'_>) -> Result<(), ChangeError> {
+    pub(super) async fn journal_and_wait(
+        &self,
+        entry: &JournalEntry<'_>,
+    ) -> Result<(), ChangeError> {
         let journal = &self.shared.journal;
         let number = match journal.add(self.log.slot, entry, None, true) {
             Ok(number) => number,
@@ -197,6 +200,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Makes the last closed segment the active one again if the cut reaches into it.
     fn reopen_last(&self, end_offset: i64) -> bool {
+        let directory = self.log.directory();
         let mut state = self.log.state.borrow_mut();
         let reaches = state
             .segments
@@ -209,7 +213,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let options = SegmentOptions {
             segment_bytes: state.config.segment_bytes,
         };
-        let segment = Segment::reopen(&self.shared.store, self.log.directory(), &closed, options);
+        let segment = Segment::reopen(&self.shared.store, &directory, &closed, options);
         state.segments.active = Some(Rc::new(segment));
         true
     }
@@ -221,6 +225,38 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// # Errors
     /// [`ChangeError`]; a removal that failed is done by a later call or the next start.
     pub async fn set_log_start_offset(&self, offset: i64) -> Result<(), ChangeError> {
+        let generation = self.log.generation();
+        let (offset, persisted_end, has_direct) = {
+            let state = self.log.state.borrow();
+            let offset = offset.min(state.log_end_offset);
+            let next_index = state.durable.released_index() + 1;
+            let persisted_end = state.side.offset_of_index(next_index);
+            let direct = state.buffer.first_direct_offset();
+            let has_direct = direct.is_some_and(|direct| direct < offset);
+            (
+                offset,
+                persisted_end.max(state.log_start_offset),
+                has_direct,
+            )
+        };
+        // A follower may learn a start above what it has persisted. After a crash its log would
+        // end at that start, possibly inside a batch. The first move frees space for the writes.
+        if offset > persisted_end {
+            self.move_start(persisted_end, generation).await?;
+            if has_direct {
+                self.write_back().await?;
+            }
+            self.shared.journal.flush().await?;
+        }
+        self.move_start(offset, generation).await
+    }
+
+    /// Does nothing once an install has replaced the log of `generation`.
+    async fn move_start(&self, offset: i64, generation: u32) -> Result<(), ChangeError> {
+        let is_replaced = || self.log.generation() != generation;
+        if is_replaced() {
+            return Ok(());
+        }
         let (offset, is_durable) = {
             let mut state = self.log.state.borrow_mut();
             let offset = offset.min(state.log_end_offset).max(state.log_start_offset);
@@ -230,18 +266,25 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         // Another call may have moved it and still wait for the journal: this one does so, too.
         if !is_durable {
             self.shared.keep_producers(&self.log, offset).await;
+            self.log.wait_for_rewrite().await;
+            if is_replaced() {
+                return Ok(());
+            }
             self.journal_and_wait(&JournalEntry::LogStart { offset })
                 .await?;
+            if is_replaced() {
+                return Ok(());
+            }
             let mut state = self.log.state.borrow_mut();
             state.durable_start_offset = state.durable_start_offset.max(offset);
-            state.side.prune_below(offset);
+            state.prune_side_table();
         }
         self.remove_below_start().await
     }
 
     /// Removes the segments below the durable log start. Each stays in the list until its
     /// files are gone: a checkpoint in between tells of it, and what fails is left to a later call.
-    async fn remove_below_start(&self) -> Result<(), ChangeError> {
+    pub(super) async fn remove_below_start(&self) -> Result<(), ChangeError> {
         let _turn = self.log.gate.enter().await;
         let is_active_deleted = self.log.state.borrow().is_active_deleted();
         let active_closed = match is_active_deleted {
@@ -254,7 +297,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         };
         while let Some(segment) = first() {
             let store = &self.shared.store;
-            store.remove_closed(self.log.directory(), &segment).await?;
+            store.remove_closed(&self.log.directory(), &segment).await?;
             let closed = &mut self.log.state.borrow_mut().segments.closed;
             closed.retain(|listed| listed.base_offset != segment.base_offset);
         }
@@ -284,24 +327,37 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
     }
 
-    /// Removes all files of the log. The caller has made the deletion durable and holds the gate.
+    /// Removes all files of the log. The caller has made the deletion durable and holds the gate
+    /// and the install gate.
     pub(crate) async fn remove_files(&self) -> Result<(), DiskError> {
-        let directory = self.log.directory();
-        let closed = std::mem::take(&mut self.log.state.borrow_mut().segments.closed);
-        for segment in &closed {
-            let store = &self.shared.store;
+        self.remove_other_directories().await?;
+        let segments = std::mem::take(&mut self.log.state.borrow_mut().segments);
+        self.remove_directory(&self.log.directory(), segments).await
+    }
+
+    /// Removes a directory of the log, and returns the space of its segments to the budget.
+    pub(super) async fn remove_directory(
+        &self,
+        directory: &Rc<str>,
+        segments: SegmentList<D>,
+    ) -> Result<(), DiskError> {
+        let store = &self.shared.store;
+        for segment in &segments.closed {
             store.forget(directory, segment.base_offset);
             store.budget().give_back(u64::from(segment.size_bytes));
         }
-        let active = self.log.state.borrow().segments.active.clone();
-        if let Some(active) = active {
-            // Gives back what it had reserved, too.
-            if let Err(SegmentError::Disk(error)) = active.remove().await {
-                return Err(error);
-            }
-            self.log.state.borrow_mut().segments.active = None;
+        // Gives back what it had reserved, too.
+        if let Some(active) = &segments.active
+            && let Err(SegmentError::Disk(error)) = active.remove().await
+        {
+            return Err(error);
         }
-        remove_log_files(&self.shared.disk, directory).await
+        remove_log_files(&self.shared.disk, directory).await?;
+        // A reader may have opened one meanwhile; the handle would keep its blocks.
+        for segment in &segments.closed {
+            store.forget(directory, segment.base_offset);
+        }
+        Ok(())
     }
 }
 
@@ -324,7 +380,7 @@ pub(crate) async fn remove_log_files<D: Disk>(disk: &D, directory: &str) -> Resu
 }
 
 /// What appends are told after a change that failed halfway.
-fn stopped_by(error: &ChangeError) -> AppendError {
+pub(super) fn stopped_by(error: &ChangeError) -> AppendError {
     match error {
         ChangeError::Disk(error) => AppendError::Poisoned(error.clone()),
         ChangeError::Corrupt(damage) => AppendError::Halted(damage.clone()),

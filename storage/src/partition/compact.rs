@@ -19,6 +19,7 @@ use crate::errors::{AppendError, ChangeError};
 use crate::journal::format::JournalEntry;
 use crate::notify::GateGuard;
 use crate::partition::PartitionLog;
+use crate::partition::change::remove_log_files;
 use crate::retention::WallClock;
 use crate::segment::{ClosedSegment, SegmentError};
 
@@ -40,7 +41,8 @@ pub struct CompactionRequest<'a> {
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// Runs one round of compaction over the closed segments. One round of a log at a time.
     ///
-    /// Appends, reads and retention go on meanwhile; a round that retention overtakes stops early.
+    /// Appends, reads and retention go on meanwhile; a round that retention or an install overtakes
+    /// stops early.
     ///
     /// # Errors
     /// [`ChangeError::Disk`]: what was switched stays, the rest is for a later round;
@@ -50,8 +52,18 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         request: CompactionRequest<'_>,
         pace: &mut Pace<C>,
     ) -> Result<CompactionFigures, ChangeError> {
-        remove_unfinished(&self.shared.disk, self.log.directory()).await?;
+        let (generation, directory) = (self.log.generation(), self.log.directory());
+        let is_replaced = || self.log.generation() != generation;
+        let stopped = CompactionFigures {
+            first_dirty_offset: request.plan.first_dirty_offset,
+            was_stopped: true,
+            ..CompactionFigures::default()
+        };
+        remove_unfinished(&self.shared.disk, &directory).await?;
         let active_producers = self.checkpoint_producers().await?;
+        if is_replaced() {
+            return Ok(stopped);
+        }
         let closed = self.segments().closed;
         let job = CompactionJob {
             closed: &closed,
@@ -63,9 +75,18 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             active_producers: &active_producers,
             aborted: request.aborted,
         };
-        let turns = Turns { log: self };
+        let turns = Turns {
+            log: self,
+            generation,
+        };
         let store = &self.shared.store;
-        let result = compact_log(store, self.log.directory(), &job, pace, &turns).await;
+        let result = compact_log(store, &directory, &job, pace, &turns).await;
+        if is_replaced() {
+            // The round may have created the directory again after the install removed it.
+            let _turn = self.log.install_gate().enter().await;
+            remove_log_files(&self.shared.disk, &directory).await?;
+            return Ok(stopped);
+        }
         let error = match result {
             Ok(figures) => return Ok(figures),
             Err(error) => error,
@@ -75,11 +96,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         } else if self.log.state.borrow().switch_end.is_some() {
             self.shared.fail_log(&self.log, halfway(&error));
         } else if self.was_overtaken(&closed, &error) {
-            return Ok(CompactionFigures {
-                first_dirty_offset: request.plan.first_dirty_offset,
-                was_stopped: true,
-                ..CompactionFigures::default()
-            });
+            return Ok(stopped);
         }
         Err(error.into())
     }
@@ -117,6 +134,8 @@ fn halfway(error: &SegmentError) -> AppendError {
 /// Gives each switch its turn.
 struct Turns<'a, D: Disk, C: Clock> {
     log: &'a PartitionLog<D, C>,
+    /// The generation of the log that the round reads.
+    generation: u32,
 }
 
 impl<D: Disk, C: Clock> SegmentSwitch for Turns<'_, D, C> {
@@ -135,7 +154,7 @@ impl<D: Disk, C: Clock> SegmentSwitch for Turns<'_, D, C> {
                 .iter()
                 .all(|source| state.segments.closed.contains(source))
         };
-        if !is_listed {
+        if !is_listed || self.log.log.generation() != self.generation {
             return Ok(None);
         }
         let journal = &self.log.shared.journal;

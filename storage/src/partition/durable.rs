@@ -110,16 +110,27 @@ impl DurableUpTo {
         self.release()
     }
 
-    /// Forgets ranges at `index` and above.
-    pub(crate) fn truncate_from(&mut self, index: u64) {
-        while self
-            .ranges
-            .back()
-            .is_some_and(|last| last.last_index >= index)
-        {
-            self.ranges.pop_back();
-        }
+    /// Last index that was reported as persisted.
+    pub(crate) fn released_index(&self) -> u64 {
+        self.released_index
+    }
+
+    /// Forgets the entries at `index` and above; `term` is that of the entry before them.
+    pub(crate) fn truncate_from(&mut self, index: u64, term: u32) {
         let last = index.saturating_sub(1);
+        let kept = self
+            .ranges
+            .partition_point(|range| range.last_index <= last);
+        let lowest = self.ranges.drain(kept..).next();
+        let covered = self.ranges.back().map(|range| range.last_index);
+        // The entries of that range below the cut still have to be reported.
+        if let Some(range) = lowest.filter(|_| covered.unwrap_or(self.released_index) < last) {
+            self.ranges.push_back(Range {
+                last_index: last,
+                term,
+                ..range
+            });
+        }
         self.released_index = self.released_index.min(last);
         self.flush_asked_index = self.flush_asked_index.min(last);
     }

@@ -338,13 +338,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// the first of them. Without it each start of the process would leave one in an idle log.
     ///
     /// Only for a log that no other node has, and before the first append since it was recovered.
+    /// It does nothing once the log has a commit index or a dense start: those indices are final.
     pub fn remove_empty_terms(&self) {
         let mut state = self.log.state.borrow_mut();
-        if state.failure.is_none() {
+        if state.failure.is_none() && !state.is_replicated() {
             let end_offset = state.log_end_offset;
             state.side.remove_empty_terms(end_offset);
             let next_index = state.next_index();
-            state.durable.truncate_from(next_index);
+            let term = state.side.last_term().unwrap_or(0);
+            state.durable.truncate_from(next_index, term);
         }
     }
 

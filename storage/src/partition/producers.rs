@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use kafka_lite::producer::{
     ProducerCheck, ProducerDescription, ProducerSnapshot, ProducerTable, ProducerTableOptions,
-    SnapshotError, Truncation,
+    SnapshotError,
 };
 use kafka_lite::record_batch::{BatchHeader, TimestampType};
 
@@ -119,6 +119,8 @@ pub(crate) struct ProducerReplay {
     /// The table knows every batch below.
     next_offset: i64,
     now_ms: i64,
+    /// Producers that truncations removed and that may have earlier batches.
+    lost: Vec<i64>,
 }
 
 impl ProducerReplay {
@@ -137,6 +139,7 @@ impl ProducerReplay {
             table: ProducerTable::new(options),
             next_offset: 0,
             now_ms,
+            lost: Vec::new(),
         };
         if !snapshot.is_empty() {
             let known = ProducerSnapshot::decode(snapshot, options)?;
@@ -163,22 +166,23 @@ impl ProducerReplay {
         self.next_offset
     }
 
-    /// The table of a log that ends at `log_end_offset`.
-    pub(crate) fn finish(mut self, log_end_offset: i64) -> ProducerTable {
+    /// The table of a log that ends at `log_end_offset`, and the producers to rebuild from it.
+    pub(crate) fn finish(mut self, log_end_offset: i64) -> (ProducerTable, Vec<i64>) {
         self.truncate(log_end_offset);
         self.table.expire(self.now_ms);
-        self.table
+        self.lost.retain(|id| !self.table.contains(*id));
+        (self.table, self.lost)
     }
 
     fn truncate(&mut self, end_offset: i64) {
-        // A producer that lost all its batches is forgotten: none of them had been acknowledged.
-        let _forgotten: Truncation = self.table.handle_truncated(end_offset);
+        self.lost.extend(self.table.lost_by_truncation(end_offset));
+        self.table.handle_truncated(end_offset);
         self.next_offset = self.next_offset.min(end_offset);
     }
 }
 
 impl<D: Disk, C: Clock> EngineState<D, C> {
-    fn producer_now_ms(&self) -> i64 {
+    pub(super) fn producer_now_ms(&self) -> i64 {
         self.producers.now_ms(self.clock.now())
     }
 
@@ -266,11 +270,12 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         after > before
     }
 
-    /// Forgets the batches of a cut.
-    pub(crate) fn truncate_producers(&self, state: &mut LogState<D>, end_offset: i64) {
+    /// Forgets the batches of a cut; returns the producers to rebuild from the log.
+    pub(crate) fn truncate_producers(&self, state: &mut LogState<D>, end_offset: i64) -> Vec<i64> {
         let before = state.producers.len();
-        // What a cut removes had not been acknowledged: see `ProducerReplay::truncate`.
-        let _forgotten: Truncation = state.producers.handle_truncated(end_offset);
+        let lost = state.producers.lost_by_truncation(end_offset);
+        state.producers.handle_truncated(end_offset);
         self.shared.producers.remove(before - state.producers.len());
+        lost
     }
 }

@@ -66,6 +66,24 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         max_bytes: usize,
         at_least_one: bool,
     ) -> Result<LogRead, ReadError> {
+        loop {
+            let seen = self.log.rewrites();
+            let read = self.try_read((offset, end_offset), max_bytes, at_least_one, seen);
+            if let Some(found) = read.await? {
+                return self.without_damage(found);
+            }
+            self.log.wait_for_rewrite().await;
+        }
+    }
+
+    /// `None` when a truncation or an install overlapped a read of segments.
+    async fn try_read(
+        &self,
+        (offset, end_offset): (i64, i64),
+        max_bytes: usize,
+        at_least_one: bool,
+        seen: u32,
+    ) -> Result<Option<LogRead>, ReadError> {
         let mut found = LogRead::default();
         let (mut next, mut left, mut forced) = (offset, max_bytes, at_least_one);
         self.check_range(offset)?;
@@ -82,7 +100,11 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 Place::Segment(readable) => readable,
             };
             let read = self.read_segment(&readable, (next, end_offset), left, forced);
-            let (bytes, after) = match read.await? {
+            let read = read.await;
+            if self.log.was_rewritten(seen) {
+                return Ok(None);
+            }
+            let (bytes, after) = match read? {
                 Segmented::Found(bytes, after) => (bytes, after),
                 Segmented::TooLarge => break,
                 Segmented::Replaced => continue,
@@ -102,7 +124,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             found.next_offset = Some(after);
             found.pieces.push(bytes);
         }
-        self.without_damage(found)
+        Ok(Some(found))
     }
 
     /// Checksums are left to consumers, but for a log that is known to be damaged: it gives what
@@ -126,11 +148,12 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// Those of [`PartitionLog::read`].
     pub async fn check_extent(&self, offset: i64) -> Result<(), ReadError> {
         loop {
+            let seen = self.log.rewrites();
             let Place::Segment(readable) = self.place_of(offset)? else {
                 return Ok(());
             };
             if let Some(reader) = self.reader(&readable).await? {
-                return self.checked(reader.check_extent(offset).await);
+                return self.checked(seen, reader.check_extent(offset).await);
             }
         }
     }
@@ -175,6 +198,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Compaction keeps the last batch of what it rewrites: a segment that claims the end of the
     /// log and has nothing from `offset` on is damaged; whoever reads there would wait for ever.
+    /// Only an installed copy may end with a hole.
     fn check_emptied(
         &self,
         readable: &Readable<D>,
@@ -182,7 +206,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         end_offset: i64,
     ) -> Result<(), ReadError> {
         let (after, log_end) = (readable.next_offset(), self.log_end_offset());
-        if after < log_end || end_offset < log_end {
+        let installed_end = self.log.state.borrow().replica.installed_end_offset;
+        if after < log_end || end_offset < log_end || after <= installed_end {
             return Ok(());
         }
         let missing = Corrupt {
@@ -228,11 +253,12 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             return Ok(Segmented::TooLarge);
         }
         let changes = self.shared.read_points.borrow().changes();
+        let seen = self.log.rewrites();
         let Some(reader) = self.reader(readable).await? else {
             return Ok(Segmented::Replaced);
         };
         let read = reader.read_batches(wish).await;
-        let Some(batches) = self.checked(read)? else {
+        let Some(batches) = self.checked(seen, read)? else {
             return Ok(Segmented::Nothing);
         };
         self.remember(readable, &batches, changes);
@@ -293,27 +319,35 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         (after > offset).then_some((first, after))
     }
 
-    /// A reader; `None` when compaction has replaced the segment meanwhile.
+    /// A reader; `None` when compaction, a truncation or an install has changed the segment
+    /// meanwhile.
     pub(crate) async fn reader(
         &self,
         readable: &Readable<D>,
     ) -> Result<Option<SegmentReader<D>>, ReadError> {
-        let made = match readable {
-            Readable::Closed(closed) => {
-                let store = &self.shared.store;
-                store.reader(self.log.directory(), closed).await
-            }
-            Readable::Active(active) => active.reader().await,
-        };
+        let seen = self.log.rewrites();
+        let made = readable.reader(&self.shared.store, &self.log).await;
+        if self.log.was_rewritten(seen) {
+            self.log.wait_for_rewrite().await;
+            return Ok(None);
+        }
         match made {
             Err(SegmentError::Replaced) => Ok(None),
-            other => self.checked(other).map(Some),
+            other => self.checked(seen, other).map(Some),
         }
     }
 
-    /// Turns a segment's error into the caller's; damage halts the log.
-    pub(crate) fn checked<T>(&self, result: Result<T, SegmentError>) -> Result<T, ReadError> {
+    /// Turns a segment's error into the caller's; damage halts the log, unless the log was
+    /// rewritten since `seen`.
+    pub(crate) fn checked<T>(
+        &self,
+        seen: u32,
+        result: Result<T, SegmentError>,
+    ) -> Result<T, ReadError> {
         result.map_err(|error| match error {
+            SegmentError::Corrupt(damage) if self.log.was_rewritten(seen) => {
+                ReadError::Disk(refused(damage.file))
+            }
             SegmentError::Corrupt(damage) => {
                 self.shared.halt_log(&self.log, damage.clone());
                 ReadError::Corrupt(damage)

@@ -7,7 +7,8 @@
 use std::rc::Rc;
 
 use crate::disk::Disk;
-use crate::segment::{ClosedSegment, Segment};
+use crate::partition::state::Log;
+use crate::segment::{ClosedSegment, Segment, SegmentError, SegmentReader, SegmentStore};
 
 /// The list.
 pub(crate) struct SegmentList<D: Disk> {
@@ -45,6 +46,14 @@ impl<D: Disk> SegmentList<D> {
             .map(|active| Readable::Active(Rc::clone(active)))
     }
 
+    /// The last segment whose base offset is below `offset`.
+    pub(crate) fn last_starting_below(&self, offset: i64) -> Option<Readable<D>> {
+        let active = self.active.as_ref().map(Rc::clone).map(Readable::Active);
+        let closed = self.closed.iter().copied().map(Readable::Closed);
+        let mut all = closed.chain(active);
+        all.rfind(|segment| segment.base_offset() < offset)
+    }
+
     /// Bytes of all segments.
     pub(crate) fn size_bytes(&self) -> u64 {
         let closed: u64 = self
@@ -64,6 +73,18 @@ impl<D: Disk> SegmentList<D> {
 }
 
 impl<D: Disk> Readable<D> {
+    /// A reader of this segment of `log`. Call it in the instant in which the segment was found.
+    pub(crate) async fn reader(
+        &self,
+        store: &SegmentStore<D>,
+        log: &Log<D>,
+    ) -> Result<SegmentReader<D>, SegmentError> {
+        match self {
+            Self::Closed(closed) => store.reader(&log.directory(), closed).await,
+            Self::Active(active) => active.reader().await,
+        }
+    }
+
     /// Offset after the last batch (exclusive).
     pub(crate) fn next_offset(&self) -> i64 {
         match self {

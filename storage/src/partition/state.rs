@@ -1,10 +1,11 @@
 //! State of one log, owned by its shard.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
 use kafka_lite::producer::{ProducerTable, ProducerTableOptions};
 
+use crate::checkpoint::ReplicaState;
 use crate::disk::Disk;
 use crate::errors::AppendError;
 use crate::log_key::LogKey;
@@ -21,7 +22,12 @@ pub(crate) struct Log<D: Disk> {
     pub(crate) slot: u32,
     pub(crate) key: LogKey,
     pub(crate) name: Rc<str>,
-    directory: OnceCell<Rc<str>>,
+    /// The directory and its generation.
+    directory: RefCell<Option<(u32, Rc<str>)>>,
+    /// Counts the starts and ends of truncations and installs; odd during one.
+    rewrites: Cell<u32>,
+    /// Held by whoever changes the staging directory; taken before any other gate.
+    install_gate: OnceCell<Rc<Gate>>,
     /// Held by whoever changes the segments.
     pub(crate) gate: Rc<Gate>,
     pub(crate) state: RefCell<LogState<D>>,
@@ -80,6 +86,9 @@ pub(crate) struct LogState<D: Disk> {
     /// A durable checkpoint knows the producers of every batch below.
     pub(crate) producers_kept_to: i64,
     pub(crate) failure: Option<AppendError>,
+    pub(crate) replica: ReplicaState,
+    /// The segments of the install in progress.
+    pub(crate) staged: Option<Rc<RefCell<SegmentList<D>>>>,
 }
 
 impl<D: Disk> Default for LogState<D> {
@@ -114,6 +123,8 @@ impl<D: Disk> Default for LogState<D> {
             producers: ProducerTable::new(ProducerTableOptions::default()),
             producers_kept_to: 0,
             failure: None,
+            replica: ReplicaState::default(),
+            staged: None,
         }
     }
 }
@@ -124,7 +135,9 @@ impl<D: Disk> Log<D> {
             slot,
             key,
             name: Rc::from(name),
-            directory: OnceCell::new(),
+            directory: RefCell::new(None),
+            rewrites: Cell::new(0),
+            install_gate: OnceCell::new(),
             gate: Rc::new(Gate::default()),
             state: RefCell::new(state),
         }
@@ -135,14 +148,78 @@ impl<D: Disk> Log<D> {
         self.state.borrow().config.uses_reserve
     }
 
-    /// The directory of the log's segments.
-    pub(crate) fn directory(&self) -> &Rc<str> {
-        self.directory
-            .get_or_init(|| Rc::from(self.key.directory(&self.name)))
+    /// Number of installs so far.
+    pub(crate) fn generation(&self) -> u32 {
+        self.state.borrow().replica.generation
+    }
+
+    /// The directory of the log's segments; an install changes it.
+    pub(crate) fn directory(&self) -> Rc<str> {
+        let generation = self.generation();
+        let mut cached = self.directory.borrow_mut();
+        cached.take_if(|(of, _)| *of != generation);
+        let (_, directory) =
+            cached.get_or_insert_with(|| (generation, self.directory_of(generation)));
+        Rc::clone(directory)
+    }
+
+    /// The directory of a generation.
+    pub(crate) fn directory_of(&self, generation: u32) -> Rc<str> {
+        Rc::from(self.key.directory_of_generation(&self.name, generation))
+    }
+
+    pub(crate) fn install_gate(&self) -> &Rc<Gate> {
+        self.install_gate.get_or_init(Rc::default)
+    }
+
+    /// The value to pass to [`Log::was_rewritten`] after an await.
+    pub(crate) fn rewrites(&self) -> u32 {
+        self.rewrites.get()
+    }
+
+    /// Whether a truncation or an install overlapped the time since `seen` was taken. What a
+    /// reader found in the files in that time, errors included, says nothing about the log.
+    pub(crate) fn was_rewritten(&self, seen: u32) -> bool {
+        self.rewrites.get() != seen || seen & 1 == 1
+    }
+
+    /// Marks a truncation or an install until the result is dropped. The caller holds the gate.
+    pub(crate) fn begin_rewrite(&self) -> Rewrite<'_> {
+        self.rewrites.update(|count| count.wrapping_add(1));
+        Rewrite(&self.rewrites)
+    }
+
+    /// Waits until no truncation or install is changing the log.
+    pub(crate) async fn wait_for_rewrite(&self) {
+        if self.was_rewritten(self.rewrites()) {
+            drop(self.gate.enter().await);
+        }
+    }
+}
+
+/// A truncation or an install in progress.
+pub(crate) struct Rewrite<'a>(&'a Cell<u32>);
+
+impl Drop for Rewrite<'_> {
+    fn drop(&mut self) {
+        self.0.update(|count| count.wrapping_add(1));
     }
 }
 
 impl<D: Disk> LogState<D> {
+    /// Whether the log holds state that only replication gives it.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.replica != ReplicaState::default()
+    }
+
+    /// Prunes the side table. Entries that are not persisted stay: a crash may take them, and then
+    /// the ones before them are in force again.
+    pub(crate) fn prune_side_table(&mut self) {
+        let persisted_end = self.durable.released_index() + 1;
+        let dense_index = self.replica.dense_mark.min(persisted_end);
+        self.side.prune(dense_index, self.durable_start_offset);
+    }
+
     /// Index of the next entry.
     pub(crate) fn next_index(&self) -> u64 {
         u64::try_from(self.log_end_offset).unwrap_or(0) + 1 + self.side.count()

@@ -34,11 +34,11 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 continue;
             }
             // As it is now: what is written meanwhile stands behind, and is looked at next.
-            let end = segment.next_offset();
+            let (end, seen) = (segment.next_offset(), self.log.rewrites());
             let Some(reader) = self.reader(&segment).await? else {
                 continue;
             };
-            let found = self.checked(reader.lookup_timestamp(timestamp, next).await)?;
+            let found = self.checked(seen, reader.lookup_timestamp(timestamp, next).await)?;
             if let Some(found) = found {
                 return Ok((found.offset < end_offset).then_some(found));
             }
@@ -92,7 +92,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Largest timestamp of the last batch below `end_offset`, if it is in a segment.
     async fn last_timestamp(&self, end_offset: i64) -> Result<Option<i64>, ReadError> {
-        let last = end_offset - 1;
+        let (last, seen) = (end_offset - 1, self.log.rewrites());
         let segment = self.log.state.borrow().segments.find(last);
         let Some(segment) = segment else {
             return Ok(None);
@@ -100,7 +100,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let Some(reader) = self.reader(&segment).await? else {
             return Ok(None);
         };
-        let batch = self.checked(reader.lookup(last).await)?;
+        let batch = self.checked(seen, reader.lookup(last).await)?;
         Ok(batch.map(|(_, header)| header.max_timestamp))
     }
 

@@ -9,7 +9,6 @@ use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
 use crate::errors::ChangeError;
 use crate::partition::PartitionLog;
-use crate::partition::segments::Readable;
 use crate::partition::state::Log;
 use crate::scrub::{ScrubStep, scrub_step};
 use crate::segment::{Durability, SegmentError};
@@ -106,11 +105,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     ) -> Result<Option<ScrubStep>, SegmentError> {
         let (store, offset) = (&self.shared.store, offset.max(self.log_start_offset()));
         let segment = self.log.state.borrow().segments.find(offset);
-        let reader = match segment {
-            None => return Ok(None),
-            Some(Readable::Closed(closed)) => store.reader(self.log.directory(), &closed).await?,
-            Some(Readable::Active(active)) => active.reader().await?,
+        let Some(segment) = segment else {
+            return Ok(None);
         };
+        let reader = segment.reader(store, &self.log).await?;
         scrub_step(&reader, offset, bytes_max).await.map(Some)
     }
 }

@@ -9,6 +9,7 @@
 //! Source            Kafka 4.3 `LogSegment.read`.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -292,6 +293,25 @@ impl<D: Disk> SegmentReader<D> {
 
     pub(crate) fn corrupt(&self, position: u32, expected: &str, got: String) -> SegmentError {
         self.source.corrupt(position, expected, got)
+    }
+
+    /// Calls `visit` with the header of each batch that holds offsets of `offsets`, in order.
+    pub(crate) async fn visit_headers(
+        &self,
+        offsets: Range<i64>,
+        mut visit: impl FnMut(&BatchHeader),
+    ) -> Result<(), SegmentError> {
+        let Some((mut position, _)) = self.lookup(offsets.start).await? else {
+            return Ok(());
+        };
+        let mut window = self.source.window(SEARCH_WINDOW_BYTES);
+        while let Some(header) = window.header_at(position, self.end_position).await?
+            && header.base_offset < offsets.end
+        {
+            visit(&header);
+            position = after(position, &header);
+        }
+        Ok(())
     }
 
     /// A window that slides over the file of this segment.

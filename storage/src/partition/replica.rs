@@ -1,0 +1,78 @@
+//! What only a replicated log stores: its commit index and where its dense part begins.
+//!
+//! Invariants        1. a log on which none of these calls is made stays in format 1.
+//!                   2. the dense start never falls while the entries below it are there.
+
+use std::future::Future;
+use std::rc::Rc;
+
+use crate::disk::{Clock, Disk};
+use crate::errors::{AppendError, ChangeError};
+use crate::journal::format::JournalEntry;
+use crate::partition::PartitionLog;
+
+impl<D: Disk, C: Clock> PartitionLog<D, C> {
+    /// First index from which all entries can be read without holes; 1 for a whole log.
+    pub fn dense_start(&self) -> u64 {
+        let state = self.log.state.borrow();
+        let after_start = state.side.index_after_records_below(state.log_start_offset);
+        after_start.max(state.replica.dense_mark)
+    }
+
+    /// Raises the dense start to `index`, at most to the next index, and prunes the side table
+    /// below it. The entries below `index` must be committed.
+    ///
+    /// The change takes effect and is queued in the journal at the call, so it is durable before
+    /// any later side entry. The future only waits for that.
+    ///
+    /// # Errors
+    /// The failure of the journal; [`ChangeError::Closed`] for a deleted log or a stopped engine.
+    pub fn set_dense_start(
+        &self,
+        index: u64,
+    ) -> impl Future<Output = Result<(), ChangeError>> + use<D, C> {
+        let mut state = self.log.state.borrow_mut();
+        let is_closed = self.shared.closing.get() || state.failure == Some(AppendError::Closed);
+        let index = index.min(state.next_index());
+        if !is_closed && index > state.replica.dense_mark.max(1) {
+            state.replica.dense_mark = index;
+            let entry = JournalEntry::DenseStart { index };
+            // An entry that must fit is never refused.
+            let _commit = self.shared.journal.add(self.log.slot, &entry, None, true);
+        }
+        state.prune_side_table();
+        let shared = Rc::clone(&self.shared);
+        async move {
+            if is_closed {
+                return Err(ChangeError::Closed);
+            }
+            Ok(shared.journal.flush().await?)
+        }
+    }
+
+    /// Highest index that is known to be committed. After a crash it is that of the last
+    /// checkpoint, and at least the index before the dense start.
+    pub fn commit_index(&self) -> u64 {
+        let noted = self.log.state.borrow().replica.commit_index;
+        noted.max(self.dense_start() - 1)
+    }
+
+    /// Records that the entries up to `index` are committed and persisted. It is stored with the
+    /// next checkpoint.
+    pub fn note_commit_index(&self, index: u64) {
+        let mut state = self.log.state.borrow_mut();
+        let index = index.min(state.next_index() - 1);
+        state.replica.commit_index = state.replica.commit_index.max(index);
+    }
+
+    /// How often a copy has replaced the log. What was learnt about the files of another
+    /// generation, such as how far they are compacted, does not hold for this one.
+    pub fn generation(&self) -> u32 {
+        self.log.generation()
+    }
+
+    /// The directory of the log's segments, relative to the data directory.
+    pub fn directory(&self) -> Rc<str> {
+        self.log.directory()
+    }
+}
