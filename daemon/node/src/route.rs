@@ -9,6 +9,12 @@ use storage::LogKey;
 use crate::controller;
 use crate::shard::{Shard, ShardId};
 
+/// The controller's log: Kafka's id of the metadata topic.
+pub(crate) const CONTROLLER_KEY: LogKey = LogKey {
+    topic_id: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1],
+    partition: 0,
+};
+
 /// Where requests for a partition's leader go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -68,6 +74,14 @@ pub fn leader(shard: &Shard, topic: &Topic, index: i32) -> Option<Leader> {
         epoch: i32::try_from(claim.term).unwrap_or(i32::MAX),
         in_sync: claim.in_sync.to_vec(),
     })
+}
+
+/// The node that leads the controller's log, on any shard.
+pub fn controller(shard: &Shard) -> Option<i32> {
+    let Some(endpoint) = &shard.process().endpoint else {
+        return Some(shard.node_id());
+    };
+    endpoint.leaders().leader(&CONTROLLER_KEY).map(|(node, _)| node)
 }
 
 fn key(topic: &Topic, partition: i32) -> LogKey {
