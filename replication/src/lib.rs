@@ -2,7 +2,8 @@
 //!
 //! What it is        the consensus of one group of replicas over a log of positions. Elections with
 //!                   pre-vote and check-quorum, replication with flow control, commitment counted
-//!                   over what is *persisted*, joint voter changes, learners, leadership transfer.
+//!                   over what is *persisted*, joint voter changes, learners, leadership transfer,
+//!                   sleep of idle groups.
 //! What it is not    no I/O, no clock, no randomness of its own, no payloads: an entry is an index,
 //!                   a count and a term; the owner keeps the bytes. It knows neither Kafka nor
 //!                   files.
@@ -40,10 +41,14 @@ pub use voters::{VoterSet, VotersEntry};
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// A Raft term: a period with at most one leader. Kafka calls it leader epoch.
 ///
 /// 0 is the term before the first election; no entry has it. At most [`limits::TERM_MAX`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
+)]
 pub struct Term(pub u64);
 
 impl Term {
@@ -66,7 +71,9 @@ impl fmt::Display for Term {
 /// The index of an entry in a Raft log. The first entry has index 1; 0 means "before the first".
 ///
 /// A record batch covers as many indices as it has records, a side entry covers one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
+)]
 pub struct LogIndex(pub u64);
 
 impl LogIndex {
@@ -99,7 +106,9 @@ impl fmt::Display for LogIndex {
 }
 
 /// The id of a node that hosts replicas. Kafka calls it broker id.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
+)]
 pub struct NodeId(pub u32);
 
 impl fmt::Display for NodeId {
@@ -109,7 +118,7 @@ impl fmt::Display for NodeId {
 }
 
 /// What identifies one entry of one group for ever: its index and its term (Raft §5.3).
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct EntryId {
     /// The index of the entry (for a batch, of any of its records).
     pub index: LogIndex,

@@ -9,11 +9,13 @@
 //! Source            Raft §5.3; persist acknowledgements: the asynchronous storage contract of
 //!                   etcd-io/raft (its `append_aba_race` script is a script here).
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::{APPEND_RUNS_MAX, TERM_RUNS_MAX};
 use crate::{EntryId, EntryRuns, LogIndex, Term};
 
 /// Consecutive entries of one term.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct TermRun {
     /// First index of the run, inclusive; it ends where the next run starts.
     pub first_index: LogIndex,

@@ -2,10 +2,12 @@
 //!
 //! What it is        messages as values. The owner encodes them, adds the group and, to an append,
 //!                   the bytes of the entries that it names.
-//! What it is not    no wire format. Delivery may lose, repeat, delay and reorder.
+//! What it is not    no framing. Delivery may lose, repeat, delay and reorder.
 //! Invariants        `Message::is_well_formed` lists what a receiver relies on; it is checked on
 //!                   every message that comes in.
 //! Source            Raft §5.1–§5.3, figure 2; thesis §9.6 (pre-vote), §3.10 (TimeoutNow).
+
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{APPEND_RUNS_MAX, INDEX_MAX, TERM_MAX};
 use crate::{EntryId, LogIndex, NodeId, Term, TermRun, VotersEntry};
@@ -20,7 +22,7 @@ pub struct Envelope {
 }
 
 /// One message. Every variant carries the sender's current term, except where it says otherwise.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
     /// "Would you vote for me?" Changes nothing at the receiver.
     PreVoteRequest {
@@ -80,10 +82,17 @@ pub enum Message {
     },
     /// "What you miss is no longer in my log: start anew here."
     InstallRequest(InstallRequest),
+    /// A heartbeat that lets the receiver stop its election timer. It has no response if it does.
+    Sleep {
+        /// The term led.
+        term: Term,
+        /// Commit index, inclusive; also the last index of both logs.
+        commit_index: LogIndex,
+    },
 }
 
 /// Entries from the leader.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AppendRequest {
     /// Term of the leader.
     pub term: Term,
@@ -101,7 +110,7 @@ pub struct AppendRequest {
 }
 
 /// The place from which a receiver starts anew.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InstallRequest {
     /// Term of the leader.
     pub term: Term,
@@ -112,7 +121,7 @@ pub struct InstallRequest {
 }
 
 /// What became of an append request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AppendResult {
     /// The log of the sender equals the leader's up to here, and that is on stable storage.
     Accepted {
@@ -129,12 +138,32 @@ pub enum AppendResult {
 }
 
 /// A range of entries as term runs. It may be empty.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "EncodedRuns", into = "EncodedRuns")]
 pub struct EntryRuns {
     count: u8,
     runs: [TermRun; APPEND_RUNS_MAX],
     first_index: LogIndex,
     last_index: LogIndex,
+}
+
+/// First index, runs and last index.
+#[derive(Serialize, Deserialize)]
+struct EncodedRuns(LogIndex, heapless::Vec<TermRun, APPEND_RUNS_MAX>, LogIndex);
+
+impl From<EntryRuns> for EncodedRuns {
+    fn from(range: EntryRuns) -> Self {
+        let runs = range.iter().map(|(run, _)| run).collect();
+        Self(range.first_index, runs, range.last_index)
+    }
+}
+
+impl TryFrom<EncodedRuns> for EntryRuns {
+    type Error = &'static str;
+
+    fn try_from(EncodedRuns(first, runs, last): EncodedRuns) -> Result<Self, Self::Error> {
+        Self::from_runs(first, &runs, last).ok_or("inconsistent term runs")
+    }
 }
 
 impl EntryRuns {
@@ -270,6 +299,7 @@ impl Message {
             | Self::VoteResponse { term, .. }
             | Self::AppendResponse { term, .. }
             | Self::Heartbeat { term, .. }
+            | Self::Sleep { term, .. }
             | Self::HeartbeatResponse { term }
             | Self::TimeoutNow { term } => *term,
             Self::AppendRequest(append) => append.term,
@@ -291,6 +321,7 @@ impl Message {
             Self::HeartbeatResponse { .. } => "heartbeat response",
             Self::TimeoutNow { .. } => "timeout-now",
             Self::InstallRequest(_) => "install request",
+            Self::Sleep { .. } => "sleep",
         }
     }
 
@@ -309,7 +340,9 @@ impl Message {
                         hint,
                     } => previous_index.0 <= INDEX_MAX && id_fits(hint),
                 },
-                Self::Heartbeat { commit_index, .. } => commit_index.0 <= INDEX_MAX,
+                Self::Heartbeat { commit_index, .. } | Self::Sleep { commit_index, .. } => {
+                    commit_index.0 <= INDEX_MAX
+                }
                 Self::InstallRequest(install) => {
                     id_fits(&install.before) && install.voters.index <= install.before.index
                 }

@@ -7,16 +7,39 @@
 //!                   empty.
 //! Source            Raft §6 (joint consensus); thesis §4.2.1 (learners).
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::{LEARNERS_MAX, VOTERS_HISTORY_MAX, VOTERS_MAX};
 use crate::{LogIndex, NodeId, VoterSetError};
 
 /// The members of a group. While `outgoing` is not empty the set is joint: elections and commits
 /// need a majority of both sides.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(try_from = "Lists", into = "Lists")]
 pub struct VoterSet {
-    voters: Vec<NodeId>,
-    outgoing: Vec<NodeId>,
-    learners: Vec<NodeId>,
+    voters: Nodes<VOTERS_MAX>,
+    outgoing: Nodes<VOTERS_MAX>,
+    learners: Nodes<LEARNERS_MAX>,
+}
+
+type Nodes<const MAX: usize> = heapless::Vec<NodeId, MAX, u8>;
+
+/// Voters, outgoing voters and learners as they are encoded; checked when they become a set.
+#[derive(Serialize, Deserialize)]
+struct Lists(Nodes<VOTERS_MAX>, Nodes<VOTERS_MAX>, Nodes<LEARNERS_MAX>);
+
+impl From<VoterSet> for Lists {
+    fn from(set: VoterSet) -> Self {
+        Self(set.voters, set.outgoing, set.learners)
+    }
+}
+
+impl TryFrom<Lists> for VoterSet {
+    type Error = VoterSetError;
+
+    fn try_from(Lists(voters, outgoing, learners): Lists) -> Result<Self, VoterSetError> {
+        Self::from_parts(voters.to_vec(), outgoing.to_vec(), learners.to_vec())
+    }
 }
 
 impl VoterSet {
@@ -40,9 +63,9 @@ impl VoterSet {
         if voters.is_empty() {
             return Err(VoterSetError::NoVoters);
         }
-        let voters = checked(voters, VOTERS_MAX)?;
-        let outgoing = checked(outgoing, VOTERS_MAX)?;
-        let learners = checked(learners, LEARNERS_MAX)?;
+        let voters: Nodes<VOTERS_MAX> = checked(voters)?;
+        let outgoing = checked(outgoing)?;
+        let learners: Nodes<LEARNERS_MAX> = checked(learners)?;
         if let Some(node) = learners
             .iter()
             .find(|node| voters.binary_search(node).is_ok())
@@ -60,9 +83,9 @@ impl VoterSet {
     #[must_use]
     pub fn sole(node: NodeId) -> Self {
         Self {
-            voters: vec![node],
-            outgoing: Vec::new(),
-            learners: Vec::new(),
+            voters: Nodes::from_array([node]),
+            outgoing: Nodes::new(),
+            learners: Nodes::new(),
         }
     }
 
@@ -106,13 +129,13 @@ impl VoterSet {
     /// Tells whether `node` is the only voter.
     #[must_use]
     pub fn is_sole_voter(&self, node: NodeId) -> bool {
-        !self.is_joint() && self.voters == [node]
+        !self.is_joint() && self.voters() == [node]
     }
 
     /// Returns every member once, ascending.
     #[must_use]
     pub fn members(&self) -> Vec<NodeId> {
-        let lists = [&self.voters, &self.outgoing, &self.learners];
+        let lists = [self.voters(), self.outgoing(), self.learners()];
         let mut members: Vec<NodeId> = lists.into_iter().flatten().copied().collect();
         members.sort_unstable();
         members.dedup();
@@ -133,7 +156,7 @@ impl VoterSet {
             .filter(|node| !target.voters.contains(node))
             .count();
         let outgoing = if comes + goes <= 1 {
-            Vec::new()
+            Nodes::new()
         } else {
             self.voters.clone()
         };
@@ -148,14 +171,14 @@ impl VoterSet {
     pub(crate) fn without_outgoing(&self) -> Self {
         Self {
             voters: self.voters.clone(),
-            outgoing: Vec::new(),
+            outgoing: Nodes::new(),
             learners: self.learners.clone(),
         }
     }
 }
 
 /// A voter set and the index of its side entry. Index 0: the set the group was created with.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VotersEntry {
     /// Index of the side entry; the set holds from the moment it is appended.
     pub index: LogIndex,
@@ -262,18 +285,13 @@ impl VotersHistory {
 
     /// Returns the heap bytes behind the value.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let lists = |set: &VoterSet| {
-            set.voters.capacity() + set.outgoing.capacity() + set.learners.capacity()
-        };
-        let nodes: usize = self.0.iter().map(|entry| lists(&entry.set)).sum();
-        self.0.capacity() * size_of::<VotersEntry>() + nodes * size_of::<NodeId>()
+        self.0.capacity() * size_of::<VotersEntry>()
     }
 }
 
-fn checked(mut nodes: Vec<NodeId>, count_max: usize) -> Result<Vec<NodeId>, VoterSetError> {
-    if nodes.len() > count_max {
-        return Err(VoterSetError::TooMany { count: nodes.len() });
-    }
+fn checked<const MAX: usize>(nodes: Vec<NodeId>) -> Result<Nodes<MAX>, VoterSetError> {
+    let count = nodes.len();
+    let mut nodes = Nodes::from_slice(&nodes).map_err(|_| VoterSetError::TooMany { count })?;
     nodes.sort_unstable();
     let mut previous = None;
     for node in &nodes {
@@ -282,6 +300,5 @@ fn checked(mut nodes: Vec<NodeId>, count_max: usize) -> Result<Vec<NodeId>, Vote
         }
         previous = Some(*node);
     }
-    nodes.shrink_to_fit();
     Ok(nodes)
 }

@@ -8,6 +8,7 @@
 //! Source            Raft §5.3; flow control as in etcd-io/raft (probe, replicate, snapshot).
 
 use super::{Leading, NEVER, Raft, State};
+use crate::progress::ProgressState;
 use crate::voters::VotersHistory;
 use crate::{
     AppendRequest, AppendResult, EntryId, EntryRuns, Envelope, InstallRequest, LogIndex, LogView,
@@ -33,6 +34,43 @@ impl Raft {
         {
             peer.probe_from(peer.match_index.next());
         }
+    }
+
+    /// Returns whether this node leads and streams entries to `to`, rather than probing it.
+    #[must_use]
+    pub fn is_replicating(&self, to: NodeId) -> bool {
+        let mut peers = self.leading().into_iter().flat_map(|one| &one.peers);
+        peers.any(|peer| peer.node == to && peer.state == ProgressState::Replicate)
+    }
+
+    /// Returns a request for as much of `first..=last` as one request holds, for an owner that
+    /// sends a range in parts. `None` if this node does not lead or has forgotten the range.
+    #[must_use]
+    pub fn append_request(&self, first: LogIndex, last: LogIndex) -> Option<AppendRequest> {
+        self.leading()?;
+        let previous = EntryId {
+            index: first.previous(),
+            term: self.log.term_at(first.previous())?,
+        };
+        let (entries, voters) = match first <= last {
+            true => entries_from(first, &self.log, &self.voters),
+            false => (EntryRuns::empty_at(first), None),
+        };
+        let mut request = AppendRequest {
+            term: self.hard_state.term,
+            previous,
+            entries,
+            commit_index: self.commit_index,
+            voters,
+        };
+        request.shorten(last);
+        Some(request)
+    }
+
+    /// Returns the voter set that was in force at `index`, unless that is forgotten.
+    #[must_use]
+    pub fn voters_at(&self, index: LogIndex) -> Option<&VotersEntry> {
+        self.voters.at(index)
     }
 
     pub(super) fn push_append_requests(&mut self, messages: &mut Vec<Envelope>) {
@@ -146,7 +184,8 @@ impl Raft {
         }
     }
 
-    fn send_heartbeats(&mut self) {
+    /// Sends heartbeats now, if this node leads: followers learn the commit index without delay.
+    pub fn send_heartbeats(&mut self) {
         let (term, commit_index) = (self.hard_state.term, self.commit_index);
         let State::Leader(leading) = &self.state else {
             return;
@@ -162,7 +201,7 @@ impl Raft {
     }
 
     /// Sets the next heartbeat to the next multiple of the interval: all groups beat together.
-    fn schedule_heartbeat(&mut self, now: u64) {
+    pub(super) fn schedule_heartbeat(&mut self, now: u64) {
         let interval = u64::from(self.heartbeat_interval_ms) * 1000;
         if let State::Leader(leading) = &mut self.state {
             leading.heartbeat_deadline = now.saturating_add(interval - now % interval);

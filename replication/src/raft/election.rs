@@ -100,9 +100,10 @@ impl Raft {
     pub(super) fn adopt_term(&mut self, now: u64, from: NodeId, message: &Message) {
         match message {
             Message::PreVoteRequest { .. } | Message::PreVoteResponse { granted: true, .. } => {}
-            Message::AppendRequest(_) | Message::Heartbeat { .. } | Message::InstallRequest(_) => {
-                self.follow(now, message.term(), Some(from))
-            }
+            Message::AppendRequest(_)
+            | Message::Heartbeat { .. }
+            | Message::Sleep { .. }
+            | Message::InstallRequest(_) => self.follow(now, message.term(), Some(from)),
             Message::PreVoteResponse { .. }
             | Message::VoteRequest { .. }
             | Message::VoteResponse { .. }
@@ -116,9 +117,10 @@ impl Raft {
     pub(super) fn answer_old_term(&mut self, from: NodeId, message: &Message) {
         let term = self.hard_state.term;
         match message {
-            Message::AppendRequest(_) | Message::Heartbeat { .. } | Message::InstallRequest(_) => {
-                self.send(from, Message::HeartbeatResponse { term })
-            }
+            Message::AppendRequest(_)
+            | Message::Heartbeat { .. }
+            | Message::Sleep { .. }
+            | Message::InstallRequest(_) => self.send(from, Message::HeartbeatResponse { term }),
             Message::PreVoteRequest { .. } => {
                 self.send(
                     from,
@@ -145,10 +147,21 @@ impl Raft {
         }
     }
 
-    pub(super) fn handle_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId) {
+    pub(super) fn handle_pre_vote_request(
+        &mut self,
+        now: u64,
+        from: NodeId,
+        term: Term,
+        last: EntryId,
+    ) {
         let current = self.hard_state.term;
         let may_vote = term > current || self.hard_state.vote.is_none_or(|vote| vote == from);
         let granted = may_vote && self.is_up_to_date(last);
+        if granted && now < self.hurry_end {
+            // The sender is about to stand; a second candidate could split the vote.
+            self.hurry_end = 0;
+            self.reset_election_deadline(now);
+        }
         let term = if granted { term } else { current };
         self.send(from, Message::PreVoteResponse { term, granted });
     }
@@ -218,7 +231,11 @@ impl Raft {
 
     /// Draws the time of the next election, in `[timeout, 2 * timeout)` from `now` (Raft §9.3).
     pub(super) fn reset_election_deadline(&mut self, now: u64) {
-        let timeout = self.election_timeout();
+        let timeout = if now < self.hurry_end && self.leader.is_none() {
+            u64::from(self.heartbeat_interval_ms) * 1000
+        } else {
+            self.election_timeout()
+        };
         self.election_deadline = if self.may_stand() {
             now.saturating_add(timeout)
                 .saturating_add(self.random.below(timeout))
@@ -322,7 +339,7 @@ impl Raft {
         }
     }
 
-    fn set_state(&mut self, state: State, leader: Option<NodeId>) {
+    pub(super) fn set_state(&mut self, state: State, leader: Option<NodeId>) {
         let role = self.role();
         self.state = state;
         let changed = role != self.role() || leader != self.leader;

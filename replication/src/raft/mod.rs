@@ -14,6 +14,7 @@ mod follow;
 mod install;
 mod invariants;
 mod membership;
+mod sleep;
 mod transfer;
 
 #[cfg(test)]
@@ -80,6 +81,7 @@ pub struct Recovered {
 /// `now` is the time since any fixed point of the owner's monotonic clock; the same fixed point for
 /// all groups of a process.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Raft {
     node: NodeId,
     election_timeout_ms: u32,
@@ -99,6 +101,10 @@ pub struct Raft {
     election_deadline: u64,
     /// Until then a live leader is a reason to ignore elections.
     leader_lease_end: u64,
+    /// Until then pre-votes repeat quickly: the owner has reported that there is no leader.
+    hurry_end: u64,
+    /// The timers are stopped.
+    is_asleep: bool,
     /// A granted vote waits for stable storage.
     vote_response_due: bool,
     /// The leader waits to hear what is persisted.
@@ -216,6 +222,8 @@ impl Raft {
             state: State::Follower,
             election_deadline: NEVER,
             leader_lease_end: 0,
+            hurry_end: 0,
+            is_asleep: false,
             vote_response_due: false,
             append_response_due: false,
             role_changed: true,
@@ -227,6 +235,9 @@ impl Raft {
     /// Handles that time has come to `now`. Call it at [`Raft::next_deadline`]; earlier is
     /// harmless.
     pub fn handle_timeout(&mut self, now: Duration) {
+        if self.is_asleep {
+            return;
+        }
         let now = micros(now);
         match &self.state {
             State::Leader(_) => self.handle_leader_timeout(now),
@@ -257,6 +268,7 @@ impl Raft {
                 kind: message.kind(),
             });
         }
+        self.handle_wake(now);
         let now = micros(now);
         if self.is_election_ignored(now, &message) {
             return Ok(());
@@ -275,7 +287,7 @@ impl Raft {
     fn route(&mut self, now: u64, from: NodeId, message: Message) -> Result<(), MessageError> {
         match message {
             Message::PreVoteRequest { term, last } => {
-                self.handle_pre_vote_request(from, term, last)
+                self.handle_pre_vote_request(now, from, term, last)
             }
             Message::PreVoteResponse { term, granted } => {
                 self.handle_pre_vote_response(now, from, term, granted);
@@ -288,6 +300,9 @@ impl Raft {
             }
             Message::Heartbeat { commit_index, .. } => {
                 return self.handle_heartbeat(now, from, commit_index);
+            }
+            Message::Sleep { commit_index, .. } => {
+                return self.handle_sleep_request(now, from, commit_index);
             }
             Message::HeartbeatResponse { .. } => self.handle_heartbeat_response(from),
             Message::TimeoutNow { .. } => self.handle_timeout_now(now, from),
@@ -363,8 +378,8 @@ impl Raft {
         (!output.is_empty()).then_some(output)
     }
 
-    /// Returns when [`Raft::handle_timeout`] is due; `None` for a sole voter that leads, and for
-    /// one who may not stand for election.
+    /// Returns when [`Raft::handle_timeout`] is due; `None` for a sole voter that leads, for
+    /// one who may not stand for election, and while the group sleeps.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Duration> {
         let deadline = match &self.state {
@@ -379,7 +394,7 @@ impl Raft {
                 self.election_deadline
             }
         };
-        (deadline != NEVER).then(|| Duration::from_micros(deadline))
+        (deadline != NEVER && !self.is_asleep).then(|| Duration::from_micros(deadline))
     }
 
     /// Returns the node of this replica.
@@ -510,6 +525,8 @@ impl Raft {
         if hard_state != self.hard_state {
             self.hard_state = hard_state;
             self.storage = HardStateStorage::Changed;
+            // An election is under way, and a quick second one would only disturb it.
+            self.hurry_end = 0;
         }
     }
 

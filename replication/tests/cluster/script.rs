@@ -299,7 +299,9 @@ fn message(message: &Message) -> String {
             };
             format!(" no {previous_index}, hint {hint}")
         }
-        Message::Heartbeat { commit_index, .. } => format!(" commit {commit_index}"),
+        Message::Heartbeat { commit_index, .. } | Message::Sleep { commit_index, .. } => {
+            format!(" commit {commit_index}")
+        }
         Message::HeartbeatResponse { .. } | Message::TimeoutNow { .. } => String::new(),
         Message::InstallRequest(install) => {
             format!(
