@@ -2,6 +2,19 @@
 //! socket or thread, so that the simulator runs the same code as the broker.
 #![forbid(unsafe_code)]
 
+mod groups;
+mod host;
 pub mod leaders;
 pub mod link;
 pub mod liveness;
+pub mod message;
+mod replica;
+mod signal;
+
+pub use groups::{GroupStats, Groups};
+pub use host::{
+    Event, GroupOptions, Host, LeaderStatus, Leadership, Members, Observer, Outcome, Refusal,
+    Settings,
+};
+pub use message::{GroupFrame, GroupHeader};
+pub use replica::{Admission, CompactionPermit, Conditions, DeleteError, OpenError, Replica};

@@ -1,0 +1,62 @@
+//! Bounds and intervals of replication that are not settings, each with its reason.
+
+use std::time::Duration;
+
+/// Time between timer checks of the groups that are awake; a third of the heartbeat interval.
+pub(crate) const TICK: Duration = Duration::from_millis(50);
+
+/// Time between checks of the disk while all groups sleep.
+pub(crate) const IDLE_TICK: Duration = Duration::from_secs(1);
+
+/// Append requests that a follower has not acknowledged. They are positions, so many cost little,
+/// and a follower's flush must not pause the stream.
+pub(crate) const IN_FLIGHT_MAX: u16 = 64;
+
+/// Queued control messages for one peer, per replica of the shard. More are dropped, as a network
+/// would drop them; a group sends one per heartbeat interval.
+pub(crate) const CONTROL_MESSAGES_PER_REPLICA: usize = 4;
+
+/// Queued control messages for one peer beside those, for the responses of a few busy groups.
+pub(crate) const CONTROL_MESSAGES_BASE: usize = 1_024;
+
+/// Messages that a link takes at once, so that one write stays small.
+pub(crate) const MESSAGES_PER_PULL_MAX: usize = 256;
+
+/// Side entries in one append request, so that its header stays below 16 KiB.
+pub(crate) const SIDES_PER_REQUEST_MAX: usize = 32;
+
+/// Time between the voters' first pre-votes when the leader is down. The first one's request
+/// arrives before the second one starts, so the vote is rarely split.
+pub(crate) const FAILOVER_STAGGER: Duration = Duration::from_millis(150);
+
+/// The same for a group that has no leader yet. It is longer so that the preferred replica wins
+/// even if it opens last.
+pub(crate) const STARTUP_STAGGER: Duration = Duration::from_millis(600);
+
+/// How long a replica that had a leader before waits to hear from it when a node comes up.
+pub(crate) const REJOIN_DELAY: Duration = Duration::from_millis(300);
+
+/// A follower under steady load is in sync again when it reaches a commit index this recent.
+pub(crate) const CATCH_UP_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// How long the disk is full before leaderships move. Retention usually frees space sooner.
+pub(crate) const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long one write may wait for space before the replica counts as full.
+pub(crate) const WRITE_BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Copies that one shard sends at once. Each holds one chunk in memory.
+pub(crate) const COPIES_MAX: usize = 3;
+
+/// Time after which a part of a copy is sent again; it covers a flush on a slow card.
+pub(crate) const COPY_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Time without progress after which either side gives a copy up. Until then it resumes, and the
+/// sender's compaction stays paused.
+pub(crate) const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Pause after a copy that failed, so that a full disk or a corrupt batch is not retried in a loop.
+pub(crate) const COPY_FAILURE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Shortest time between warnings of one shard about replication.
+pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(10);

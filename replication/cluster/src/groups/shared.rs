@@ -1,0 +1,131 @@
+//! What the replicas of one shard share: the state of peers, their queues, and the timer's list.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use replication::NodeId;
+use storage::disk::Clock;
+
+use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING_INTERVAL};
+use crate::host::{Host, Settings};
+use crate::message::GroupHeader;
+use crate::replica::Replica;
+use crate::signal::Signal;
+
+/// State of a shard that its replicas use.
+pub(crate) struct Shared<H: Host> {
+    pub(crate) host: H,
+    pub(crate) clock: H::Clock,
+    pub(crate) settings: Settings,
+    peers: RefCell<BTreeMap<NodeId, Rc<Peer<H>>>>,
+    /// Replicas whose timers run.
+    pub(super) awake: RefCell<Vec<Weak<Replica<H>>>>,
+    pub(super) woken: Signal,
+    pub(super) replica_count: Cell<usize>,
+    pub(crate) is_draining: Cell<bool>,
+    /// Version of the catalog from which the replicas have their wanted members.
+    pub(crate) catalog_version: Cell<u64>,
+    pub(crate) copies_started: Cell<u64>,
+    pub(crate) copies_running: Cell<usize>,
+    pub(crate) copy_ended: Signal,
+    warned_at: Cell<Option<Duration>>,
+}
+
+/// Another node, as this shard sees it.
+pub(crate) struct Peer<H: Host> {
+    /// `None` while it is down.
+    pub(super) up_since: Cell<Option<Duration>>,
+    pub(super) is_draining: Cell<bool>,
+    pub(super) control: RefCell<VecDeque<GroupHeader>>,
+    pub(super) control_queued: Signal,
+    /// Replicas that have entries or a part of a copy for it, each at most once.
+    pub(super) data: RefCell<VecDeque<Weak<Replica<H>>>>,
+    pub(super) data_queued: Signal,
+}
+
+impl<H: Host> Shared<H> {
+    pub(super) fn new(host: H, clock: H::Clock, settings: Settings) -> Self {
+        Self {
+            host,
+            clock,
+            settings,
+            peers: RefCell::default(),
+            awake: RefCell::default(),
+            woken: Signal::default(),
+            replica_count: Cell::new(0),
+            is_draining: Cell::new(false),
+            catalog_version: Cell::new(0),
+            copies_started: Cell::new(0),
+            copies_running: Cell::new(0),
+            copy_ended: Signal::default(),
+            warned_at: Cell::new(None),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.now()
+    }
+
+    pub(super) fn peer(&self, node: NodeId) -> Rc<Peer<H>> {
+        let mut peers = self.peers.borrow_mut();
+        let peer = peers.entry(node).or_insert_with(|| {
+            Rc::new(Peer {
+                up_since: Cell::new(None),
+                is_draining: Cell::new(false),
+                control: RefCell::default(),
+                control_queued: Signal::default(),
+                data: RefCell::default(),
+                data_queued: Signal::default(),
+            })
+        });
+        Rc::clone(peer)
+    }
+
+    pub(crate) fn up_since(&self, node: NodeId) -> Option<Duration> {
+        self.peers.borrow().get(&node)?.up_since.get()
+    }
+
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.up_since(node).is_some()
+    }
+
+    pub(crate) fn is_peer_draining(&self, node: NodeId) -> bool {
+        let peers = self.peers.borrow();
+        peers.get(&node).is_some_and(|peer| peer.is_draining.get())
+    }
+
+    /// Queues a message without payload, unless the peer is down or its queue is full.
+    pub(crate) fn send_control(&self, to: NodeId, header: GroupHeader) {
+        let peer = self.peer(to);
+        let limit = CONTROL_MESSAGES_BASE + CONTROL_MESSAGES_PER_REPLICA * self.replica_count.get();
+        if peer.up_since.get().is_some() && peer.control.borrow().len() < limit {
+            peer.control.borrow_mut().push_back(header);
+            peer.control_queued.notify();
+        }
+    }
+
+    /// Gives a replica a turn on the data link to a peer.
+    pub(crate) fn queue_data(&self, to: NodeId, replica: Weak<Replica<H>>) {
+        let peer = self.peer(to);
+        peer.data.borrow_mut().push_back(replica);
+        peer.data_queued.notify();
+    }
+
+    /// Adds a replica to those that get ticks.
+    pub(crate) fn add_awake(&self, replica: Weak<Replica<H>>) {
+        self.awake.borrow_mut().push(replica);
+        self.woken.notify();
+    }
+
+    /// Whether a warning is due: one cause usually affects many groups, again and again.
+    pub(crate) fn may_warn(&self) -> bool {
+        let (now, last) = (self.now(), self.warned_at.get());
+        let is_due = last.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL);
+        if is_due {
+            self.warned_at.set(Some(now));
+        }
+        is_due
+    }
+}

@@ -1,0 +1,126 @@
+//! What the replicas of one group send each other, and what they store in side entries.
+//!
+//! All of it is encoded with postcard, so variants and fields are only ever added at the end.
+//! Layout: docs/formats/replication.md.
+
+use bytes::Bytes;
+use replication::{AppendRequest, InstallRequest, Message, VoterSet};
+use serde::{Deserialize, Serialize};
+use storage::{LogKey, SideKind};
+
+/// A message and its payload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupFrame {
+    /// The message.
+    pub header: GroupHeader,
+    /// Record batches or a manifest; the receiver gets the pieces as one.
+    pub payload: Vec<Bytes>,
+}
+
+/// A message of one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupHeader {
+    /// The partition.
+    pub group: LogKey,
+    /// What the sender says.
+    pub message: GroupMessage,
+}
+
+/// What a replica says to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupMessage {
+    /// Any Raft message but an append or install request.
+    Raft {
+        /// The message.
+        message: Message,
+        /// The state of the sender.
+        state: SenderState,
+    },
+    /// Entries; their batches are the payload.
+    Append {
+        /// Which entries.
+        request: AppendRequest,
+        /// The state of the leader.
+        state: SenderState,
+        /// The side entries among them, ascending.
+        sides: Vec<SentSide>,
+        /// Records of the first batch that lie below the first index.
+        overlap: u32,
+    },
+    /// A part of a copy. Its payload is committed batches, or for the last part the manifest.
+    CopyRequest {
+        /// The copy.
+        copy: CopyId,
+        /// Number of the part, from 0.
+        sequence: u64,
+        /// In the last part: what Raft gets when the receiver holds everything.
+        install: Option<InstallRequest>,
+    },
+    /// The response to a part of a copy.
+    CopyResponse {
+        /// The copy.
+        copy: CopyId,
+        /// Number of the part.
+        sequence: u64,
+        /// False if the receiver has given the copy up, or never knew it.
+        is_stored: bool,
+    },
+    /// The sender is short of disk space and asks the leader to move the log start here.
+    RequestLogStart(i64),
+    /// The sender's log has failed: it neither leads, follows nor votes.
+    Failed,
+}
+
+/// What travels with every Raft message. It is outside the log because a follower with a full disk
+/// could never reach an entry that frees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SenderState {
+    /// Its log start offset.
+    pub log_start: i64,
+    /// The index up to which replicas may compact, inclusive.
+    pub floor: u64,
+    /// Its disk is full, so that it drops entries.
+    pub is_full: bool,
+}
+
+/// A side entry in an append request, which has its term.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentSide {
+    /// Its index.
+    pub index: u64,
+    /// Its kind.
+    pub kind: SideKind,
+    /// Its content.
+    pub payload: Vec<u8>,
+}
+
+/// Identifies one copy of a log for ever.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CopyId {
+    /// Term of the sender.
+    pub term: u32,
+    /// Rises with each copy that the sender's shard starts.
+    pub number: u64,
+}
+
+/// Content of a side entry of the kind `Note`. The first byte, the variant, is the tag by which the
+/// log keeps the latest note of each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Note {
+    /// Records below this offset are deleted.
+    LogStart(i64),
+}
+
+/// Content of a side entry of the kind `VoterSet`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredVoters {
+    pub(crate) set: VoterSet,
+    /// Version of the catalog that asked for it. A leader with an older one changes nothing.
+    pub(crate) catalog_version: u64,
+}
+
+/// The payload of a side entry.
+pub(crate) fn encode_side(content: &impl Serialize) -> Bytes {
+    // Only allocation could fail: the contents are numbers and bounded lists.
+    postcard::to_allocvec(content).unwrap_or_default().into()
+}

@@ -1,0 +1,219 @@
+//! Appends on the leader, from admission to their outcome.
+
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use kafka_lite::producer::ProducerCheck;
+use kafka_lite::record_batch::BatchHeader;
+use replication::Proposed;
+use storage::{AppendError, AppendedEntry, Entry, SideKind};
+
+use super::Replica;
+use super::recover::stored_term;
+use crate::host::{Host, Leadership, Outcome, Refusal};
+use crate::message::{Note, encode_side};
+
+/// What must hold for an append to be accepted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Conditions {
+    /// The replica must lead in this term.
+    pub term: Option<u32>,
+    /// Replicas that must be in sync (`min.insync.replicas`). As in Kafka, a partition that has
+    /// fewer replicas requires all that it has.
+    pub copies: usize,
+}
+
+/// What to do with a batch that was admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// Append it.
+    New,
+    /// It is in the log already: wait for `last_index` instead.
+    Duplicate {
+        /// Offset of its first record.
+        base_offset: i64,
+        /// The time that the broker wrote into it, if it did.
+        log_append_time: Option<i64>,
+        /// Index of its last record.
+        last_index: u64,
+    },
+}
+
+/// An append that waits for its outcome.
+pub(super) struct Waiting<H: Host> {
+    last_index: u64,
+    copies: usize,
+    waiter: H::Waiter,
+}
+
+impl<H: Host> Replica<H> {
+    /// Decides about a batch; changes nothing.
+    ///
+    /// # Errors
+    /// Why it must not be appended.
+    pub fn admit(
+        &self,
+        header: &BatchHeader,
+        conditions: Conditions,
+    ) -> Result<Admission, Refusal> {
+        // Before duplicates are recognized: a follower's copy of the batch may yet be truncated.
+        self.check_leadership(conditions.term)?;
+        if conditions.copies > 1 {
+            let (in_sync, required) = (self.in_sync_count(), self.required(conditions.copies));
+            if in_sync < required {
+                return Err(Refusal::TooFewInSync { in_sync, required });
+            }
+        }
+        match self.log.check_producer(header) {
+            ProducerCheck::Append => Ok(Admission::New),
+            ProducerCheck::Duplicate {
+                base_offset,
+                last_offset,
+                log_append_time,
+            } => Ok(Admission::Duplicate {
+                base_offset,
+                log_append_time,
+                last_index: self
+                    .log
+                    .with_side_table(|table| table.index_of_offset(last_offset)),
+            }),
+            ProducerCheck::Refuse(fault) => Err(Refusal::Producer(fault)),
+        }
+    }
+
+    /// Checks that this replica leads, in `term` if one is named, and that its log works.
+    ///
+    /// # Errors
+    /// Why it takes no append.
+    pub fn check_leadership(&self, term: Option<u32>) -> Result<Leadership, Refusal> {
+        let is_meant = |current: &Leadership| term.is_none_or(|term| term == current.term);
+        let leadership = self.leadership.get().filter(is_meant);
+        let leadership = leadership.filter(|_| self.failure().is_none());
+        leadership.ok_or_else(|| self.refusal())
+    }
+
+    /// Appends one admitted batch, for which the log has space. Call [`Self::wait`] next.
+    ///
+    /// # Errors
+    /// Nothing was stored or sent.
+    pub fn append(&self, bytes: Bytes) -> Result<AppendedEntry, Refusal> {
+        let header = BatchHeader::decode(&bytes).ok();
+        let count = header.and_then(|header| u32::try_from(header.last_offset_delta).ok());
+        let malformed = Refusal::Log(AppendError::Malformed("not a record batch"));
+        let count = NonZeroU32::MIN.saturating_add(count.ok_or(malformed)?);
+        self.propose(count, |proposed| Entry::Batch {
+            bytes,
+            first_index: proposed.first_index.0,
+            term: stored_term(proposed.term),
+        })
+    }
+
+    pub(super) fn append_note(&self, note: Note) -> Result<AppendedEntry, Refusal> {
+        self.propose(NonZeroU32::MIN, |proposed| Entry::Side {
+            index: proposed.first_index.0,
+            term: stored_term(proposed.term),
+            kind: SideKind::Note,
+            payload: encode_side(&note),
+        })
+    }
+
+    fn propose(
+        &self,
+        count: NonZeroU32,
+        entry: impl FnOnce(Proposed) -> Entry,
+    ) -> Result<AppendedEntry, Refusal> {
+        if self.leadership.get().is_none() || self.writes.borrow().is_some() {
+            return Err(self.refusal());
+        }
+        let proposed = self.raft.borrow_mut().handle_propose(count);
+        let proposed = proposed.map_err(|_| Refusal::NotLeader)?;
+        let appended = self.log.append(entry(proposed)).map_err(|error| {
+            // Raft has an entry that the log refused. A stop closes logs under running requests.
+            if error != AppendError::Closed {
+                tracing::error!(
+                    partition = ?self, %error,
+                    "append failed although space was reserved; stopping the partition"
+                );
+            }
+            self.fail(&error);
+            Refusal::Log(error)
+        })?;
+        if self.has_peers.get() {
+            self.wake();
+        }
+        Ok(appended)
+    }
+
+    /// Has the host finish `waiter` when the entry at `last_index` is committed and flushed on
+    /// `copies` replicas, or when that can no longer be known. That may be during this call.
+    pub fn wait(&self, last_index: u64, copies: usize, waiter: H::Waiter) {
+        if self.leadership.get().is_none() {
+            let outcome = Outcome::Unknown(self.refusal());
+            return self.shared.host.finish(waiter, outcome);
+        }
+        let waiting = Waiting {
+            last_index,
+            copies,
+            waiter,
+        };
+        if let Some(outcome) = self.outcome(&waiting) {
+            return self.shared.host.finish(waiting.waiter, outcome);
+        }
+        let mut waiters = self.waiters.borrow_mut();
+        // A duplicate may wait for an older index than the newest waiter.
+        let position = waiters.partition_point(|other| other.last_index <= last_index);
+        waiters.insert(position, waiting);
+    }
+
+    /// Frees the memory that a burst of appends has left.
+    pub fn shrink_queues(&self) {
+        self.waiters.borrow_mut().shrink_to(1);
+    }
+
+    pub(super) fn finish_waiters(&self) {
+        // Once Raft follows, an index may stand for another leader's entry.
+        let term = self.leadership.get().map(|leadership| leadership.term);
+        while self.ready_term() == term {
+            let mut waiters = self.waiters.borrow_mut();
+            let outcome = waiters.front().and_then(|first| self.outcome(first));
+            let Some(outcome) = outcome else { return };
+            let first = waiters.pop_front();
+            drop(waiters);
+            if let Some(first) = first {
+                self.shared.host.finish(first.waiter, outcome);
+            }
+        }
+    }
+
+    pub(super) fn fail_waiters(&self, cause: &Refusal) {
+        for waiting in self.waiters.take() {
+            let outcome = Outcome::Unknown(cause.clone());
+            self.shared.host.finish(waiting.waiter, outcome);
+        }
+    }
+
+    fn outcome(&self, waiting: &Waiting<H>) -> Option<Outcome> {
+        if waiting.last_index > self.applied_index.get() {
+            return None;
+        }
+        if waiting.copies <= 1 {
+            return Some(Outcome::Committed);
+        }
+        let required = self.required(waiting.copies);
+        if self.copies_of(waiting.last_index) >= required {
+            return Some(Outcome::Committed);
+        }
+        (self.in_sync_count() < required).then_some(Outcome::TooFewCopies)
+    }
+
+    fn required(&self, copies: usize) -> usize {
+        copies.min(self.raft.borrow().voters().set.voters().len())
+    }
+
+    /// On how many replicas the entry at `index` is flushed.
+    fn copies_of(&self, index: u64) -> usize {
+        let raft = self.raft.borrow();
+        let others = raft.peers().filter(|peer| peer.match_index.0 >= index);
+        others.count() + usize::from(raft.log().persisted_index().0 >= index)
+    }
+}

@@ -1,0 +1,274 @@
+//! Messages to the other replicas of the group.
+//!
+//! Raft's append requests are kept as one range of indexes per follower. When the link asks, the
+//! front of that range is read from the log and becomes a request of its own. Probes carry no
+//! entries, so no data is sent before the logs are known to match.
+
+use bytes::Bytes;
+use kafka_lite::record_batch::BatchView;
+use replication::{AppendRequest, LogIndex, Message, NodeId};
+use storage::{ReadError, join_parts};
+
+use super::Replica;
+use super::lead::Follower;
+use super::recover::stored_term;
+use crate::groups::limits::SIDES_PER_REQUEST_MAX;
+use crate::host::Host;
+use crate::message::{GroupFrame, GroupHeader, GroupMessage, SenderState, SentSide};
+
+/// Indexes to send, both inclusive. A probe has `last` one below `first`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unsent {
+    first: u64,
+    last: u64,
+}
+
+/// The batches at the front of a range.
+#[derive(Default)]
+struct Batches {
+    pieces: Vec<Bytes>,
+    /// Records of the first batch below the range.
+    overlap: u32,
+}
+
+impl<H: Host> Replica<H> {
+    pub(super) fn send(&self, to: NodeId, message: Message) {
+        if let Message::AppendRequest(request) = &message {
+            self.queue_entries(to, request);
+        } else if let Message::InstallRequest(_) = &message {
+            self.start_copy(to);
+        } else {
+            let state = self.sender_state();
+            self.send_control(to, GroupMessage::Raft { message, state });
+        }
+    }
+
+    pub(super) fn send_control(&self, to: NodeId, message: GroupMessage) {
+        self.shared.send_control(to, self.header(message));
+    }
+
+    pub(super) fn header(&self, message: GroupMessage) -> GroupHeader {
+        let group = self.log.key();
+        GroupHeader { group, message }
+    }
+
+    fn sender_state(&self) -> SenderState {
+        SenderState {
+            log_start: self.log.log_start_offset(),
+            floor: self.trimming.floor.get(),
+            is_full: self.is_full(),
+        }
+    }
+
+    fn queue_entries(&self, to: NodeId, request: &AppendRequest) {
+        let takes_entries = self.with_follower(to, |one| !one.is_full && !one.has_failed);
+        if takes_entries != Some(true) || !self.shared.is_up(to) {
+            return self.stop_sending(to);
+        }
+        let is_replicating = self.raft.borrow().is_replicating(to);
+        let first = request.entries.first_index().0;
+        let last = match is_replicating {
+            true => request.entries.last_index().0,
+            false => first - 1,
+        };
+        self.with_follower(to, |follower| {
+            let earlier = follower.unsent;
+            let earlier = earlier.filter(|one| is_replicating && one.last + 1 == first);
+            let first = earlier.map_or(first, |earlier| earlier.first);
+            follower.unsent = Some(Unsent { first, last });
+            self.take_turn(follower);
+        });
+    }
+
+    /// Forgets what is queued for a follower. Its next response to a heartbeat starts a probe.
+    pub(super) fn stop_sending(&self, to: NodeId) {
+        self.with_follower(to, |follower| follower.unsent = None);
+        let mut raft = self.raft.borrow_mut();
+        // Before the first response the match index is 0, and a probe from there would end in a
+        // copy of the whole log.
+        if raft.is_replicating(to) {
+            raft.handle_unreachable(to);
+        }
+    }
+
+    /// Asks for a turn on the link, unless one is pending.
+    pub(super) fn take_turn(&self, follower: &mut Follower) {
+        if !std::mem::replace(&mut follower.is_queued, true) {
+            self.shared.queue_data(follower.node, self.this.clone());
+        }
+    }
+
+    /// Entries that had not reached the log at their turn are there now.
+    pub(super) fn resume_sending(&self) {
+        if let Some(leading) = self.leading.borrow_mut().as_mut() {
+            let followers = leading.followers.iter_mut();
+            for follower in followers.filter(|one| one.unsent.is_some()) {
+                self.take_turn(follower);
+            }
+        }
+    }
+
+    /// The next frame for a follower, when its link can take one.
+    pub(crate) async fn next_frame(&self, to: NodeId, bytes_max: usize) -> Option<GroupFrame> {
+        let (copy_frame, unsent) = self.with_follower(to, |follower| {
+            follower.is_queued = false;
+            let frame = follower.copy.as_mut().and_then(|copy| copy.frame.take());
+            if frame.is_some() && follower.unsent.is_some() {
+                self.take_turn(follower);
+            }
+            (frame, follower.unsent)
+        })?;
+        if copy_frame.is_some() {
+            return copy_frame;
+        }
+        let unsent = unsent?;
+        let frame = self.read_frame(to, unsent, bytes_max).await?;
+        let (frame, sent_last) = frame;
+        // Raft may have gone back to probing during the read.
+        self.with_follower(to, |follower| {
+            let now = follower.unsent.filter(|now| now.first == unsent.first)?;
+            let (first, last) = (sent_last + 1, now.last);
+            follower.unsent = (first <= last).then_some(Unsent { first, last });
+            if follower.unsent.is_some() {
+                self.take_turn(follower);
+            }
+            Some(frame)
+        })?
+    }
+
+    /// A request for the front of a range, and the last index in it.
+    async fn read_frame(
+        &self,
+        to: NodeId,
+        unsent: Unsent,
+        bytes_max: usize,
+    ) -> Option<(GroupFrame, u64)> {
+        let first = unsent.first;
+        let last = unsent.last.min(self.log.next_index() - 1);
+        if self.is_log_diverged() || last < first && first <= unsent.last {
+            return None;
+        }
+        self.forget_trimmed();
+        let request = self
+            .raft
+            .borrow()
+            .append_request(LogIndex(first), LogIndex(last));
+        let Some(mut request) = request else {
+            self.restart_sending(to);
+            return None;
+        };
+        let mut sides = self.sides_of(&mut request);
+        let read = self.read_batches(&mut request, bytes_max).await;
+        if !self.is_leader_in(stored_term(request.term)) {
+            return None;
+        }
+        let batches = match read {
+            Ok(Some(batches)) => batches,
+            Ok(None) => {
+                // The range was compacted while the group had no other member.
+                self.forget_up_to(self.applied_index.get());
+                self.restart_sending(to);
+                return None;
+            }
+            Err(error) => {
+                if !matches!(error, ReadError::OutOfRange { .. }) && self.shared.may_warn() {
+                    tracing::warn!(partition = ?self, %error, "failed to read for a follower");
+                }
+                self.restart_sending(to);
+                return None;
+            }
+        };
+        let last = request.entries.last_index().0;
+        sides.retain(|side| side.index <= last);
+        let header = self.header(GroupMessage::Append {
+            request,
+            state: self.sender_state(),
+            sides,
+            overlap: batches.overlap,
+        });
+        let payload = batches.pieces;
+        Some((GroupFrame { header, payload }, last))
+    }
+
+    fn restart_sending(&self, to: NodeId) {
+        self.stop_sending(to);
+        self.drive();
+    }
+
+    /// The side entries of a request, which is shortened if there are too many.
+    fn sides_of(&self, request: &mut AppendRequest) -> Vec<SentSide> {
+        let (first, last) = (request.entries.first_index(), request.entries.last_index());
+        let mut sides: Vec<SentSide> = self.log.with_side_table(|table| {
+            let entries = table.entries();
+            let below = entries.partition_point(|side| side.index < first.0);
+            let within = entries.iter().skip(below);
+            let within = within.take_while(|side| side.index <= last.0);
+            let sent = within.take(SIDES_PER_REQUEST_MAX + 1).map(|side| SentSide {
+                index: side.index,
+                kind: side.kind,
+                payload: side.payload.clone(),
+            });
+            sent.collect()
+        });
+        if sides.len() > SIDES_PER_REQUEST_MAX
+            && let Some(surplus) = sides.pop()
+        {
+            request.shorten(LogIndex(surplus.index - 1));
+        }
+        sides
+    }
+
+    /// The batches of a request, which is shortened to what was read; `None` at a hole.
+    async fn read_batches(
+        &self,
+        request: &mut AppendRequest,
+        bytes_max: usize,
+    ) -> Result<Option<Batches>, ReadError> {
+        if request.entries.is_empty() {
+            return Ok(Some(Batches::default()));
+        }
+        let start = self.end_offset_of(request.previous.index.0);
+        let end = self.end_offset_of(request.entries.last_index().0);
+        if start >= end {
+            return Ok(Some(Batches::default()));
+        }
+        let pieces = join_parts(self.log.read(start, end, bytes_max, true).await?);
+        if start < self.log.log_start_offset() {
+            return Err(ReadError::OutOfRange {
+                offset: start,
+                start: self.log.log_start_offset(),
+                end,
+            });
+        }
+        let Some((first, reached)) = dense_range(&pieces) else {
+            return Ok(None);
+        };
+        let Ok(overlap) = u32::try_from(start - first) else {
+            return Ok(None);
+        };
+        if reached < end {
+            let last = self
+                .log
+                .with_side_table(|table| table.index_of_offset(reached - 1));
+            request.shorten(LogIndex(last));
+        }
+        Ok(Some(Batches { pieces, overlap }))
+    }
+}
+
+/// First offset and end offset of whole batches; `None` if there are none or they have a hole.
+fn dense_range(pieces: &[Bytes]) -> Option<(i64, i64)> {
+    let mut range = None;
+    for mut rest in pieces.iter().map(Bytes::as_ref) {
+        while let Some((batch, after)) = BatchView::split_first(rest).ok()? {
+            let header = batch.header();
+            let (first, expected) = range.unwrap_or((header.base_offset, header.base_offset));
+            if header.base_offset != expected {
+                return None;
+            }
+            range = Some((first, header.next_offset()));
+            rest = after;
+        }
+    }
+    range
+}

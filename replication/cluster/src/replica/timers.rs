@@ -1,0 +1,154 @@
+//! Time and liveness: ticks, sleep, and peers that go down, come up or fail.
+
+use std::time::Duration;
+
+use replication::{NodeId, Role};
+
+use super::Replica;
+use crate::groups::limits::{FAILOVER_STAGGER, REJOIN_DELAY, STARTUP_STAGGER};
+use crate::host::Host;
+use crate::message::GroupMessage;
+
+impl<H: Host> Replica<H> {
+    /// Asks for ticks if Raft has a timer or writes wait.
+    pub(super) fn schedule(&self) {
+        if self.is_listed.get() || !self.has_peers.get() || self.is_stopped() {
+            return;
+        }
+        if self.raft.borrow().next_deadline().is_some() || self.writes.borrow().is_some() {
+            self.is_listed.set(true);
+            self.shared.add_awake(self.this.clone());
+        }
+    }
+
+    /// Starts the timers. A leader's next heartbeat carries its log start and floor.
+    pub(super) fn wake(&self) {
+        self.raft.borrow_mut().handle_wake(self.shared.now());
+        self.drive();
+    }
+
+    pub(crate) fn tick(&self) {
+        self.is_listed.set(false);
+        if self.is_stopped() {
+            return;
+        }
+        self.detach_writes();
+        self.maintain();
+        self.run_raft_timers();
+    }
+
+    fn run_raft_timers(&self) {
+        let now = self.shared.now();
+        let mut raft = self.raft.borrow_mut();
+        let is_due = raft.next_deadline().is_some_and(|deadline| deadline <= now);
+        if is_due && raft.role() == Role::Leader {
+            let is_up = |node| {
+                self.shared.is_up(node)
+                    && self.with_follower(node, |follower| follower.has_failed) == Some(false)
+            };
+            if self.leadership.get().is_none() || !raft.handle_idle(is_up) {
+                raft.handle_timeout(now);
+            }
+        } else if is_due && !self.shared.is_draining.get() {
+            raft.handle_timeout(now);
+        }
+        drop(raft);
+        self.drive();
+    }
+
+    /// The duties that are rare, and also concern groups that sleep.
+    pub(crate) fn sweep(&self) {
+        self.expire_copy();
+        if self.is_stopped() {
+            return self.announce_failure();
+        }
+        let floor = self.trimming.floor.get();
+        self.maintain();
+        if self.has_peers.get() && self.trimming.floor.get() > floor {
+            self.wake();
+        }
+        self.bound_side_table();
+    }
+
+    pub(crate) fn handle_peer_up(&self, node: NodeId) {
+        if !self.concerns(node) {
+            return;
+        }
+        if self.is_stopped() {
+            return self.announce_failure();
+        }
+        if self.leading.borrow().is_some() {
+            // After a restart its log may work again, or have space.
+            self.with_follower(node, |one| (one.has_failed, one.is_full) = (false, false));
+            self.wake();
+        } else if self.leader().is_none() {
+            self.expect_leader();
+        }
+    }
+
+    pub(crate) fn handle_peer_down(&self, node: NodeId) {
+        if self.concerns(node) && !self.is_stopped() {
+            self.handle_member_lost(node);
+        }
+    }
+
+    pub(super) fn handle_peer_failed(&self, node: NodeId) {
+        let had_failed = self.with_follower(node, |follower| {
+            std::mem::replace(&mut follower.has_failed, true)
+        });
+        if had_failed != Some(true) {
+            self.handle_member_lost(node);
+        }
+    }
+
+    fn handle_member_lost(&self, node: NodeId) {
+        if self.leading.borrow().is_some() {
+            self.stop_sending(node);
+            // Awake, the leader steps down if it has lost its quorum.
+            self.wake();
+            self.maintain();
+        } else if self.leader() == Some(node) {
+            let delay =
+                FAILOVER_STAGGER * self.rank(|other| other != node && self.shared.is_up(other));
+            self.stand_after(delay);
+        }
+    }
+
+    /// Shortens the wait of a replica that knows no leader, most for the preferred one.
+    pub(super) fn expect_leader(&self) {
+        let delay = match self.term() {
+            0 => STARTUP_STAGGER * self.rank(|_| true),
+            _ => REJOIN_DELAY + STARTUP_STAGGER * self.rank(|other| self.shared.is_up(other)),
+        };
+        self.stand_after(delay);
+    }
+
+    fn stand_after(&self, delay: Duration) {
+        let now = self.shared.now();
+        self.raft.borrow_mut().handle_leader_lost(now, delay);
+        self.run_raft_timers();
+    }
+
+    /// How many of the wanted voters that `counts` are preferred to this one.
+    fn rank(&self, counts: impl Fn(NodeId) -> bool) -> u32 {
+        let wanted = self.wanted.borrow();
+        let own = self.shared.settings.node;
+        let preferred = wanted.voters.iter().take_while(|node| **node != own);
+        let count = preferred.filter(|node| counts(**node)).count();
+        u32::try_from(count).unwrap_or(0)
+    }
+
+    fn concerns(&self, node: NodeId) -> bool {
+        let raft = self.raft.borrow();
+        raft.voters().set.is_member(node) || raft.leader() == Some(node)
+    }
+
+    /// Tells the other members that this replica has failed. They may be asleep, and its node is up.
+    pub(super) fn announce_failure(&self) {
+        let members = self.raft.borrow().voters().set.members();
+        let own = self.shared.settings.node;
+        for node in members.into_iter().filter(|node| *node != own) {
+            self.send_control(node, GroupMessage::Failed);
+        }
+    }
+}
