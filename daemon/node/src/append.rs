@@ -16,11 +16,12 @@ use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use runtime::promise::promise;
+use runtime::promise::{Promise, promise};
 
 use crate::controller;
 use crate::partition::{
-    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Partition,
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Leadership,
+    Partition,
 };
 use crate::shard::{CallAnswer, Shard, ShardId};
 
@@ -130,12 +131,29 @@ pub fn append(
     batch: impl Into<Bytes>,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
-    let request = AppendRequest {
+    append_request(shard, location, own_request(shard, author, batch), then);
+}
+
+/// The request for a batch that the broker has built for `author`.
+pub fn own_request(shard: &Shard, author: Author, batch: impl Into<Bytes>) -> AppendRequest {
+    AppendRequest {
         batch: batch.into(),
         api_version: OWN_API_VERSION,
         now_ms: shard.wall_clock_ms(),
         author,
-    };
+        term: None,
+        // As in Kafka, committed offsets and the like are as safe as the safest records.
+        acks_all: true,
+    }
+}
+
+/// Appends one batch; `then` gets the result.
+pub fn append_request(
+    shard: &Rc<Shard>,
+    location: Location,
+    request: AppendRequest,
+    then: impl FnOnce(AppendResult) + 'static,
+) {
     let mut appends = Appends::new(shard, Rc::new(Callback(Cell::new(Some(then)))));
     appends.add(0, location, request);
     appends.send();
@@ -155,6 +173,24 @@ pub async fn append_and_wait(
         fulfil.fulfil(result.map_err(|fault| fault.error));
     });
     result.await
+}
+
+/// Appends a batch of a service to a partition of this shard, only while `leadership` lasts. The
+/// batch takes its turn at the call, not when the result is awaited.
+pub fn append_in(
+    shard: &Rc<Shard>,
+    partition: &Partition,
+    leadership: Leadership,
+    batch: impl Into<Bytes>,
+) -> Promise<AppendResult> {
+    let request = AppendRequest {
+        term: Some(leadership.term),
+        ..own_request(shard, Author::Broker, batch)
+    };
+    let (fulfil, result) = promise();
+    let location = Location::of(shard, partition);
+    append_request(shard, location, request, |result| fulfil.fulfil(result));
+    result
 }
 
 /// Every batch of every writer passes here, on the shard that owns its partition.

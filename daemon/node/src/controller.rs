@@ -308,7 +308,7 @@ impl Controller {
             ..LogConfig::default()
         };
         let log = engine.create_log(key, METADATA_TOPIC, config);
-        let partition = shard.state().open_metadata(shard, log);
+        let partition = shard.state().open_metadata(shard, log, shard.node_id())?;
         partition.wait_until_ready().await;
         if let Some(failure) = partition.failure() {
             return Err(format!("controller log failed: {failure}"));

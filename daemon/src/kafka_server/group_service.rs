@@ -22,7 +22,7 @@ use kafka_lite::group::{
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 use node::append::{Location, append};
-use node::partition::{AppendFault, Author, Partition};
+use node::partition::{AppendFault, Author, Leadership, Partition};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service};
 use runtime::notify::Notify;
@@ -349,10 +349,11 @@ impl Service for GroupService {
         drop(monoio::spawn(groups.run_timers(Rc::clone(shard))));
     }
 
-    fn handle_partition_opened(
+    fn handle_leadership_gained(
         &self,
         shard: &Rc<Shard>,
         partition: &Rc<Partition>,
+        _leadership: Leadership,
     ) -> Option<Loading> {
         if &**partition.topic() == OFFSETS_TOPIC {
             let groups = Rc::clone(shard.service::<Self>());
@@ -363,7 +364,7 @@ impl Service for GroupService {
         None
     }
 
-    fn handle_partition_closed(&self, shard: &Rc<Shard>, partition: &Partition) {
+    fn handle_leadership_lost(&self, shard: &Rc<Shard>, partition: &Partition) {
         if &**partition.topic() == OFFSETS_TOPIC {
             shard.service::<Self>().unload(shard, partition.index());
         }

@@ -36,7 +36,7 @@ use mirror::{
     incarnation_of,
 };
 use node::controller;
-use node::partition::Partition;
+use node::partition::{Leadership, Partition};
 use node::shard::service::{Loading, RetentionHold, Service};
 use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
@@ -91,10 +91,11 @@ impl Service for MirrorService {
         drop(monoio::spawn(Self::run(Rc::clone(shard))));
     }
 
-    fn handle_partition_opened(
+    fn handle_leadership_gained(
         &self,
         shard: &Rc<Shard>,
         partition: &Rc<Partition>,
+        _leadership: Leadership,
     ) -> Option<Loading> {
         if &**partition.topic() == MIRROR_TOPIC {
             drop(monoio::spawn(MirrorState::load(

@@ -51,7 +51,7 @@ use mqtt::mapping::{Mapping, Outgoing};
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::store::{DelayedWills, Registry};
-use node::partition::{Partition, RemoteWaits};
+use node::partition::{Leadership, Partition, RemoteWaits};
 use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
 use storage::disk::Clock as _;
@@ -224,10 +224,11 @@ impl Service for MqttService {
         shard.register_collector(move |collector| service.metrics.collect(collector, &service));
     }
 
-    fn handle_partition_opened(
+    fn handle_leadership_gained(
         &self,
         shard: &Rc<Shard>,
         partition: &Rc<Partition>,
+        _leadership: Leadership,
     ) -> Option<Loading> {
         match &**partition.topic() {
             MQTT_SESSIONS_TOPIC => {

@@ -5,22 +5,20 @@
 //!                   batch only when the log has room for it, so that both always agree on the next
 //!                   index.
 
-use std::num::NonZeroU32;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
+use cluster::{Admission, Conditions};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
     check_produced, recompress,
 };
-use replication::LogIndex;
-use storage::{AppendError, Entry};
+use storage::AppendError;
 
-use super::observe::{AppendFault, AppendObserver};
+use super::Partition;
+use super::observe::{AppendFault, AppendObserver, CommitWaiter};
 use super::queue::QueuedAppend;
-use super::{CommitWaiter, Partition, storage_term};
 use crate::refusals;
 
 /// A batch to append.
@@ -34,6 +32,10 @@ pub struct AppendRequest {
     pub now_ms: i64,
     /// Who wrote it.
     pub author: Author,
+    /// Refuse the batch unless this replica leads in that term.
+    pub term: Option<u32>,
+    /// Enforce `min.insync.replicas`. A majority is required either way.
+    pub acks_all: bool,
 }
 
 /// Who wrote a batch: that says how long it waits for room.
@@ -65,7 +67,7 @@ enum Checked {
     /// To be stored as these bytes.
     Append(Bytes, BatchSummary),
     /// In the log already: the answer waits until this index is committed.
-    Duplicate(AppendedBatch, LogIndex),
+    Duplicate(AppendedBatch, u64),
 }
 
 impl Partition {
@@ -76,10 +78,11 @@ impl Partition {
         observer: Rc<dyn AppendObserver>,
         place: usize,
     ) {
+        if let Err(refusal) = self.replica.check_leadership(request.term) {
+            return observer.handle_append(place, Err(AppendFault::of_refusal(&refusal)));
+        }
         let must_wait = !self.queue.borrow().is_empty()
-            || !self.log.has_room(request.batch.len())
-                && !request.batch.is_empty()
-                && self.failure().is_none();
+            || !self.log().has_room(request.batch.len()) && !request.batch.is_empty();
         let append = QueuedAppend {
             stored_bytes: request.batch.len(),
             request,
@@ -101,8 +104,8 @@ impl Partition {
     /// Whether a batch that finds no room is not to wait for some.
     fn is_refused(&self, request: &AppendRequest) -> bool {
         let is_message = request.author == Author::MqttClient;
-        let full_since = self.engine.full_since();
-        self.log.is_reserve_spent(request.batch.len())
+        let full_since = self.replica.engine().full_since();
+        self.log().is_reserve_spent(request.batch.len())
             || is_message && full_since.is_some() && full_since == self.stays_full.get()
     }
 
@@ -119,7 +122,7 @@ impl Partition {
             // The rewritten bytes are dropped and made again later, so that a queue of small
             // batches that expand a thousandfold holds no more than what the clients sent.
             Ok(Checked::Append(bytes, _))
-                if bytes.len() != append.stored_bytes && !self.log.has_room(bytes.len()) =>
+                if bytes.len() != append.stored_bytes && !self.log().has_room(bytes.len()) =>
             {
                 return Some(QueuedAppend {
                     stored_bytes: bytes.len(),
@@ -132,42 +135,42 @@ impl Partition {
     }
 
     fn check(&self, request: &AppendRequest) -> Result<Checked, AppendFault> {
-        if self.is_deleted() {
-            return Err(AppendFault::code(ErrorCode::UnknownTopicOrPartition));
-        }
-        if let Some(failure) = self.failure() {
-            return Err(AppendFault::of_log(&failure));
-        }
         let rules = self.rules(request);
         let summary =
             check_produced(&request.batch, &rules).map_err(|fault| self.refuse_batch(&fault))?;
-        match self.log.check_producer(&summary.header) {
-            ProducerCheck::Append => {
+        let conditions = Conditions {
+            term: request.term,
+            copies: self.copies(request),
+        };
+        match self.replica.admit(&summary.header, conditions) {
+            Ok(Admission::New) => {
                 let (bytes, summary) = self.with_topic_codec(request, summary, &rules)?;
                 Ok(Checked::Append(
                     stamped(bytes, &summary, request.now_ms)?,
                     summary,
                 ))
             }
-            ProducerCheck::Duplicate {
+            Ok(Admission::Duplicate {
                 base_offset,
-                last_offset,
                 log_append_time,
-            } => {
-                let last_index = self
-                    .log
-                    .with_side_table(|table| table.index_of_offset(last_offset));
+                last_index,
+            }) => {
                 let appended = AppendedBatch {
                     base_offset,
                     log_append_time_ms: log_append_time,
-                    log_start_offset: self.log.log_start_offset(),
+                    log_start_offset: self.log().log_start_offset(),
                 };
-                Ok(Checked::Duplicate(appended, LogIndex(last_index)))
+                Ok(Checked::Duplicate(appended, last_index))
             }
-            ProducerCheck::Refuse(fault) => Err(AppendFault::with_message(
-                fault.error_code(),
-                fault.to_string(),
-            )),
+            Err(refusal) => Err(AppendFault::of_refusal(&refusal)),
+        }
+    }
+
+    /// On how many replicas the batch must be, beside a majority.
+    fn copies(&self, request: &AppendRequest) -> usize {
+        match request.acks_all {
+            true => usize::try_from(self.config.borrow().min_insync_replicas).unwrap_or(1),
+            false => 1,
         }
     }
 
@@ -221,68 +224,36 @@ impl Partition {
     }
 
     fn append_checked(&self, bytes: Bytes, summary: &BatchSummary, append: QueuedAppend) {
-        let count = u32::try_from(summary.header.last_offset_delta).unwrap_or(0) + 1;
-        let count = NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN);
-        let proposed = self.raft.borrow_mut().handle_propose(count);
-        let Ok(proposed) = proposed else {
-            let fault = AppendFault::code(ErrorCode::NotLeaderOrFollower);
-            return append.observer.handle_append(append.place, Err(fault));
-        };
-        let entry = Entry::Batch {
-            bytes,
-            first_index: proposed.first_index.0,
-            term: storage_term(proposed.term),
-        };
-        match self.log.append(entry) {
+        match self.replica.append(bytes) {
             Ok(entry) => {
                 let append_time = summary.needs_append_time.then_some(append.request.now_ms);
                 let appended = AppendedBatch {
                     base_offset: entry.base_offset,
                     log_append_time_ms: append_time,
-                    log_start_offset: self.log.log_start_offset(),
+                    log_start_offset: self.log().log_start_offset(),
                 };
-                self.answer_when_committed(LogIndex(entry.last_index), appended, append);
+                self.answer_when_committed(entry.last_index, appended, append);
             }
-            Err(error) => self.handle_split(&error, append),
+            Err(refusal) => {
+                let fault = AppendFault::of_refusal(&refusal);
+                append.observer.handle_append(append.place, Err(fault));
+            }
         }
-    }
-
-    /// Raft took an entry that the log refused: they no longer agree, so the partition stops.
-    fn handle_split(&self, error: &AppendError, append: QueuedAppend) {
-        // A stop closes the logs while requests are still under way.
-        if !matches!(error, AppendError::Closed) {
-            tracing::error!(
-                partition = ?self, %error, "append failed although space was reserved; stopping the partition"
-            );
-        }
-        append
-            .observer
-            .handle_append(append.place, Err(AppendFault::of_log(error)));
-        self.handle_failed(error);
     }
 
     fn answer_when_committed(
         &self,
-        last_index: LogIndex,
+        last_index: u64,
         appended: AppendedBatch,
         append: QueuedAppend,
     ) {
-        if last_index <= self.raft.borrow().commit_index() {
-            return append.observer.handle_append(append.place, Ok(appended));
-        }
-        let QueuedAppend {
-            observer, place, ..
-        } = append;
+        let copies = self.copies(&append.request);
         let waiter = CommitWaiter {
-            last_index,
             appended,
-            observer,
-            place,
+            observer: append.observer,
+            place: append.place,
         };
-        let mut waiters = self.commit_waiters.borrow_mut();
-        // A duplicate may wait for an older index than the youngest waiter.
-        let at = waiters.partition_point(|other| other.last_index <= last_index);
-        waiters.insert(at, waiter);
+        self.replica.wait(last_index, copies, waiter);
     }
 }
 

@@ -1,16 +1,20 @@
 //! Who hears what became of an append, and who hears that there is something to read.
 
 use std::cell::Cell;
+use std::pin::Pin;
 use std::rc::Rc;
 
+use cluster::{Host, Outcome, Refusal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::ProduceFault;
+use runtime::io::clock::ShardClock;
+use runtime::io::disk::FileDisk;
 use runtime::notify::Notify;
 use storage::AppendError;
 
 use super::append::AppendedBatch;
 
-/// Why an append was refused.
+/// Why an append was refused, or why its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendFault {
     /// Kafka's code.
@@ -19,6 +23,8 @@ pub struct AppendFault {
     pub message: Option<String>,
     /// Number of a record in the batch and what is wrong with it (Produce 8 and later).
     pub record_errors: Vec<(i32, String)>,
+    /// The batch reached the log and may still be committed. Never treat it as refused.
+    pub is_unknown: bool,
 }
 
 /// Outcome of an append.
@@ -37,15 +43,28 @@ impl AppendFault {
             error,
             message: None,
             record_errors: Vec::new(),
+            is_unknown: false,
         }
     }
 
     /// A fault with a sentence.
     pub(crate) fn with_message(error: ErrorCode, message: impl Into<String>) -> Self {
         Self {
-            error,
             message: Some(message.into()),
-            record_errors: Vec::new(),
+            ..Self::code(error)
+        }
+    }
+
+    /// What a client is told when the replica takes no append.
+    pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
+        match refusal {
+            Refusal::NotLeader => Self::code(ErrorCode::NotLeaderOrFollower),
+            Refusal::Closed => Self::code(ErrorCode::UnknownTopicOrPartition),
+            Refusal::TooFewInSync { .. } => {
+                Self::with_message(ErrorCode::NotEnoughReplicas, refusal.to_string())
+            }
+            Refusal::Producer(fault) => Self::with_message(fault.error_code(), fault.to_string()),
+            Refusal::Log(error) => Self::of_log(error),
         }
     }
 
@@ -87,7 +106,46 @@ impl AppendFault {
             record_errors: errors
                 .map(|one| (one.record_number(), one.to_string()))
                 .collect(),
+            is_unknown: false,
         }
+    }
+}
+
+/// Runs replicas on a shard.
+#[derive(Debug)]
+pub struct ShardHost;
+
+/// One append that is answered when its last record is committed.
+pub struct CommitWaiter {
+    pub(super) appended: AppendedBatch,
+    pub(super) observer: Rc<dyn AppendObserver>,
+    pub(super) place: usize,
+}
+
+impl Host for ShardHost {
+    type Disk = FileDisk;
+    type Clock = ShardClock;
+    type Waiter = CommitWaiter;
+
+    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()>>>) {
+        drop(monoio::spawn(task));
+    }
+
+    fn finish(&self, waiter: CommitWaiter, outcome: Outcome) {
+        let fault = match outcome {
+            Outcome::Committed => None,
+            Outcome::Unknown(cause) => Some(AppendFault::of_refusal(&cause)),
+            Outcome::TooFewCopies => {
+                Some(AppendFault::code(ErrorCode::NotEnoughReplicasAfterAppend))
+            }
+        };
+        let result = fault.map_or(Ok(waiter.appended), |fault| {
+            Err(AppendFault {
+                is_unknown: true,
+                ..fault
+            })
+        });
+        waiter.observer.handle_append(waiter.place, result);
     }
 }
 

@@ -38,7 +38,7 @@ impl Partition {
         let size_bytes = u64::try_from(append.request.batch.len()).unwrap_or(u64::MAX);
         let memory = self.waiting_appends.try_reserve(size_bytes);
         if memory.is_none() && append.request.author == Author::Producer {
-            let (limit, fault) = match self.engine.full_since() {
+            let (limit, fault) = match self.replica.engine().full_since() {
                 Some(_) => (&refusals::DISK_SPACE, AppendFault::disk_full()),
                 None => (&refusals::APPEND_QUEUE, AppendFault::backpressure()),
             };
@@ -62,14 +62,14 @@ impl Partition {
     async fn drain_queue(self: Rc<Self>) {
         while let Some(size_bytes) = self.first_bytes() {
             let room = monoio::select! {
-                room = self.log.wait_room(size_bytes) => room,
+                room = self.log().wait_room(size_bytes) => room,
                 () = self.refuse_messages() => continue,
             };
             if let Err(error) = room {
                 self.refuse_queue(&AppendFault::of_log(&error));
                 continue;
             }
-            if !self.log.has_room(size_bytes) && self.failure().is_none() {
+            if !self.log().has_room(size_bytes) && self.failure().is_none() {
                 continue;
             }
             // No await between taking the front and appending it: nobody overtakes.
@@ -98,7 +98,7 @@ impl Partition {
         let is_message = |one: &WaitingAppend| one.append.request.author == Author::MqttClient;
         loop {
             monoio::time::sleep(MQTT_ROOM_PATIENCE).await;
-            let full_since = self.engine.full_since();
+            let full_since = self.replica.engine().full_since();
             if full_since.is_none() {
                 continue;
             }

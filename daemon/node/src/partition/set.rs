@@ -1,20 +1,17 @@
-//! All partitions of a shard, and the ear that hears the log engine.
-//!
-//! Invariants        1. a partition is found by its log's slot and by topic id and number, or by
-//!                   neither.
+//! All partitions of a shard, and the receiver of the log engine's events.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use cluster::Settings;
 use kafka_lite::primitive::Uuid;
-use runtime::io::clock::ShardClock;
-use storage::disk::Clock;
+use replication::NodeId;
 use storage::{AppendError, LogEvents};
 use tracing::error;
 
-use super::Partition;
+use super::{Groups, Partition, Replica, ShardHost};
 use crate::shard::{Process, Shard, ShardId};
 
 /// Topic id and partition number.
@@ -22,40 +19,43 @@ type Name = ([u8; 16], i32);
 
 /// The partitions of one shard.
 pub struct PartitionSet {
-    clock: ShardClock,
     process: Arc<Process>,
     shard: ShardId,
-    by_slot: RefCell<BTreeMap<u32, Rc<Partition>>>,
+    groups: Rc<Groups>,
     by_name: RefCell<BTreeMap<Name, Rc<Partition>>>,
 }
 
 impl PartitionSet {
     /// An empty set.
     pub(crate) fn new(shard: &Shard) -> Rc<Self> {
+        let settings = Settings {
+            is_clustered: shard.is_clustered(),
+            ..Settings::new(NodeId(shard.node_id().unsigned_abs()))
+        };
         Rc::new(Self {
-            clock: shard.clock(),
             process: Arc::clone(shard.process()),
             shard: shard.id(),
-            by_slot: RefCell::default(),
+            groups: Groups::new(ShardHost, shard.clock(), settings),
             by_name: RefCell::default(),
         })
     }
 
-    /// Adds a partition and lets its group elect itself.
+    /// The replicas of these partitions.
+    pub(crate) fn groups(&self) -> &Rc<Groups> {
+        &self.groups
+    }
+
+    /// Adds a partition.
     pub(crate) fn insert(&self, partition: Rc<Partition>) {
         let key = (partition.topic_id().0, partition.index());
-        self.by_slot
-            .borrow_mut()
-            .insert(partition.log().slot(), Rc::clone(&partition));
-        self.by_name.borrow_mut().insert(key, Rc::clone(&partition));
-        partition.drive();
+        self.by_name.borrow_mut().insert(key, partition);
     }
 
     /// Takes a partition out and tells those who wait for it.
     pub(crate) fn remove(&self, topic_id: Uuid, index: i32) -> Option<Rc<Partition>> {
         let partition = self.by_name.borrow_mut().remove(&(topic_id.0, index))?;
-        self.by_slot.borrow_mut().remove(&partition.log().slot());
-        partition.handle_deleted();
+        self.groups.close(partition.log().key());
+        partition.handle_closed();
         Some(partition)
     }
 
@@ -77,37 +77,29 @@ impl PartitionSet {
     }
 
     /// A disk that failed ends the process: what its files hold is known only to a recovery.
-    fn fatal_reason(&self, partition: &Partition, error: &AppendError) -> Option<String> {
+    fn fatal_reason(&self, partition: &Replica, error: &AppendError) -> Option<String> {
         let AppendError::Poisoned(failure) = error else {
             return None;
         };
         let shard = self.shard;
-        Some(match partition.journal_failure() {
+        Some(match partition.engine().journal_failure() {
             Some(failure) => format!("journal of shard {shard} failed: {failure}"),
             None => format!("log {partition:?} of shard {shard} failed: {failure}"),
         })
-    }
-
-    fn of_slot(&self, slot: u32) -> Option<Rc<Partition>> {
-        self.by_slot.borrow().get(&slot).cloned()
     }
 }
 
 impl LogEvents for PartitionSet {
     fn handle_persisted(&self, slot: u32, last_index: u64, term: u32) {
-        if let Some(partition) = self.of_slot(slot) {
-            partition.handle_persisted(self.clock.now(), last_index, term);
-        }
+        self.groups.handle_persisted(slot, last_index, term);
     }
 
     fn handle_hard_state_persisted(&self, slot: u32, term: u32, vote: Option<i32>) {
-        if let Some(partition) = self.of_slot(slot) {
-            partition.handle_hard_state_persisted(self.clock.now(), term, vote);
-        }
+        self.groups.handle_hard_state_persisted(slot, term, vote);
     }
 
     fn handle_failed(&self, slot: u32, error: &AppendError) {
-        if let Some(partition) = self.of_slot(slot) {
+        if let Some(partition) = self.groups.of_slot(slot) {
             if let Some(reason) = self.fatal_reason(&partition, error) {
                 if self.process.failure.note(reason.clone()) {
                     error!(
@@ -118,7 +110,7 @@ impl LogEvents for PartitionSet {
             } else {
                 error!(?partition, %error, "log failed and accepts no more records");
             }
-            partition.handle_failed(error);
+            self.groups.handle_failed(slot, error);
         }
     }
 }

@@ -13,7 +13,7 @@ use kafka_lite::catalog::Topic;
 use storage::room::Unmirrored;
 
 use super::Shard;
-use crate::partition::Partition;
+use crate::partition::{Leadership, Partition};
 
 /// Loading that must finish before the shard continues to open or to apply a catalog change.
 pub type Loading = Pin<Box<dyn Future<Output = ()>>>;
@@ -23,17 +23,19 @@ pub trait Service: 'static {
     /// All partitions of the shard are open: spawn tasks and register metrics.
     fn start(&self, _shard: &Rc<Shard>) {}
 
-    /// A partition is ready on this shard. A service that stores its state there loads it.
-    fn handle_partition_opened(
+    /// This shard leads a partition. A service that stores its state there loads it.
+    fn handle_leadership_gained(
         &self,
         _shard: &Rc<Shard>,
         _partition: &Rc<Partition>,
+        _leadership: Leadership,
     ) -> Option<Loading> {
         None
     }
 
-    /// A partition of a deleted topic was closed on this shard.
-    fn handle_partition_closed(&self, _shard: &Rc<Shard>, _partition: &Partition) {}
+    /// That leadership is over: another node may lead, or the topic was deleted. A load may still
+    /// be running.
+    fn handle_leadership_lost(&self, _shard: &Rc<Shard>, _partition: &Partition) {}
 
     /// A topic was created, or has more partitions.
     fn handle_topic_created(&self, _shard: &Rc<Shard>, _topic: &Arc<Topic>) {}

@@ -21,7 +21,7 @@ use crate::controller::{CONTROLLER_SHARD, Controller, PlanContext};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
 use crate::partition::set::PartitionSet;
-use crate::partition::{LogEngine, RemoteWaits};
+use crate::partition::{Groups, LogEngine, RemoteWaits};
 use crate::shard::Shard;
 use crate::shard::core_options::engine_options;
 use crate::storage_metrics;
@@ -212,6 +212,11 @@ impl ShardState {
     /// The partitions of this shard.
     pub fn partitions(&self) -> &PartitionSet {
         &self.partitions
+    }
+
+    /// The replicas of this shard.
+    pub fn groups(&self) -> &Rc<Groups> {
+        self.partitions.groups()
     }
 
     /// What other shards want of the one that makes room.

@@ -6,21 +6,20 @@
 //! Reading order     [`ShardState::open_created`], [`ShardState::handle_catalog`],
 //!                   [`ShardState::close_deleted`].
 
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use cluster::{GroupOptions, Members};
 use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::DecompressLimits;
 use kafka_lite::topic_config::{ConfigMap, TopicConfig};
-use replication::Raft;
-use storage::LogKey;
-use storage::disk::Clock;
-use tracing::{info, warn};
+use replication::NodeId;
+use storage::{LogConfig, LogKey};
+use tracing::{error, info, warn};
 
 use super::ShardState;
 use crate::controller::{self, CONTROLLER_SHARD};
-use crate::partition::{Log, Partition, PartitionParts, log_config, sole_voter};
+use crate::partition::{Log, Partition, log_config};
 use crate::shard::Shard;
 
 impl ShardState {
@@ -38,13 +37,15 @@ impl ShardState {
                 "partitions opened"
             );
         }
+        self.groups().set_catalog_version(catalog.version());
         for partition in opened {
-            partition.wait_until_ready().await;
-            self.load_internal(shard, &partition).await;
+            wait_if_alone(&partition).await;
+            partition.attach(shard).await;
         }
     }
 
-    /// Opens the partitions of a topic from number `first` on, those that live here.
+    /// Opens the partitions of a topic from number `first` on, those that live here and are not
+    /// open yet.
     fn open_partitions(
         &self,
         shard: &Rc<Shard>,
@@ -58,6 +59,7 @@ impl ShardState {
         let here = |index: &i32| controller::place(shard, topic, *index) == Some(shard.id());
         indexes
             .filter(here)
+            .filter(|index| self.partitions.get(Uuid(topic.topic_id), *index).is_none())
             .filter_map(|index| {
                 let home = controller::home(shard, topic, index)?;
                 let key = LogKey {
@@ -65,68 +67,67 @@ impl ShardState {
                     partition: index,
                 };
                 let log_config = log_config(&topic.name, &config);
-                let log = self
-                    .engine()
-                    .create_log_of(home.into(), key, &topic.name, log_config);
-                Some(self.open_partition(shard, &topic.name, log, Arc::clone(&config)))
+                let log =
+                    self.engine()
+                        .create_log_of(home.into(), key, &topic.name, log_config.clone());
+                let options = GroupOptions {
+                    founders: topic.founders(index).into_iter().map(node).collect(),
+                    wanted: members(topic, index),
+                    log_config,
+                    announces_commit: false,
+                };
+                let opened = self.open_partition(shard, log, options, Arc::clone(&config));
+                opened.inspect_err(|reason| error!("{reason}")).ok()
             })
             .collect()
     }
 
-    #[expect(
-        clippy::expect_used,
-        reason = "the side table is checked when the log is recovered"
-    )]
     fn open_partition(
         &self,
         shard: &Rc<Shard>,
-        topic: &str,
         log: Log,
+        options: GroupOptions,
         config: Arc<TopicConfig>,
-    ) -> Rc<Partition> {
-        log.remove_empty_terms();
-        let (options, recovered) = sole_voter(&log, shard.node_id());
-        let raft = Raft::new(shard.clock().now(), options, recovered)
-            .expect("what the log holds is what Raft wrote");
-        let key = log.key();
-        let partition = Partition::new(PartitionParts {
-            topic: topic.into(),
-            topic_id: Uuid(key.topic_id),
-            index: key.partition,
-            engine: self.engine().clone(),
-            log,
-            raft,
-            config,
-            waiting_appends: Rc::clone(&shard.budgets().waiting_appends),
-            decompress_limits: DecompressLimits {
-                output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
-            },
-        });
+    ) -> Result<Rc<Partition>, String> {
+        let unobserved = Weak::<Partition>::new();
+        let opened = self
+            .groups()
+            .open(self.engine(), log.clone(), options, unobserved);
+        let replica = opened.map_err(|error| {
+            let (topic, index) = (log.name(), log.key().partition);
+            format!("failed to open partition {topic}-{index}: {error}")
+        })?;
+        let partition = Partition::new(shard, replica, config);
         self.partitions.insert(Rc::clone(&partition));
-        partition
+        Ok(partition)
     }
 
-    /// The controller's partition: its topic is in no catalog, and no setting reaches it.
-    pub(crate) fn open_metadata(&self, shard: &Rc<Shard>, log: Log) -> Rc<Partition> {
+    /// The controller's partition: its topic is in no catalog, and no setting reaches it. `founder`
+    /// is the node that created the cluster.
+    pub(crate) fn open_metadata(
+        &self,
+        shard: &Rc<Shard>,
+        log: Log,
+        founder: i32,
+    ) -> Result<Rc<Partition>, String> {
         let (catalog, none) = (Catalog::new(), ConfigMap::new());
         let layers = catalog.view().layers(shard.node_id(), &none);
         let config = Arc::new(TopicConfig::resolve_internal(&none, &layers));
-        let topic = log.name().to_owned();
-        self.open_partition(shard, &topic, log, config)
+        let options = GroupOptions {
+            founders: vec![node(founder)],
+            // Until the controller has read its log; no voter set is changed to an empty one.
+            wanted: Members::default(),
+            log_config: LogConfig {
+                uses_reserve: true,
+                ..LogConfig::default()
+            },
+            announces_commit: true,
+        };
+        self.open_partition(shard, log, options, config)
     }
 
     fn topic_config(&self, shard: &Shard, catalog: &CatalogSnapshot, topic: &Topic) -> TopicConfig {
         catalog.topic_config(topic, shard.node_id(), &self.static_configs)
-    }
-
-    /// Reads what the broker itself keeps in a topic; what can be waited for later goes on by
-    /// itself.
-    async fn load_internal(&self, shard: &Rc<Shard>, partition: &Rc<Partition>) {
-        for service in shard.services() {
-            if let Some(loading) = service.handle_partition_opened(shard, partition) {
-                loading.await;
-            }
-        }
     }
 
     /// Logs that no topic owns: what is left of a deletion goes, anything else stays and is told.
@@ -159,7 +160,8 @@ impl ShardState {
         }
     }
 
-    /// Opens what a change creates, before any client hears of it; returns when it serves.
+    /// Opens what a change creates, before any client hears of it; returns when the partitions
+    /// without another replica serve.
     pub(crate) async fn open_created(
         &self,
         shard: &Rc<Shard>,
@@ -168,11 +170,11 @@ impl ShardState {
     ) {
         // No client is there yet, but the mirrors of shards that were faster make topics.
         self.opening.taken().await;
-        let opened: Vec<_> = created(applied)
+        let opened: Vec<_> = placed(applied)
             .flat_map(|(topic, first)| self.open_partitions(shard, catalog, topic, first))
             .collect();
         for partition in opened {
-            partition.wait_until_ready().await;
+            wait_if_alone(&partition).await;
         }
     }
 
@@ -183,6 +185,7 @@ impl ShardState {
         snapshot: Arc<CatalogSnapshot>,
         applied: &[Applied],
     ) {
+        let version = snapshot.version();
         self.receive_catalog(snapshot);
         for change in applied {
             match change {
@@ -203,13 +206,19 @@ impl ShardState {
                 | Applied::Rejected(_) => {}
             }
         }
-        for (topic, first) in created(applied) {
+        let mut changed = Vec::new();
+        for (topic, first) in placed(applied) {
             let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
             for index in (first..count).filter_map(|index| i32::try_from(index).ok()) {
                 if let Some(partition) = self.partitions.get(Uuid(topic.topic_id), index) {
-                    self.load_internal(shard, &partition).await;
+                    partition.replica().set_members(members(topic, index));
+                    changed.push(partition);
                 }
             }
+        }
+        self.groups().set_catalog_version(version);
+        for partition in changed {
+            partition.attach(shard).await;
         }
         for service in shard.services() {
             for (topic, _) in created(applied) {
@@ -234,9 +243,7 @@ impl ShardState {
             let Some(partition) = self.partitions.remove(Uuid(topic.topic_id), index) else {
                 continue;
             };
-            for service in shard.services() {
-                service.handle_partition_closed(shard, &partition);
-            }
+            drop(partition.update_services(shard));
             let (shard, key) = (Rc::clone(shard), partition.log().key());
             drop(monoio::spawn(
                 async move { shard.state().delete_log(key).await },
@@ -256,6 +263,40 @@ impl ShardState {
             }
         }
     }
+}
+
+/// A partition with other replicas gets its leader when the nodes reach each other, which must not
+/// hold up this one.
+async fn wait_if_alone(partition: &Partition) {
+    if !partition.replica().has_peers() {
+        partition.wait_until_ready().await;
+    }
+}
+
+fn node(node_id: i32) -> NodeId {
+    NodeId(node_id.unsigned_abs())
+}
+
+/// The replicas that the catalog wants for a partition.
+fn members(topic: &Topic, index: i32) -> Members {
+    let replicas = topic.partition(index).into_iter();
+    let replicas = replicas.flat_map(|assignment| &assignment.replicas);
+    Members {
+        voters: replicas.map(|replica| node(replica.node_id)).collect(),
+        learners: Vec::new(),
+    }
+}
+
+/// Topics whose partitions are new or have other replicas, and the first of these partitions.
+fn placed(applied: &[Applied]) -> impl Iterator<Item = (&Arc<Topic>, u32)> {
+    applied.iter().flat_map(|change| {
+        let moved = if let Applied::ReplicasChanged(topic) = change {
+            Some((topic, 0))
+        } else {
+            None
+        };
+        created(std::slice::from_ref(change)).chain(moved)
+    })
 }
 
 /// Topics with new partitions, and the first of these.

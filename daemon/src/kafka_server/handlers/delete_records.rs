@@ -13,7 +13,6 @@ use kafka_lite::catalog::is_internal;
 use kafka_lite::error_code::ErrorCode;
 use node::partition::Partition;
 use node::shard::Shard;
-use tracing::warn;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
 use super::{Reply, RequestContext};
@@ -62,10 +61,7 @@ async fn delete(partition: Rc<Partition>, offset: i64) -> Result<i64, ErrorCode>
         return Err(ErrorCode::PolicyViolation);
     }
     let start = new_start(offset, partition.high_watermark())?;
-    if let Err(error) = partition.set_log_start_offset(start).await {
-        warn!(?partition, start, %error, "failed to delete records");
-        return Err(ErrorCode::KafkaStorageError);
-    }
+    partition.delete_records(start).await?;
     Ok(partition.log().log_start_offset())
 }
 

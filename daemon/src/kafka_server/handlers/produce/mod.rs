@@ -80,6 +80,8 @@ fn append_all(
                     api_version: request.version,
                     now_ms,
                     author: Author::Producer,
+                    term: None,
+                    acks_all: body.acks == -1,
                 };
                 appends.add(place, location, append);
             }
