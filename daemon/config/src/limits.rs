@@ -1,7 +1,7 @@
 //! Bounds that the configuration is checked against: unit, reason, and what happens at each.
 
-/// Shards of one process; leaves room for the other senders of [`MAIL_SENDERS_MAX`]. More are
-/// refused at start.
+/// Shards of one process; leaves room for the other senders of
+/// [`runtime::limits::MAIL_SENDERS_MAX`]. More are refused at start.
 pub const SHARDS_MAX: u16 = 250;
 
 /// Memory limit of the process in bytes up to which everything is sized for a gateway.
