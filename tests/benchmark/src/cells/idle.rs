@@ -17,6 +17,10 @@ const API_VERSIONS_REQUEST: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0x
 /// How long the processor time of the idle broker is watched.
 const WATCHED: Duration = Duration::from_secs(10);
 
+/// Silence before idle memory is measured. The broker frees its buffers at the first sweep that
+/// finds no activity since the previous one, and it sweeps every 15 s.
+const SILENCE: Duration = Duration::from_secs(32);
+
 /// Records of 1 KiB that are produced and consumed before idle memory is measured.
 const TRAFFIC_RECORDS: u64 = 2000;
 
@@ -29,9 +33,15 @@ pub(super) fn idle(running: &Running) -> Result<Figures, String> {
     let mut figures = Figures::new();
     // A broker that has served nobody has not yet paged in its code or grown its buffers.
     produce_and_consume(&running.bootstrap)?;
-    std::thread::sleep(WATCHED);
-    let memory = machine::process(running.pid);
     let megabytes = |kib: u64| kib as f64 * 1024.0 / 1e6;
+    let memory = machine::process(running.pid);
+    figures.insert(
+        "anonymous MB, after traffic",
+        megabytes(memory.anonymous_kib),
+    );
+    figures.insert("RSS MB, after traffic", megabytes(memory.resident_kib));
+    std::thread::sleep(SILENCE);
+    let memory = machine::process(running.pid);
     figures.insert("anonymous MB, idle", megabytes(memory.anonymous_kib));
     figures.insert("RSS MB, idle", megabytes(memory.resident_kib));
     let connections = connect_many(running, 100)?;
