@@ -81,7 +81,10 @@ pub fn controller(shard: &Shard) -> Option<i32> {
     let Some(endpoint) = &shard.process().endpoint else {
         return Some(shard.node_id());
     };
-    endpoint.leaders().leader(&CONTROLLER_KEY).map(|(node, _)| node)
+    endpoint
+        .leaders()
+        .leader(&CONTROLLER_KEY)
+        .map(|(node, _)| node)
 }
 
 fn key(topic: &Topic, partition: i32) -> LogKey {

@@ -18,6 +18,8 @@ mod sleep;
 mod transfer;
 
 #[cfg(test)]
+mod sleep_tests;
+#[cfg(test)]
 mod sole_voter_tests;
 
 use std::num::NonZeroU32;

@@ -1,0 +1,171 @@
+//! Sleep and the quick election after a lost leader, on three replicas with instant storage.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use crate::{
+    EntryId, HardState, LogIndex, Message, NodeId, Options, Raft, Recovered, Role, VoterSet,
+    VotersEntry,
+};
+
+const HEARTBEAT: Duration = Duration::from_millis(100);
+
+struct Group {
+    replicas: Vec<Raft>,
+    down: Vec<usize>,
+    now: Duration,
+}
+
+fn node(index: usize) -> NodeId {
+    NodeId(u32::try_from(index).unwrap())
+}
+
+impl Group {
+    /// Node 0 leads, and all three hold its first entry.
+    fn led() -> Self {
+        let set = VoterSet::new((0..3).map(node).collect(), Vec::new()).unwrap();
+        let replica = |index| {
+            let options = Options {
+                node: node(index),
+                election_timeout_ms: 1000,
+                heartbeat_interval_ms: 100,
+                in_flight_max: 4,
+                seed: index as u64,
+            };
+            let recovered = Recovered {
+                hard_state: HardState::default(),
+                before: EntryId::ZERO,
+                runs: Vec::new(),
+                last_index: LogIndex::ZERO,
+                commit_index: LogIndex::ZERO,
+                voters: vec![VotersEntry {
+                    index: LogIndex::ZERO,
+                    set: set.clone(),
+                }],
+            };
+            Raft::new(Duration::ZERO, options, recovered).unwrap()
+        };
+        let mut group = Self {
+            replicas: (0..3).map(replica).collect(),
+            down: Vec::new(),
+            now: Duration::ZERO,
+        };
+        group.replicas[0].handle_leader_lost(group.now, Duration::ZERO);
+        group.pass(Duration::ZERO);
+        assert!(group.replicas[0].is_ready_leader());
+        group
+    }
+
+    fn asleep() -> Self {
+        let mut group = Self::led();
+        assert!(group.replicas[0].handle_idle(|_| true));
+        group.deliver();
+        group
+    }
+
+    /// Persists and delivers everything until no replica has an output.
+    fn deliver(&mut self) {
+        let now = self.now;
+        while let Some((from, output)) = (0..3)
+            .filter(|index| !self.down.contains(index))
+            .find_map(|index| Some((index, self.replicas[index].poll_output()?)))
+        {
+            let raft = &mut self.replicas[from];
+            let (hard_state, last) = (raft.hard_state(), raft.log().last());
+            raft.handle_hard_state_persisted(now, hard_state);
+            raft.handle_persisted(now, last.index, last.term);
+            for envelope in output.messages {
+                let to = envelope.to.0 as usize;
+                if !self.down.contains(&to) {
+                    let handled =
+                        self.replicas[to].handle_message(now, node(from), envelope.message);
+                    handled.unwrap();
+                }
+            }
+        }
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.now += time;
+        for index in (0..3).filter(|index| !self.down.contains(index)) {
+            self.replicas[index].handle_timeout(self.now);
+        }
+        self.deliver();
+    }
+
+    fn deadlines(&self) -> Vec<Option<Duration>> {
+        self.replicas.iter().map(Raft::next_deadline).collect()
+    }
+}
+
+#[test]
+fn a_sleeping_group_has_no_timer_and_keeps_its_leader() {
+    let mut group = Group::asleep();
+    assert_eq!(group.deadlines(), [None; 3]);
+    let term = group.replicas[0].term();
+    group.pass(Duration::from_secs(3600));
+    for raft in &group.replicas {
+        assert_eq!((raft.leader(), raft.term()), (Some(node(0)), term));
+        assert_eq!(raft.commit_index(), raft.log().last_index());
+    }
+}
+
+#[test]
+fn an_append_wakes_the_followers() {
+    let mut group = Group::asleep();
+    group.replicas[0].handle_wake(group.now);
+    group.replicas[0].handle_propose(NonZeroU32::MIN).unwrap();
+    assert!(!group.replicas[0].handle_idle(|_| true), "not committed");
+    group.deliver();
+    assert!(group.deadlines().iter().all(Option::is_some));
+}
+
+#[test]
+fn a_leader_sleeps_only_with_a_quorum_and_when_all_that_are_up_have_its_log() {
+    let mut group = Group::led();
+    group.down = vec![2];
+    group.replicas[0].handle_propose(NonZeroU32::MIN).unwrap();
+    group.deliver();
+    let leader = &mut group.replicas[0];
+    assert!(!leader.handle_idle(|_| true), "node 2 lacks an entry");
+    assert!(!leader.handle_idle(|_| false), "no quorum");
+    assert!(leader.handle_idle(|peer| peer == node(1)));
+}
+
+#[test]
+fn a_request_to_sleep_that_entries_have_overtaken_is_a_heartbeat() {
+    let mut group = Group::led();
+    let (term, commit_index) = (group.replicas[0].term(), group.replicas[0].commit_index());
+    group.replicas[0].handle_propose(NonZeroU32::MIN).unwrap();
+    group.deliver();
+    let late = Message::Sleep { term, commit_index };
+    let follower = &mut group.replicas[1];
+    follower.handle_message(group.now, node(0), late).unwrap();
+    assert!(!follower.is_asleep());
+}
+
+#[test]
+fn a_lost_leader_is_replaced_within_two_heartbeats_of_the_last_report() {
+    let mut group = Group::asleep();
+    group.down = vec![0];
+    // Node 2 has not noticed yet and ignores the first pre-vote.
+    group.replicas[1].handle_leader_lost(group.now, Duration::ZERO);
+    group.pass(Duration::ZERO);
+    assert_eq!(group.replicas[1].role(), Role::PreCandidate);
+    group.replicas[2].handle_leader_lost(group.now, 5 * HEARTBEAT);
+    group.pass(2 * HEARTBEAT);
+    assert!(group.replicas[1].is_ready_leader());
+}
+
+#[test]
+fn a_false_report_of_a_lost_leader_changes_no_term() {
+    let mut group = Group::asleep();
+    let term = group.replicas[0].term();
+    group.replicas[1].handle_leader_lost(group.now, Duration::ZERO);
+    for _ in 0..30 {
+        group.pass(HEARTBEAT / 2);
+    }
+    for raft in &group.replicas {
+        assert_eq!((raft.leader(), raft.term()), (Some(node(0)), term));
+    }
+}
