@@ -18,6 +18,12 @@ use crate::{LogIndex, NodeId, VoterSetError};
 #[serde(try_from = "Lists", into = "Lists")]
 pub struct VoterSet {
     voters: Nodes<VOTERS_MAX>,
+    /// Boxed and usually absent: most groups have neither.
+    others: Option<Box<Others>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+struct Others {
     outgoing: Nodes<VOTERS_MAX>,
     learners: Nodes<LEARNERS_MAX>,
 }
@@ -30,7 +36,8 @@ struct Lists(Nodes<VOTERS_MAX>, Nodes<VOTERS_MAX>, Nodes<LEARNERS_MAX>);
 
 impl From<VoterSet> for Lists {
     fn from(set: VoterSet) -> Self {
-        Self(set.voters, set.outgoing, set.learners)
+        let others = set.others.unwrap_or_default();
+        Self(set.voters, others.outgoing, others.learners)
     }
 }
 
@@ -72,11 +79,17 @@ impl VoterSet {
         {
             return Err(VoterSetError::Repeated { node: *node });
         }
-        Ok(Self {
-            voters,
-            outgoing,
-            learners,
-        })
+        Ok(Self::of(voters, Others { outgoing, learners }))
+    }
+
+    fn of(voters: Nodes<VOTERS_MAX>, others: Others) -> Self {
+        let others = (others != Others::default()).then(|| Box::new(others));
+        Self { voters, others }
+    }
+
+    fn with_outgoing(&self, outgoing: Nodes<VOTERS_MAX>) -> Self {
+        let learners = self.others.clone().unwrap_or_default().learners;
+        Self::of(self.voters.clone(), Others { outgoing, learners })
     }
 
     /// Returns the set of one voter.
@@ -84,8 +97,7 @@ impl VoterSet {
     pub fn sole(node: NodeId) -> Self {
         Self {
             voters: Nodes::from_array([node]),
-            outgoing: Nodes::new(),
-            learners: Nodes::new(),
+            others: None,
         }
     }
 
@@ -98,32 +110,36 @@ impl VoterSet {
     /// Returns the voters of the old side of a joint set, ascending; empty for a simple set.
     #[must_use]
     pub fn outgoing(&self) -> &[NodeId] {
-        &self.outgoing
+        self.others
+            .as_ref()
+            .map_or(&[], |others| others.outgoing.as_slice())
     }
 
     /// Returns the learners, ascending. A voter of the old side that becomes a learner is among
     /// them.
     #[must_use]
     pub fn learners(&self) -> &[NodeId] {
-        &self.learners
+        self.others
+            .as_ref()
+            .map_or(&[], |others| others.learners.as_slice())
     }
 
     /// Tells whether both sides must agree.
     #[must_use]
     pub fn is_joint(&self) -> bool {
-        !self.outgoing.is_empty()
+        !self.outgoing().is_empty()
     }
 
     /// Tells whether `node` votes on either side.
     #[must_use]
     pub fn is_voter(&self, node: NodeId) -> bool {
-        self.voters.binary_search(&node).is_ok() || self.outgoing.binary_search(&node).is_ok()
+        self.voters.binary_search(&node).is_ok() || self.outgoing().binary_search(&node).is_ok()
     }
 
     /// Tells whether `node` receives entries: as a voter of either side or as a learner.
     #[must_use]
     pub fn is_member(&self, node: NodeId) -> bool {
-        self.is_voter(node) || self.learners.binary_search(&node).is_ok()
+        self.is_voter(node) || self.learners().binary_search(&node).is_ok()
     }
 
     /// Tells whether `node` is the only voter.
@@ -160,20 +176,12 @@ impl VoterSet {
         } else {
             self.voters.clone()
         };
-        Self {
-            voters: target.voters.clone(),
-            outgoing,
-            learners: target.learners.clone(),
-        }
+        target.with_outgoing(outgoing)
     }
 
     /// Returns the simple set that a joint set leads to.
     pub(crate) fn without_outgoing(&self) -> Self {
-        Self {
-            voters: self.voters.clone(),
-            outgoing: Nodes::new(),
-            learners: self.learners.clone(),
-        }
+        self.with_outgoing(Nodes::new())
     }
 }
 
@@ -285,7 +293,8 @@ impl VotersHistory {
 
     /// Returns the heap bytes behind the value.
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.0.capacity() * size_of::<VotersEntry>()
+        let boxed = self.0.iter().filter(|entry| entry.set.others.is_some());
+        self.0.capacity() * size_of::<VotersEntry>() + boxed.count() * size_of::<Others>()
     }
 }
 
