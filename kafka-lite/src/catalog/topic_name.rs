@@ -20,6 +20,9 @@ pub const MQTT_SESSIONS_TOPIC: &str = "__mqtt_sessions";
 /// The topic of retained MQTT messages, with one partition.
 pub const MQTT_RETAINED_TOPIC: &str = "__mqtt_retained";
 
+/// The topic of the modules and checkpoints of transforms, with one partition.
+pub const TRANSFORMS_TOPIC: &str = "__sluice_transforms";
+
 pub(super) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 const NAME_BYTES_MAX: usize = 249;
 
@@ -49,12 +52,13 @@ pub fn check_topic_name(name: &str) -> Result<(), String> {
 }
 
 /// The topics that belong to the broker.
-pub(super) const INTERNAL_TOPICS: [&str; 5] = [
+pub(super) const INTERNAL_TOPICS: [&str; 6] = [
     OFFSETS_TOPIC,
     TRANSACTIONS_TOPIC,
     MIRROR_TOPIC,
     MQTT_SESSIONS_TOPIC,
     MQTT_RETAINED_TOPIC,
+    TRANSFORMS_TOPIC,
 ];
 
 /// Returns whether the topic belongs to the broker: clients do not create, delete or write it.

@@ -16,6 +16,7 @@ pub mod table;
 
 #[cfg(test)]
 mod tests;
+mod watermark;
 
 pub use ids::{ProducerIds, ProducerIdsExhausted};
 pub use snapshot::{ProducerSnapshot, SnapshotError};
@@ -23,3 +24,4 @@ pub use table::{
     ProducerCheck, ProducerDescription, ProducerFault, ProducerTable, ProducerTableOptions,
     Truncation,
 };
+pub use watermark::Watermark;

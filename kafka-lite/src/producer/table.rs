@@ -223,6 +223,10 @@ impl ProducerTable {
         let Some(producer) = header.producer() else {
             return ProducerCheck::Append;
         };
+        if super::Watermark::is_producer(producer.id) {
+            // Its writer has compared the watermarks.
+            return ProducerCheck::Append;
+        }
         let Some(entry) = self.entries.get(&producer.id) else {
             return ProducerCheck::Append;
         };

@@ -340,3 +340,25 @@ fn producer_ids_come_from_blocks_and_never_twice() {
         assert_eq!(ids.allocate(), Ok(expected));
     }
 }
+
+#[test]
+fn watermarks_jump_and_survive_a_snapshot_and_a_cut() {
+    let (mut table, id) = (table(), Watermark::producer_id(u64::MAX));
+    assert_eq!(table.watermark(id), None);
+    let offsets = [1, 900, (1 << 31) - 1, (1 << 31) + 1, 1 << 40, (1 << 40) + 7];
+    for (base_offset, input_offset) in (0..).step_by(3).zip(offsets) {
+        let fields = Watermark::fields(id, input_offset, 3);
+        let header = batch(id, fields.epoch, fields.base_sequence, 3);
+        let check = append(&mut table, &header, base_offset);
+        assert_eq!(check, ProducerCheck::Append);
+        let bytes = ProducerSnapshot::encode(&table, base_offset + 3);
+        let snapshot = ProducerSnapshot::decode(&bytes, ProducerTableOptions::default()).unwrap();
+        let expected = Watermark {
+            input_offset,
+            last_offset: base_offset + 2,
+        };
+        assert_eq!(snapshot.table.watermark(id), Some(expected));
+    }
+    assert_eq!(table.handle_truncated(15), Truncation::Done);
+    assert_eq!(table.watermark(id).unwrap().input_offset, 1 << 40);
+}

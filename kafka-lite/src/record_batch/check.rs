@@ -6,7 +6,8 @@
 //! Invariants        1. no decompression and no allocation for a compressed batch of a topic that
 //!                      is not compacted, unless [`RecordWalk::Always`] asks for it or the header
 //!                      cannot be right about the largest timestamp.
-//!                   2. a batch that passes has `records_count` = `last_offset_delta` + 1 ≥ 1.
+//!                   2. a batch that passes has `records_count` = `last_offset_delta` + 1 ≥ 1,
+//!                      unless [`AppendRules::allows_gaps`] is set.
 //! Source            Kafka 4.3 `ProduceRequest.validateRecords`,
 //!                   `UnifiedLog.analyzeAndValidateRecords`, `LogValidator`.
 
@@ -71,6 +72,8 @@ pub struct AppendRules {
     pub record_walk: RecordWalk,
     /// Bounds when a compressed batch must be read.
     pub decompress_limits: DecompressLimits,
+    /// The broker has removed records from the batch and kept its offset range, as compaction does.
+    pub allows_gaps: bool,
 }
 
 /// What a checked batch is, and what the broker must write into it beside offset and epoch.
@@ -340,12 +343,12 @@ fn check_header(
     rules: &AppendRules,
 ) -> Result<(), ProduceFault> {
     let header = batch.header();
-    if header.records_count <= 0 {
+    if header.records_count <= 0 && !rules.allows_gaps {
         return Err(ProduceFault::Header {
             reason: "record count must be positive",
         });
     }
-    if header.last_offset_delta != header.records_count - 1 {
+    if header.last_offset_delta != header.records_count - 1 && !rules.allows_gaps {
         return Err(ProduceFault::Header {
             reason: "last offset delta must be record count - 1",
         });
@@ -429,13 +432,13 @@ pub(super) fn check_records(
     let mut max_timestamp = NO_TIMESTAMP;
     for (record_number, record) in (0..).zip(records.by_ref()) {
         let record = record.map_err(|error| ProduceFault::Records(error.into()))?;
-        if record.offset_delta != record_number {
+        if record.offset_delta != record_number && !rules.allows_gaps {
             return Err(ProduceFault::Header {
                 reason: "offset deltas must count from 0",
             });
         }
         max_timestamp = max_timestamp.max(record.timestamp);
-        if let Some(fault) = record_fault(&record, record_number, rules)
+        if let Some(fault) = record_fault(&record, record.offset_delta, rules)
             && faults.len() < limits::RECORD_ERRORS_MAX
         {
             faults.push(fault);

@@ -17,6 +17,7 @@ mod compression;
 pub mod field;
 mod header;
 mod patch;
+mod payload;
 mod recompress;
 mod record;
 mod search;
@@ -36,6 +37,7 @@ pub use header::{BatchHeader, BatchProducer, TimestampType};
 pub use patch::{
     patch_base_offset_and_leader_epoch, set_log_append_time, set_max_timestamp, set_producer,
 };
+pub use payload::{decode_payload, encode_payload, take_field};
 pub use recompress::{TargetCompression, recompress};
 pub use record::{Record, RecordError, RecordHeader, RecordHeaders, Records};
 pub use search::{TimestampedOffset, first_record_at_or_after, max_timestamp_record};

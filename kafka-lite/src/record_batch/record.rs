@@ -157,7 +157,7 @@ impl<'a> Iterator for Records<'a> {
 
 /// Checks that `body` is a header count and exactly that many headers.
 #[inline]
-fn take_headers(mut body: &[u8]) -> Result<RecordHeaders<'_>, &'static str> {
+pub(super) fn take_headers(mut body: &[u8]) -> Result<RecordHeaders<'_>, &'static str> {
     let count = take_varint(&mut body).ok_or("header count")?;
     if count == 0 && body.is_empty() {
         return Ok(RecordHeaders::default());
@@ -187,7 +187,7 @@ fn take_header<'a>(rest: &mut &'a [u8]) -> Option<RecordHeader<'a>> {
     clippy::option_option,
     reason = "outer: does it parse; inner: is it null"
 )]
-fn take_nullable<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+pub(super) fn take_nullable<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let length = take_varint(rest)?;
     if length == -1 {
         return Some(None);

@@ -92,6 +92,7 @@ fn check_rules(bytes: &[u8], record_walk: RecordWalk, is_compacted: bool) {
         is_compacted,
         record_walk,
         decompress_limits: LIMITS,
+        allows_gaps: false,
     };
     let Ok(summary) = check_produced(bytes, &rules) else {
         return;

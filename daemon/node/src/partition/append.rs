@@ -220,6 +220,7 @@ impl Partition {
                 _ => RecordWalk::Always,
             },
             decompress_limits: self.decompress_limits,
+            allows_gaps: false,
         }
     }
 

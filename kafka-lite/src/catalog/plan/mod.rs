@@ -22,7 +22,7 @@ use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::{Catalog, CatalogFault, config_bytes};
 use super::topic_name::{
     METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC,
-    check_topic_name, collision_key, is_internal,
+    TRANSFORMS_TOPIC, check_topic_name, collision_key, is_internal,
 };
 use crate::error_code::ErrorCode;
 use crate::limits;
@@ -221,7 +221,7 @@ impl<'a> Planner<'a> {
         let number = |name| self.layers.broker_number(name);
         let count = match name {
             OFFSETS_TOPIC => number("offsets.topic.num.partitions"),
-            MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | MQTT_RETAINED_TOPIC => 1,
+            MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | MQTT_RETAINED_TOPIC | TRANSFORMS_TOPIC => 1,
             _ => return Err(CatalogFault::unknown_topic()),
         };
         let count = usize::try_from(count).unwrap_or(1);

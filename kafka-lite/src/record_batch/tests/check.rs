@@ -17,6 +17,7 @@ pub(super) fn rules() -> AppendRules {
         is_compacted: false,
         record_walk: RecordWalk::default(),
         decompress_limits: DecompressLimits::default(),
+        allows_gaps: false,
     }
 }
 
@@ -410,4 +411,22 @@ fn records_that_do_not_parse_are_invalid_record() {
     trailing[field::BATCH_LENGTH].copy_from_slice(&length.to_be_bytes());
     patch::recompute_crc(&mut trailing).unwrap();
     assert_eq!(code(&trailing, &rules()), 87);
+}
+
+#[test]
+fn a_batch_with_gaps_passes_only_where_the_rules_allow_it() {
+    let original = sample(Compression::None, 3);
+    let header = *BatchView::new(&original).unwrap().header();
+    let lenient = AppendRules {
+        allows_gaps: true,
+        ..rules()
+    };
+    let mut builder = BatchBuilder::rewrite(&header).unwrap();
+    let empty = builder.clone().finish().unwrap();
+    read_all(&original, |records| {
+        builder.append_copy(&records[1]).unwrap();
+    });
+    for bytes in [empty, builder.finish().unwrap()] {
+        assert_eq!((code(&bytes, &rules()), code(&bytes, &lenient)), (87, 0));
+    }
 }
