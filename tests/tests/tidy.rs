@@ -14,17 +14,24 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 11] = [
+const ARROWS: [(&str, &[&str]); 12] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
     ("cluster", &["kafka-lite", "replication", "storage"]),
     ("mirror", &["kafka-lite"]),
     ("mqtt", &["kafka-lite"]),
+    ("transform", &["kafka-lite"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
     (
         "daemon-config",
-        &["daemon-runtime", "kafka-lite", "mirror", "mqtt"],
+        &[
+            "daemon-runtime",
+            "kafka-lite",
+            "mirror",
+            "mqtt",
+            "transform",
+        ],
     ),
     (
         "daemon-cli",
@@ -34,6 +41,7 @@ const ARROWS: [(&str, &[&str]); 11] = [
             "kafka-lite",
             "mirror",
             "mqtt",
+            "transform",
         ],
     ),
     (
@@ -60,18 +68,20 @@ const ARROWS: [(&str, &[&str]); 11] = [
             "mqtt",
             "replication",
             "storage",
+            "transform",
         ],
     ),
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 6] = [
+const CORES: [&str; 7] = [
     "kafka-lite",
     "storage",
     "replication",
     "replication/cluster",
     "mirror",
     "mqtt",
+    "transform",
 ];
 
 /// Names that are not used in the code of a core, each with what to use instead.

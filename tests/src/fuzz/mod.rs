@@ -14,6 +14,7 @@
     reason = "a target panics at the first broken rule: that is its report"
 )]
 
+pub mod host_calls;
 mod image;
 pub mod mqtt_packets;
 pub mod mutate;
@@ -37,7 +38,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 6] = [
+pub const TARGETS: [Target; 7] = [
     Target {
         name: "requests",
         check: requests::check,
@@ -73,6 +74,12 @@ pub const TARGETS: [Target; 6] = [
         check: websocket::check,
         corpus: websocket::corpus,
         input_bytes_max: 2 * 1024,
+    },
+    Target {
+        name: "host_calls",
+        check: host_calls::check,
+        corpus: host_calls::corpus,
+        input_bytes_max: 512,
     },
 ];
 

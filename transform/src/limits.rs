@@ -1,0 +1,114 @@
+//! The limits of transforms, each with its reason and what happens when it is reached.
+
+use std::time::Duration;
+
+/// Size of a module, as in Redpanda. A larger one is refused.
+pub const MODULE_BYTES_MAX: usize = 10 << 20;
+
+/// Memory of a compiled module for each byte of its file. It is charged while it is deployed.
+pub const COMPILED_BYTES_PER_BYTE: usize = 4;
+
+/// Linear memory of an instance unless the deployment says otherwise. A Rust module starts with
+/// 1.1 MiB and needs several copies of a record, which may have 1 MiB. Only what is used is charged.
+pub const MEMORY_BYTES_DEFAULT: usize = 8 << 20;
+
+/// Least memory limit: one WebAssembly page.
+pub const MEMORY_BYTES_MIN: usize = 64 << 10;
+
+/// Largest memory limit. Growing memory is one step, which must not hold up a shard for long.
+pub const MEMORY_BYTES_MAX: usize = 256 << 20;
+
+/// Memory charged for an instance besides its linear memory and tables: interpreter stack and state.
+pub const INSTANCE_BYTES: usize = 128 << 10;
+
+/// Size of the interpreter's value stack. A deeper recursion traps.
+pub const STACK_BYTES_MAX: usize = 256 << 10;
+
+/// Nested calls. A deeper recursion traps.
+pub const CALL_DEPTH_MAX: usize = 2_000;
+
+/// Elements of the function table; Go needs one for each function. Growth beyond it fails.
+pub const TABLE_ELEMENTS_MAX: usize = 1 << 16;
+
+/// Memory of a table element.
+pub const TABLE_ELEMENT_BYTES: usize = 8;
+
+/// The most that an instance is charged besides its linear memory.
+pub const INSTANCE_BYTES_MAX: usize = INSTANCE_BYTES + TABLE_ELEMENTS_MAX * TABLE_ELEMENT_BYTES;
+
+/// Time that a module may compute on one record unless the deployment says otherwise.
+pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
+
+/// Longest time for one record that a deployment may ask for.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// Least time for a module to start: runtimes such as Go's initialise a lot, on slow processors.
+pub const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Guest time after which the shard serves its other work. It is about one request's own latency.
+pub const TURN: Duration = Duration::from_micros(200);
+
+/// Fuel between two readings of the clock: 5 to 40 µs on a server, ten times that on a gateway.
+pub const SLICE_FUEL: u64 = 100_000;
+
+/// Fuel for a call of the host, plus one for each byte that it handles.
+pub const HOST_CALL_FUEL: u64 = 200;
+
+/// Attempts at one record, each after the first in a new instance. Then it is rejected.
+pub const ATTEMPTS_MAX: u32 = 3;
+
+/// What a module may write for one record on top of the record's own size. More is a failure.
+pub const RECORD_OUTPUT_BYTES_MAX: usize = 1 << 20;
+
+/// Outputs after which a pass ends at the next record, so that they are delivered and freed.
+pub const PASS_OUTPUT_BYTES: usize = 1 << 20;
+
+/// Guest time after which a pass ends at the next record, so that a slow module shows progress.
+pub const PASS_TIME: Duration = Duration::from_millis(250);
+
+/// Size at which a batch of outputs is closed. It stays below the default `max.message.bytes`.
+pub const BATCH_BYTES: usize = 512 << 10;
+
+/// Output topics of a transform, as in Redpanda.
+pub const OUTPUT_TOPICS_MAX: usize = 8;
+
+/// Deployed transforms. Each has a log and tasks on every shard.
+pub const TRANSFORMS_MAX: usize = 64;
+
+/// Length of a transform's name, which is also part of a topic name and of metric labels.
+pub const NAME_BYTES_MAX: usize = 64;
+
+/// Variables of a transform, as in Redpanda.
+pub const VARIABLES_MAX: usize = 128;
+
+/// Names and values of all variables together. They are stored in the catalog.
+pub const VARIABLES_BYTES_MAX: usize = 8 << 10;
+
+/// Log that is kept for a transform on each shard. Older lines are dropped.
+pub const LOG_BYTES_MAX: usize = 32 << 10;
+
+/// Length of a log line. The rest of the line is dropped and counted.
+pub const LOG_LINE_BYTES_MAX: usize = 1 << 10;
+
+/// Bytes that one write to standard output or error may log. The rest is dropped and counted.
+pub const LOG_WRITE_BYTES_MAX: usize = 16 << 10;
+
+/// Text from standard error that a failure keeps: enough for a panic message.
+pub const FAILURE_TEXT_BYTES_MAX: usize = 512;
+
+/// Buffers in one `fd_write`, and subscriptions in one `poll_oneoff`: Linux's `IOV_MAX`.
+pub const VECTOR_ELEMENTS_MAX: u32 = 1024;
+
+/// Random bytes in one call, which cannot be interrupted. A larger request fails with `EINVAL`.
+pub const RANDOM_BYTES_MAX: u32 = 64 << 10;
+
+/// Transformed batches that a transform keeps for its mirror on each shard. Beyond it the oldest
+/// are dropped, and are transformed again by a new instance if the mirror asks for them.
+pub const MIRROR_CACHE_BYTES: usize = 2 << 20;
+
+/// Part of a module in one record of the state topic, well below `max.message.bytes`.
+pub const CHUNK_BYTES: usize = 256 << 10;
+
+/// Output partitions that a checkpoint remembers. Each recreated output topic adds one; beyond the
+/// limit the oldest is forgotten.
+pub const TARGETS_MAX: usize = 64;

@@ -1,0 +1,239 @@
+//! One transform on one shard: its instance, the timeouts, and the attempts at a record.
+//!
+//! Invariants        1. an instance that failed, or was left in the middle of a record, never runs
+//!                   again. 2. the outputs of a failed attempt are dropped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::definition::{Definition, Place};
+use crate::failure::{Failure, FailureKind, Unavailable};
+use crate::guest::{Context, Environment, Instance, Slice, Work};
+use crate::limits::{ATTEMPTS_MAX, START_TIMEOUT, TURN};
+use crate::log::Log;
+use crate::module::Module;
+
+/// The clocks for one call.
+#[derive(Clone, Copy)]
+pub struct Turn<'a> {
+    /// Reads a monotonic clock.
+    pub clock: &'a dyn Fn() -> Duration,
+    /// The wall clock, ms since 1970.
+    pub wall_ms: i64,
+}
+
+/// What to do after a call that may run guest code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Progress {
+    /// Let other work run, then call again.
+    Yield,
+    /// It is finished.
+    Done,
+}
+
+/// What a processor has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Records that the module has finished.
+    pub read_records: u64,
+    /// Their keys, values and headers.
+    pub read_bytes: u64,
+    /// Records that it wrote for them.
+    pub written_records: u64,
+    /// Their keys, values and headers.
+    pub written_bytes: u64,
+    /// Records that were given up.
+    pub rejected_records: u64,
+    /// Instances that were stopped, by [`FailureKind::ALL`].
+    pub failures: [u64; 6],
+    /// Time in guest code and its host calls.
+    pub busy: Duration,
+}
+
+/// How [`Processor::run`] ended.
+pub(crate) enum Outcome {
+    Yield,
+    /// The work offers no further record.
+    Drained,
+    /// The current record has failed every attempt.
+    Rejected(Failure),
+}
+
+/// Runs a module, and replaces its instance when that fails.
+#[derive(Debug)]
+pub struct Processor {
+    module: Arc<Module>,
+    memory_bytes: usize,
+    timeout: Duration,
+    context: Context,
+    instance: Option<Instance>,
+    /// Rises whenever the module loses its state.
+    generation: u64,
+    /// Guest time and failed attempts of the current record.
+    spent: Duration,
+    attempts: u32,
+    pub(crate) counters: Counters,
+}
+
+impl Processor {
+    /// A processor without an instance. `seed` is the secret behind the module's random bytes.
+    #[must_use]
+    pub fn new(module: Arc<Module>, definition: &Definition, seed: [u8; 32]) -> Self {
+        let context = Context {
+            environment: Environment::new(&definition.name, definition.environment(), seed),
+            topics: definition.writable_topics().to_vec(),
+            is_in_place: definition.on != Place::Topic,
+            ..Context::default()
+        };
+        Self {
+            module,
+            memory_bytes: definition.memory_bytes,
+            timeout: definition.timeout(),
+            context,
+            instance: None,
+            generation: 0,
+            spent: Duration::ZERO,
+            attempts: 0,
+            counters: Counters::default(),
+        }
+    }
+
+    /// What it has done.
+    #[must_use]
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// What the module has printed, and its failures.
+    pub fn log(&mut self) -> &mut Log {
+        &mut self.context.log
+    }
+
+    /// Memory that the instance is charged.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.instance.as_ref().map_or(0, Instance::memory_bytes)
+    }
+
+    /// A number that changes whenever the module loses its state.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Frees the instance. The module forgets the records that it has seen.
+    pub fn reset(&mut self) {
+        self.instance = None;
+        self.generation += 1;
+        self.spent = Duration::ZERO;
+    }
+
+    /// Starts the module and runs it until it asks for a record.
+    ///
+    /// # Errors
+    /// [`Unavailable`].
+    pub fn start(&mut self, turn: Turn<'_>) -> Result<Progress, Unavailable> {
+        match self.run(&mut Work::default(), turn)? {
+            Outcome::Yield => Ok(Progress::Yield),
+            Outcome::Drained | Outcome::Rejected(_) => Ok(Progress::Done),
+        }
+    }
+
+    /// Prepares for new work: the previous one may have been abandoned in the middle of a record.
+    pub(crate) fn begin(&mut self) {
+        self.attempts = 0;
+        if self.instance.as_ref().is_some_and(|one| !one.is_waiting()) {
+            self.reset();
+        }
+    }
+
+    /// Runs the module for one turn.
+    pub(crate) fn run(&mut self, work: &mut Work, turn: Turn<'_>) -> Result<Outcome, Unavailable> {
+        self.context.wall_ms = turn.wall_ms;
+        let began = (turn.clock)();
+        let mut before = began;
+        loop {
+            let position = self.position(work);
+            let slice = self.run_slice(work);
+            let now = (turn.clock)();
+            let elapsed = now.saturating_sub(std::mem::replace(&mut before, now));
+            self.counters.busy += elapsed;
+            self.spent += elapsed;
+            let (finished_count, has_started) = self.position(work);
+            if position != (finished_count, has_started) {
+                self.spent = Duration::ZERO;
+            }
+            if position.0 != finished_count {
+                self.attempts = 0;
+            }
+            let timeout = match has_started {
+                true => self.timeout,
+                false => self.timeout.max(START_TIMEOUT),
+            };
+            let failure = match slice {
+                Slice::Waiting => return Ok(Outcome::Drained),
+                Slice::Running if self.spent > timeout => {
+                    let cause = format!("the module exceeded its timeout of {timeout:?}");
+                    Failure::new(FailureKind::Timeout, cause)
+                }
+                Slice::Running if now.saturating_sub(began) < TURN => continue,
+                Slice::Running => return Ok(Outcome::Yield),
+                Slice::Failed(failure) => failure,
+                Slice::Starved => {
+                    self.reset();
+                    work.rewind();
+                    return Err(Unavailable::Memory);
+                }
+            };
+            return self.handle_failure(work, failure);
+        }
+    }
+
+    /// Changes when the module has started or finished a record.
+    fn position(&self, work: &Work) -> (u64, bool) {
+        let has_started = self.instance.as_ref().is_some_and(Instance::has_started);
+        (work.finished_count, has_started)
+    }
+
+    fn run_slice(&mut self, work: &mut Work) -> Slice {
+        if let Some(instance) = &mut self.instance {
+            return instance.run(&mut self.context, work);
+        }
+        self.context.environment.realtime_ms = self.context.wall_ms;
+        self.context.log.begin_record();
+        match Instance::new(&self.module, self.memory_bytes) {
+            Ok(instance) => {
+                self.instance = Some(instance);
+                Slice::Running
+            }
+            Err(slice) => slice,
+        }
+    }
+
+    fn handle_failure(
+        &mut self,
+        work: &mut Work,
+        mut failure: Failure,
+    ) -> Result<Outcome, Unavailable> {
+        let is_of_record = work.is_begun();
+        self.reset();
+        work.rewind();
+        let kinds = FailureKind::ALL.into_iter();
+        for (kind, count) in kinds.zip(&mut self.counters.failures) {
+            *count += u64::from(kind == failure.kind);
+        }
+        let Context { log, wall_ms, .. } = &mut self.context;
+        failure.guest_text = log.end_instance(*wall_ms);
+        log.push(*wall_ms, true, failure.cause.as_bytes());
+        if !is_of_record {
+            return Err(Unavailable::Start(failure));
+        }
+        self.attempts += 1;
+        if self.attempts < ATTEMPTS_MAX {
+            return Ok(Outcome::Yield);
+        }
+        self.attempts = 0;
+        Ok(Outcome::Rejected(failure))
+    }
+}

@@ -1,0 +1,106 @@
+//! Transforms that keep offsets: on ingest and on a mirror.
+
+use bytes::Bytes;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchHeader, BatchOptions, BatchProducer, Compression, DecompressLimits,
+    RecordHeader,
+};
+use transform::ingest::{Ingest, Verdict};
+use transform::mirror_cache::MirrorCache;
+use transform::{Pass, PassOptions, Place, Processor};
+
+use crate::rig::{COPY, batch, batch_with, changes_only, finish, processor, records, text, when};
+
+fn ingest(processor: &mut Processor, batch: Bytes) -> Verdict {
+    let mut ingest = Ingest::new(batch, 9, DecompressLimits::default()).unwrap();
+    finish(&mut ingest.pass, processor).unwrap();
+    ingest.finish()
+}
+
+#[test]
+fn a_thinned_batch_keeps_its_offsets_sequences_and_codec() {
+    let options = BatchOptions {
+        compression: Compression::Lz4,
+        producer: Some(BatchProducer {
+            id: 5,
+            epoch: 1,
+            base_sequence: 10,
+        }),
+        ..BatchOptions::default()
+    };
+    let mut processor = processor(Place::Ingest, &changes_only());
+    for (values, expected) in [
+        (["a", "a", "b", "b"], &["0:a", "2:b"][..]),
+        (["b", "b", "b", "b"], &[]),
+    ] {
+        let Verdict::Append(bytes) = ingest(&mut processor, batch_with(options, &values)) else {
+            panic!("the sequences must be stored");
+        };
+        assert_eq!(records(&bytes), expected);
+        let header = BatchHeader::decode(&bytes).unwrap();
+        assert_eq!(header.producer(), options.producer);
+        assert_eq!((header.next_offset(), header.last_sequence()), (4, 13));
+        let is_compressed = header.compression() == Ok(Compression::Lz4);
+        assert_eq!(is_compressed, !expected.is_empty());
+    }
+    assert_eq!(ingest(&mut processor, batch(0, &["b"])), Verdict::Dropped);
+}
+
+#[test]
+fn a_failure_or_a_second_output_refuses_the_batch_and_names_the_record() {
+    let body = when('!', "unreachable") + &when('2', COPY) + COPY;
+    for (value, expected) in [("!", "panicked"), ("2", "second record")] {
+        let mut processor = processor(Place::Ingest, &body);
+        let Verdict::Refused {
+            code: ErrorCode::InvalidRecord,
+            record_number: Some(1),
+            cause,
+        } = ingest(&mut processor, batch(0, &["a", value, "c"]))
+        else {
+            panic!("{value} was not refused");
+        };
+        assert!(cause.contains(expected), "{cause}");
+    }
+    // A client cannot use the rewrite to get a batch past the checks.
+    Ingest::new(batch(1, &["a"]), 9, DecompressLimits::default()).unwrap_err();
+}
+
+#[test]
+fn only_the_headers_of_the_broker_survive_a_module_that_strips_all() {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let keys: [&[u8]; 3] = [b"mqtt.delivery", b"name", b"_o"];
+    let headers = keys.map(|key| RecordHeader { key, value: None });
+    builder.append(0, None, Some(b"v"), &headers).unwrap();
+    let strip = "(i32.store8 (i32.const 1027) (i32.const 0))
+        (drop (call $write (i32.const 1024) (i32.const 4)))";
+    let pieces = vec![builder.finish().unwrap().into()];
+    let mut pass = Pass::new(pieces, 0..1, PassOptions::default());
+    finish(&mut pass, &mut processor(Place::Mirror, strip)).unwrap();
+    let headers = pass.output().iter().flat_map(|one| one.record.headers);
+    let keys: Vec<String> = headers.map(|header| text(Some(header.key))).collect();
+    assert_eq!(keys, ["mqtt.delivery", "_o"]);
+}
+
+#[test]
+fn a_mirror_that_reads_again_gets_the_same_records_or_a_new_instance() {
+    let (key, mut cache) = ((Uuid([1; 16]), 0), MirrorCache::default());
+    let mut processor = processor(Place::Mirror, &changes_only());
+    let mut read = |cache: &mut MirrorCache, range: std::ops::Range<i64>| {
+        let (batches, _) = cache.get(key, range.start).unwrap_or_else(|| {
+            cache.begin(key, range.start, &mut processor);
+            let pieces = vec![batch(0, &["a", "a", "b"]), batch(3, &["b", "b", "c"])];
+            let mut pass = Pass::new(pieces, range, PassOptions::default());
+            finish(&mut pass, &mut processor).unwrap();
+            cache.insert(key, &pass, processor.generation()).unwrap()
+        });
+        records(&batches)
+    };
+    assert_eq!(read(&mut cache, 0..4), ["0:a", "2:b"]);
+    assert_eq!(read(&mut cache, 2..4), ["0:a", "2:b"]);
+    assert_eq!(read(&mut cache, 4..5), [""; 0]);
+    cache.release(key, 4);
+    // The old instance has seen `b`, and would drop it.
+    assert_eq!(read(&mut cache, 2..6), ["2:b", "5:c"]);
+}

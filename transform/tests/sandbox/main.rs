@@ -1,0 +1,13 @@
+//! The sandbox and its rules, with small modules in the text format and a simulated clock.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test fails by panicking"
+)]
+
+mod definitions;
+mod delivery;
+mod failures;
+mod in_place;
+mod modules;
+mod rig;
