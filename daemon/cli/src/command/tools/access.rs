@@ -176,6 +176,7 @@ pub(super) fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
         .chain(bridges)
         .flat_map(|(password, tls)| [password, &tls.authorities, &tls.certificate, &tls.key]);
     let all = [&config.mqtt_password_file].into_iter().chain(of_links);
+    let all = all.chain(config.cluster.iter().map(|cluster| &cluster.secret_file));
     all.filter_map(Option::as_deref)
 }
 

@@ -67,6 +67,7 @@ pub(super) fn examine(broker: Result<&Snapshot, &String>) -> Vec<Check> {
     if broker.is_read_only() {
         return checks;
     }
+    checks.extend(cluster(broker));
     checks.extend([kafka(broker), storage(broker)]);
     checks.extend(local_disk(broker));
     checks.push(memory(broker));
@@ -103,6 +104,36 @@ pub(super) fn readiness(broker: &Snapshot) -> Check {
         }
         None => Check::ok("broker", "ready and accepting records"),
     }
+}
+
+/// Only a node of a cluster has this check.
+pub(super) fn cluster(broker: &Snapshot) -> Option<Check> {
+    broker.metric("sluice_cluster_nodes")?;
+    Some(match broker.get_json("/cluster") {
+        Ok(report) => judge_cluster(&report),
+        Err(error) => Check::failed("cluster", error),
+    })
+}
+
+fn judge_cluster(report: &Value) -> Check {
+    let health = report.get("health").unwrap_or(&Value::Null);
+    let problems = items(health, "problems").iter().filter_map(Value::as_str);
+    let problems = problems.collect::<Vec<_>>().join("; ");
+    if problems.is_empty() {
+        let nodes = items(report, "members").iter().map(|_| 1).sum();
+        let (node, nodes) = (number(report, "node_id"), count(nodes, "node"));
+        let partitions = count(number(health, "partitions"), "partition");
+        return Check::ok(
+            "cluster",
+            format!("node {node}; {nodes} up, {partitions} in sync"),
+        );
+    }
+    let has_quorum = health.get("has_quorum") == Some(&Value::Bool(true));
+    let check = match has_quorum && number(health, "leaderless") == 0 {
+        true => Check::warning("cluster", problems),
+        false => Check::failed("cluster", problems),
+    };
+    check.advise("sluice cluster health")
 }
 
 fn kafka(broker: &Snapshot) -> Check {
@@ -310,7 +341,20 @@ fn wrap(label: &str, text: &str) -> Vec<String> {
 mod tests {
     use serde_json::json;
 
-    use super::{Check, Verdict, link, screen};
+    use super::{Check, Verdict, judge_cluster, link, screen};
+
+    #[test]
+    fn a_cluster_has_failed_only_when_it_cannot_take_records() {
+        let verdict = |problems: &[&str], has_quorum: bool, leaderless: u64| {
+            let health =
+                json!({"problems": problems, "has_quorum": has_quorum, "leaderless": leaderless});
+            judge_cluster(&json!({ "health": health })).verdict
+        };
+        assert_eq!(verdict(&[], true, 0), Verdict::Ok);
+        assert_eq!(verdict(&["down: node 3"], true, 0), Verdict::Warning);
+        assert_eq!(verdict(&["down: node 3"], true, 1), Verdict::Failed);
+        assert_eq!(verdict(&["no quorum"], false, 0), Verdict::Failed);
+    }
 
     #[test]
     fn a_mirror_needs_attention_when_it_cannot_deliver() {

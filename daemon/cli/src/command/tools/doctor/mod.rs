@@ -145,6 +145,7 @@ pub(super) fn examine(
 ) -> Vec<Check> {
     let config = loaded.as_ref().ok();
     let mut checks = vec![configuration(loaded), running(broker, config)];
+    checks.extend(broker.as_ref().ok().and_then(status::cluster));
     let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
     checks.extend(machine::examine(config, broker));
     if let Some(config) = config {
@@ -244,6 +245,9 @@ fn is_denied(path: &Path) -> bool {
 fn read_named_files(config: &Config) -> Result<(), String> {
     if let Some(file) = &config.mqtt_password_file {
         drop(passwords::read(file)?);
+    }
+    if let Some(cluster) = &config.cluster {
+        drop(cluster.read_secret()?);
     }
     for mirror in &config.mirrors {
         drop(Security::load(mirror)?);
