@@ -246,6 +246,7 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     for connection in shard.service::<KafkaService>().connections() {
         connection.close("broker is shutting down");
     }
+    node::peers::stop(&shard);
     shard.state().close().await;
     debug!(shard = shard.id(), "stopped");
 }

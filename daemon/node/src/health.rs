@@ -8,6 +8,7 @@ use std::rc::Rc;
 use runtime::metrics::{Collector, Family, Kind};
 use storage::disk::Shortage;
 
+use crate::peers;
 use crate::shard::Shard;
 
 /// A sentence for the operator if the shard cannot take records now.
@@ -15,7 +16,9 @@ pub fn trouble(shard: &Shard) -> Option<String> {
     if let Some(reason) = shard.process().failure.reason() {
         return Some(reason.to_owned());
     }
-    let shortage = shard.state().engine().stats().shortage?;
+    let Some(shortage) = shard.state().engine().stats().shortage else {
+        return peers::status::trouble(shard);
+    };
     let id = shard.id();
     let what = match shortage {
         Shortage::Device | Shortage::AboveReserve => "the disk is full",

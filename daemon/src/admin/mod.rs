@@ -6,6 +6,7 @@
 //!                      healthy; nobody waits for it longer. 2. no page in a browser changes
 //!                      anything: a POST that has an `Origin` is refused.
 
+mod cluster;
 pub(crate) mod degraded;
 mod listener;
 mod mirrors;
@@ -90,6 +91,7 @@ pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
         .route("/readyz", get(readiness))
         .route("/metrics", get(metrics))
         .route("/config", get(process_info::configuration))
+        .route("/cluster", get(cluster::status))
         .route("/mqtt", get(mqtt::status))
         .route("/mirrors", get(mirrors::status))
         .route("/mirrors/{name}/pause", post(mirrors::pause))

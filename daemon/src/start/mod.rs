@@ -363,7 +363,11 @@ async fn accept(
 
 /// Stops all shards. If `signal` completes first, the process ends at once.
 async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> {
-    let stopping = tokio::time::timeout(STOP_TIMEOUT, control.run_on_all(shard_thread::stop));
+    let stopping = tokio::time::timeout(STOP_TIMEOUT, async {
+        // Clients are served until no shard leads what another node can take.
+        control.run_on_all(node::peers::hand_over).await?;
+        control.run_on_all(shard_thread::stop).await
+    });
     tokio::select! {
         stopped = stopping => match stopped {
             Ok(stopped) => stopped.map_err(no_answer),

@@ -34,8 +34,8 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "127.0.0.1:9644",
         value: "HOST:PORT|off",
-        help: "Address of the admin HTTP listener: /healthz, /readyz, /metrics, /mirrors and \
-               /mqtt",
+        help: "Address of the admin HTTP listener: /healthz, /readyz, /metrics, /cluster, \
+               /mirrors and /mqtt",
         apply: |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, ADMIN));
             set(&mut config.admin_listen, parsed)

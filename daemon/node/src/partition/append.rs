@@ -39,7 +39,7 @@ pub struct AppendRequest {
 }
 
 /// Who wrote a batch: that says how long it waits for room.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Author {
     /// A Kafka client: it is told when its time is over and sends the batch again, which waits as
     /// long as there is memory for it.

@@ -83,7 +83,8 @@ impl Observer for Partition {
                 self.handle_leadership_changed();
             }
             Event::Failed(_) => self.refuse_queue_unless_leader(),
-            Event::StatusChanged | Event::Installed | Event::LogStartRequested(_) => return,
+            Event::StatusChanged => return self.announce(),
+            Event::Installed | Event::LogStartRequested(_) => return,
         }
         self.wake_readers();
     }
@@ -113,6 +114,7 @@ impl Partition {
         });
         let observer: Weak<Self> = Rc::downgrade(&partition);
         partition.replica.set_observer(observer);
+        partition.announce();
         partition
     }
 
@@ -120,6 +122,13 @@ impl Partition {
     fn handle_closed(&self) {
         self.refuse_queue_unless_leader();
         self.wake_readers();
+    }
+
+    /// Tells all nodes whether this replica leads, and which replicas are in sync.
+    fn announce(&self) {
+        if let Some(shard) = self.shard.upgrade().filter(|shard| shard.is_clustered()) {
+            crate::peers::announce(&shard, self.log().key(), self.replica.status());
+        }
     }
 
     fn refuse_queue_unless_leader(&self) {

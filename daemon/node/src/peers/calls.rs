@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tracing::warn;
 
-use super::session::Encoded;
+use super::link::Encoded;
 use crate::shard::Shard;
 
 /// A request that one node can send to another.

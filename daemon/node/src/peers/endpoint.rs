@@ -5,10 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddr
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cluster::leaders::LeaderTable;
+use cluster::link::{NodeCard, VERSIONS};
 use config::cluster::{ClusterConfig, is_unspecified};
 use config::{HostPort, machine_name};
 
 use super::tls::Tls;
+use crate::shard::Shard;
 
 /// A bound RPC port with the keys of the cluster. It exists before the node has an identity.
 #[derive(Debug)]
@@ -49,6 +51,18 @@ impl Endpoint {
     /// Random, and new with every start.
     pub fn process_id(&self) -> u64 {
         self.process_id
+    }
+
+    /// What this node says about itself in a greeting.
+    pub(super) fn card(&self, shard: &Shard) -> NodeCard {
+        NodeCard {
+            versions: VERSIONS,
+            cluster_id: shard.process().identity.cluster_id.clone(),
+            node: shard.node_id(),
+            process_id: self.process_id,
+            host: self.advertised.host.clone(),
+            port: self.advertised.port,
+        }
     }
 
     /// The leaders of all partitions. The guard must not be held across an await.

@@ -1,22 +1,56 @@
 //! The links of a shard to the other nodes of its cluster.
+//!
+//! What it is        sockets, TLS and memory around the rules in the crate `cluster`. Every shard
+//!                   connects to every node that is up, with one link per lane, and only writes on
+//!                   it. Shard 0 also accepts connections and exchanges the node's beats.
+//! What it is not    active on a single node, which has no [`Endpoint`].
+//! Reading order     `beats` (who is up), `session`, `outbound`, `inbound`, then `calls`.
+//! Layout            docs/formats/cluster-links.md
 
-#![expect(dead_code, reason = "the listener and the links are not connected yet")]
-
+mod beats;
 mod calls;
+mod dial;
 mod endpoint;
+mod forward;
+mod inbound;
+mod leaders;
+mod limits;
+mod link;
+mod listener;
+mod metrics;
+mod outbound;
 mod rejections;
 mod session;
+pub mod status;
 mod tls;
 mod visit;
 
-use std::cell::RefCell;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use replication::NodeId;
+use runtime::io::helper_thread::Helper;
+use runtime::mail::TooManySenders;
+use runtime::notify::Step;
+use tracing::{info, warn};
+
+use self::beats::Watch;
 use self::calls::Calls;
 pub use self::calls::{Call, CallError, call, serve, serve_visits};
 pub use self::endpoint::Endpoint;
-use self::session::{Outbound, Session};
+use self::forward::Forwards;
+pub use self::forward::append_to_leader;
+use self::inbound::ReceiveBudget;
+use self::leaders::Claims;
+pub(crate) use self::leaders::announce;
+use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
+use self::link::Traffic;
+use self::outbound::Outbound;
+use self::session::Session;
 use crate::shard::Shard;
 
 /// The state of the links on one shard.
@@ -24,16 +58,136 @@ use crate::shard::Shard;
 pub(crate) struct Peers {
     /// The nodes that are up.
     sessions: RefCell<BTreeMap<i32, Rc<Session>>>,
+    /// Used on shard 0 only.
+    watch: Watch,
     calls: Calls,
+    claims: Claims,
+    forwards: Forwards,
+    received: ReceiveBudget,
+    traffic: Rc<Traffic>,
+    handshakes: Cell<usize>,
+    lookups: OnceCell<Result<Helper, TooManySenders>>,
+    stopped: Step,
 }
 
 impl Peers {
+    fn session(&self, node: i32) -> Option<Rc<Session>> {
+        self.sessions.borrow().get(&node).cloned()
+    }
+
     fn outbound(&self, node: i32) -> Option<Rc<Outbound>> {
-        self.sessions.borrow().get(&node)?.outbound.borrow().clone()
+        self.session(node)?.outbound.borrow().clone()
     }
 }
 
 /// Whether this shard can reach a node now. Its own node is always up.
 pub fn is_up(shard: &Shard, node: i32) -> bool {
     node == shard.node_id() || shard.peers().outbound(node).is_some()
+}
+
+/// Starts the links of a shard whose log engine is open. The node meets the others once all its
+/// shards have done so.
+pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {
+    let Some(endpoint) = shard.process().endpoint.clone() else {
+        return Ok(());
+    };
+    forward::register(shard);
+    metrics::register(shard);
+    rejections::register();
+    spawn(shard, beats::report_progress(Rc::clone(shard)));
+    if shard.id() == beats::SHARD {
+        let listener = listener::open(&endpoint).map_err(|error| format!("rpc.listen: {error}"))?;
+        let first = Rc::clone(shard);
+        spawn(shard, async move {
+            first.peers().watch.all_open.taken().await;
+            let accepting = listener::run(Rc::clone(&first), Arc::clone(&endpoint), listener);
+            drop(monoio::spawn(accepting));
+            beats::run(first, endpoint).await;
+        });
+    }
+    Ok(())
+}
+
+/// Moves this shard's leaderships to other nodes, while clients are still served.
+pub async fn hand_over(shard: Rc<Shard>) {
+    let Some(endpoint) = &shard.process().endpoint else {
+        return;
+    };
+    let (peers, groups) = (shard.peers(), shard.state().groups());
+    let (led, transferable) = (peers.claims.keys(), groups.transferable_count());
+    peers.watch.start_draining();
+    groups.set_draining(true);
+    if transferable == 0 {
+        return;
+    }
+    // A successor may need this node's vote, and clients ask this node where to go.
+    let is_done = || {
+        let has_leader = |key| endpoint.leaders().leader(key).is_some();
+        let is_alone = peers
+            .sessions
+            .borrow()
+            .values()
+            .all(|one| one.is_draining.get());
+        is_alone || groups.transferable_count() == 0 && led.iter().all(has_leader)
+    };
+    let is_complete = poll_until(HAND_OVER_TIMEOUT, is_done).await;
+    let (shard, remaining) = (shard.id(), peers.claims.keys().len());
+    if is_complete {
+        let moved = led.len().saturating_sub(remaining);
+        info!(shard, moved, remaining, "handed over leaderships");
+    } else {
+        warn!(shard, remaining, "timeout while handing over leaderships");
+    }
+}
+
+/// Ends all links of a shard, before its logs close.
+pub fn stop(shard: &Shard) {
+    let peers = shard.peers();
+    peers.stopped.take();
+    let nodes: Vec<i32> = peers.sessions.borrow().keys().copied().collect();
+    for node in nodes {
+        session::close(shard, node);
+    }
+}
+
+fn raft_id(node: i32) -> NodeId {
+    NodeId(node.cast_unsigned())
+}
+
+/// Runs a task until the links of the shard stop.
+fn spawn(shard: &Rc<Shard>, task: impl Future<Output = ()> + 'static) {
+    let (shard, task) = (Rc::clone(shard), Box::pin(task));
+    drop(monoio::spawn(async move {
+        until(&shard.peers().stopped, task).await;
+    }));
+}
+
+/// Runs `work` until it ends or `end` is taken; after that it is never polled again.
+async fn until<T>(end: &Step, work: impl Future<Output = T>) -> Option<T> {
+    let (mut ended, mut work) = (std::pin::pin!(end.taken()), std::pin::pin!(work));
+    std::future::poll_fn(|context| {
+        if end.is_taken() || ended.as_mut().poll(context).is_ready() {
+            return std::task::Poll::Ready(None);
+        }
+        work.as_mut().poll(context).map(Some)
+    })
+    .await
+}
+
+/// Fails with `TimedOut` if `work` takes longer than `timeout`.
+async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let result = monoio::time::timeout(timeout, work).await;
+    result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+/// Waits for something that takes a few milliseconds as a rule; whether it has happened.
+async fn poll_until(timeout: Duration, is_done: impl Fn() -> bool) -> bool {
+    let started = Instant::now();
+    while !is_done() {
+        if started.elapsed() >= timeout {
+            return false;
+        }
+        monoio::time::sleep(POLL_INTERVAL + started.elapsed() / 8).await;
+    }
+    true
 }

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io;
 
+use cluster::link::{NodeCard, Refusal};
 use tracing::debug;
 
 use super::tls;
@@ -18,6 +19,56 @@ static NOT_A_NODE: Limit = Limit::new(
     "RPC connection closed: the other end does not follow the protocol between Sluice nodes",
     "check that cluster.seeds lists RPC ports, and that clients use the Kafka port",
 );
+static FOREIGN_CLUSTER: Limit = Limit::new(
+    "peer_cluster",
+    "RPC connection refused: the other node belongs to a different cluster",
+    "correct cluster.seeds; a node joins only with an empty data directory",
+);
+static VERSION: Limit = Limit::new(
+    "peer_version",
+    "RPC connection refused: the nodes have no protocol version in common",
+    "upgrade the older node",
+);
+static NODE_ID: Limit = Limit::new(
+    "peer_node_id",
+    "RPC connection refused: the node id is in use or was removed",
+    "stop the node that runs on a copied or removed data directory; it can join with an empty one",
+);
+pub(super) static HANDSHAKES: Limit = Limit::new(
+    "peer_handshakes",
+    "RPC connection refused: too many connections have not completed their handshake",
+    "check what else connects to the RPC port",
+);
+
+pub(super) fn register() {
+    let all = [
+        &WRONG_SECRET,
+        &NOT_A_NODE,
+        &FOREIGN_CLUSTER,
+        &VERSION,
+        &NODE_ID,
+        &HANDSHAKES,
+    ];
+    all.into_iter().for_each(Limit::register);
+}
+
+/// Logs that one of two nodes with the same secret has refused the other.
+pub(super) fn report_refusal(
+    refusal: Refusal,
+    own: &NodeCard,
+    other: &NodeCard,
+    address: impl Display,
+) {
+    let limit = match refusal {
+        Refusal::ForeignCluster => &FOREIGN_CLUSTER,
+        Refusal::Version => &VERSION,
+        Refusal::DuplicateNode | Refusal::Removed => &NODE_ID,
+        Refusal::Down => return,
+    };
+    limit.reached(format_args!(
+        "{refusal}: {address} is {other}, this is {own}"
+    ));
+}
 
 /// Logs why a connection to or from `other` ended, if the operator has to act. Connections that
 /// just break are normal while nodes restart.

@@ -218,7 +218,7 @@ impl Shard {
 
     /// Goes on when the runtime has looked at sockets and disk. A task that only wakes itself runs
     /// again at once; this goes by the shard's own bell.
-    async fn yield_now(&self) {
+    pub async fn yield_now(&self) {
         let (fulfil, rung) = promise();
         self.post(self.id, Box::new(move |_shard| fulfil.fulfil(())));
         rung.await;

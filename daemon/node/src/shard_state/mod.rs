@@ -114,6 +114,7 @@ impl ShardState {
         let is_first = state.engine.set(opened.engine).is_ok();
         assert!(is_first, "a shard is opened once");
         health::register(shard);
+        crate::peers::start(shard)?;
         if shard.id() == CONTROLLER_SHARD {
             state.open_controller(shard).await?;
         } else {
@@ -237,6 +238,11 @@ impl ShardState {
     /// Broker configs of the process's configuration.
     pub fn static_configs(&self) -> &Arc<ConfigMap> {
         &self.static_configs
+    }
+
+    /// The catalog, unless the shard is still opening.
+    pub(crate) fn try_catalog(&self) -> Option<Arc<CatalogSnapshot>> {
+        self.catalog.borrow().clone()
     }
 
     /// The catalog as this shard knows it.

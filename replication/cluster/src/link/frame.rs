@@ -22,7 +22,7 @@ const TRANSPORT_VERSION: u8 = 1;
 pub enum WireError {
     /// The connection does not start with the magic bytes.
     #[error("not a Sluice node: the connection starts with \"{}\"", .0.escape_ascii())]
-    NotSluice([u8; PREAMBLE_BYTES]),
+    NotSluice(Vec<u8>),
     /// The preamble is of a later release.
     #[error("transport version {0} is not supported; this node speaks {TRANSPORT_VERSION}")]
     Transport(u8),
@@ -88,7 +88,7 @@ impl Preamble {
             (MAGIC, version, _) if version != TRANSPORT_VERSION => {
                 Err(WireError::Transport(version))
             }
-            _ => Err(WireError::NotSluice(bytes)),
+            _ => Err(WireError::NotSluice(bytes.to_vec())),
         }
     }
 }

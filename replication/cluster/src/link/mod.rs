@@ -15,6 +15,8 @@ pub use self::frame::{
     decode_first, encode_frame,
 };
 pub use self::greeting::{Greeting, GreetingResponse, NodeCard, Refusal, VERSIONS, Versions};
+use crate::leaders::Announcement;
+use crate::message::GroupHeader;
 
 /// What a link carries. Each lane has its own connection, so that none waits behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,6 +38,15 @@ pub enum Lane {
 pub struct Beat {
     /// The node is shutting down and takes no leadership.
     pub is_draining: bool,
+}
+
+/// The header of a frame on the control lane, which has no payloads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ControlMessage {
+    /// For the receiver's replica of a group.
+    Group(GroupHeader),
+    /// For the receiver's leader table.
+    Leader(Announcement),
 }
 
 /// Identifies a call among those of the calling node.

@@ -1,0 +1,331 @@
+//! Finds the other nodes, sends them beats, and tells every shard which of them are up.
+//!
+//! All of it runs on shard 0. Addresses come from the catalog, from the seeds, and from the
+//! greetings of nodes that connect, so a node that has moved is found without a quorum.
+//!
+//! Invariant         a link for beats is never closed because a node is down. Two nodes would
+//!                   otherwise take each other down in turns.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::link::{Beat, Lane, NodeCard};
+use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
+use config::HostPort;
+use runtime::notify::{Notify, Step};
+use storage::disk::Clock;
+use tracing::{debug, info, warn};
+
+use super::dial::{DialError, dial};
+use super::limits::{
+    BEAT_LINK_IDLE_MAX, PROGRESS_INTERVAL, REDIAL_PAUSE_MAX, REDIAL_PAUSE_MIN, REFUSED_PAUSE,
+    STALL_MAX,
+};
+use super::link::Link;
+use super::{Endpoint, leaders, session, until, within};
+use crate::health;
+use crate::shard::{Shard, ShardId};
+
+/// The shard that sends and receives the beats of the node.
+pub(super) const SHARD: ShardId = 0;
+
+/// What shard 0 knows about all nodes.
+#[derive(Default)]
+pub(super) struct Watch {
+    liveness: RefCell<Liveness>,
+    contacts: RefCell<BTreeMap<i32, Rc<Contact>>>,
+    /// When each shard last reported progress.
+    progress: RefCell<BTreeMap<ShardId, Duration>>,
+    /// Every shard has opened its log engine.
+    pub(super) all_open: Step,
+    is_stalled: Cell<bool>,
+    is_draining: Cell<bool>,
+}
+
+/// A node that gets beats.
+#[derive(Default)]
+struct Contact {
+    /// From its latest greeting.
+    address: RefCell<Option<HostPort>>,
+    /// Ends a pause between two beats, or between two attempts to connect.
+    wake: Notify,
+    /// It has announced its shutdown, so that its absence is no surprise.
+    is_leaving: Cell<bool>,
+    is_outage_logged: Cell<bool>,
+}
+
+impl Watch {
+    /// Whether another process with the card's node id is up.
+    pub(super) fn is_taken(&self, card: &NodeCard) -> bool {
+        self.liveness.borrow().is_taken(card.node, card.process_id)
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.get()
+    }
+
+    /// Tells all nodes at once that this one is shutting down.
+    pub(super) fn start_draining(&self) {
+        self.is_draining.set(true);
+        for contact in self.contacts.borrow().values() {
+            contact.wake.notify();
+        }
+    }
+
+    /// The shard that has not reported progress for too long, if there is one.
+    pub(super) fn stalled_shard(&self, now: Duration) -> Option<ShardId> {
+        let progress = self.progress.borrow();
+        let stalled = progress.iter().find(|(_, at)| **at + STALL_MAX < now);
+        stalled.map(|(shard, _)| *shard)
+    }
+}
+
+/// Reports to shard 0 for as long as this shard runs and its journal completes what is due.
+pub(super) async fn report_progress(shard: Rc<Shard>) {
+    let mut commits_before = None;
+    loop {
+        let (commits, has_due_commits) = health::journal_progress(&shard);
+        // A full disk is no stall: the node still votes, and its replicas say that they are full.
+        let is_full = shard.state().engine().stats().shortage.is_some();
+        if commits_before.replace(commits) != Some(commits) || !has_due_commits || is_full {
+            let (id, now) = (shard.id(), shard.clock().now());
+            shard.send(SHARD, move |first| {
+                let watch = &first.peers().watch;
+                watch.progress.borrow_mut().insert(id, now);
+                if watch.progress.borrow().len() == usize::from(first.shard_count()) {
+                    watch.all_open.take();
+                }
+            });
+        }
+        monoio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}
+
+/// Contacts the seeds and the catalog's nodes, and declares silent nodes down.
+pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>) {
+    let seeds = shard.config().cluster.iter().flat_map(|one| &one.seeds);
+    for seed in seeds.filter(|seed| *seed != endpoint.advertised()) {
+        let greeting = greet_seed(Rc::clone(&shard), Arc::clone(&endpoint), seed.clone());
+        super::spawn(&shard, greeting);
+    }
+    let (watch, clock) = (&shard.peers().watch, shard.clock());
+    let mut catalog_version = None;
+    loop {
+        if let Some(catalog) = shard.state().try_catalog()
+            && catalog_version.replace(catalog.version()) != Some(catalog.version())
+        {
+            for node in catalog.nodes().keys().filter(|id| **id != shard.node_id()) {
+                contact(&shard, &endpoint, *node);
+            }
+            leaders::prune(&endpoint, &catalog);
+        }
+        let deadline = watch.liveness.borrow().next_deadline();
+        let due = deadline
+            .unwrap_or(Duration::MAX)
+            .min(clock.now() + BEAT_INTERVAL);
+        monoio::time::sleep(due.saturating_sub(clock.now())).await;
+        let silent = watch.liveness.borrow_mut().handle_timeout(due, clock.now());
+        for node in silent {
+            report_down(&shard, node, DownReason::Silent);
+        }
+    }
+}
+
+/// Learns which node is at a seed's address; that node learns this one's.
+async fn greet_seed(shard: Rc<Shard>, endpoint: Arc<Endpoint>, seed: HostPort) {
+    let mut pause = REDIAL_PAUSE_MIN;
+    loop {
+        match dial(&shard, &endpoint, &seed, Lane::Beats).await {
+            Ok((_link, card)) => return learn_address(&shard, &endpoint, &card),
+            Err(DialError::OwnAddress) => return,
+            Err(error) if error.is_lasting() => pause = REFUSED_PAUSE,
+            Err(_) => pause = (pause * 2).min(REFUSED_PAUSE),
+        }
+        monoio::time::sleep(pause).await;
+    }
+}
+
+fn learn_address(shard: &Rc<Shard>, endpoint: &Arc<Endpoint>, card: &NodeCard) {
+    let contact = contact(shard, endpoint, card.node);
+    contact.address.replace(Some(session::address(card)));
+    contact.wake.notify();
+}
+
+/// The contact of a node. A new one starts to get beats.
+fn contact(shard: &Rc<Shard>, endpoint: &Arc<Endpoint>, node: i32) -> Rc<Contact> {
+    let mut contacts = shard.peers().watch.contacts.borrow_mut();
+    let contact = contacts.entry(node).or_insert_with(|| {
+        let contact = Rc::new(Contact::default());
+        let (endpoint, own) = (Arc::clone(endpoint), Rc::clone(&contact));
+        super::spawn(
+            shard,
+            keep_in_contact(Rc::clone(shard), endpoint, node, own),
+        );
+        contact
+    });
+    Rc::clone(contact)
+}
+
+/// Sends beats to a node until it is removed, trying its known addresses in turn.
+async fn keep_in_contact(
+    shard: Rc<Shard>,
+    endpoint: Arc<Endpoint>,
+    node: i32,
+    contact: Rc<Contact>,
+) {
+    let (mut pause, mut failures) = (REDIAL_PAUSE_MIN, 0_usize);
+    loop {
+        let catalog = shard.state().try_catalog();
+        if catalog
+            .as_ref()
+            .is_some_and(|catalog| catalog.is_removed(node))
+        {
+            return;
+        }
+        let registered = catalog.and_then(|catalog| session::registered_address(&catalog, node));
+        let greeted = contact.address.borrow().clone();
+        let address = match failures & 1 {
+            0 => greeted.or(registered),
+            _ => registered.or(greeted),
+        };
+        failures = failures.wrapping_add(1);
+        pause = (pause * 2).min(REDIAL_PAUSE_MAX);
+        if let Some(address) = address {
+            match dial(&shard, &endpoint, &address, Lane::Beats).await {
+                Ok((link, card)) if card.node == node => {
+                    let error = send(&shard, link, &contact).await;
+                    debug!(node, %error, "the link for beats ended");
+                    (pause, failures) = (REDIAL_PAUSE_MIN, 0);
+                }
+                Ok((_link, card)) => {
+                    let reason = format!("node {} is at that address", card.node);
+                    contact.log_unreachable(node, &address, &reason);
+                    pause = REFUSED_PAUSE;
+                }
+                Err(error) if error.is_lasting() => pause = REFUSED_PAUSE,
+                // Nodes that start together are not all there at once.
+                Err(error) if pause == REDIAL_PAUSE_MAX => {
+                    contact.log_unreachable(node, &address, &error.to_string());
+                }
+                Err(_) => {}
+            }
+        }
+        contact.wake.wait_at_most(Some(pause)).await;
+    }
+}
+
+impl Contact {
+    fn log_unreachable(&self, node: i32, address: &HostPort, reason: &str) {
+        if !self.is_outage_logged.replace(true) {
+            warn!(node, %address, reason, "failed to connect to a node; retrying");
+        }
+    }
+}
+
+/// Sends beats until the link fails.
+async fn send(shard: &Shard, mut link: Link, contact: &Contact) -> io::Error {
+    contact.is_outage_logged.set(false);
+    let watch = &shard.peers().watch;
+    let Link { reader, writer, .. } = &mut link;
+    let beating = async {
+        loop {
+            let stalled = watch.stalled_shard(shard.clock().now());
+            if !watch.is_stalled.replace(stalled.is_some()) && stalled.is_some() {
+                warn!(
+                    shard = stalled,
+                    "a shard makes no progress; other nodes will take over"
+                );
+            }
+            let is_draining = watch.is_draining();
+            if stalled.is_none()
+                && let Err(error) = writer.send(&Beat { is_draining }).await
+            {
+                return error;
+            }
+            contact.wake.wait_at_most(Some(BEAT_INTERVAL)).await;
+        }
+    };
+    monoio::select! {
+        error = beating => error,
+        error = reader.ended() => error,
+    }
+}
+
+/// Receives the beats of a node whose greeting was accepted.
+pub(super) async fn receive(
+    shard: &Rc<Shard>,
+    endpoint: &Arc<Endpoint>,
+    mut link: Link,
+    card: &NodeCard,
+) -> io::Result<()> {
+    learn_address(shard, endpoint, card);
+    let contact = contact(shard, endpoint, card.node);
+    let liveness = &shard.peers().watch.liveness;
+    let source = BeatSource {
+        node: card.node,
+        process_id: card.process_id,
+        link: shard.next_connection_id(),
+    };
+    let receiving = async {
+        loop {
+            let beat: Beat = within(BEAT_LINK_IDLE_MAX, link.reader.message()).await?;
+            let changes = liveness
+                .borrow_mut()
+                .handle_beat(source, beat, shard.clock().now());
+            for change in changes {
+                report(shard, card, change);
+            }
+            contact.is_leaving.set(beat.is_draining);
+        }
+    };
+    let Some(result) = until(&shard.peers().stopped, receiving).await else {
+        return Ok(());
+    };
+    let change = liveness.borrow_mut().handle_link_closed(source);
+    if let Some(change) = change {
+        report(shard, card, change);
+    }
+    result
+}
+
+fn report(shard: &Rc<Shard>, card: &NodeCard, change: Change) {
+    let node = card.node;
+    match change {
+        Change::Up => {
+            info!(node, address = %session::address(card), "node is up");
+            let card = card.clone();
+            tell_all(shard, move |there| session::open(there, card.clone()));
+        }
+        Change::Draining => {
+            info!(node, "node is shutting down");
+            tell_all(shard, move |there| session::set_draining(there, node));
+        }
+        Change::Down(reason) => report_down(shard, node, reason),
+    }
+}
+
+fn report_down(shard: &Rc<Shard>, node: i32, reason: DownReason) {
+    let contact = shard.peers().watch.contacts.borrow().get(&node).cloned();
+    let reason = match reason {
+        DownReason::Disconnected => "its connection ended",
+        DownReason::Silent => "no heartbeat for one second",
+        DownReason::Restarted => "it has restarted",
+    };
+    if let Some(contact) = contact.filter(|contact| contact.is_leaving.get()) {
+        contact.is_outage_logged.set(true);
+        info!(node, "node has shut down");
+    } else {
+        warn!(node, reason, "node is down");
+    }
+    tell_all(shard, move |there| session::close(there, node));
+}
+
+fn tell_all(shard: &Rc<Shard>, message: impl Fn(&Rc<Shard>) + Clone + Send + 'static) {
+    for target in 0..shard.shard_count() {
+        shard.send(target, message.clone());
+    }
+}

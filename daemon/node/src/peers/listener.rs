@@ -1,0 +1,233 @@
+//! Accepts the connections of other nodes, and checks who they are.
+//!
+//! Shard 0 reads the preamble and passes the socket to the shard that matches the sender's.
+//!
+//! Invariant         nothing changes before the other end has proved the secret and its greeting
+//!                   is accepted.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use cluster::link::{
+    FrameLimits, Greeting, GreetingResponse, Lane, NodeCard, PREAMBLE_BYTES, Preamble, Refusal,
+    WireError,
+};
+use monoio::buf::SliceMut;
+use monoio::io::AsyncReadRent;
+use monoio::net::{TcpListener, TcpStream};
+use runtime::stream::Stream;
+use runtime::sys::socket;
+use tracing::warn;
+
+use super::limits::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, LINK_SETUP_WAIT, REDIAL_PAUSE_MAX};
+use super::link::Link;
+use super::rejections::{self, invalid};
+use super::session::Session;
+use super::{Endpoint, beats, inbound, poll_until, within};
+use crate::shard::Shard;
+
+/// Counts a connection that has not been accepted as a link yet.
+struct Handshake(Rc<Shard>);
+
+impl Handshake {
+    fn begin(shard: &Rc<Shard>, other: SocketAddr) -> Option<Self> {
+        let count = &shard.peers().handshakes;
+        if count.get() >= HANDSHAKES_MAX {
+            rejections::HANDSHAKES.reached(other);
+            return None;
+        }
+        count.set(count.get() + 1);
+        Some(Self(Rc::clone(shard)))
+    }
+}
+
+impl Drop for Handshake {
+    fn drop(&mut self) {
+        let count = &self.0.peers().handshakes;
+        count.set(count.get() - 1);
+    }
+}
+
+/// Registers the RPC port with this shard's runtime.
+pub(super) fn open(endpoint: &Endpoint) -> io::Result<TcpListener> {
+    let listener = endpoint.listener().try_clone()?;
+    listener.set_nonblocking(monoio::utils::is_legacy())?;
+    TcpListener::from_std(listener)
+}
+
+/// Accepts connections until the shard leaves the cluster.
+pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>, listener: TcpListener) {
+    let mut is_logged = false;
+    loop {
+        let accepted = listener.accept().await;
+        if shard.peers().stopped.is_taken() {
+            return;
+        }
+        match accepted {
+            Ok((socket, other)) => {
+                is_logged = false;
+                let endpoint = Arc::clone(&endpoint);
+                spawn_connection(&shard, other, move |handshake| {
+                    identify(handshake, endpoint, socket, other)
+                });
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    warn!(%error, "failed to accept an RPC connection");
+                }
+                monoio::time::sleep(REDIAL_PAUSE_MAX).await;
+            }
+        }
+    }
+}
+
+fn spawn_connection<F: Future<Output = io::Result<()>> + 'static>(
+    shard: &Rc<Shard>,
+    other: SocketAddr,
+    serve: impl FnOnce(Handshake) -> F,
+) {
+    if let Some(served) = Handshake::begin(shard, other).map(serve) {
+        drop(monoio::spawn(async move {
+            if let Err(error) = served.await {
+                rejections::report(other, &error);
+            }
+        }));
+    }
+}
+
+async fn identify(
+    handshake: Handshake,
+    endpoint: Arc<Endpoint>,
+    mut socket: TcpStream,
+    other: SocketAddr,
+) -> io::Result<()> {
+    let shard = Rc::clone(&handshake.0);
+    socket.set_nodelay(true)?;
+    let descriptor = socket.as_raw_fd();
+    let preamble = or_shut_down(descriptor, read_preamble(&mut socket)).await?;
+    let Preamble::Link { shard: sender } = preamble else {
+        return answer_visit(&shard, secure(&shard, &endpoint, socket).await?).await;
+    };
+    drop(handshake);
+    let socket = socket::release(socket);
+    let target = sender.checked_rem(shard.shard_count()).unwrap_or(0);
+    shard.send(target, move |there| {
+        spawn_connection(there, other, move |handshake| async move {
+            serve_link(handshake, &endpoint, TcpStream::from_std(socket)?, other).await
+        });
+    });
+    Ok(())
+}
+
+/// A read that was given up would keep its socket open.
+async fn or_shut_down<T>(
+    descriptor: RawFd,
+    read: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let result = within(HANDSHAKE_TIMEOUT, read).await;
+    result.inspect_err(|_| socket::shut_down(descriptor))
+}
+
+async fn read_preamble(socket: &mut TcpStream) -> io::Result<Preamble> {
+    let mut bytes = Vec::with_capacity(PREAMBLE_BYTES);
+    while bytes.len() < PREAMBLE_BYTES {
+        let filled = bytes.len();
+        let (result, part) = socket
+            .read(SliceMut::new(bytes, filled, PREAMBLE_BYTES))
+            .await;
+        bytes = part.into_inner();
+        match result? {
+            // A check whether the port is open.
+            0 if filled == 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            0 => return Err(invalid(WireError::NotSluice(bytes))),
+            _ => {}
+        }
+    }
+    Preamble::decode(bytes.as_slice().try_into().map_err(invalid)?).map_err(invalid)
+}
+
+async fn secure(shard: &Shard, endpoint: &Endpoint, socket: TcpStream) -> io::Result<Link> {
+    let mut stream = Stream::new(socket);
+    let config = Arc::clone(&endpoint.tls.server);
+    stream.accept_tls(config, HANDSHAKE_TIMEOUT).await?;
+    Ok(Link::new(stream, &shard.peers().traffic))
+}
+
+/// Without a handler the connection is closed, and the visitor tries again.
+async fn answer_visit(shard: &Rc<Shard>, mut link: Link) -> io::Result<()> {
+    let read = async {
+        let size = link.reader.size(FrameLimits::VISIT).await?;
+        link.reader.bytes(size.payload_bytes).await
+    };
+    let request = within(HANDSHAKE_TIMEOUT, read).await?;
+    let Some(handler) = shard.peers().calls.visits.borrow().clone() else {
+        return Ok(());
+    };
+    let response = handler(Rc::clone(shard), request.into()).await;
+    link.writer.push(&(), vec![response.into()])?;
+    within(HANDSHAKE_TIMEOUT, link.writer.flush())
+        .await
+        .map(drop)
+}
+
+async fn serve_link(
+    handshake: Handshake,
+    endpoint: &Arc<Endpoint>,
+    socket: TcpStream,
+    other: SocketAddr,
+) -> io::Result<()> {
+    let shard = &Rc::clone(&handshake.0);
+    let mut link = secure(shard, endpoint, socket).await?;
+    let greeting: Greeting = within(HANDSHAKE_TIMEOUT, link.reader.message()).await?;
+    if greeting.lane == Lane::Beats && shard.id() != beats::SHARD {
+        return Err(invalid("beats from a shard other than the first"));
+    }
+    let card = endpoint.card(shard);
+    let verdict = admit(shard, &card, &greeting).await;
+    let refusal = verdict.as_ref().err().copied();
+    if let Some(refusal) = refusal.filter(|_| !card.is_same_process(&greeting.card)) {
+        rejections::report_refusal(refusal, &card, &greeting.card, other);
+    }
+    link.writer
+        .send(&GreetingResponse { card, refusal })
+        .await?;
+    drop(handshake);
+    match verdict {
+        Err(_refused) => Ok(()),
+        Ok(None) => beats::receive(shard, endpoint, link, &greeting.card).await,
+        Ok(Some(session)) => inbound::receive(shard, endpoint, &session, link, &greeting).await,
+    }
+}
+
+/// Decides about a greeting. Every lane but that of beats belongs to a session.
+async fn admit(
+    shard: &Shard,
+    own: &NodeCard,
+    greeting: &Greeting,
+) -> Result<Option<Rc<Session>>, Refusal> {
+    let card = &greeting.card;
+    own.negotiate(card)?;
+    let catalog = shard.state().try_catalog();
+    if catalog.is_some_and(|catalog| catalog.is_removed(card.node)) {
+        return Err(Refusal::Removed);
+    }
+    let peers = shard.peers();
+    if greeting.lane == Lane::Beats {
+        // A predecessor that lost power is down within a second.
+        let is_free = || !peers.watch.is_taken(card);
+        return match poll_until(2 * LINK_SETUP_WAIT, is_free).await {
+            true => Ok(None),
+            false => Err(Refusal::DuplicateNode),
+        };
+    }
+    let session = || {
+        peers
+            .session(card.node)
+            .filter(|one| one.card.is_same_process(card))
+    };
+    poll_until(LINK_SETUP_WAIT, || session().is_some()).await;
+    session().map(Some).ok_or(Refusal::Down)
+}

@@ -1,0 +1,227 @@
+//! The members and the health of the cluster as this node sees them, for `/cluster` and `/readyz`.
+
+use std::collections::BTreeMap;
+
+use config::HostPort;
+use kafka_lite::catalog::CatalogSnapshot;
+use serde::Serialize;
+use storage::disk::Clock;
+
+use super::limits::LISTED_PARTITIONS_MAX;
+use super::{beats, is_up, session};
+use crate::route::{self, CONTROLLER_KEY};
+use crate::shard::Shard;
+
+/// The response of `/cluster`. Field names are part of the admin interface.
+#[derive(Clone, Debug, Serialize)]
+pub struct ClusterReport {
+    /// As Kafka clients see it.
+    pub cluster_id: String,
+    /// The node that reports.
+    pub node_id: i32,
+    /// False for a single node.
+    pub clustered: bool,
+    /// The node that leads the controller's log.
+    pub controller: Option<i32>,
+    /// All nodes of the catalog.
+    pub members: Vec<Member>,
+    /// What is wrong.
+    pub health: Health,
+}
+
+/// One node.
+#[derive(Clone, Debug, Serialize)]
+pub struct Member {
+    /// Its id.
+    pub node_id: i32,
+    /// Its address for Kafka clients.
+    pub kafka: String,
+    /// Its address for other nodes.
+    pub rpc: Option<String>,
+    /// Its rack.
+    pub rack: Option<String>,
+    /// The reporting node reaches it.
+    pub up: bool,
+    /// It is shutting down.
+    pub draining: bool,
+    /// It votes for the controller.
+    pub voter: bool,
+    /// Partitions that are assigned to it.
+    pub replicas: usize,
+    /// Partitions that it leads.
+    pub leaders: usize,
+}
+
+/// The state of all nodes and partitions.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Health {
+    /// There are no `problems`.
+    pub healthy: bool,
+    /// The reporting node reaches a majority of the controller's voters.
+    pub has_quorum: bool,
+    /// Members that it does not reach.
+    pub nodes_down: Vec<i32>,
+    /// All partitions, those of internal topics included.
+    pub partitions: usize,
+    /// Partitions without a known leader.
+    pub leaderless: usize,
+    /// Partitions with a leader and an assigned replica that is not in sync.
+    pub under_replicated: usize,
+    /// The first of the leaderless partitions, as `topic-index`.
+    pub leaderless_partitions: Vec<String>,
+    /// The first of the under-replicated partitions.
+    pub under_replicated_partitions: Vec<String>,
+    /// One sentence for each kind of problem.
+    pub problems: Vec<String>,
+}
+
+/// Why this node is not ready, as far as the cluster is concerned. Only shard 0 knows.
+pub(crate) fn trouble(shard: &Shard) -> Option<String> {
+    if !shard.is_clustered() || shard.id() != beats::SHARD {
+        return None;
+    }
+    let watch = &shard.peers().watch;
+    if watch.is_draining() {
+        return Some("the node is shutting down".to_owned());
+    }
+    let stalled = || watch.stalled_shard(shard.clock().now());
+    let line =
+        |id| format!("shard {id} makes no progress, so the other nodes count this one as down");
+    missing_quorum(shard).or_else(|| stalled().map(line))
+}
+
+fn missing_quorum(shard: &Shard) -> Option<String> {
+    let voters = controller_voters(shard);
+    let down: Vec<i32> = voters
+        .iter()
+        .copied()
+        .filter(|id| !is_up(shard, *id))
+        .collect();
+    (2 * down.len() >= voters.len()).then(|| {
+        format!(
+            "no quorum: this node is in a minority and takes no replicated writes; it reaches {} \
+             of {} voters (unreachable: {})",
+            voters.len() - down.len(),
+            voters.len(),
+            list(&down)
+        )
+    })
+}
+
+fn controller_voters(shard: &Shard) -> Vec<i32> {
+    let Some(replica) = shard.state().groups().get(CONTROLLER_KEY) else {
+        return Vec::new();
+    };
+    replica.with_raft(|raft| {
+        let voters = raft.voters().set.voters().iter();
+        voters
+            .filter_map(|node| i32::try_from(node.0).ok())
+            .collect()
+    })
+}
+
+fn list(nodes: &[i32]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+    nodes.join(", ")
+}
+
+/// Describes the cluster; to be called on shard 0.
+pub fn report(shard: &Shard) -> ClusterReport {
+    let catalog = shard.catalog();
+    let mut members = members(shard, &catalog);
+    let mut health = count_partitions(shard, &catalog, &mut members);
+    let controller = route::controller(shard);
+    let down = members.values().filter(|member| !member.up);
+    health.nodes_down = down.map(|member| member.node_id).collect();
+    let missing_quorum = missing_quorum(shard);
+    health.has_quorum = missing_quorum.is_none();
+    let (leaderless, under_replicated) = (health.leaderless, health.under_replicated);
+    let problems = [
+        missing_quorum,
+        controller
+            .is_none()
+            .then(|| "the controller has no leader".to_owned()),
+        (!health.nodes_down.is_empty()).then(|| format!("down: {}", list(&health.nodes_down))),
+        (leaderless > 0).then(|| format!("partitions without a leader: {leaderless}")),
+        (under_replicated > 0).then(|| format!("under-replicated partitions: {under_replicated}")),
+    ];
+    health.problems = problems.into_iter().flatten().collect();
+    health.healthy = health.problems.is_empty();
+    ClusterReport {
+        cluster_id: shard.process().identity.cluster_id.clone(),
+        node_id: shard.node_id(),
+        clustered: shard.is_clustered(),
+        controller,
+        members: members.into_values().collect(),
+        health,
+    }
+}
+
+fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
+    let voters = controller_voters(shard);
+    let peers = shard.peers();
+    let nodes = catalog.nodes().iter();
+    let nodes = nodes.filter(|(id, _)| !catalog.is_removed(**id));
+    let members = nodes.map(|(id, node)| {
+        let kafka = HostPort {
+            host: node.kafka_host.clone(),
+            port: node.kafka_port,
+        };
+        let member = Member {
+            node_id: *id,
+            kafka: kafka.to_string(),
+            rpc: session::registered_address(catalog, *id).map(|rpc| rpc.to_string()),
+            rack: node.rack.clone(),
+            up: is_up(shard, *id),
+            draining: match peers.session(*id) {
+                Some(session) => session.is_draining.get(),
+                None => *id == shard.node_id() && peers.watch.is_draining(),
+            },
+            voter: voters.contains(id),
+            replicas: 0,
+            leaders: 0,
+        };
+        (*id, member)
+    });
+    members.collect()
+}
+
+/// Counts the partitions by their state, and those of each member.
+fn count_partitions(
+    shard: &Shard,
+    catalog: &CatalogSnapshot,
+    members: &mut BTreeMap<i32, Member>,
+) -> Health {
+    let mut health = Health::default();
+    for topic in catalog.topics_by_name() {
+        for (index, assignment) in (0..).zip(topic.partitions.iter()) {
+            health.partitions += 1;
+            let leader = route::leader(shard, topic, index);
+            let mut is_complete = true;
+            for node in assignment.replicas.iter().map(|replica| replica.node_id) {
+                is_complete &= leader
+                    .as_ref()
+                    .is_some_and(|one| one.in_sync.contains(&node));
+                members.entry(node).and_modify(|one| one.replicas += 1);
+            }
+            if let Some(leader) = &leader {
+                members
+                    .entry(leader.node)
+                    .and_modify(|one| one.leaders += 1);
+            }
+            let (count, names) = match leader {
+                Some(_) if is_complete => continue,
+                Some(_) => (
+                    &mut health.under_replicated,
+                    &mut health.under_replicated_partitions,
+                ),
+                None => (&mut health.leaderless, &mut health.leaderless_partitions),
+            };
+            *count += 1;
+            if names.len() < LISTED_PARTITIONS_MAX {
+                names.push(format!("{}-{index}", topic.name));
+            }
+        }
+    }
+    health
+}
