@@ -2,6 +2,7 @@
 //! socket or thread, so that the simulator runs the same code as the broker.
 #![forbid(unsafe_code)]
 
+pub mod control;
 mod groups;
 mod host;
 pub mod leaders;

@@ -1,0 +1,21 @@
+//! The rules of membership: who founds a cluster, who may join or return, and what follows from it.
+//!
+//! What it is        functions of the catalog and of what the seeds have responded.
+//! What it is not    the controller's log or any call; the daemon makes those.
+//! Invariants        1. among empty directories at most one founds a cluster.
+//!                   2. a directory never changes its cluster or its node id.
+//!                   3. a node id belongs to one directory, also after that one is lost.
+//! Reading order     `visit`, `founding`, `admission`, `voters`.
+
+mod admission;
+mod founding;
+mod visit;
+mod voters;
+
+#[cfg(test)]
+mod tests;
+
+pub use admission::{Admission, MembershipRefusal, admit, check_claim};
+pub use founding::{NextStep, Seed, next_step, preferred_node_id};
+pub use visit::{Claim, Incarnation, JoinRequest, Visit, VisitResponse};
+pub use voters::{ControllerMembers, NODES_MAX, controller_members};

@@ -1,0 +1,96 @@
+//! What a starting node asks a seed, on a connection of its own, before it has any link.
+//!
+//! Layout            postcard. Variants are only added at the end.
+
+use kafka_lite::catalog::NodeRegistration;
+use serde::{Deserialize, Serialize};
+
+/// Identity of a data directory: a wiped one gets another.
+pub type Incarnation = [u8; 16];
+
+/// A request of a starting node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Visit {
+    /// Asks whether the seed belongs to a cluster. A node that has data says what it claims to be.
+    Status(Option<Claim>),
+    /// Asks for admission of an empty directory.
+    Join(JoinRequest),
+}
+
+/// What a data directory says about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// Its cluster.
+    pub cluster_id: String,
+    /// Its node id.
+    pub node_id: i32,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// Starts that it has counted in the cluster; `None` if the count is unreadable.
+    pub starts: Option<u64>,
+}
+
+/// An empty directory that wants to become a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinRequest {
+    /// Its addresses, and the node id that it prefers.
+    pub registration: NodeRegistration,
+    /// The operator named the id: no other will do.
+    pub is_id_required: bool,
+    /// Replicas that its memory allows.
+    pub replicas_max: u32,
+}
+
+/// The response to a [`Visit`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VisitResponse {
+    /// The seed's directory is empty.
+    Empty {
+        /// By this a node recognises itself among the seeds.
+        incarnation: Incarnation,
+        /// The seeds that it was started with.
+        seeds: Vec<String>,
+    },
+    /// The seed belongs to a cluster.
+    Member {
+        /// Which one.
+        cluster_id: String,
+    },
+    /// The visitor is a member now.
+    Admitted {
+        /// Of this cluster.
+        cluster_id: String,
+        /// With this id.
+        node_id: i32,
+        /// The first voter of the controller's log.
+        founder: i32,
+    },
+    /// The visitor must not start, for this reason.
+    Refused(String),
+    /// The seed cannot decide now, for this reason.
+    Unavailable(String),
+}
+
+impl Visit {
+    /// The bytes on the wire.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, Vec::new()).unwrap_or_default()
+    }
+
+    /// `None` for bytes that this release does not know.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
+impl VisitResponse {
+    /// The bytes on the wire.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, Vec::new()).unwrap_or_default()
+    }
+
+    /// `None` for bytes that this release does not know.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
