@@ -7,10 +7,20 @@ use std::path::Path;
 
 use kafka_lite::topic_config::broker_config;
 
+use runtime::data_directory::Owner;
+
 use super::{Config, HostPort};
 use crate::limits::FETCH_RESPONSE_BYTES_MAX;
 
 impl Config {
+    /// Who this configuration expects the data directory to belong to.
+    pub fn directory_owner(&self) -> Owner {
+        match &self.cluster {
+            Some(cluster) => Owner::Member(cluster.node_id),
+            None => Owner::Single(self.node_id),
+        }
+    }
+
     /// Tells what this process does: where it listens and is reached, where its data is, and the
     /// keys that Kafka knows as well.
     pub fn tell_in_force(&mut self, listen: &HostPort, advertised: &HostPort, directory: &Path) {

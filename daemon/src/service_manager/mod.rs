@@ -81,10 +81,15 @@ pub(crate) fn report_interval() -> Duration {
 }
 
 /// Reports a running recovery, so that no timeout interrupts it: it would begin again.
+pub(crate) fn recovering(elapsed: Duration) {
+    starting(&format!("Recovering the logs ({} s)", elapsed.as_secs()));
+}
+
+/// Shows what the start is doing and extends its timeout.
 ///
 /// The watchdog is fed too, because it is already armed if a degraded state came before.
-pub(crate) fn recovering(elapsed: Duration) {
-    status(&format!("Recovering the logs ({} s)", elapsed.as_secs()));
+pub(crate) fn starting(line: &str) {
+    status(line);
     send(&[NotifyState::ExtendTimeoutUsec(START_EXTENSION_MICROSECONDS)]);
     feed_watchdog();
 }

@@ -9,6 +9,7 @@
 
 mod announce;
 mod effective;
+mod membership;
 mod not_started;
 mod prepare;
 mod read_only;

@@ -25,6 +25,7 @@ use runtime::sys::process::{self, StopSignals};
 use rustix::fs::statvfs;
 use tracing::{info, warn};
 
+use super::membership::open_directory;
 use super::not_started::{NotStarted, failure, refused, usage};
 use super::read_only::ReadOnly;
 use crate::config_check::check_named_files;
@@ -83,8 +84,13 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     if config.memory_lock {
         lock_memory()?;
     }
-    let data = DataDirectory::open(&config.data_dir, config.node_id)
-        .map_err(|error| refused(error.is_of_the_disk(), error))?;
+    let data = open_directory(
+        &mut config,
+        endpoint.as_ref(),
+        &sizes,
+        kafka_address,
+        signals,
+    )?;
     let abilities = probe::probe(data.root(), config.storage_direct_io).map_err(|error| {
         let line = format!("data directory {}: {error}", data.path().display());
         refused(is_of_the_disk(&error), line)

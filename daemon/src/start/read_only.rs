@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use config::Config;
 use node::shard::Process;
-use runtime::data_directory::inspect;
+use runtime::data_directory::{Owner, inspect};
 use runtime::io::mount::{self, Mount};
 use runtime::sys::process::{self, StopSignals};
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ const DEGRADED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The data directory as it was found when the broker became degraded.
 pub(super) struct ReadOnly {
     path: PathBuf,
-    node_id: u32,
+    owner: Owner,
     has_data: bool,
     mount: Option<Mount>,
 }
@@ -46,13 +46,13 @@ impl ReadOnly {
         if !path.is_dir() || !mount::refuses_writes(path) {
             return Ok(None);
         }
-        let has_data = match inspect(path, config.node_id) {
+        let has_data = match inspect(path, config.directory_owner()) {
             Err(error) if !error.is_of_the_disk() => return Err(usage(error)),
             result => result.unwrap_or(true),
         };
         Ok(Some(Self {
             path: path.clone(),
-            node_id: config.node_id,
+            owner: config.directory_owner(),
             has_data,
             mount: Mount::of(path),
         }))
@@ -104,7 +104,7 @@ impl ReadOnly {
         }
         // The directory under an unmounted partition is writable, and must not become a new broker.
         let is_same = if self.has_data {
-            !matches!(inspect(&self.path, self.node_id), Ok(false))
+            !matches!(inspect(&self.path, self.owner), Ok(false))
         } else {
             let source = |mount: &Option<Mount>| mount.as_ref().map(|one| one.source.clone());
             source(&mount) == source(&self.mount)

@@ -34,6 +34,22 @@ pub(super) static KEYS: &[Key] = &[
         "N",
         "Default number of partitions of a new topic"
     ),
+    Key {
+        name: "default.replication.factor",
+        flag: None,
+        default: "auto",
+        value: "N|auto",
+        help: "Default number of replicas of a new topic; auto is 3 from three nodes on, else 1",
+        apply: |config, text| set_factor(config, "default.replication.factor", text),
+    },
+    Key {
+        name: "offsets.topic.replication.factor",
+        flag: None,
+        default: "auto",
+        value: "N|auto",
+        help: "Number of replicas of the internal topics; auto is 3 from three nodes on, else 1",
+        apply: |config, text| set_factor(config, "offsets.topic.replication.factor", text),
+    },
     broker_key!(
         "message.max.bytes",
         "1048588",
@@ -128,6 +144,16 @@ pub(super) static KEYS: &[Key] = &[
         "Maximum session timeout that a group member may request"
     ),
 ];
+
+/// Unlike other defaults of Kafka, a factor of 1 is stored: in a cluster it differs from `auto`.
+fn set_factor(config: &mut Config, name: &str, text: &str) -> Result<(), String> {
+    set_broker_config(config, name, text)?;
+    if !is_word(text, "auto") {
+        let factor = config.broker_configs.entry(name.into());
+        factor.or_insert_with(|| "1".into());
+    }
+    Ok(())
+}
 
 fn set_broker_config(config: &mut Config, name: &str, text: &str) -> Result<(), String> {
     let definition = broker_config(name).ok_or("unknown broker config")?;

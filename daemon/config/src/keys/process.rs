@@ -15,7 +15,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "1",
         value: "N",
-        help: "ID of this broker in its cluster",
+        help: "ID of this broker; with seeds it is optional, and the cluster assigns one",
         apply: |config, text| set(&mut config.node_id, number(text, 0, 0x7fff_ffff)),
     },
     Key {

@@ -7,8 +7,12 @@ use uuid::Uuid;
 /// First line of the marker.
 const TITLE: &str = "sluice data directory";
 
-/// The only format there is.
-const FORMAT: u32 = 1;
+/// Format of a single node's directory.
+const FORMAT_SINGLE: &str = "1";
+
+/// Format of a cluster member's directory. Release 0.1.0 refuses it; it would otherwise take
+/// replicated logs for its own.
+const FORMAT_MEMBER: &str = "2";
 
 /// Who a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +23,8 @@ pub struct Identity {
     pub node_id: u32,
     /// Tells this directory from an earlier or copied one of the same broker.
     pub incarnation: Uuid,
+    /// In a cluster, the node that founded it: the first voter of the controller's log.
+    pub founder: Option<u32>,
 }
 
 impl Identity {
@@ -28,6 +34,16 @@ impl Identity {
             cluster_id: url_safe(Uuid::new_v4().as_bytes()),
             node_id,
             incarnation: Uuid::new_v4(),
+            founder: None,
+        }
+    }
+
+    /// That of the first member of a new cluster.
+    pub fn of_founder(node_id: u32, incarnation: Uuid) -> Self {
+        Self {
+            incarnation,
+            founder: Some(node_id),
+            ..Self::new(node_id)
         }
     }
 
@@ -37,24 +53,21 @@ impl Identity {
             cluster_id,
             node_id,
             incarnation,
+            founder,
         } = self;
-        let body = format!(
-            "{TITLE}\nformat={FORMAT}\ncluster.id={cluster_id}\nnode.id={node_id}\n\
-             incarnation={incarnation}\n"
-        );
-        let crc = crc32c::crc32c(body.as_bytes());
-        format!("{body}crc32c={crc:08x}\n")
+        let (format, founder) = match founder {
+            Some(founder) => (FORMAT_MEMBER, format!("founder={founder}\n")),
+            None => (FORMAT_SINGLE, String::new()),
+        };
+        with_checksum(&format!(
+            "{TITLE}\nformat={format}\ncluster.id={cluster_id}\nnode.id={node_id}\n\
+             incarnation={incarnation}\n{founder}"
+        ))
     }
 
     /// Reads a marker; the error ends a sentence that begins with the name of the file.
     pub(super) fn decode(text: &str) -> Result<Self, String> {
-        let split = text.rfind("crc32c=").ok_or("has no checksum")?;
-        let (body, last) = text.split_at_checked(split).ok_or("has no checksum")?;
-        let crc = crc32c::crc32c(body.as_bytes());
-        if last != format!("crc32c={crc:08x}\n") {
-            return Err("is corrupt: checksum mismatch".to_owned());
-        }
-        let mut lines = body.lines();
+        let mut lines = checked_body(text)?.lines();
         if lines.next() != Some(TITLE) {
             return Err("was not written by Sluice".to_owned());
         }
@@ -63,9 +76,10 @@ impl Identity {
             line.ok_or_else(|| format!("lacks `{name}`"))
         };
         let format = field("format=")?;
-        if format != FORMAT.to_string() {
+        if ![FORMAT_SINGLE, FORMAT_MEMBER].contains(&format) {
             return Err(format!(
-                "has format {format}, this version reads format {FORMAT}; use the version that wrote it"
+                "has format {format}, this version reads formats 1 and 2; use the version that \
+                 wrote it"
             ));
         }
         let cluster_id = field("cluster.id=")?.to_owned();
@@ -73,12 +87,32 @@ impl Identity {
         let incarnation = field("incarnation=")?
             .parse()
             .map_err(|_| "has no incarnation")?;
+        let founder = match format {
+            FORMAT_MEMBER => Some(field("founder=")?.parse().map_err(|_| "has no founder")?),
+            _ => None,
+        };
         Ok(Self {
             cluster_id,
             node_id,
             incarnation,
+            founder,
         })
     }
+}
+
+/// Appends the line with the checksum.
+pub(super) fn with_checksum(body: &str) -> String {
+    let crc = crc32c::crc32c(body.as_bytes());
+    format!("{body}crc32c={crc:08x}\n")
+}
+
+/// The text before the line with the checksum, if that matches.
+pub(super) fn checked_body(text: &str) -> Result<&str, &'static str> {
+    let (body, _) = text.rsplit_once("crc32c=").ok_or("has no checksum")?;
+    if text != with_checksum(body) {
+        return Err("is corrupt: checksum mismatch");
+    }
+    Ok(body)
 }
 
 /// Base 64 of the URL alphabet without padding, as Kafka writes its identifiers.
@@ -104,11 +138,11 @@ mod tests {
 
     #[test]
     fn a_marker_of_a_later_format_says_so() {
-        let text = Identity::new(1).encode().replace("format=1", "format=2");
+        let text = Identity::new(1).encode().replace("format=1", "format=3");
         let body = text.split("crc32c=").next().unwrap();
         let crc = crc32c::crc32c(body.as_bytes());
         let error = Identity::decode(&format!("{body}crc32c={crc:08x}\n")).unwrap_err();
-        assert!(error.contains("has format 2"), "{error}");
+        assert!(error.contains("has format 3"), "{error}");
     }
 
     #[test]

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use super::{
-    DataDirectoryError, LOGS, accept_marker, read_marker, refuse_foreign, refuse_other_kinds,
+    DataDirectoryError, LOGS, Owner, accept_marker, read_marker, refuse_foreign, refuse_other_kinds,
 };
 
 /// Whether the directory already holds a broker's data. A missing or empty one does not.
 ///
 /// # Errors
 /// What a start would refuse: foreign files, a corrupt marker, or another node's data.
-pub fn inspect(path: &Path, node_id: u32) -> Result<bool, DataDirectoryError> {
+pub fn inspect(path: &Path, owner: Owner) -> Result<bool, DataDirectoryError> {
     refuse_foreign(path)?;
     refuse_other_kinds(path)?;
     let marker = read_marker(path).map_err(|source| DataDirectoryError::Io {
@@ -18,7 +18,7 @@ pub fn inspect(path: &Path, node_id: u32) -> Result<bool, DataDirectoryError> {
         operation: "read sluice.meta",
         source,
     })?;
-    let identity = marker.map(|text| accept_marker(path, &text, node_id));
+    let identity = marker.map(|text| accept_marker(path, &text, owner));
     Ok(identity.transpose()?.is_some())
 }
 

@@ -12,9 +12,11 @@
 
 mod identity;
 mod inspect;
+mod member;
 
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
+pub use self::member::Progress;
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -26,6 +28,7 @@ use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock};
 use rustix::io::Errno;
 use thiserror::Error;
 use tracing::warn;
+use uuid::Uuid;
 
 use crate::io::blocking::sync_directory;
 use crate::io::probe::PROBE_FILE_NAME;
@@ -34,6 +37,9 @@ const MARKER: &str = "sluice.meta";
 const MARKER_NEW: &str = "sluice.meta.new";
 const LOCK: &str = "sluice.lock";
 const CLEAN: &str = "sluice.clean";
+const JOINING: &str = "sluice.joining";
+const PROGRESS: &str = "sluice.progress";
+const PROGRESS_NEW: &str = "sluice.progress.new";
 
 /// Where the log engine keeps its journals.
 const JOURNALS: &str = "journal";
@@ -45,7 +51,25 @@ const LOGS: &str = "logs";
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 4] = [LOCK, MARKER_NEW, PROBE_FILE_NAME, "lost+found"];
+const HARMLESS: [&str; 5] = [LOCK, MARKER_NEW, JOINING, PROBE_FILE_NAME, "lost+found"];
+
+/// Who wants to use a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// A node without seeds, with this id.
+    Single(u32),
+    /// A node with seeds, and its id if the operator has named one.
+    Member(Option<u32>),
+}
+
+/// A data directory that is locked and checked, and whose identity may still have to be decided.
+#[derive(Debug)]
+pub struct LockedDirectory {
+    path: PathBuf,
+    root: PathBuf,
+    identity: Option<Identity>,
+    lock: File,
+}
 
 /// A data directory that this process owns until it ends.
 #[derive(Debug)]
@@ -108,6 +132,20 @@ pub enum DataDirectoryError {
         /// Number in the configuration.
         wanted: u32,
     },
+    /// It belongs to a cluster, and the configuration has no seeds.
+    #[error(
+        "data directory {}: it belongs to node {node_id} of cluster {cluster_id} and cannot run as \
+         a single node; start it with --seeds",
+        path.display()
+    )]
+    Clustered {
+        /// The directory.
+        path: PathBuf,
+        /// Node id in the marker.
+        node_id: u32,
+        /// Cluster id in the marker.
+        cluster_id: String,
+    },
     /// The system refuses.
     #[error("data directory {}: {operation}: {source}", path.display())]
     Io {
@@ -134,44 +172,94 @@ pub fn is_of_the_disk(error: &io::Error) -> bool {
     full.contains(&error.kind()) || error.raw_os_error() == Some(Errno::IO.raw_os_error())
 }
 
+impl LockedDirectory {
+    /// Makes the directory if it is missing, takes the lock and reads the marker.
+    ///
+    /// # Errors
+    /// [`DataDirectoryError`]; then nothing was changed but a lock file of ours.
+    pub fn take(path: &Path, owner: Owner) -> Result<Self, DataDirectoryError> {
+        refuse_foreign(path)?;
+        create(path).map_err(failed(path, "create"))?;
+        let root = lasting_path(path).map_err(failed(path, "open"))?;
+        refuse_other_kinds(path)?;
+        let lock = take_lock(path, &root)?;
+        let marker = read_marker(&root).map_err(failed(path, "read sluice.meta"))?;
+        let identity = marker.map(|text| accept_marker(path, &text, owner));
+        Ok(Self {
+            path: path.to_owned(),
+            root,
+            identity: identity.transpose()?,
+            lock,
+        })
+    }
+
+    /// Who it belongs to; `None` if it is empty.
+    pub fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
+    /// As [`DataDirectory::root`].
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Whether it holds no journals.
+    pub fn lacks_journals(&self) -> bool {
+        !self.root.join(JOURNALS).exists()
+    }
+
+    /// The incarnation of an empty directory that founds or joins a cluster; the same at each start.
+    ///
+    /// # Errors
+    /// It cannot be stored.
+    pub fn joining_incarnation(&self) -> Result<Uuid, DataDirectoryError> {
+        member::joining_incarnation(&self.root).map_err(failed(&self.path, "write sluice.joining"))
+    }
+
+    /// Opens the directory as `identity`, and writes the marker if it says something else.
+    ///
+    /// # Errors
+    /// [`DataDirectoryError`]; the marker is then the old one or the new one.
+    pub fn open(self, identity: Identity) -> Result<DataDirectory, DataDirectoryError> {
+        let Self { path, root, .. } = self;
+        let is_new = self.identity.is_none();
+        if is_new {
+            // Somebody may have put something there since the first look.
+            refuse_foreign(&path)?;
+        }
+        if self.identity.as_ref() != Some(&identity) {
+            replace_file(&root, MARKER_NEW, MARKER, &identity.encode())
+                .map_err(failed(&path, "write sluice.meta"))?;
+        }
+        member::end_joining(&root).map_err(failed(&path, "remove sluice.joining"))?;
+        Ok(DataDirectory {
+            was_clean: root.join(CLEAN).exists(),
+            path,
+            root,
+            identity,
+            is_new,
+            _lock: self.lock,
+        })
+    }
+}
+
+fn failed(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> DataDirectoryError {
+    move |source| DataDirectoryError::Io {
+        path: path.to_owned(),
+        operation,
+        source,
+    }
+}
+
 impl DataDirectory {
-    /// Opens the directory, or makes it when it is missing or empty. Takes the lock first.
+    /// Opens a single node's directory, or makes it when it is missing or empty.
     ///
     /// # Errors
     /// [`DataDirectoryError`]; then nothing was changed but a lock file of ours.
     pub fn open(path: &Path, node_id: u32) -> Result<Self, DataDirectoryError> {
-        let failed = |operation| {
-            move |source| DataDirectoryError::Io {
-                path: path.to_owned(),
-                operation,
-                source,
-            }
-        };
-        refuse_foreign(path)?;
-        create(path).map_err(failed("create"))?;
-        let root = lasting_path(path).map_err(failed("open"))?;
-        refuse_other_kinds(path)?;
-        let lock = take_lock(path, &root)?;
-        let marker = read_marker(&root).map_err(failed("read sluice.meta"))?;
-        let (identity, is_new) = match marker {
-            Some(text) => (accept_marker(path, &text, node_id)?, false),
-            None => {
-                // Somebody may have put something there since the first look.
-                refuse_foreign(path)?;
-                let identity = Identity::new(node_id);
-                write_marker(&root, &identity).map_err(failed("write sluice.meta"))?;
-                (identity, true)
-            }
-        };
-        let was_clean = root.join(CLEAN).exists();
-        Ok(Self {
-            path: path.to_owned(),
-            root,
-            identity,
-            was_clean,
-            is_new,
-            _lock: lock,
-        })
+        let locked = LockedDirectory::take(path, Owner::Single(node_id))?;
+        let identity = locked.identity().cloned();
+        locked.open(identity.unwrap_or_else(|| Identity::new(node_id)))
     }
 
     /// Where it is, for people.
@@ -275,7 +363,16 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirectoryError> {
 
 /// Refuses what has the name of one of our files and is none.
 fn refuse_other_kinds(path: &Path) -> Result<(), DataDirectoryError> {
-    for name in [LOCK, MARKER, MARKER_NEW, CLEAN, PROBE_FILE_NAME] {
+    for name in [
+        LOCK,
+        MARKER,
+        MARKER_NEW,
+        CLEAN,
+        PROBE_FILE_NAME,
+        JOINING,
+        PROGRESS,
+        PROGRESS_NEW,
+    ] {
         let Ok(metadata) = fs::metadata(path.join(name)) else {
             // It is not there, or whoever opens it says why that fails.
             continue;
@@ -345,9 +442,13 @@ fn take_lock(path: &Path, root: &Path) -> Result<File, DataDirectoryError> {
     }
 }
 
-fn read_marker(path: &Path) -> io::Result<Option<String>> {
-    let file = path.join(MARKER);
-    match fs::metadata(&file) {
+fn read_marker(root: &Path) -> io::Result<Option<String>> {
+    read_small_file(&root.join(MARKER))
+}
+
+/// `None` if the file is missing; one that is too long to be ours reads as empty.
+fn read_small_file(file: &Path) -> io::Result<Option<String>> {
+    match fs::metadata(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
         Ok(metadata) if metadata.len() > MARKER_BYTES_MAX => {
@@ -359,29 +460,37 @@ fn read_marker(path: &Path) -> io::Result<Option<String>> {
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn accept_marker(path: &Path, text: &str, node_id: u32) -> Result<Identity, DataDirectoryError> {
+fn accept_marker(path: &Path, text: &str, owner: Owner) -> Result<Identity, DataDirectoryError> {
     let identity = Identity::decode(text).map_err(|reason| DataDirectoryError::Marker {
         path: path.to_owned(),
         reason,
     })?;
-    if identity.node_id != node_id {
-        return Err(DataDirectoryError::OtherNode {
+    match owner {
+        Owner::Single(_) if identity.founder.is_some() => Err(DataDirectoryError::Clustered {
             path: path.to_owned(),
-            found: identity.node_id,
-            wanted: node_id,
-        });
+            node_id: identity.node_id,
+            cluster_id: identity.cluster_id,
+        }),
+        Owner::Single(wanted) | Owner::Member(Some(wanted)) if wanted != identity.node_id => {
+            Err(DataDirectoryError::OtherNode {
+                path: path.to_owned(),
+                found: identity.node_id,
+                wanted,
+            })
+        }
+        Owner::Single(_) | Owner::Member(_) => Ok(identity),
     }
-    Ok(identity)
 }
 
-fn write_marker(path: &Path, identity: &Identity) -> io::Result<()> {
-    let new = path.join(MARKER_NEW);
+/// Gives the file `name` this content, completely or not at all.
+fn replace_file(root: &Path, temporary: &str, name: &str, text: &str) -> io::Result<()> {
+    let new = root.join(temporary);
     let mut file = new_file(&new)?;
     file.set_len(0)?;
-    file.write_all(identity.encode().as_bytes())?;
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&new, path.join(MARKER))?;
-    sync_directory(path)
+    fs::rename(&new, root.join(name))?;
+    sync_directory(root)
 }
 
 /// Opens or makes a file for the owner only.

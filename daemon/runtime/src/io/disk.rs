@@ -29,6 +29,7 @@ use super::disk_ring::RingFile;
 use super::disk_thread::ThreadFile;
 use super::helper_thread::Helper;
 use super::probe::Abilities;
+use crate::data_directory::Progress;
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
 use crate::sys::memory::prefer_huge_pages;
@@ -159,6 +160,24 @@ impl FileDisk {
         let look = move |root: &Path| root.join(file).metadata();
         let seconds = self.call("stat", path, look).await?.mtime();
         Ok(seconds.saturating_add(1).saturating_mul(1_000))
+    }
+
+    /// Reads a cluster member's progress; `None` if the file is corrupt.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub async fn load_progress(&self) -> io::Result<Option<Progress>> {
+        let root = Arc::clone(&self.inner.root);
+        self.inner.helper.run(move || Progress::load(&root)).await
+    }
+
+    /// Stores a cluster member's progress. The caller runs one such call at a time.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub async fn store_progress(&self, progress: Progress) -> io::Result<()> {
+        let root = Arc::clone(&self.inner.root);
+        self.inner.helper.run(move || progress.store(&root)).await
     }
 
     /// Runs a blocking system call on the helper.

@@ -54,7 +54,7 @@ pub(super) fn examine(config: &Config) -> Vec<Check> {
 fn directory(config: &Config) -> Check {
     const NAME: &str = "data directory";
     let path = config.data_dir.display();
-    match inspect(&config.data_dir, config.node_id) {
+    match inspect(&config.data_dir, config.directory_owner()) {
         Ok(true) => Check::ok(NAME, path.to_string()),
         Ok(false) => match access(nearest_existing(&config.data_dir), Access::WRITE_OK) {
             Ok(()) => Check::ok(NAME, format!("{path} is initialized at the first start")),
