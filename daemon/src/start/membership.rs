@@ -17,7 +17,7 @@ use cluster::control::{
 };
 use config::cluster::ClusterConfig;
 use config::plan::ShardPlan;
-use config::{Config, HostPort};
+use config::{Config, HostPort, machine_name};
 use kafka_lite::catalog::NodeRegistration;
 use node::peers::Endpoint;
 use runtime::data_directory::{
@@ -173,16 +173,14 @@ impl Visitor<'_> {
                 )));
             }
         }
-        if identity.founder.is_none() {
-            info!(
-                cluster_id,
-                "converting the data directory to format 2, for a cluster"
-            );
+        if identity.founder.is_some() {
+            return Ok(identity.clone());
         }
-        Ok(Identity {
-            founder: identity.founder.or(Some(identity.node_id)),
-            ..identity.clone()
-        })
+        info!(
+            cluster_id,
+            "converting the data directory to format 2, for a cluster"
+        );
+        Ok(identity.clone().into_founder(&machine_name()))
     }
 
     /// Waits until an empty directory may found a cluster or is admitted to one.
@@ -202,7 +200,11 @@ impl Visitor<'_> {
             match next_step(incarnation, &seeds) {
                 NextStep::Found => {
                     let node_id = request.registration.node_id.cast_unsigned();
-                    let identity = Identity::of_founder(node_id, Uuid::from_bytes(incarnation));
+                    let identity = Identity::of_founder(
+                        node_id,
+                        Uuid::from_bytes(incarnation),
+                        &machine_name(),
+                    );
                     info!(
                         cluster_id = identity.cluster_id,
                         node_id, "founding a cluster"
@@ -240,6 +242,7 @@ impl Visitor<'_> {
                         cluster_id,
                         node_id,
                         founder,
+                        site,
                     }) => {
                         info!(cluster_id, node_id, "joined the cluster");
                         return Ok(Some(Identity {
@@ -247,6 +250,7 @@ impl Visitor<'_> {
                             node_id: node_id.cast_unsigned(),
                             incarnation: Uuid::from_bytes(request.registration.incarnation),
                             founder: Some(founder.cast_unsigned()),
+                            site: Some(site),
                         }));
                     }
                     Ok(VisitResponse::Refused(reason)) => return Err(self.refusal(&reason)),

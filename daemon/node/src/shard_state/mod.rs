@@ -17,7 +17,7 @@ use runtime::notify::Step;
 use storage::{Engine, OpenError};
 use tracing::warn;
 
-use crate::controller::{CONTROLLER_SHARD, Controller, PlanContext};
+use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
 use crate::partition::set::PartitionSet;
@@ -124,6 +124,8 @@ impl ShardState {
         state.settle_orphans(shard).await;
         housekeeping::look_at_known_damage(shard).await;
         state.opening.take();
+        controller::serve(shard);
+        controller::wait_until_listed(shard).await?;
         storage_metrics::register(shard, state.engine());
         for service in shard.services() {
             service.start(shard);
@@ -164,13 +166,12 @@ impl ShardState {
             nodes_down: Vec::new(),
         };
         let controller = Controller::open(shard, self.engine(), context).await?;
-        drop(monoio::spawn(Rc::clone(&controller).run(Rc::clone(shard))));
         let snapshot = controller.snapshot();
         for target in 0..shard.shard_count() {
             let snapshot = Arc::clone(&snapshot);
             shard.send(target, move |there| there.state().receive_catalog(snapshot));
         }
-        controller.register(registration(shard));
+        controller.start(shard, registration(shard));
         let is_first = self.controller.set(controller).is_ok();
         assert!(is_first, "one controller");
         Ok(())
@@ -271,15 +272,16 @@ fn registration(shard: &Shard) -> NodeRegistration {
         host: kafka_host,
         port: kafka_port,
     } = process.advertised.clone();
+    let rpc = process.endpoint.as_ref().map(|one| one.advertised());
     NodeRegistration {
         node_id: shard.node_id(),
         incarnation: *process.identity.incarnation.as_bytes(),
         shards: shard.shard_count(),
-        rpc_host: kafka_host.clone(),
-        rpc_port: 0,
+        rpc_host: rpc.map_or(&kafka_host, |rpc| &rpc.host).clone(),
+        rpc_port: rpc.map_or(0, |rpc| rpc.port),
         kafka_host,
         kafka_port,
-        rack: None,
+        rack: process.config.rack.clone(),
     }
 }
 

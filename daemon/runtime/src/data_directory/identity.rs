@@ -25,6 +25,8 @@ pub struct Identity {
     pub incarnation: Uuid,
     /// In a cluster, the node that founded it: the first voter of the controller's log.
     pub founder: Option<u32>,
+    /// In a cluster, the machine name of the founder: the default site name on every member.
+    pub site: Option<String>,
 }
 
 impl Identity {
@@ -35,15 +37,27 @@ impl Identity {
             node_id,
             incarnation: Uuid::new_v4(),
             founder: None,
+            site: None,
         }
     }
 
     /// That of the first member of a new cluster.
-    pub fn of_founder(node_id: u32, incarnation: Uuid) -> Self {
-        Self {
+    pub fn of_founder(node_id: u32, incarnation: Uuid, site: &str) -> Self {
+        let single = Self {
             incarnation,
-            founder: Some(node_id),
             ..Self::new(node_id)
+        };
+        single.into_founder(site)
+    }
+
+    /// That of a single node that becomes the first member of its cluster.
+    #[must_use]
+    pub fn into_founder(self, site: &str) -> Self {
+        Self {
+            founder: Some(self.node_id),
+            // It must fit one line of the marker.
+            site: Some(site.replace(char::is_control, "_")),
+            ..self
         }
     }
 
@@ -54,14 +68,16 @@ impl Identity {
             node_id,
             incarnation,
             founder,
+            site,
         } = self;
-        let (format, founder) = match founder {
-            Some(founder) => (FORMAT_MEMBER, format!("founder={founder}\n")),
+        let site = site.as_deref().unwrap_or_default();
+        let (format, member) = match founder {
+            Some(founder) => (FORMAT_MEMBER, format!("founder={founder}\nsite={site}\n")),
             None => (FORMAT_SINGLE, String::new()),
         };
         with_checksum(&format!(
             "{TITLE}\nformat={format}\ncluster.id={cluster_id}\nnode.id={node_id}\n\
-             incarnation={incarnation}\n{founder}"
+             incarnation={incarnation}\n{member}"
         ))
     }
 
@@ -91,11 +107,13 @@ impl Identity {
             FORMAT_MEMBER => Some(field("founder=")?.parse().map_err(|_| "has no founder")?),
             _ => None,
         };
+        let site = founder.map(|_| field("site=")).transpose()?;
         Ok(Self {
             cluster_id,
             node_id,
             incarnation,
             founder,
+            site: site.map(str::to_owned),
         })
     }
 }

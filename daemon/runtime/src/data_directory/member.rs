@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(again.joining_incarnation().unwrap(), incarnation);
         let identity = Identity {
             node_id: 2,
-            ..Identity::of_founder(1, incarnation)
+            ..Identity::of_founder(1, incarnation, "plant\n7")
         };
         drop(again.open(identity.clone()).unwrap());
         assert!(!path.join("sluice.joining").exists());

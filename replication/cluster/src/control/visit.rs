@@ -64,6 +64,8 @@ pub enum VisitResponse {
         node_id: i32,
         /// The first voter of the controller's log.
         founder: i32,
+        /// The default site name of the cluster.
+        site: String,
     },
     /// The visitor must not start, for this reason.
     Refused(String),

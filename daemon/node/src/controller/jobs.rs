@@ -1,0 +1,208 @@
+//! This node's changes, one after the other: planned, committed, applied.
+//!
+//! A single node appends and applies a change itself. A member catches up, plans, and forwards the
+//! commands to the leader; if another change came first, it plans again.
+
+use std::rc::Rc;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kafka_lite::catalog::{Catalog, Command, TopicId};
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use tracing::warn;
+
+use super::apply::Change;
+use super::{Controller, PlanContext, explain};
+use crate::append::{Location, append_and_wait};
+use crate::limit_events::WARNING_INTERVAL;
+use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
+use crate::shard::Shard;
+use crate::{peers, route};
+
+/// Longest wait for the first leaders of new partitions. After it the change counts as made, and
+/// clients retry until there are leaders.
+const FIRST_LEADERS_TIMEOUT: Duration = Duration::from_secs(3);
+const FIRST_LEADERS_PAUSE: Duration = Duration::from_millis(5);
+
+type Plan = Box<dyn Fn(&Catalog, &PlanContext) -> Vec<Command>>;
+
+/// A change that has not begun.
+pub(super) struct Job {
+    pub(super) plan: Plan,
+    /// Gets the result of the last plan.
+    pub(super) done: Box<dyn FnOnce(Result<(), ErrorCode>)>,
+    /// Lives while somebody waits for the change; `None` for one of the controller's own.
+    pub(super) requester: Option<Weak<()>>,
+    pub(super) submitted_at: Instant,
+}
+
+impl Job {
+    fn is_wanted(&self) -> bool {
+        let requester = self.requester.as_ref();
+        requester.is_none_or(|requester| requester.strong_count() > 0)
+    }
+}
+
+impl Controller {
+    pub(super) fn submit(&self, job: Job) {
+        self.jobs.borrow_mut().retain(Job::is_wanted);
+        self.jobs.borrow_mut().push_back(job);
+        self.job_added.notify();
+    }
+
+    /// Carries out the jobs, for ever.
+    pub(super) async fn run_jobs(self: Rc<Self>, shard: Rc<Shard>) {
+        let mut warned_at: Option<Instant> = None;
+        loop {
+            let job = self.jobs.borrow_mut().pop_front();
+            let Some(job) = job else {
+                self.job_added.wait().await;
+                continue;
+            };
+            let committed = match shard.is_clustered() {
+                true => self.commit_in_cluster(&shard, &job).await,
+                false => self.commit_alone(&shard, &job).await,
+            };
+            match committed {
+                Ok(commands) => self.finish(&shard, job, &commands),
+                Err(code) => {
+                    if let Some(reason) = explain(code).filter(|_| shard.is_clustered())
+                        && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+                    {
+                        warned_at = Some(Instant::now());
+                        warn!(reason, "a change of the cluster's metadata failed");
+                    }
+                    (job.done)(Err(code));
+                }
+            }
+        }
+    }
+
+    async fn commit_alone(&self, shard: &Rc<Shard>, job: &Job) -> Result<Vec<Command>, ErrorCode> {
+        let commands = (job.plan)(&self.catalog.borrow(), &self.context);
+        if commands.is_empty() {
+            return Ok(commands);
+        }
+        let batch = build_batch(shard, &commands)?;
+        append_and_wait(shard, Location::of(shard, &self.partition), batch).await?;
+        let change = Change {
+            commands,
+            next_offset: self.partition.log().log_end_offset(),
+        };
+        self.apply_everywhere(shard, &change).await;
+        Ok(change.commands)
+    }
+
+    async fn commit_in_cluster(
+        &self,
+        shard: &Rc<Shard>,
+        job: &Job,
+    ) -> Result<Vec<Command>, ErrorCode> {
+        // Time does not run out while other changes are being committed.
+        let deadline = || job.submitted_at.max(self.applied_at.get()) + CONTROLLER_QUORUM_TIMEOUT;
+        loop {
+            self.catch_up(shard, deadline()).await?;
+            // While a later change is applied, the catalog is ahead of this offset; the leader then
+            // refuses the offset.
+            let offset = self.applied.get();
+            let commands = (job.plan)(&self.catalog.borrow(), &self.plan_context(shard));
+            if commands.is_empty() {
+                // The response must not tell of a change that the shards have not applied.
+                let end = self.partition.high_watermark();
+                self.wait_until_applied(end, deadline()).await;
+                return Ok(commands);
+            }
+            if self
+                .forward(shard, offset, build_batch(shard, &commands)?)
+                .await?
+            {
+                return Ok(commands);
+            }
+            if Instant::now() >= deadline() || !job.is_wanted() {
+                return Err(ErrorCode::NotController);
+            }
+        }
+    }
+
+    fn plan_context(&self, shard: &Shard) -> PlanContext {
+        let catalog = self.snapshot();
+        let nodes = catalog.nodes().keys().copied();
+        PlanContext {
+            nodes_down: nodes.filter(|node| !peers::is_up(shard, *node)).collect(),
+            ..self.context.clone()
+        }
+    }
+
+    /// Ends a job whose commands are applied.
+    fn finish(&self, shard: &Rc<Shard>, job: Job, commands: &[Command]) {
+        // A block from an earlier process or from a request with an unknown outcome is only a gap
+        // in the numbers. Such a block precedes this job's in the log.
+        let allocates = |command: &Command| matches!(command, Command::AllocateProducerIds { .. });
+        if commands.iter().any(allocates)
+            && let Some(block) = self.last_block.take()
+        {
+            self.producer_ids.borrow_mut().handle_block(block);
+        }
+        let created: Vec<_> = commands.iter().filter_map(new_partitions).collect();
+        if created.is_empty() || !shard.is_clustered() {
+            return (job.done)(Ok(()));
+        }
+        let shard = Rc::clone(shard);
+        drop(monoio::spawn(async move {
+            wait_for_leaders(&shard, &created).await;
+            (job.done)(Ok(()));
+        }));
+    }
+}
+
+/// The topic and the first partition that a command creates.
+fn new_partitions(command: &Command) -> Option<(TopicId, usize)> {
+    if let Command::CreateTopic { topic_id, .. } = command {
+        return Some((*topic_id, 0));
+    }
+    let Command::CreatePartitions {
+        topic_id,
+        first_partition,
+        ..
+    } = command
+    else {
+        return None;
+    };
+    Some((*topic_id, usize::try_from(*first_partition).ok()?))
+}
+
+async fn wait_for_leaders(shard: &Shard, created: &[(TopicId, usize)]) {
+    let deadline = Instant::now() + FIRST_LEADERS_TIMEOUT;
+    let catalog = shard.catalog();
+    for (topic_id, first) in created {
+        let Some(topic) = catalog.topic_by_id(topic_id) else {
+            continue;
+        };
+        for index in (0..).take(topic.partitions.len()).skip(*first) {
+            while route::leader(shard, topic, index).is_none() {
+                if Instant::now() >= deadline {
+                    return;
+                }
+                monoio::time::sleep(FIRST_LEADERS_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// The commands of one change become durable as one batch.
+fn build_batch(shard: &Shard, commands: &[Command]) -> Result<Bytes, ErrorCode> {
+    let now_ms = shard.wall_clock_ms();
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for command in commands {
+        let value = command.encode().map_err(|_| ErrorCode::InvalidRequest)?;
+        builder
+            .append(now_ms, None, Some(&value), &[])
+            .map_err(|_| ErrorCode::RecordListTooLarge)?;
+    }
+    let batch = builder.finish();
+    batch
+        .map(Into::into)
+        .map_err(|_| ErrorCode::RecordListTooLarge)
+}

@@ -1,0 +1,304 @@
+//! The controller: the one place that changes topics, configs, nodes and producer-id blocks.
+//!
+//! What it is        a Raft group with a replica on shard 0 of every node, whose log is the list of
+//!                   `kafka_lite::catalog` commands, and the way of each change to every shard.
+//! What it is not    a rule: plans are made and applied by the catalog.
+//! Invariants        1. a change is planned on the state that all earlier ones made.
+//!                   2. a change is applied when its commands are committed, in log order.
+//!                   3. the requester hears of a change when every shard of its node has applied it.
+//! Reading order     [`change`], [`Controller::open`], `jobs`, `quorum`, `apply`, `membership`.
+
+mod apply;
+mod jobs;
+mod membership;
+mod quorum;
+mod topics;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use kafka_lite::catalog::{
+    Catalog, CatalogSnapshot, Command, METADATA_TOPIC, NodeRegistration, Planner, Topic, TopicId,
+};
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::producer::ProducerIds;
+use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
+use runtime::data_directory::Progress;
+use runtime::notify::Notify;
+use runtime::promise::Fulfil;
+use storage::LogConfig;
+use tracing::warn;
+
+use self::jobs::Job;
+pub(crate) use self::membership::wait_until_listed;
+pub(crate) use self::quorum::serve;
+pub use self::topics::{ensure_internal_topic, ensure_offsets_topic, ensure_partitions};
+use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
+use crate::partition::{LogEngine, Partition};
+use crate::shard::{Shard, ShardId};
+use crate::{peers, refusals, route};
+
+/// The shard that the controller lives on.
+pub(crate) const CONTROLLER_SHARD: ShardId = 0;
+
+/// What a plan may know beside the catalog.
+#[derive(Clone, Debug)]
+pub struct PlanContext {
+    /// This node.
+    pub node_id: i32,
+    /// Broker configs of the process's configuration.
+    pub static_configs: Arc<ConfigMap>,
+    /// Partitions that the memory allows; more are refused. The broker's own topics do not ask.
+    pub partitions_max: usize,
+    /// The nodes of the catalog that this one cannot reach.
+    pub nodes_down: Vec<i32>,
+}
+
+impl PlanContext {
+    /// A planner that enforces the memory's limits and reports when one is reached.
+    pub fn planner<'a>(&self, catalog: &'a Catalog, layers: ConfigLayers<'a>) -> Planner<'a> {
+        Planner::new(catalog, layers)
+            .with_partitions_max(self.partitions_max)
+            .with_nodes_down(&self.nodes_down)
+            .with_limit_observer(refusals::report_catalog)
+    }
+}
+
+/// The controller, on its shard.
+pub(crate) struct Controller {
+    partition: Rc<Partition>,
+    catalog: RefCell<Catalog>,
+    context: PlanContext,
+    jobs: RefCell<VecDeque<Job>>,
+    job_added: Notify,
+    /// Every shard has applied the log up to this offset, exclusive.
+    applied: Cell<i64>,
+    applied_at: Cell<Instant>,
+    apply_waiters: RefCell<Vec<Fulfil<()>>>,
+    /// As the leader, a forwarded change is on its way into the log.
+    is_appending: Cell<bool>,
+    /// What a member stores; `None` on a single node, and while the file is corrupt.
+    progress: Cell<Option<Progress>>,
+    is_storing: Cell<bool>,
+    /// The newest block of producer ids in the log that names this node.
+    last_block: Cell<Option<Range<i64>>>,
+    producer_ids: RefCell<ProducerIds>,
+    deleted: RefCell<BTreeSet<TopicId>>,
+}
+
+/// Plans on the latest catalog, commits the commands, and resolves when every shard of this node has
+/// applied them. `plan` runs again if another node's change comes first. Who drops the future does
+/// not know whether the change is made: one that has begun may be finished, one that has not gives
+/// way to the next that comes.
+///
+/// # Errors
+/// The code of a controller that has no quorum ([`explain`]) or cannot write its log; a retry may
+/// succeed.
+pub fn change<T, P>(
+    shard: &Rc<Shard>,
+    plan: P,
+) -> impl Future<Output = Result<T, ErrorCode>> + use<T, P>
+where
+    T: Send + 'static,
+    P: Fn(&Catalog, &PlanContext) -> (Vec<Command>, T) + Send + 'static,
+{
+    let waiting = Arc::new(());
+    let requester = Some(Arc::downgrade(&waiting));
+    let changed = shard.call_with(CONTROLLER_SHARD, move |zero, answer| {
+        let home = Rc::clone(zero);
+        let Some(controller) = zero.controller() else {
+            return answer.send(&home, Err(ErrorCode::NotController));
+        };
+        let planned = Rc::new(Cell::new(None));
+        let last_planned = Rc::clone(&planned);
+        controller.submit(Job {
+            plan: Box::new(move |catalog, context| {
+                let (commands, value) = plan(catalog, context);
+                planned.set(Some(value));
+                commands
+            }),
+            done: Box::new(move |result| {
+                let value = last_planned.take().ok_or(ErrorCode::NotController);
+                answer.send(&home, result.and(value));
+            }),
+            requester,
+            submitted_at: Instant::now(),
+        });
+    });
+    async move {
+        let _waiting = waiting;
+        changed.await
+    }
+}
+
+/// Waits until this node has applied every change that was committed before the call.
+///
+/// # Errors
+/// The code of a controller without a quorum; a retry may succeed.
+pub fn catch_up(shard: &Rc<Shard>) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    let caught_up = shard.is_clustered().then(|| {
+        shard.call_with(CONTROLLER_SHARD, |zero, answer| {
+            let zero = Rc::clone(zero);
+            drop(monoio::spawn(async move {
+                let deadline = Instant::now() + CONTROLLER_QUORUM_TIMEOUT;
+                let result = match zero.controller() {
+                    Some(controller) => controller.catch_up(&zero, deadline).await,
+                    None => Err(ErrorCode::NotController),
+                };
+                answer.send(&zero, result);
+            }));
+        })
+    });
+    async move {
+        match caught_up {
+            Some(caught_up) => caught_up.await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// The sentence for a client whose change failed for lack of a quorum.
+pub fn explain(code: ErrorCode) -> Option<&'static str> {
+    if code == ErrorCode::NotController {
+        return Some("This broker cannot reach a majority of the cluster; nothing was changed.");
+    }
+    (code == ErrorCode::RequestTimedOut)
+        .then_some("The change was not confirmed in time; it may still take effect.")
+}
+
+/// The node that leads the controller's group, as far as this one knows.
+pub fn leader(shard: &Shard) -> Option<i32> {
+    route::controller(shard)
+}
+
+/// The shard of this node that owns a partition; `None` if it does not exist or lives elsewhere.
+pub fn place(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
+    // A node that runs fewer shards than when the partition was created maps it to one that it has.
+    home(shard, topic, partition)?.checked_rem(shard.shard_count())
+}
+
+/// The shard that owned the partition when it was created; there may be fewer now.
+pub fn home(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
+    let assignment = topic.partition(partition)?;
+    let mut replicas = assignment.replicas.iter();
+    let own = replicas.find(|replica| replica.node_id == shard.node_id())?;
+    Some(own.shard)
+}
+
+/// An id that no producer ever had.
+///
+/// # Errors
+/// Why the controller failed to reserve a new block of ids.
+pub async fn next_producer_id(shard: &Rc<Shard>) -> Result<i64, ErrorCode> {
+    loop {
+        let taken = shard
+            .call(CONTROLLER_SHARD, |zero| {
+                let controller = zero.controller().ok_or(ErrorCode::NotController)?;
+                Ok::<_, ErrorCode>(controller.producer_ids.borrow_mut().allocate().ok())
+            })
+            .await?;
+        if let Some(producer_id) = taken {
+            return Ok(producer_id);
+        }
+        // Several may ask at once; a block too many is only a gap in the numbers.
+        change(shard, |_catalog, context| {
+            (
+                vec![Command::AllocateProducerIds {
+                    node_id: context.node_id,
+                }],
+                (),
+            )
+        })
+        .await?;
+    }
+}
+
+impl Controller {
+    /// Finds or creates the controller's log and replays what is known to be committed. A member
+    /// needs no other node for that.
+    ///
+    /// # Errors
+    /// A sentence for the operator: a log that cannot be read must not be guessed.
+    pub(crate) async fn open(
+        shard: &Rc<Shard>,
+        engine: &LogEngine,
+        context: PlanContext,
+    ) -> Result<Rc<Self>, String> {
+        let config = LogConfig {
+            uses_reserve: true,
+            ..LogConfig::default()
+        };
+        let log = engine.create_log(route::CONTROLLER_KEY, METADATA_TOPIC, config);
+        let identity = &shard.process().identity;
+        let founder = identity.founder.unwrap_or(identity.node_id).cast_signed();
+        let partition = shard.state().open_metadata(shard, log, founder)?;
+        if !partition.replica().has_peers() {
+            partition.wait_until_ready().await;
+        }
+        if let Some(failure) = partition.failure() {
+            return Err(format!("controller log failed: {failure}"));
+        }
+        let progress = load_progress(shard).await?;
+        // The last committed entries may have been applied here before they were flushed here.
+        let stored = progress.map_or(0, |progress| progress.controller_offset);
+        let committed = stored.min(partition.log().log_end_offset());
+        let committed = committed.max(partition.high_watermark());
+        let controller = Rc::new(Self {
+            partition,
+            catalog: RefCell::new(Catalog::new()),
+            context,
+            jobs: RefCell::default(),
+            job_added: Notify::default(),
+            applied: Cell::new(0),
+            applied_at: Cell::new(Instant::now()),
+            apply_waiters: RefCell::default(),
+            is_appending: Cell::new(false),
+            progress: Cell::new(progress),
+            is_storing: Cell::new(false),
+            last_block: Cell::new(None),
+            producer_ids: RefCell::new(ProducerIds::new()),
+            deleted: RefCell::default(),
+        });
+        controller.replay(committed).await?;
+        controller.set_members(shard);
+        Ok(controller)
+    }
+
+    /// Registers this node and takes changes from now on. The shards have the replayed catalog.
+    pub(crate) fn start(self: &Rc<Self>, shard: &Rc<Shard>, registration: NodeRegistration) {
+        drop(monoio::spawn(Rc::clone(self).run_jobs(Rc::clone(shard))));
+        if !shard.is_clustered() {
+            return self.register_alone(registration);
+        }
+        drop(monoio::spawn(Rc::clone(self).follow(Rc::clone(shard))));
+        let registered = Rc::clone(self).register_member(Rc::clone(shard), registration);
+        drop(monoio::spawn(registered));
+        peers::serve_visits(shard, membership::handle_visit);
+    }
+
+    /// The catalog as it is.
+    pub(crate) fn snapshot(&self) -> Arc<CatalogSnapshot> {
+        self.catalog.borrow().snapshot()
+    }
+
+    /// Whether a topic was deleted at some time: what is left of it may go.
+    pub(crate) fn was_deleted(&self, topic_id: &TopicId) -> bool {
+        self.deleted.borrow().contains(topic_id)
+    }
+}
+
+async fn load_progress(shard: &Shard) -> Result<Option<Progress>, String> {
+    if !shard.is_clustered() {
+        return Ok(None);
+    }
+    let progress = shard.disk().load_progress().await;
+    let progress = progress.map_err(|error| format!("failed to read sluice.progress: {error}"))?;
+    if progress.is_none() {
+        warn!("sluice.progress is corrupt; it is written again once a majority is reached");
+    }
+    Ok(progress)
+}
