@@ -7,6 +7,7 @@
 //!                   deep the call that brought the input. 2. each token is answered once.
 //!                   3. groups are served only when all that is stored of them was read: a consumer
 //!                      without its offset passes over everything that is unread.
+//!                   4. groups are loaded for one leadership, and their appends name its term.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,8 +22,9 @@ use kafka_lite::group::{
 };
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
-use node::append::{Location, append};
-use node::partition::{AppendFault, Author, Leadership, Partition};
+use node::append::{Location, append_request, own_request};
+use node::controller;
+use node::partition::{AppendFault, AppendRequest, Author, Leadership, Partition};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service};
 use runtime::notify::Notify;
@@ -30,15 +32,15 @@ use storage::disk::Clock;
 use storage::{ReadError, join_parts};
 use tracing::{error, warn};
 
-use crate::kafka_server::limits::{GROUP_LOAD_PAUSE, GROUP_LOAD_READ_BYTES};
+use crate::kafka_server::limits::{CATCH_UP_PAUSE, GROUP_LOAD_PAUSE, GROUP_LOAD_READ_BYTES};
 use crate::kafka_server::refusals;
 
 type Continuation = Box<dyn FnOnce(Reply)>;
 
 /// Why the groups of a partition are not loaded.
 enum LoadFault {
-    /// The log was closed meanwhile: nobody asks for it.
-    Closed,
+    /// The leadership has ended, or the log was closed.
+    Deposed,
     /// What is stored cannot be read, now or later.
     Unreadable(String),
 }
@@ -48,7 +50,7 @@ pub(crate) struct GroupService {
     coordinator: RefCell<Coordinator>,
     waiting: RefCell<BTreeMap<ReplyToken, Continuation>>,
     next_token: Cell<u64>,
-    partitions: RefCell<BTreeMap<i32, Uuid>>,
+    partitions: RefCell<BTreeMap<i32, (Uuid, Leadership)>>,
     is_draining: Cell<bool>,
     timer_changed: Notify,
 }
@@ -155,11 +157,19 @@ impl GroupService {
             builder.append(now_ms, Some(&record.key), record.value.as_deref(), &[])
         });
         let batch = fits.and_then(|()| builder.finish());
-        let partition = self.partition(shard, index);
-        match (batch, partition) {
-            (Ok(batch), Some(partition)) => {
-                let location = Location::of(shard, &partition);
-                append(shard, location, Author::Broker, batch, move |result| {
+        let led = self.partitions.borrow().get(&index).copied();
+        match (batch, led) {
+            (Ok(batch), Some((topic_id, leadership))) => {
+                let location = Location {
+                    shard: shard.id(),
+                    topic_id,
+                    index,
+                };
+                let request = AppendRequest {
+                    term: Some(leadership.term),
+                    ..own_request(shard, Author::Broker, batch)
+                };
+                append_request(shard, location, request, move |result| {
                     finish(result.map(drop).map_err(|fault| append_error(&fault)));
                 });
             }
@@ -168,29 +178,31 @@ impl GroupService {
         }
     }
 
-    fn partition(&self, shard: &Rc<Shard>, index: i32) -> Option<Rc<Partition>> {
-        let topic_id = self.partitions.borrow().get(&index).copied()?;
-        shard.state().partitions().get(topic_id, index)
-    }
-
     /// Takes over a partition of `__consumer_offsets`: replays it, then serves its groups. Those of
     /// a damaged one have no coordinator, as with Apache Kafka.
-    pub(crate) async fn load(self: Rc<Self>, shard: Rc<Shard>, partition: Rc<Partition>) {
+    async fn load(
+        self: Rc<Self>,
+        shard: Rc<Shard>,
+        partition: Rc<Partition>,
+        leadership: Leadership,
+    ) {
         let index = partition.index();
-        self.partitions
-            .borrow_mut()
-            .insert(index, partition.topic_id());
-        let catalog = shard.catalog();
-        let partitions_count = catalog
-            .topic(partition.topic())
-            .map_or(0, |topic| topic.partitions.len());
-        self.coordinator
-            .borrow_mut()
-            .start_loading(index, i32::try_from(partitions_count).unwrap_or(i32::MAX));
-        match self.replay(&partition).await {
+        let loaded = async {
+            wait_for_catalog(&shard, &partition, leadership).await?;
+            let catalog = shard.catalog();
+            let topic = catalog.topic(partition.topic());
+            let count = topic.map_or(0, |topic| topic.partitions.len());
+            self.coordinator
+                .borrow_mut()
+                .start_loading(index, i32::try_from(count).unwrap_or(i32::MAX));
+            let led = (partition.topic_id(), leadership);
+            self.partitions.borrow_mut().insert(index, led);
+            self.replay(&partition, leadership).await
+        };
+        match loaded.await {
             Ok(()) => self.finish_loading(&shard, index),
-            // Who deleted it has unloaded it, and the number may be another partition's by now.
-            Err(LoadFault::Closed) => {}
+            // The end of the leadership has unloaded it, and a later one may be loading by now.
+            Err(LoadFault::Deposed) => {}
             Err(LoadFault::Unreadable(reason)) => {
                 error!(
                     ?partition,
@@ -212,11 +224,15 @@ impl GroupService {
 
     /// Replays all that the partition holds. A read that may succeed later (too few descriptors, a
     /// disk that is away) is tried again for ever; its groups are loading until then.
-    async fn replay(&self, partition: &Rc<Partition>) -> Result<(), LoadFault> {
+    async fn replay(
+        &self,
+        partition: &Rc<Partition>,
+        leadership: Leadership,
+    ) -> Result<(), LoadFault> {
         let log = partition.log();
         let (mut offset, mut is_told) = (0, false);
         loop {
-            check_log(partition)?;
+            check_log(partition, leadership)?;
             offset = log.log_start_offset().max(offset);
             let end = log.log_end_offset();
             if offset >= end {
@@ -224,7 +240,7 @@ impl GroupService {
             }
             match log.read(offset, end, GROUP_LOAD_READ_BYTES, true).await {
                 Ok(pieces) => {
-                    check_log(partition)?;
+                    check_log(partition, leadership)?;
                     offset = self
                         .replay_pieces(partition.index(), pieces, offset)
                         .map_err(LoadFault::Unreadable)?;
@@ -307,14 +323,29 @@ impl GroupService {
     }
 }
 
-/// Whether the log is whole and open.
-fn check_log(partition: &Partition) -> Result<(), LoadFault> {
+/// Waits until the catalog has every change that an earlier coordinator could have seen. With an
+/// older one, offsets would be dropped for topics that it lacks, or whose deletion it replays.
+async fn wait_for_catalog(
+    shard: &Rc<Shard>,
+    partition: &Partition,
+    leadership: Leadership,
+) -> Result<(), LoadFault> {
+    while shard.is_clustered() && controller::catch_up(shard).await.is_err() {
+        monoio::time::sleep(CATCH_UP_PAUSE).await;
+        check_log(partition, leadership)?;
+    }
+    check_log(partition, leadership)
+}
+
+/// Whether the log is whole, open, and still led in this term.
+fn check_log(partition: &Partition, leadership: Leadership) -> Result<(), LoadFault> {
     if partition.is_deleted() {
-        return Err(LoadFault::Closed);
+        return Err(LoadFault::Deposed);
     }
     match partition.failure() {
-        Some(storage::AppendError::Closed) => Err(LoadFault::Closed),
+        Some(storage::AppendError::Closed) => Err(LoadFault::Deposed),
         Some(failure) => Err(LoadFault::Unreadable(failure.to_string())),
+        None if partition.leadership() != Some(leadership) => Err(LoadFault::Deposed),
         None => Ok(()),
     }
 }
@@ -353,13 +384,15 @@ impl Service for GroupService {
         &self,
         shard: &Rc<Shard>,
         partition: &Rc<Partition>,
-        _leadership: Leadership,
+        leadership: Leadership,
     ) -> Option<Loading> {
         if &**partition.topic() == OFFSETS_TOPIC {
             let groups = Rc::clone(shard.service::<Self>());
-            drop(monoio::spawn(
-                groups.load(Rc::clone(shard), Rc::clone(partition)),
-            ));
+            drop(monoio::spawn(groups.load(
+                Rc::clone(shard),
+                Rc::clone(partition),
+                leadership,
+            )));
         }
         None
     }
@@ -378,6 +411,8 @@ impl Service for GroupService {
     }
 }
 
+/// If the outcome is unknown, the client retries on either code, and the next coordinator finds
+/// in the log whether the records were committed.
 fn append_error(fault: &AppendFault) -> AppendError {
     if fault.error == ErrorCode::MessageTooLarge {
         AppendError::TooLarge

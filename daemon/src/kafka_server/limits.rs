@@ -96,6 +96,9 @@ pub(crate) const FETCH_WAIT_STEPS_SHARED: u32 = 8;
 /// Pause before groups are read again that could not be read for a shortage that passes.
 pub(crate) const GROUP_LOAD_PAUSE: Duration = Duration::from_secs(1);
 
+/// Pause before a new group coordinator tries again to catch up with the controller.
+pub(crate) const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
+
 /// Bytes that the coordinator reads at a time when it loads its groups.
 pub(crate) const GROUP_LOAD_READ_BYTES: usize = 256 * 1024;
 
@@ -109,6 +112,24 @@ pub(crate) const DESCRIBED_PARTITIONS_MAX: usize = 2000;
 
 /// Time for an administrative request whose client leaves it to the broker.
 pub(crate) const ADMIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+
+/// How long the response that creates partitions in a cluster waits for their first leaders. Then
+/// it is sent without them, and the client asks again.
+pub(crate) const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long Metadata and DescribeConfigs wait for this node's catalog to catch up with the
+/// controller. Then they respond from the catalog as it is.
+pub(crate) const CATALOG_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long ElectLeaders waits at most for leaderships to move. A transfer takes one round trip to
+/// an in-sync replica; one that takes longer is reported as failed.
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval at which these two waits check the leaders.
+pub(crate) const NEW_LEADER_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Leadership transfers in one call to another node, about 30 bytes each; more take further calls.
+pub(crate) const TRANSFERS_PER_CALL: usize = 256;
 
 /// How long a client that looks for its group's coordinator waits for the topic of the groups to be
 /// made: it asks again, and what it sends meanwhile on the connection stands behind the answer.

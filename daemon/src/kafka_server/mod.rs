@@ -18,7 +18,7 @@ use node::shard::service::Service;
 use node::shard::{ConnectionId, Shard};
 
 use self::connection::{Connection, end_stalled_connections};
-use self::handlers::{PendingProduces, ReadAhead, expire_produces};
+use self::handlers::{PendingProduces, ReadAhead, expire_produces, serve_transfers};
 
 /// What the Kafka API keeps on one shard, apart from groups.
 pub(crate) struct KafkaService {
@@ -95,6 +95,7 @@ impl KafkaService {
 impl Service for KafkaService {
     fn start(&self, shard: &Rc<Shard>) {
         refusals::register();
+        serve_transfers(shard);
         self.read_ahead.register(shard);
         drop(monoio::spawn(end_stalled_connections(Rc::clone(shard))));
         drop(monoio::spawn(expire_produces(Rc::clone(shard))));

@@ -157,7 +157,13 @@ fn alter(
     request.connection.spawn(async move {
         let told = match altered.await {
             Ok(faults) => faults.into_iter().map(told).collect(),
-            Err(code) => wanted.iter().map(|_| (code, None)).collect(),
+            Err(code) => {
+                let message = controller::explain(code);
+                wanted
+                    .iter()
+                    .map(|_| (code, message.map(Into::into)))
+                    .collect()
+            }
         };
         answer(&wanted, told);
     });

@@ -14,6 +14,7 @@ use kafka_lite::error_code::ErrorCode;
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
 
+use super::cluster_view::wait_for_leaders;
 use super::deadline::within;
 use super::{Reply, RequestContext, each_name_once};
 
@@ -37,11 +38,13 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let created = controller::change(shard, move |catalog, context| {
         plan(catalog, context, &wanted, validate_only)
     });
+    let shard = Rc::clone(shard);
     request.connection.spawn(async move {
         let faults = within(timeout_ms, created).await;
+        wait_for_leaders(&shard, &names).await;
         let results = each_name_once(&names).map(|(place, name)| {
             let (error_code, message) = match &faults {
-                Err(code) => (*code, None),
+                Err(code) => (*code, controller::explain(*code)),
                 Ok(faults) => match faults.get(place).and_then(Option::as_ref) {
                     Some(fault) => (fault.error_code, Some(fault.message.as_str())),
                     None => (ErrorCode::None, None),

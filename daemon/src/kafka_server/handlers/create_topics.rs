@@ -16,7 +16,7 @@ use kafka_lite::topic_config::{ConfigLayers, ConfigMap, DescribedConfig};
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
 
-use super::cluster_view::make_room;
+use super::cluster_view::{make_room, wait_for_leaders};
 use super::config_resource::CONFIGS_ANSWER_BYTES;
 use super::deadline::within;
 use super::{Reply, RequestContext, each_name_once};
@@ -57,6 +57,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let shard = Rc::clone(shard);
     request.connection.spawn(async move {
         let outcomes = within(timeout_ms, created).await;
+        wait_for_leaders(&shard, &names).await;
         let created = outcomes.iter().flatten().flatten().count();
         let bytes = created.saturating_mul(CONFIGS_ANSWER_BYTES);
         make_room(&shard, &reply, bytes).await;
@@ -66,7 +67,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             Ok(outcomes) => outcomes
                 .get(place)
                 .map_or(Err((ErrorCode::InvalidRequest, None)), told),
-            Err(code) => Err((*code, None)),
+            Err(code) => Err((*code, controller::explain(*code))),
         };
         let names: Vec<_> = each_name_once(&names).collect();
         let topics = names.into_iter().map(|(place, name)| match outcome(place) {

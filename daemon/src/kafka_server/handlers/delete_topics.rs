@@ -46,7 +46,8 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     });
     request.connection.spawn(async move {
         let outcomes = within(timeout_ms, deleted).await.unwrap_or_else(|code| {
-            let failed = |topic: Wanted| topic.refused(code, code.name());
+            let message = controller::explain(code).unwrap_or_else(|| code.name());
+            let failed = |topic: Wanted| topic.refused(code, message);
             wanted.into_iter().map(failed).collect()
         });
         // As with Kafka, what stood twice is answered once.

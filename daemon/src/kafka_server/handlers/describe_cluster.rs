@@ -11,7 +11,7 @@ use kafka_lite::api::describe_cluster::{
 use kafka_lite::error_code::ErrorCode;
 use node::shard::Shard;
 
-use super::cluster_view::{Broker, CLUSTER_OPERATIONS, brokers};
+use super::cluster_view::{Broker, CLUSTER_OPERATIONS, brokers, controller_id};
 use super::{Reply, RequestContext};
 
 /// Endpoint types of the request.
@@ -38,7 +38,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .then_some(CLUSTER_OPERATIONS);
     reply.send(&DescribeClusterResponse {
         cluster_id: shard.process().identity.cluster_id.as_str().into(),
-        controller_id: Some(shard.node_id()),
+        controller_id: Some(controller_id(shard)),
         brokers: brokers.iter().map(response_broker).collect(),
         cluster_authorized_operations: operations.unwrap_or(i32::MIN),
         ..DescribeClusterResponse::default()

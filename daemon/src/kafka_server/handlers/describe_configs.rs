@@ -9,12 +9,12 @@ use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResult, DescribeConfigsSynonym,
 };
-use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, check_topic_name};
+use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, OFFSETS_TOPIC, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, ConfigSynonym, DescribedConfig};
 use node::shard::Shard;
 
-use super::cluster_view::make_room;
+use super::cluster_view::{make_room, refresh_catalog};
 use super::config_resource::{CONFIGS_ANSWER_BYTES, ResourceType, broker_of};
 use super::{Reply, RequestContext};
 
@@ -27,6 +27,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
     // What waits for its turn holds nothing but its frame.
     reply.turn().await;
+    refresh_catalog(&shard).await;
     let body: DescribeConfigsRequest<'_> = match request.decode(&shard) {
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
@@ -166,7 +167,18 @@ impl View<'_> {
             None => Ok(self.describe_all_brokers(keys)),
             Some(node_id) if node_id == self.node_id => {
                 let layers = self.catalog.layers(self.node_id, self.static_configs);
-                Ok(layers.describe_broker(keys))
+                let mut described = layers.describe_broker(keys);
+                for config in &mut described {
+                    // Unless they are configured, these depend on the number of nodes.
+                    let topic = match config.name {
+                        "default.replication.factor" => "",
+                        "offsets.topic.replication.factor" => OFFSETS_TOPIC,
+                        _ => continue,
+                    };
+                    let factor = self.catalog.default_replication_factor(topic, &layers);
+                    config.value = Some(factor.to_string());
+                }
+                Ok(described)
             }
             Some(_) => Err(refusal(
                 ErrorCode::InvalidRequest,

@@ -16,9 +16,10 @@ use kafka_lite::api::describe_topic_partitions::{
 use kafka_lite::catalog::{CatalogSnapshot, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use node::route::Leader;
 use node::shard::Shard;
 
-use super::cluster_view::{Broker, TOPIC_OPERATIONS, brokers, leader_epochs, replica_nodes};
+use super::cluster_view::{PartitionView, TOPIC_OPERATIONS, leaders, live_nodes};
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
 use crate::kafka_server::limits::DESCRIBED_PARTITIONS_MAX;
@@ -150,21 +151,19 @@ async fn response<'a>(
         .iter()
         .filter_map(|(entry, _)| entry.topic.clone())
         .collect();
-    let epochs = leader_epochs(shard, &topics).await;
-    let mut epochs = epochs.iter();
-    let brokers = brokers(shard);
-    let node_id = shard.node_id();
+    let mut leaders = leaders(shard, &topics).await.into_iter();
+    let live = live_nodes(shard);
     let topics = on_page
         .into_iter()
         .map(|(entry, range)| match &entry.topic {
             None => missing(&entry.name),
             Some(topic) => {
-                let epochs = epochs.next().map(Vec::as_slice).unwrap_or_default();
+                let leaders = leaders.next().unwrap_or_default();
                 DescribeTopicPartitionsResponseTopic {
                     name: Some(entry.name.as_str().into()),
                     topic_id: Uuid(topic.topic_id),
                     is_internal: topic.is_internal(),
-                    partitions: partitions(node_id, &brokers, topic, epochs, range),
+                    partitions: partitions(&live, topic, leaders, range),
                     topic_authorized_operations: TOPIC_OPERATIONS,
                     ..DescribeTopicPartitionsResponseTopic::default()
                 }
@@ -197,33 +196,26 @@ fn missing(name: &str) -> DescribeTopicPartitionsResponseTopic<'_> {
 }
 
 fn partitions(
-    node_id: i32,
-    brokers: &[Broker],
+    live: &[i32],
     topic: &Topic,
-    epochs: &[Option<i32>],
+    leaders: Vec<Option<Leader>>,
     range: Range<usize>,
 ) -> Vec<DescribeTopicPartitionsResponsePartition> {
-    let all = (0..).zip(topic.partitions.iter().zip(epochs));
+    let all = (0..).zip(topic.partitions.iter().zip(leaders));
     let on_page = all.skip(range.start).take(range.len());
     on_page
-        .map(|(index, (assignment, epoch))| {
-            let replicas = replica_nodes(assignment);
-            let offline = replicas.iter().copied();
+        .map(|(index, (assignment, leader))| {
+            let view = PartitionView::new(assignment, leader, live);
             DescribeTopicPartitionsResponsePartition {
-                error_code: match epoch {
-                    Some(_) => ErrorCode::None,
-                    None => ErrorCode::LeaderNotAvailable,
-                },
+                error_code: view.error_code,
                 partition_index: index,
-                leader_id: epoch.map(|_| node_id),
-                leader_epoch: *epoch,
-                isr_nodes: vec![node_id],
+                leader_id: view.leader_id,
+                leader_epoch: view.leader_epoch,
+                replica_nodes: view.replicas,
+                isr_nodes: view.in_sync,
                 eligible_leader_replicas: Some(Vec::new()),
                 last_known_elr: Some(Vec::new()),
-                offline_replicas: offline
-                    .filter(|replica| brokers.iter().all(|broker| broker.node_id != *replica))
-                    .collect(),
-                replica_nodes: replicas,
+                offline_replicas: view.offline,
             }
         })
         .collect()

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use node::append::Location;
 use node::partition::Partition;
@@ -32,10 +33,18 @@ pub(super) fn find(shard: &Shard, topic: &str, index: i32) -> Result<Location, E
     let topic = catalog
         .topic(topic)
         .ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    topic
-        .partition(index)
-        .ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    Location::find(shard, topic, index).ok_or(ErrorCode::NotLeaderOrFollower)
+    locate(shard, topic, index)
+}
+
+/// Finds this node's replica of a partition, whether or not it leads.
+///
+/// # Errors
+/// As [`find`].
+pub(super) fn locate(shard: &Shard, topic: &Topic, index: i32) -> Result<Location, ErrorCode> {
+    Location::find(shard, topic, index).ok_or_else(|| match topic.partition(index) {
+        Some(_) => ErrorCode::NotLeaderOrFollower,
+        None => ErrorCode::UnknownTopicOrPartition,
+    })
 }
 
 /// Asks each partition on its shard; a question that is an error already is its own answer.

@@ -1,7 +1,7 @@
 //! FindCoordinator: who serves a group.
 //!
-//! What it is        this node for groups, once `__consumer_offsets` exists; an error for
-//!                   everything that is not served.
+//! What it is        for a group, the leader of its partition of `__consumer_offsets`; an error
+//!                   for everything that is not served.
 //! Source            Kafka 4.3 `KafkaApis.handleFindCoordinatorRequest`; FindCoordinator 0–3 one
 //!                   key, from 4 many (KIP-699).
 
@@ -10,11 +10,13 @@ use std::rc::Rc;
 use kafka_lite::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
+use kafka_lite::catalog::OFFSETS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
-use node::controller;
+use kafka_lite::group::partition_for;
 use node::shard::Shard;
+use node::{controller, route};
 
-use super::cluster_view::{Broker, this_broker};
+use super::cluster_view::{Broker, broker};
 use super::{Reply, RequestContext, measured};
 use crate::kafka_server::limits::COORDINATOR_TIMEOUT;
 
@@ -48,14 +50,22 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 fn answer(shard: &Rc<Shard>, request: &RequestContext, reply: Reply, fault: Option<Fault>) {
     measured::answer(shard, request, reply, async move |shard, request| {
         let body: FindCoordinatorRequest<'_> = request.decode(shard)?;
-        let keys: Vec<String> = body
-            .coordinator_keys
-            .iter()
-            .map(|key| key.clone().into_owned())
-            .collect();
-        let own = this_broker(shard);
-        Ok(request.encode(&response(request.version, &keys, &own, fault)))
+        let keys: Vec<&str> = body.coordinator_keys.iter().map(AsRef::as_ref).collect();
+        let locate = |group_id: &str| fault.map_or_else(|| coordinator(shard, group_id), Err);
+        Ok(request.encode(&response(request.version, &body.key, &keys, locate)))
     });
+}
+
+fn coordinator(shard: &Shard, group_id: &str) -> Result<Broker, Fault> {
+    let catalog = shard.catalog();
+    let leader = catalog.topic(OFFSETS_TOPIC).and_then(|topic| {
+        let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+        route::leader(shard, topic, partition_for(group_id, count))
+    });
+    leader.and_then(|leader| broker(shard, leader.node)).ok_or((
+        ErrorCode::CoordinatorNotAvailable,
+        "The group's partition of __consumer_offsets has no leader; retry later.",
+    ))
 }
 
 /// What cannot be served at all.
@@ -81,38 +91,44 @@ fn not_available(_reason: ErrorCode) -> Fault {
     )
 }
 
+/// Versions below 4 ask for `key`, later ones for `keys`.
 fn response<'a>(
     version: i16,
-    keys: &'a [String],
-    own: &'a Broker,
-    fault: Option<Fault>,
+    key: &'a str,
+    keys: &[&'a str],
+    locate: impl Fn(&str) -> Result<Broker, Fault>,
 ) -> FindCoordinatorResponse<'a> {
-    let (error_code, message) = fault.unwrap_or((ErrorCode::None, ""));
-    let (node_id, host, port) = match fault {
-        None => (own.node_id, own.host.as_str(), own.port),
-        Some(_) => (-1, "", -1),
-    };
-    let error_message = fault.map(|_| message.into());
-    if version < 4 {
-        return FindCoordinatorResponse {
+    let find = |key: &'a str| match locate(key) {
+        Ok(broker) => Coordinator {
+            key: key.into(),
+            node_id: broker.node_id,
+            host: broker.host.into(),
+            port: broker.port,
+            error_code: ErrorCode::None,
+            error_message: None,
+        },
+        Err((error_code, message)) => Coordinator {
+            key: key.into(),
+            node_id: -1,
+            host: "".into(),
+            port: -1,
             error_code,
-            error_message,
-            node_id,
-            host: host.into(),
-            port,
+            error_message: Some(message.into()),
+        },
+    };
+    if version < 4 {
+        let found = find(key);
+        return FindCoordinatorResponse {
+            error_code: found.error_code,
+            error_message: found.error_message,
+            node_id: found.node_id,
+            host: found.host,
+            port: found.port,
             ..FindCoordinatorResponse::default()
         };
     }
-    let coordinators = keys.iter().map(|key| Coordinator {
-        key: key.as_str().into(),
-        node_id,
-        host: host.into(),
-        port,
-        error_code,
-        error_message: error_message.clone(),
-    });
     FindCoordinatorResponse {
-        coordinators: coordinators.collect(),
+        coordinators: keys.iter().copied().map(find).collect(),
         ..FindCoordinatorResponse::default()
     }
 }
@@ -134,34 +150,39 @@ mod tests {
 
     #[test]
     fn version_3_has_one_answer_and_version_4_one_per_key() {
-        let (keys, own) = (["a".to_owned(), "b".to_owned()], own());
-        let one = response(3, &[], &own, None);
+        let locate = |key: &str| {
+            Ok(Broker {
+                node_id: if key == "a" { 3 } else { 4 },
+                ..own()
+            })
+        };
+        let one = response(3, "a", &[], locate);
         assert_eq!(
             (one.node_id, one.host.as_ref(), one.port),
             (3, "gateway", 9092)
         );
         assert!(one.coordinators.is_empty());
-        let many = response(4, &keys, &own, None);
+        let many = response(4, "", &["a", "b"], locate);
         let found: Vec<_> = many
             .coordinators
             .iter()
             .map(|one| (one.key.as_ref(), one.node_id))
             .collect();
-        assert_eq!(found, [("a", 3), ("b", 3)]);
+        assert_eq!(found, [("a", 3), ("b", 4)]);
     }
 
     #[test]
     fn transactions_and_share_groups_have_no_coordinator() {
-        let (keys, own) = (["a".to_owned()], own());
+        let refuse = |_: &str| Err(key_type_fault(1).unwrap());
         let code = |key_type| key_type_fault(key_type).map(|(code, _)| code);
         assert_eq!(code(0), None);
         assert_eq!(code(1), Some(ErrorCode::TransactionalIdAuthorizationFailed));
         assert_eq!(code(2), Some(ErrorCode::InvalidRequest));
         assert_eq!(code(-7), Some(ErrorCode::InvalidRequest));
-        let refused = response(4, &keys, &own, key_type_fault(1));
+        let refused = response(4, "", &["a"], refuse);
         assert_eq!(refused.coordinators[0].node_id, -1);
         assert!(refused.coordinators[0].error_message.is_some());
-        let refused = response(0, &[], &own, key_type_fault(1));
+        let refused = response(0, "a", &[], refuse);
         assert_eq!((refused.node_id, refused.port), (-1, -1));
         assert_eq!(
             refused.error_code,

@@ -1,4 +1,4 @@
-//! ListPartitionReassignments: every partition stays on this node, so nothing ever moves.
+//! ListPartitionReassignments: clients cannot start a reassignment, so none is listed.
 //!
 //! Source            Kafka 4.3 `ReplicationControlManager.listPartitionReassignments`: only what
 //!                   moves is answered, also where partitions are asked for by name.

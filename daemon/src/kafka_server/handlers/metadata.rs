@@ -15,15 +15,17 @@ use kafka_lite::api::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
 };
-use kafka_lite::catalog::{CatalogSnapshot, Command, PartitionAssignment, Topic, check_topic_name};
+use kafka_lite::catalog::{CatalogSnapshot, Command, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use node::controller;
+use node::route::Leader;
 use node::shard::Shard;
 
 use super::cluster_view::{
-    Broker, CLUSTER_OPERATIONS, TOPIC_OPERATIONS, answer_bytes, brokers, leader_epochs, make_room,
-    replica_nodes,
+    Broker, CLUSTER_OPERATIONS, PartitionView, REPLICA_ANSWER_BYTES, TOPIC_OPERATIONS,
+    answer_bytes, brokers, controller_id, leaders, live_nodes, make_room, refresh_catalog,
+    wait_for_leaders,
 };
 use super::{Reply, RequestContext};
 
@@ -122,8 +124,14 @@ impl Question {
 
     /// Bytes of the answer for the topics that exist; the others are bounded by the request.
     fn answer_bytes(&self, catalog: &CatalogSnapshot) -> usize {
-        let bytes =
-            |topic: &Arc<Topic>| answer_bytes(once(topic.name.len()), topic.partitions.len());
+        let bytes = |topic: &Arc<Topic>| {
+            let partitions = topic.partitions.iter();
+            let followers: usize = partitions
+                .map(|one| one.replicas.len().saturating_sub(1))
+                .sum();
+            answer_bytes(once(topic.name.len()), topic.partitions.len())
+                + followers * REPLICA_ANSWER_BYTES
+        };
         let find = |wanted: &Wanted| match wanted {
             Wanted::Name(name) => catalog.topic(name),
             Wanted::Id(topic_id) => catalog.topic_by_id(topic_id),
@@ -133,6 +141,14 @@ impl Question {
             None => catalog.topics().map(bytes).sum(),
             Some(wanted) => wanted.iter().filter_map(find).map(bytes).sum(),
         }
+    }
+
+    fn names_unknown_topic(&self, catalog: &CatalogSnapshot) -> bool {
+        self.topics.iter().flatten().any(|wanted| match wanted {
+            Wanted::Name(name) => catalog.topic(name).is_none(),
+            Wanted::Id(topic_id) => catalog.topic_by_id(topic_id).is_none(),
+            Wanted::Nothing => false,
+        })
     }
 
     /// Names that no topic has and that a topic may have.
@@ -153,6 +169,9 @@ impl Question {
 }
 
 async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
+    if shard.is_clustered() && question.names_unknown_topic(&shard.catalog()) {
+        refresh_catalog(shard).await;
+    }
     let faults = create_missing(shard, &question).await;
     // Nothing of the answer is built while it waits.
     reply.turn().await;
@@ -164,20 +183,19 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
         .iter()
         .filter_map(|found| found.topic.as_ref().ok().cloned())
         .collect();
-    let epochs = leader_epochs(shard, &topics).await;
+    let mut leaders = leaders(shard, &topics).await.into_iter();
+    let live = live_nodes(shard);
     let brokers = brokers(shard);
-    let mut epochs = epochs.iter();
     let mut topic = |found| {
         response_topic(found, &question, |topic| {
-            let epochs = epochs.next().map(Vec::as_slice).unwrap_or_default();
-            response_partitions(shard.node_id(), &brokers, topic, epochs)
+            response_partitions(&live, topic, leaders.next().unwrap_or_default())
         })
     };
     let operations = question.cluster_operations.then_some(CLUSTER_OPERATIONS);
     reply.send(&MetadataResponse {
         brokers: brokers.iter().map(response_broker).collect(),
         cluster_id: Some(shard.process().identity.cluster_id.as_str().into()),
-        controller_id: Some(shard.node_id()),
+        controller_id: Some(controller_id(shard)),
         topics: found.iter().map(&mut topic).collect(),
         cluster_authorized_operations: operations.unwrap_or(i32::MIN),
         ..MetadataResponse::default()
@@ -216,8 +234,21 @@ async fn create_missing(shard: &Rc<Shard>, question: &Question) -> Faults {
         (commands, faults)
     });
     match created.await {
-        Ok(faults) => faults,
-        Err(code) => names.into_iter().map(|name| (name, code)).collect(),
+        Ok(faults) => {
+            wait_for_leaders(shard, &names).await;
+            faults
+        }
+        Err(code) => {
+            // Clients ask again on this code; those of a missing quorum might end them.
+            let has_no_quorum =
+                matches!(code, ErrorCode::NotController | ErrorCode::RequestTimedOut);
+            let code = if has_no_quorum {
+                ErrorCode::LeaderNotAvailable
+            } else {
+                code
+            };
+            names.into_iter().map(|name| (name, code)).collect()
+        }
     }
 }
 
@@ -296,37 +327,25 @@ fn response_topic<'a>(
 }
 
 fn response_partitions(
-    node_id: i32,
-    brokers: &[Broker],
+    live: &[i32],
     topic: &Topic,
-    epochs: &[Option<i32>],
+    leaders: Vec<Option<Leader>>,
 ) -> Vec<MetadataResponsePartition> {
-    let partition = |(index, (assignment, epoch)): (i32, (&PartitionAssignment, &Option<i32>))| {
-        let replicas = replica_nodes(assignment);
-        let is_offline = |replica: &i32| brokers.iter().all(|broker| broker.node_id != *replica);
-        MetadataResponsePartition {
-            error_code: leader_error(*epoch),
-            partition_index: index,
-            leader_id: epoch.map(|_| node_id),
-            leader_epoch: *epoch,
-            isr_nodes: vec![node_id],
-            offline_replicas: replicas.iter().copied().filter(is_offline).collect(),
-            replica_nodes: replicas,
-        }
-    };
-    (0..)
-        .zip(topic.partitions.iter().zip(epochs))
-        .map(partition)
+    let partitions = (0..).zip(topic.partitions.iter().zip(leaders));
+    partitions
+        .map(|(index, (assignment, leader))| {
+            let view = PartitionView::new(assignment, leader, live);
+            MetadataResponsePartition {
+                error_code: view.error_code,
+                partition_index: index,
+                leader_id: view.leader_id,
+                leader_epoch: view.leader_epoch,
+                replica_nodes: view.replicas,
+                isr_nodes: view.in_sync,
+                offline_replicas: view.offline,
+            }
+        })
         .collect()
-}
-
-/// A partition that is being opened or closed has no leader yet or any more: clients ask again.
-fn leader_error(epoch: Option<i32>) -> ErrorCode {
-    if epoch.is_some() {
-        ErrorCode::None
-    } else {
-        ErrorCode::LeaderNotAvailable
-    }
 }
 
 #[cfg(test)]
@@ -336,7 +355,7 @@ mod tests {
     use kafka_lite::primitive::Uuid;
 
     use super::{
-        Faults, Question, Wanted, find_topics, leader_error, names_are_missing, refusal,
+        Faults, Leader, Question, Wanted, find_topics, names_are_missing, refusal,
         response_partitions,
     };
     use crate::kafka_server::handlers::test_catalog::with_topics;
@@ -477,18 +496,24 @@ mod tests {
     fn a_partition_that_does_not_serve_has_no_leader() {
         let catalog = with_topics(&[("a", 1)], 2);
         let topic = catalog.view().topic("a").unwrap();
-        let partitions = response_partitions(1, &[], topic, &[Some(7), None]);
+        let leader = Leader {
+            node: 1,
+            epoch: 7,
+            in_sync: vec![1],
+        };
+        let partitions = response_partitions(&[1], topic, vec![Some(leader), None]);
         let leaders: Vec<_> = partitions
             .iter()
             .map(|one| (one.error_code, one.leader_id, one.leader_epoch))
             .collect();
         let none = (ErrorCode::LeaderNotAvailable, None, None);
         assert_eq!(leaders, [(ErrorCode::None, Some(1), Some(7)), none]);
+        assert_eq!(partitions[1].isr_nodes, [1]);
+        let partitions = response_partitions(&[], topic, vec![None, None]);
         assert_eq!(
             partitions[1].offline_replicas,
             [1],
             "the broker is not known"
         );
-        assert_eq!(leader_error(None), ErrorCode::LeaderNotAvailable);
     }
 }

@@ -87,6 +87,7 @@ use tracing::error;
 use crate::kafka_server::connection::Connection;
 use crate::kafka_server::refusals;
 
+pub(crate) use elect_leaders::serve_transfers;
 pub(crate) use fetch::ReadAhead;
 pub(crate) use produce::{PendingProduces, expire_produces};
 

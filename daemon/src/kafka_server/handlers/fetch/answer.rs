@@ -1,17 +1,22 @@
 //! The answer of a fetch.
 
+use std::collections::BTreeSet;
+
 use kafka_lite::api::fetch::{
-    EpochEndOffset, FetchResponse, FetchableTopicResponse, PartitionData,
+    EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
+    PartitionData,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_session::{FetchPartition, PartitionAnswer, TopicKey};
 use kafka_lite::primitive::{RecordData, Uuid};
+use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 
 use super::Fetch;
 use super::read::PartitionRead;
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::handlers::Reply;
+use crate::kafka_server::handlers::cluster_view::{broker, leader_hint};
 
 /// A whole answer that is an error.
 pub(super) fn refuse(reply: Reply, error_code: ErrorCode) {
@@ -58,9 +63,43 @@ pub(super) fn send(
     }
     reply.send(&FetchResponse {
         session_id: chosen.session_id,
+        node_endpoints: add_leader_hints(&fetch.shard, &mut responses),
         responses,
         ..FetchResponse::default()
     });
+}
+
+/// Names the leaders of the partitions that this node does not lead, and returns their addresses
+/// (KIP-951).
+fn add_leader_hints(
+    shard: &Shard,
+    responses: &mut [FetchableTopicResponse<'_>],
+) -> Vec<NodeEndpoint<'static>> {
+    let mut nodes = BTreeSet::new();
+    for topic in responses {
+        let partitions = topic.partitions.iter_mut();
+        for partition in partitions.filter(|one| !one.error_code.is_none()) {
+            let catalog = shard.catalog();
+            let found = catalog.topic_by_id(&topic.topic_id.0);
+            let found = found.or_else(|| catalog.topic(&topic.topic));
+            let index = partition.partition_index;
+            if let Some(leader) = leader_hint(shard, found, index, partition.error_code) {
+                nodes.insert(leader.node);
+                partition.current_leader = LeaderIdAndEpoch {
+                    leader_id: Some(leader.node),
+                    leader_epoch: Some(leader.epoch),
+                };
+            }
+        }
+    }
+    let brokers = nodes.into_iter().filter_map(|node| broker(shard, node));
+    let endpoints = brokers.map(|broker| NodeEndpoint {
+        node_id: broker.node_id,
+        host: broker.host.into(),
+        port: broker.port,
+        rack: broker.rack.map(Into::into),
+    });
+    endpoints.collect()
 }
 
 fn partition_answer(read: &PartitionRead) -> PartitionAnswer {

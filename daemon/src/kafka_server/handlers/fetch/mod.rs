@@ -32,13 +32,13 @@ use kafka_lite::fetch_session::{
     FetchContext, FetchPartition, ForgottenPartition, SessionRequest, TopicKey,
 };
 use kafka_lite::primitive::Uuid;
-use node::controller;
 use node::partition::ReadSignal;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::Reservation;
 use storage::disk::Clock;
 
 use self::read::{PartitionRead, ReadLimits, ReadOrder};
+use super::fan_out::locate;
 use super::{Reply, RequestContext};
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::connection::Connection;
@@ -207,9 +207,8 @@ fn resolve(shard: &Rc<Shard>, wanted: &FetchPartition) -> Result<ReadOrder, Erro
         TopicKey::Id(id) => (catalog.topic_by_id(id), ErrorCode::UnknownTopicId),
     };
     let topic = topic.ok_or(unknown)?;
-    let place = controller::place(shard, topic, wanted.partition);
     Ok(ReadOrder {
-        shard: place.ok_or(ErrorCode::UnknownTopicOrPartition)?,
+        shard: locate(shard, topic, wanted.partition)?.shard,
         topic_id: Uuid(topic.topic_id),
         index: wanted.partition,
         offset: wanted.fetch_offset,

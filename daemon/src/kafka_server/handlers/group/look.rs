@@ -15,7 +15,7 @@ use kafka_lite::group::{
 };
 use node::shard::{Shard, ShardId};
 
-use super::{Reply, RequestContext, code_of, gather, owner_of};
+use super::{Reply, RequestContext, code_of, gather, owner_of, without_owner};
 use crate::kafka_server::handlers::measured::{self, Built};
 
 /// All operations on a group: read, delete, describe, describe and alter its configs (bits of
@@ -50,8 +50,9 @@ async fn build_descriptions(shard: &Rc<Shard>, request: &RequestContext) -> Buil
     }
     let found = gather(shard, by_owner, describe_all).await;
     let found: BTreeMap<String, _> = found.into_iter().flatten().collect();
+    let unowned = Err(without_owner(shard));
     let groups = names.iter().map(|name| {
-        let mut group = described(name, found.get(name), version);
+        let mut group = described(name, found.get(name).unwrap_or(&unowned), version);
         if operations {
             group.authorized_operations = GROUP_OPERATIONS;
         }
@@ -73,12 +74,12 @@ fn describe_all(coordinator: &Coordinator, names: Vec<String>) -> Vec<Described>
 
 fn described<'a>(
     name: &'a str,
-    found: Option<&'a Result<GroupDescription, GroupError>>,
+    found: &'a Result<GroupDescription, GroupError>,
     version: i16,
 ) -> DescribedGroup<'a> {
     let group_id = name.into();
     match found {
-        Some(Ok(group)) => DescribedGroup {
+        Ok(group) => DescribedGroup {
             group_id,
             group_state: group.state.to_string().into(),
             protocol_type: group.protocol_type.as_str().into(),
@@ -86,19 +87,19 @@ fn described<'a>(
             members: group.members.iter().map(described_member).collect(),
             ..DescribedGroup::default()
         },
-        None | Some(Err(GroupError::GroupIdNotFound)) if version < 6 => DescribedGroup {
+        Err(GroupError::GroupIdNotFound) if version < 6 => DescribedGroup {
             group_id,
             group_state: "Dead".into(),
             ..DescribedGroup::default()
         },
-        None | Some(Err(GroupError::GroupIdNotFound)) => DescribedGroup {
+        Err(GroupError::GroupIdNotFound) => DescribedGroup {
             error_code: ErrorCode::GroupIdNotFound,
             error_message: Some(format!("Group {name} not found.").into()),
             group_id,
             group_state: "Dead".into(),
             ..DescribedGroup::default()
         },
-        Some(Err(error)) => DescribedGroup {
+        Err(error) => DescribedGroup {
             error_code: error.error_code(),
             group_id,
             ..DescribedGroup::default()

@@ -30,7 +30,7 @@ use node::shard::{Shard, ShardId};
 
 use super::{Reply, RequestContext};
 
-/// The shard that serves a group; NOT_COORDINATOR until `__consumer_offsets` exists.
+/// The shard that serves a group; NOT_COORDINATOR if this node has no replica of its partition.
 fn owner_of(shard: &Rc<Shard>, group_id: &str) -> Result<ShardId, GroupError> {
     let catalog = shard.catalog();
     let topic = catalog
@@ -39,6 +39,15 @@ fn owner_of(shard: &Rc<Shard>, group_id: &str) -> Result<ShardId, GroupError> {
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let place = controller::place(shard, topic, partition_for(group_id, count));
     place.ok_or(GroupError::NotCoordinator)
+}
+
+/// The error for a group that has no [`owner_of`]. A single node without `__consumer_offsets` has
+/// no groups at all; in a cluster the group may be on another node.
+fn without_owner(shard: &Shard) -> GroupError {
+    match shard.is_clustered() {
+        true => GroupError::NotCoordinator,
+        false => GroupError::GroupIdNotFound,
+    }
 }
 
 /// Code of a reply: `None` is success.

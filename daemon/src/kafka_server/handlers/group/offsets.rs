@@ -22,7 +22,7 @@ use kafka_lite::primitive::Uuid;
 use node::shard::{Shard, ShardId};
 use runtime::promise::Promise;
 
-use super::{Reply, RequestContext, code_of, owner_of, submit};
+use super::{Reply, RequestContext, code_of, owner_of, submit, without_owner};
 use crate::kafka_server::group_service::GroupService;
 
 /// The answer to one topic of a commit, in the order of the request; codes are filled in later.
@@ -261,6 +261,7 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
         .into_iter()
         .map(|(owner, group_ids)| delete_at(shard, owner, group_ids))
         .collect();
+    let unowned = without_owner(shard).error_code();
     request.connection.spawn(async move {
         let mut codes: BTreeMap<String, ErrorCode> = BTreeMap::new();
         for call in calls {
@@ -274,11 +275,7 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
         }
         let results = names.iter().map(|name| DeletableGroupResult {
             group_id: name.as_str().into(),
-            // Without `__consumer_offsets` there is no group at all.
-            error_code: codes
-                .get(name)
-                .copied()
-                .unwrap_or(ErrorCode::GroupIdNotFound),
+            error_code: codes.get(name).copied().unwrap_or(unowned),
         });
         reply.send(&DeleteGroupsResponse {
             results: results.collect(),

@@ -24,6 +24,7 @@ pub(crate) use self::pending::{PendingProduces, expire_produces};
 use node::partition::{AppendFault, AppendObserver, AppendRequest, Author};
 use node::shard::Shard;
 
+use super::fan_out::locate;
 use super::{Reply, RequestContext};
 use crate::kafka_server::KafkaService;
 
@@ -38,7 +39,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .service::<KafkaService>()
         .pending_produces
         .add(deadline);
-    outcomes.begin(&body, reply);
+    outcomes.begin(shard, &body, reply);
     append_all(shard, request, &body, &outcomes);
     // The guard of the count: without it the last local append could answer too early.
     outcomes.count_down();
@@ -116,5 +117,5 @@ fn resolve(
     if topic.is_internal() {
         return Err(ErrorCode::InvalidTopicException);
     }
-    Location::find(shard, topic, index).ok_or(ErrorCode::UnknownTopicOrPartition)
+    locate(shard, topic, index)
 }

@@ -4,16 +4,20 @@
 //!                   2. nothing of an earlier request is in it but the memory.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::{Rc, Weak};
 
 use kafka_lite::api::produce::{
-    BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
-    ProduceResponse, TopicProduceResponse,
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData,
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 use kafka_lite::error_code::ErrorCode;
 use node::partition::{AppendObserver, AppendResult};
+use node::shard::Shard;
 
 use super::pending::Expire;
 use crate::kafka_server::handlers::Reply;
+use crate::kafka_server::handlers::cluster_view::{broker, leader_hint};
 use crate::kafka_server::limits::PRODUCE_ANSWER_KEPT_PARTITIONS;
 
 /// Serves one request after the other.
@@ -25,11 +29,16 @@ pub(crate) struct Outcomes {
     remaining: Cell<usize>,
     reply: RefCell<Option<Reply>>,
     wants_answer: Cell<bool>,
+    /// Set in a cluster, where a response may point to other leaders.
+    shard: RefCell<Weak<Shard>>,
 }
 
 impl Outcomes {
     /// Expects an outcome of each batch of `body`, and one [`Outcomes::count_down`] more.
-    pub(super) fn begin(&self, body: &ProduceRequest<'_>, reply: Reply) {
+    pub(super) fn begin(&self, shard: &Rc<Shard>, body: &ProduceRequest<'_>, reply: Reply) {
+        if shard.is_clustered() {
+            self.shard.replace(Rc::downgrade(shard));
+        }
         let topics = &mut self.response.borrow_mut().responses;
         topics.resize_with(body.topic_data.len(), TopicProduceResponse::default);
         let (mut topic_places, mut count) = (Vec::new(), 0);
@@ -78,8 +87,11 @@ impl Outcomes {
         let Some(reply) = self.reply.take() else {
             return;
         };
-        let response = self.response.take();
+        let mut response = self.response.take();
         if self.wants_answer.get() {
+            if let Some(shard) = self.shard.take().upgrade() {
+                add_leader_hints(&shard, &mut response);
+            }
             reply.send(&response);
         } else if is_any_refused(&response) {
             reply.close("produce with acks=0 failed");
@@ -91,6 +103,35 @@ impl Outcomes {
             self.response.replace(response);
         }
     }
+}
+
+/// Names the leaders of the partitions that this node does not lead (KIP-951).
+fn add_leader_hints(shard: &Shard, response: &mut ProduceResponse<'static>) {
+    let catalog = shard.catalog();
+    let mut nodes = BTreeSet::new();
+    for topic in &mut response.responses {
+        let partitions = topic.partition_responses.iter_mut();
+        for partition in partitions.filter(|one| !one.error_code.is_none()) {
+            let found = catalog.topic_by_id(&topic.topic_id.0);
+            let found = found.or_else(|| catalog.topic(&topic.name));
+            if let Some(leader) = leader_hint(shard, found, partition.index, partition.error_code) {
+                nodes.insert(leader.node);
+                partition.current_leader = LeaderIdAndEpoch {
+                    leader_id: Some(leader.node),
+                    leader_epoch: Some(leader.epoch),
+                };
+            }
+        }
+    }
+    let brokers = nodes.into_iter().filter_map(|node| broker(shard, node));
+    response
+        .node_endpoints
+        .extend(brokers.map(|broker| NodeEndpoint {
+            node_id: broker.node_id,
+            host: broker.host.into(),
+            port: broker.port,
+            rack: broker.rack.map(Into::into),
+        }));
 }
 
 /// What is still on its way to a slow disk was not refused.
