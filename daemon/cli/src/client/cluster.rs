@@ -5,7 +5,7 @@
 //! Invariants        1. looking again ends after [`SEARCH_TIMEOUT`].
 //! Source            KIP-699 (FindCoordinator 4 with many keys) is not used: version 3 is enough.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use config::address::Address;
@@ -18,7 +18,9 @@ use kafka_lite::primitive::Uuid;
 
 use super::connection::Connection;
 use super::error::{ClientError, check};
-use super::limits::{CREATION_TIMEOUT, REQUEST_TIMEOUT, SEARCH_PAUSE, SEARCH_TIMEOUT};
+use super::limits::{
+    CREATION_TIMEOUT, FAILOVER_TIMEOUT, REQUEST_TIMEOUT, SEARCH_PAUSE, SEARCH_TIMEOUT,
+};
 
 /// Last version of FindCoordinator that asks for one key.
 const FIND_COORDINATOR_VERSION: i16 = 3;
@@ -146,7 +148,7 @@ impl Cluster {
     pub fn topic(&mut self, name: &str, may_create: bool) -> Result<Topic, ClientError> {
         let names = [name.to_owned()];
         let start = Instant::now();
-        self.search(|cluster| {
+        self.search_idempotent(|cluster| {
             let found = cluster.topics(Some(&names), may_create)?.into_iter().next();
             let topic = found.ok_or_else(|| missing_topic(name))?;
             let may_come = may_create
@@ -177,23 +179,58 @@ impl Cluster {
         self.topics(Some(&[]), false).map(drop)
     }
 
-    /// Tries until it succeeds, fails for good, or leaders cannot be found in time.
+    /// Tries until it succeeds, fails for good, or leaders cannot be found in time. A request
+    /// whose response was lost is not repeated.
     ///
     /// # Errors
     /// The last error.
     pub fn search<T>(
         &mut self,
+        attempt: impl FnMut(&mut Self) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let is_unsent = |error: &ClientError| matches!(error, ClientError::Unreachable { .. });
+        self.retry(is_unsent, attempt)
+    }
+
+    /// As [`Cluster::search`], for a request that does no harm when it arrives twice.
+    ///
+    /// # Errors
+    /// The last error.
+    pub fn search_idempotent<T>(
+        &mut self,
+        attempt: impl FnMut(&mut Self) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let is_outage = |error: &ClientError| {
+            use ErrorCode::{NotEnoughReplicas, NotEnoughReplicasAfterAppend, RequestTimedOut};
+            let codes = [
+                NotEnoughReplicas,
+                NotEnoughReplicasAfterAppend,
+                RequestTimedOut,
+            ];
+            error.is_connection() || error.code().is_some_and(|code| codes.contains(&code))
+        };
+        self.retry(is_outage, attempt)
+    }
+
+    /// Errors that `is_outage` accepts are retried only if another broker could take over.
+    fn retry<T>(
+        &mut self,
+        is_outage: fn(&ClientError) -> bool,
         mut attempt: impl FnMut(&mut Self) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let mut first_failure = None;
+        let mut result = attempt(self);
         loop {
-            match attempt(self) {
-                Err(error) if error.is_stale_metadata() && Instant::now() < deadline => {
-                    std::thread::sleep(SEARCH_PAUSE);
-                    self.refresh()?;
-                }
-                done => return done,
+            let limit = match &result {
+                Err(error) if error.is_stale_metadata() => SEARCH_TIMEOUT,
+                Err(error) if self.brokers.len() > 1 && is_outage(error) => FAILOVER_TIMEOUT,
+                Ok(_) | Err(_) => return result,
+            };
+            if first_failure.get_or_insert_with(Instant::now).elapsed() >= limit {
+                return result;
             }
+            std::thread::sleep(SEARCH_PAUSE);
+            result = self.refresh().and_then(|()| attempt(self));
         }
     }
 
@@ -205,7 +242,10 @@ impl Cluster {
         if self.first.is_broken() {
             let told = self.brokers.iter().map(|broker| &broker.address);
             let told = told.filter(|address| !self.seeds.contains(address));
-            self.first = dial_any(self.seeds.iter().chain(told))?;
+            // The one that failed comes last: if it is silent, it costs a timeout.
+            let mut addresses: Vec<&Address> = self.seeds.iter().chain(told).collect();
+            addresses.sort_by_key(|address| *address == self.first.address());
+            self.first = dial_any(addresses)?;
         }
         Ok(&mut self.first)
     }
@@ -300,15 +340,17 @@ impl Cluster {
         mut call: impl FnMut(i32, &mut Connection) -> Result<(), ClientError>,
     ) -> Result<(), ClientError> {
         self.refresh()?;
-        for id in self
-            .brokers
-            .iter()
-            .map(|broker| broker.id)
-            .collect::<Vec<_>>()
-        {
-            call(id, self.node(id)?)?;
-        }
-        Ok(())
+        let mut done = BTreeSet::new();
+        self.search(|cluster| {
+            let ids: Vec<i32> = cluster.brokers.iter().map(|broker| broker.id).collect();
+            for id in ids {
+                if !done.contains(&id) {
+                    call(id, cluster.node(id)?)?;
+                    done.insert(id);
+                }
+            }
+            Ok(())
+        })
     }
 
     /// The brokers of the last metadata, by rising id.

@@ -18,6 +18,10 @@ pub const ANSWER_GRACE: Duration = Duration::from_secs(5);
 /// Time that a leader or coordinator that is missing is looked for; then the error is shown.
 pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Time that a broker of a cluster may be unreachable while the others still name it; then the
+/// error is shown. Longer than Kafka takes to fence a dead broker (9 s and one heartbeat).
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Time that a topic which the broker may create by itself is waited for; then it does not exist.
 pub const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 

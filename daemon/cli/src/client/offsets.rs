@@ -70,7 +70,7 @@ pub fn list_offsets(
     if wanted.is_empty() {
         return Ok(BTreeMap::new());
     }
-    cluster.search(|cluster| {
+    cluster.search_idempotent(|cluster| {
         let mut found = BTreeMap::new();
         for (leader, partitions) in by_leader(cluster, wanted.keys())? {
             ask(cluster, leader, &partitions, wanted, &mut found)?;

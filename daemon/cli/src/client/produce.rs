@@ -2,9 +2,9 @@
 //!
 //! What it is        records collected into one batch per partition, sent to the leaders, their
 //!                   offsets returned in the order in which the records came.
-//! What it is not    idempotent: after a lost connection the outcome of the round is unknown, and
-//!                   that is the error.
-//! Invariants        1. a round is sent again only when the broker said that it stored nothing.
+//! Invariants        1. with acks=all and several replicas the producer is idempotent, and a round
+//!                   is sent again through a failover. Otherwise a lost connection is the error:
+//!                   the outcome of the round is unknown.
 //! Source            Produce 3 to 12 (names, not ids).
 
 use std::collections::BTreeMap;
@@ -13,12 +13,15 @@ use std::time::Duration;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
 };
+use kafka_lite::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_lite::api::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse,
     TopicProduceData,
 };
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Compression, RecordHeader};
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchOptions, BatchProducer, Compression, RecordHeader,
+};
 
 use super::cluster::{Cluster, RESOURCE_TOPIC, Topic};
 use super::error::{ClientError, check, internal_topic_words};
@@ -107,19 +110,36 @@ pub struct Producer {
     /// Partition, place in its batch, and timestamp of each record, in the order of the records.
     order: Vec<(i32, i32, i64)>,
     round_bytes: usize,
+    /// Producer id and epoch; `None` without idempotence.
+    identity: Option<(i64, i16)>,
+    /// The next sequence number of each partition.
+    sequences: BTreeMap<i32, i32>,
 }
 
 impl Producer {
     /// Writes to a topic.
-    #[must_use]
-    pub const fn new(topic: Topic, options: ProduceOptions) -> Self {
-        Self {
+    ///
+    /// # Errors
+    /// Of the request for a producer id.
+    pub fn new(
+        cluster: &mut Cluster,
+        topic: Topic,
+        options: ProduceOptions,
+    ) -> Result<Self, ClientError> {
+        let is_replicated = topic.partitions.iter().any(|one| one.replicas.len() > 1);
+        let identity = match is_replicated && options.acks == -1 {
+            true => cluster.search_idempotent(init_producer_id)?,
+            false => None,
+        };
+        Ok(Self {
             topic,
             options,
             builders: BTreeMap::new(),
             order: Vec::new(),
             round_bytes: 0,
-        }
+            identity,
+            sequences: BTreeMap::new(),
+        })
     }
 
     /// The topic as it was last seen.
@@ -141,6 +161,11 @@ impl Producer {
     ) -> Result<Room, ClientError> {
         let options = BatchOptions {
             compression: self.options.compression,
+            producer: self.identity.map(|(id, epoch)| BatchProducer {
+                id,
+                epoch,
+                base_sequence: self.sequences.get(&partition).copied().unwrap_or(0),
+            }),
             ..BatchOptions::default()
         };
         let builder = self.builders.entry(partition);
@@ -195,6 +220,9 @@ impl Producer {
         self.round_bytes = 0;
         let mut batches = BTreeMap::new();
         for (partition, builder) in std::mem::take(&mut self.builders) {
+            let sequence = self.sequences.entry(partition).or_default();
+            // Sequence numbers wrap from the largest to zero.
+            *sequence = sequence.wrapping_add(builder.records_count()) & i32::MAX;
             let bytes = builder.finish();
             let bytes = bytes.map_err(|error| ClientError::Other(error.to_string()))?;
             batches.insert(partition, bytes);
@@ -202,13 +230,18 @@ impl Producer {
         let name = self.topic.name.clone();
         let mut stored: BTreeMap<i32, Stored> = BTreeMap::new();
         let mut is_first = true;
-        cluster.search(|cluster| {
+        let is_idempotent = self.identity.is_some();
+        let attempt = |cluster: &mut Cluster| {
             if !is_first {
                 self.topic = cluster.topic(&name, false)?;
             }
             is_first = false;
             self.send_rest(cluster, &batches, &mut stored)
-        })?;
+        };
+        match is_idempotent {
+            true => cluster.search_idempotent(attempt)?,
+            false => cluster.search(attempt)?,
+        }
         let produced = order.into_iter().map(|(partition, place, timestamp)| {
             let (base, log_append_time) = stored.get(&partition).copied().unwrap_or_default();
             Produced {
@@ -316,6 +349,19 @@ impl Producer {
     fn name_of(&self, partition: i32) -> String {
         TopicPartition::new(&self.topic.name, partition).to_string()
     }
+}
+
+/// A new producer id and its epoch; `None` from a broker that is too old or does not allow it.
+fn init_producer_id(cluster: &mut Cluster) -> Result<Option<(i64, i16)>, ClientError> {
+    let answer = match cluster.any()?.call(&InitProducerIdRequest::default()) {
+        Err(ClientError::Version { .. }) => return Ok(None),
+        answer => answer?,
+    };
+    let response: InitProducerIdResponse = answer.read()?;
+    if response.error_code != ErrorCode::ClusterAuthorizationFailed {
+        check(response.error_code, None, || "producer id".to_owned())?;
+    }
+    Ok(response.producer_id.map(|id| (id, response.producer_epoch)))
 }
 
 /// A broker closes the connection at a request above its limit and cannot say why. That is a likely

@@ -41,13 +41,13 @@ pub enum ClientCommand {
     /// List, describe, seek and delete consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Show the cluster and its brokers
+    /// Show the cluster, its members and its health
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Show, pause and resume the mirrors to remote clusters
     #[command(subcommand)]
     Mirror(MirrorCommand),
-    /// Run a gateway and a central broker on this machine, and interrupt the link between them
+    /// Show a mirror through an outage, or with --nodes 3 a cluster through a failover
     Demo(DemoArguments),
     /// Show MQTT clients and rules, and set passwords
     #[command(subcommand)]

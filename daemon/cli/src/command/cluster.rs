@@ -1,15 +1,47 @@
 //! `sluice cluster`
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::admin_client::{AdminOptions, cells};
 use super::client::{CommandError, TableOptions};
-use super::output::{Report, Table};
+use super::output::{Format, Output, Report, Table};
+use crate::client::ClientError;
 
 const EXAMPLES: &str = "\
 Examples:
   sluice cluster info
   sluice cluster info -b gateway-1:9092,gateway-2:9092 --output json";
+
+const ADMIN_EXAMPLES: &str = "\
+Examples:
+  sluice cluster members
+  sluice cluster health --admin gateway-2:9644 --output json";
+
+const MEMBER_TITLES: [&str; 9] = [
+    "ID", "KAFKA", "RPC", "RACK", "UP", "DRAINING", "VOTER", "REPLICAS", "LEADERS",
+];
+const MEMBER_NAMES: [&str; 9] = [
+    "node_id", "kafka", "rpc", "rack", "up", "draining", "voter", "replicas", "leaders",
+];
+
+/// The fields of `health`, and where they stand in the response of `/cluster`.
+const HEALTH_FIELDS: [(&str, &str); 11] = [
+    ("HEALTHY", "/health/healthy"),
+    ("CLUSTER-ID", "/cluster_id"),
+    ("SEEN-FROM", "/node_id"),
+    ("CONTROLLER", "/controller"),
+    ("HAS-QUORUM", "/health/has_quorum"),
+    ("NODES-DOWN", "/health/nodes_down"),
+    ("PARTITIONS", "/health/partitions"),
+    ("LEADERLESS", "/health/leaderless"),
+    ("UNDER-REPLICATED", "/health/under_replicated"),
+    ("LEADERLESS-PARTITIONS", "/health/leaderless_partitions"),
+    (
+        "UNDER-REPLICATED-PARTITIONS",
+        "/health/under_replicated_partitions",
+    ),
+];
 
 /// The commands of `sluice cluster`.
 #[derive(Debug, Subcommand)]
@@ -17,6 +49,21 @@ pub enum ClusterCommand {
     /// Show the cluster ID, the brokers, and the number of topics and partitions
     #[command(aliases = ["metadata", "status"])]
     Info(InfoArguments),
+    /// List the nodes, also those that are down, with their replicas and leaderships
+    Members(AdminArguments),
+    /// Show nodes that are down and partitions that lack a leader or replicas; exit code 1 if any
+    Health(AdminArguments),
+}
+
+/// Arguments of the commands that ask one node's admin listener.
+#[derive(Debug, Args)]
+#[command(after_help = ADMIN_EXAMPLES)]
+pub struct AdminArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
 }
 
 /// Arguments of `sluice cluster info`.
@@ -31,8 +78,46 @@ impl ClusterCommand {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         match self {
             Self::Info(arguments) => arguments.run(),
+            Self::Members(arguments) => arguments.members(),
+            Self::Health(arguments) => arguments.health(),
         }
     }
+}
+
+impl AdminArguments {
+    fn members(&self) -> Result<(), CommandError> {
+        let cluster = self.admin.ask_json("/cluster")?;
+        let mut table = Table::new(&MEMBER_TITLES);
+        for member in list(&cluster, "/members") {
+            table.push(cells(member, &MEMBER_NAMES));
+        }
+        Ok(Output::new(self.output).table(&table)?)
+    }
+
+    fn health(&self) -> Result<(), CommandError> {
+        let cluster = self.admin.ask_json("/cluster")?;
+        let mut report = Report::default();
+        for (title, pointer) in HEALTH_FIELDS {
+            report = report.field(title, cluster.pointer(pointer).cloned());
+        }
+        let mut problems = Table::new(&["PROBLEM"]);
+        for problem in list(&cluster, "/health/problems") {
+            problems.push(vec![problem.clone()]);
+        }
+        if self.output == Format::Json || !problems.is_empty() {
+            report = report.table("PROBLEMS", problems);
+        }
+        Output::new(self.output).report(&report)?;
+        match cluster.pointer("/health/healthy").and_then(Value::as_bool) {
+            Some(true) => Ok(()),
+            _ => Err(ClientError::Other("the cluster is not healthy".to_owned()).into()),
+        }
+    }
+}
+
+fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+    let found = value.pointer(pointer).and_then(Value::as_array);
+    found.map_or(&[], Vec::as_slice)
 }
 
 impl InfoArguments {

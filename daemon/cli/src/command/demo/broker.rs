@@ -29,10 +29,22 @@ const STOP_PAUSE: Duration = Duration::from_millis(10);
 /// Bytes of its log that an error shows.
 const LOG_BYTES_SHOWN: usize = 2000;
 
+/// A child process that is stopped when this is dropped.
+#[derive(Debug)]
+struct Process(Child);
+
+/// A broker that does not serve yet.
+#[derive(Debug)]
+pub(super) struct Starting {
+    process: Process,
+    name: String,
+    log: PathBuf,
+}
+
 /// A running broker.
 #[derive(Debug)]
 pub(super) struct Broker {
-    child: Child,
+    process: Process,
     log: PathBuf,
     /// Where it serves the Kafka API.
     pub(super) kafka: SocketAddr,
@@ -50,6 +62,16 @@ impl Broker {
         config: &str,
         flags: &[&str],
     ) -> io::Result<Self> {
+        Self::spawn(directory, name, config, flags)?.wait()
+    }
+
+    /// Starts a broker without waiting: the nodes of a new cluster wait for each other.
+    pub(super) fn spawn(
+        directory: &Path,
+        name: &str,
+        config: &str,
+        flags: &[&str],
+    ) -> io::Result<Starting> {
         let file = directory.join(format!("{name}.toml"));
         fs::write(&file, config)?;
         let log = directory.join(format!("{name}.log"));
@@ -74,7 +96,7 @@ impl Broker {
             command.env_remove(variable);
         }
         end_with_parent(&mut command);
-        let mut child = command.spawn().map_err(|error| {
+        let child = command.spawn().map_err(|error| {
             let is_foreign = error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error());
             let hint = match is_foreign {
                 true => "; under qemu-user the demo needs binfmt_misc",
@@ -85,33 +107,51 @@ impl Broker {
                 program.display()
             ))
         })?;
-        let output = child.stdout.take();
-        let addresses = output.and_then(|output| wait_for_addresses(output, START_TIMEOUT));
-        let Some((kafka, admin)) = addresses else {
-            end(&mut child);
-            return Err(io::Error::other(format!(
-                "the {name} did not start: {}",
-                tail_of(&log)
-            )));
-        };
-        Ok(Self {
-            child,
+        Ok(Starting {
+            process: Process(child),
+            name: name.to_owned(),
             log,
-            kafka,
-            admin,
         })
+    }
+
+    /// Ends it with SIGKILL.
+    pub(super) fn kill(mut self) -> io::Result<()> {
+        self.process.0.kill()?;
+        self.process.0.wait().map(drop)
     }
 
     /// Why it has ended, if it has.
     pub(super) fn fault(&mut self) -> Option<String> {
-        let status = self.child.try_wait().ok().flatten()?;
+        let status = self.process.0.try_wait().ok().flatten()?;
         Some(format!("{status}: {}", tail_of(&self.log)))
     }
 }
 
-impl Drop for Broker {
+impl Starting {
+    /// Waits until it serves. The error is the end of its log.
+    pub(super) fn wait(mut self) -> io::Result<Broker> {
+        let output = self.process.0.stdout.take();
+        let addresses = output.and_then(|output| wait_for_addresses(output, START_TIMEOUT));
+        let Some((kafka, admin)) = addresses else {
+            drop(self.process);
+            let (name, log) = (self.name, tail_of(&self.log));
+            return Err(io::Error::other(format!("the {name} did not start: {log}")));
+        };
+        Ok(Broker {
+            process: self.process,
+            log: self.log,
+            kafka,
+            admin,
+        })
+    }
+}
+
+impl Drop for Process {
     fn drop(&mut self) {
-        end(&mut self.child);
+        // The id of a process that was waited for may be another's by now.
+        if matches!(self.0.try_wait(), Ok(None)) {
+            end(&mut self.0);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The consumer at the centre, in a thread of its own.
+//! The consumer that counts what has arrived, in a thread of its own.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,31 +6,31 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::Record;
 
 use super::TOPIC;
-use super::judge::{Findings, Judge};
 use crate::client::fetch::{Fetcher, Position, Verdict};
 use crate::client::offsets::TopicPartition;
-use crate::client::{Address, ClientError, Cluster};
+use crate::client::{ClientError, Cluster};
 
 /// Pause between two looks whether the mirror has made the topic.
 const TOPIC_PAUSE: Duration = Duration::from_millis(100);
 
 /// A running consumer; it ends with the process.
 #[derive(Debug)]
-pub(super) struct Consumer {
-    judge: Arc<Mutex<Judge>>,
+pub(super) struct Consumer<J> {
+    judge: Arc<Mutex<J>>,
     thread: Option<JoinHandle<Result<(), ClientError>>>,
 }
 
-impl Consumer {
-    /// Starts it at the centre itself, on the far side of the link.
-    pub(super) fn start(centre: Address) -> std::io::Result<Self> {
-        let judge = Arc::new(Mutex::new(Judge::default()));
+impl<J: Default + Send + 'static> Consumer<J> {
+    /// Starts it; `take` gives each record to the judge.
+    pub(super) fn start(cluster: Cluster, take: fn(&mut J, &Record<'_>)) -> std::io::Result<Self> {
+        let judge = Arc::new(Mutex::new(J::default()));
         let shared = Arc::clone(&judge);
         let thread = thread::Builder::new()
             .name("consumer".to_owned())
-            .spawn(move || consume(&centre, &shared))?;
+            .spawn(move || consume(cluster, &shared, take))?;
         Ok(Self {
             judge,
             thread: Some(thread),
@@ -38,9 +38,8 @@ impl Consumer {
     }
 
     /// What it has found so far.
-    pub(super) fn findings(&self) -> Findings {
-        let judge = self.judge.lock().unwrap_or_else(PoisonError::into_inner);
-        judge.findings()
+    pub(super) fn findings<T>(&self, read: fn(&J) -> T) -> T {
+        read(&self.judge.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Why it has ended, if it has.
@@ -54,9 +53,11 @@ impl Consumer {
     }
 }
 
-fn consume(centre: &Address, judge: &Mutex<Judge>) -> Result<(), ClientError> {
-    // The centre advertises the near end of the link; the consumer does not cross it.
-    let mut cluster = Cluster::connect_through(centre)?;
+fn consume<J>(
+    mut cluster: Cluster,
+    judge: &Mutex<J>,
+    take: fn(&mut J, &Record<'_>),
+) -> Result<(), ClientError> {
     let names = [TOPIC.to_owned()];
     let topic = loop {
         let found = cluster.topics(Some(&names), false)?.into_iter().next();
@@ -82,7 +83,7 @@ fn consume(centre: &Address, judge: &Mutex<Judge>) -> Result<(), ClientError> {
     loop {
         fetcher.poll::<ClientError>(&mut cluster, &mut |_, delivery| {
             let mut judge = judge.lock().unwrap_or_else(PoisonError::into_inner);
-            judge.take(delivery.record.headers);
+            take(&mut judge, delivery.record);
             Ok(Verdict::More)
         })?;
     }

@@ -8,10 +8,11 @@
 //!                   2. the exit code is 0 only if no record was missing, out of order or there
 //!                   twice.
 //! Reading order     [`DemoArguments::run`], then [`broker`], [`relay`], [`sensors`], [`consumer`],
-//!                   [`mod@judge`], [`table`].
+//!                   [`mod@judge`], [`table`]. [`failover`] is the demo of a cluster.
 
 mod broker;
 mod consumer;
+mod failover;
 mod judge;
 mod relay;
 mod sensors;
@@ -28,7 +29,7 @@ use serde_json::Value;
 
 use self::broker::Broker;
 use self::consumer::Consumer;
-use self::judge::Findings;
+use self::judge::{Findings, Judge};
 use self::relay::Relay;
 use self::sensors::Sensors;
 use self::table::{Row, Screen};
@@ -36,7 +37,7 @@ use super::admin_client::ask_admin;
 use super::client::CommandError;
 use super::interrupt::Interrupt;
 use super::output::Format;
-use crate::client::{Address, ClientError};
+use crate::client::{Address, ClientError, Cluster};
 
 /// The topic of the sensors.
 const TOPIC: &str = "sensors";
@@ -57,7 +58,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 const EXAMPLES: &str = "\
 Examples:
   sluice demo
-  sluice demo --seconds 30 --output json";
+  sluice demo --seconds 30 --output json
+  sluice demo --nodes 3";
 
 /// Arguments of `sluice demo`.
 #[derive(Debug, Args)]
@@ -68,6 +70,10 @@ pub struct DemoArguments {
     #[arg(long, value_name = "N",
           value_parser = |text: &str| duration(text, TimeUnit::Seconds, 3, 86_400))]
     seconds: Option<u64>,
+    /// With 3 or 5: run a cluster of this size instead of a mirror, and kill a partition leader
+    /// instead of cutting the link
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = node_count)]
+    nodes: usize,
     /// Records per second of all sensors
     #[arg(long, value_name = "N", default_value_t = 200,
           value_parser = |text: &str| number(text, 1_u32, 20_000))]
@@ -80,7 +86,7 @@ pub struct DemoArguments {
 /// The parts; their order is the one in which they end.
 struct Stage {
     sensors: Sensors,
-    consumer: Consumer,
+    consumer: Consumer<Judge>,
     relay: Relay,
     gateway: Broker,
     centre: Broker,
@@ -94,13 +100,10 @@ struct TemporaryDirectory(PathBuf);
 impl DemoArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let interrupt = Interrupt::watch()?;
-        let mut stage = Stage::set(self.rate).map_err(|error| {
-            // Nothing has been printed yet, so an I/O error is not one of standard output.
-            if let CommandError::Output(error) = &error {
-                return ClientError::Other(format!("cannot set up the demo: {error}")).into();
-            }
-            error
-        })?;
+        if self.nodes > 1 {
+            return failover::run(self, &interrupt);
+        }
+        let mut stage = Stage::set(self.rate).map_err(setup_error)?;
         let mut screen = Screen::new(self.output, stage.gateway.kafka, stage.centre.kafka)?;
         let played = self.play(&mut stage, &mut screen, &interrupt);
         let row = stage.row()?;
@@ -122,16 +125,13 @@ impl DemoArguments {
         screen: &mut Screen,
         interrupt: &Interrupt,
     ) -> Result<(), CommandError> {
-        let length = self.seconds.map(Duration::from_secs);
-        let phase = length.map_or(PHASE, |length| length.div_f64(3.0));
         let mut next_row = Duration::ZERO;
         while !interrupt.is_raised() {
             let elapsed = stage.started.elapsed();
-            if length.is_some_and(|length| elapsed >= length) {
+            if self.is_over(elapsed) {
                 return stage.drain(screen, interrupt);
             }
-            let turn = elapsed.as_millis().checked_div(phase.as_millis());
-            let is_cut = turn.is_some_and(|turn| turn.rem_euclid(2) == 1);
+            let is_cut = self.is_outage(elapsed);
             if is_cut != screen.is_cut() {
                 stage.relay.set_cut(is_cut);
                 screen.set_cut(elapsed, is_cut)?;
@@ -145,6 +145,34 @@ impl DemoArguments {
         }
         Ok(())
     }
+
+    fn is_over(&self, elapsed: Duration) -> bool {
+        self.seconds
+            .is_some_and(|seconds| elapsed.as_secs() >= seconds)
+    }
+
+    /// Whether the link is to be cut, or a node to be down, at this time.
+    fn is_outage(&self, elapsed: Duration) -> bool {
+        let length = self.seconds.map(Duration::from_secs);
+        let phase = length.map_or(PHASE, |length| length.div_f64(3.0));
+        let turn = elapsed.as_millis().checked_div(phase.as_millis());
+        turn.is_some_and(|turn| turn.rem_euclid(2) == 1)
+    }
+}
+
+fn node_count(text: &str) -> Result<usize, String> {
+    match number(text, 1_usize, 5) {
+        Ok(count @ (1 | 3 | 5)) => Ok(count),
+        Ok(_) | Err(_) => Err("expected 1, 3 or 5".to_owned()),
+    }
+}
+
+/// Nothing has been printed during the setup, so an I/O error is not one of standard output.
+fn setup_error(error: CommandError) -> CommandError {
+    if let CommandError::Output(error) = &error {
+        return ClientError::Other(format!("cannot set up the demo: {error}")).into();
+    }
+    error
 }
 
 impl Stage {
@@ -159,8 +187,11 @@ impl Stage {
              topics = [\"{TOPIC}\"]\nlinger.ms = 200\n"
         );
         let gateway = Broker::start(&directory.0, "gateway", &mirror, &["--num-partitions", "4"])?;
-        let consumer = Consumer::start(address(centre.kafka))?;
-        let sensors = Sensors::start(address(gateway.kafka), rate)?;
+        // The centre advertises the near end of the link; the consumer does not cross it.
+        let direct = Cluster::connect_through(&address(centre.kafka))?;
+        let consumer =
+            Consumer::<Judge>::start(direct, |judge, record| judge.take(record.headers))?;
+        let sensors = Sensors::start(vec![address(gateway.kafka)], rate)?;
         Ok(Self {
             sensors,
             consumer,
@@ -201,7 +232,7 @@ impl Stage {
     /// What is known now.
     fn row(&self) -> Result<Row, CommandError> {
         // First what is at the centre, last what went in: a record is never there before.
-        let found: Findings = self.consumer.findings();
+        let found: Findings = self.consumer.findings(Judge::findings);
         let text = ask_admin(&self.gateway.admin.to_string(), "GET", "/mirrors")?;
         let value: Value = serde_json::from_str(&text).unwrap_or_default();
         let mirror = value.pointer("/mirrors/0").cloned().unwrap_or_default();

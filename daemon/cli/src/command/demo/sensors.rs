@@ -15,7 +15,7 @@ use crate::client::{Address, ClientError, Cluster};
 use crate::command::time::now_ms;
 
 /// Machines that report.
-const MACHINES: u64 = 12;
+pub(super) const MACHINES: u64 = 12;
 
 /// Time between two rounds.
 const ROUND: Duration = Duration::from_millis(100);
@@ -26,22 +26,28 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Running sensors.
 #[derive(Debug)]
 pub(super) struct Sensors {
-    acknowledged: Arc<AtomicU64>,
+    counters: Arc<Counters>,
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<Result<(), ClientError>>>,
 }
 
+#[derive(Debug, Default)]
+struct Counters {
+    acknowledged: AtomicU64,
+    longest_wait_ms: AtomicU64,
+}
+
 impl Sensors {
     /// Starts them: so many records per second to the gateway.
-    pub(super) fn start(gateway: Address, per_second: u32) -> std::io::Result<Self> {
-        let acknowledged = Arc::new(AtomicU64::new(0));
+    pub(super) fn start(brokers: Vec<Address>, per_second: u32) -> std::io::Result<Self> {
+        let counters = Arc::new(Counters::default());
         let is_over = Arc::new(AtomicBool::new(false));
-        let (count, over) = (Arc::clone(&acknowledged), Arc::clone(&is_over));
+        let (count, over) = (Arc::clone(&counters), Arc::clone(&is_over));
         let thread = thread::Builder::new()
             .name("sensors".to_owned())
-            .spawn(move || report(&gateway, per_second, &count, &over))?;
+            .spawn(move || report(&brokers, per_second, &count, &over))?;
         Ok(Self {
-            acknowledged,
+            counters,
             is_over,
             thread: Some(thread),
         })
@@ -49,7 +55,12 @@ impl Sensors {
 
     /// Records that the gateway has acknowledged.
     pub(super) fn acknowledged(&self) -> u64 {
-        self.acknowledged.load(Ordering::SeqCst)
+        self.counters.acknowledged.load(Ordering::SeqCst)
+    }
+
+    /// The longest wait for an acknowledgement that has ended since the last call.
+    pub(super) fn take_longest_wait_ms(&self) -> u64 {
+        self.counters.longest_wait_ms.swap(0, Ordering::SeqCst)
     }
 
     /// Stops them, or finds out why they have stopped; later calls do nothing.
@@ -70,12 +81,12 @@ impl Sensors {
 }
 
 fn report(
-    gateway: &Address,
+    brokers: &[Address],
     per_second: u32,
-    acknowledged: &AtomicU64,
+    counters: &Counters,
     is_over: &AtomicBool,
 ) -> Result<(), ClientError> {
-    let mut cluster = Cluster::connect(std::slice::from_ref(gateway))?;
+    let mut cluster = Cluster::connect(brokers)?;
     let topic = cluster.topic(TOPIC, true)?;
     let partitions = topic.partition_count();
     let options = ProduceOptions {
@@ -84,7 +95,7 @@ fn report(
         batch_bytes_max: BATCH_BYTES_MAX,
         timeout: STORE_TIMEOUT,
     };
-    let mut producer = Producer::new(topic, options);
+    let mut producer = Producer::new(&mut cluster, topic, options)?;
     let started = Instant::now();
     let mut sent = 0_u64;
     while !is_over.load(Ordering::SeqCst) {
@@ -106,8 +117,15 @@ fn report(
             }
         }
         if sent > first {
+            let sending = Instant::now();
             producer.send(&mut cluster)?;
-            acknowledged.fetch_add(sent - first, Ordering::SeqCst);
+            let wait_ms = u64::try_from(sending.elapsed().as_millis()).unwrap_or(u64::MAX);
+            counters
+                .longest_wait_ms
+                .fetch_max(wait_ms, Ordering::SeqCst);
+            counters
+                .acknowledged
+                .fetch_add(sent - first, Ordering::SeqCst);
         }
         thread::sleep(ROUND);
     }

@@ -212,7 +212,7 @@ fn line(cells: [String; 9]) -> String {
     line
 }
 
-fn put(text: &str) -> io::Result<()> {
+pub(super) fn put(text: &str) -> io::Result<()> {
     let mut output = io::stdout().lock();
     output.write_all(text.as_bytes())?;
     output.flush()

@@ -127,7 +127,7 @@ impl ProduceArguments {
         };
         let mut rounds = Rounds {
             arguments: self,
-            producer: Producer::new(topic, options),
+            producer: Producer::new(&mut cluster, topic, options)?,
             sticky: Sticky::new(u32::try_from(now_ms() & 0xffff).unwrap_or(0)),
             out: BufWriter::new(io::stdout().lock()),
             is_quiet: self.quiet,
