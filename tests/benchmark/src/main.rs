@@ -11,6 +11,7 @@ mod bare_server;
 mod cells;
 mod cgroup;
 mod crowd;
+mod external;
 mod fetch;
 mod gates;
 mod goals;
@@ -89,6 +90,8 @@ enum Command {
     Mqtt,
     /// The figures of Sluice that do not depend on the machine, against their bounds.
     Gates,
+    /// Only the load, against running brokers: the generator of the cluster benchmark.
+    Load(external::External),
 }
 
 fn main() -> ExitCode {
@@ -103,6 +106,7 @@ fn main() -> ExitCode {
             .and_then(|places| mqtt::compare(&places, arguments.rounds, arguments.seconds)),
         Some(Command::Gates) => places(&arguments)
             .and_then(|places| gates::run(&places, &chosen_cells(&arguments.cells)?)),
+        Some(Command::Load(external)) => external.run(arguments.seconds),
         None => compare(&arguments),
     };
     match outcome {
