@@ -302,13 +302,18 @@ class Cluster:
         partitions: int = 1,
         factor: int = -1,
         configs: Mapping[str, object] | None = None,
+        replicas: list[int] | None = None,
     ) -> None:
-        """Creates a topic and waits until its live replicas are in sync. -1 is the default."""
+        """Creates a topic and waits until its live replicas are in sync.
+
+        A factor of -1 is the default. `replicas` are node ids for every partition instead.
+        """
+        placed = [{"partition_index": index, "broker_ids": replicas} for index in range(partitions)]
         topic = {
             "name": name,
-            "num_partitions": partitions,
+            "num_partitions": -1 if replicas else partitions,
             "replication_factor": factor,
-            "assignments": [],
+            "assignments": placed if replicas else [],
             "configs": [{"name": key, "value": str(text)} for key, text in (configs or {}).items()],
         }
         with Connection(self.live()[0].bootstrap) as connection:
