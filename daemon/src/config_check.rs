@@ -78,7 +78,7 @@ fn check_access(config: &Config, is_default_configuration: bool) -> Result<(), S
     }
 }
 
-/// Passwords, certificates and keys that cannot be used are found now, not by the first connection.
+/// Passwords, certificates, keys and modules that cannot be used are found now, not at first use.
 pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
     if let Some(file) = &config.mqtt_password_file {
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
@@ -90,5 +90,6 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
         let refused = |reason| format!("mirror.{reason} (mirror {})", mirror.name);
         drop(Security::load(mirror).map_err(refused)?);
     }
+    config::transform::check_modules(config, choose_memory_and_shards(config).0)?;
     mqtt_bridge::build(config, 1).map(drop)
 }

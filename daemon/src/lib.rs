@@ -19,6 +19,7 @@ mod process_info;
 mod service_manager;
 mod shard_thread;
 pub mod start;
+mod transform_service;
 
 #[cfg(test)]
 mod test_batch;

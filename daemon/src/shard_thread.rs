@@ -42,6 +42,7 @@ use crate::limits::{
 };
 use crate::mirror_service::MirrorService;
 use crate::mqtt_server::MqttService;
+use crate::transform_service::TransformService;
 
 /// What a shard's thread needs at start.
 #[derive(Debug)]
@@ -174,6 +175,7 @@ fn services(shard: &Shard) -> Services {
         .with(GroupService::new(shard))
         .with(MqttService::new(shard))
         .with(Rc::new(MirrorService::default()))
+        .with(Rc::new(TransformService::default()))
 }
 
 /// Handles messages of other threads, for ever.

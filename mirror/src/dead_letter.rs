@@ -18,6 +18,9 @@ const ERROR_HEADER: &[u8] = b"_error";
 /// Header of a dead letter that names the mirror and the target partition: `NAME/PARTITION`.
 const TARGET_HEADER: &[u8] = b"_mirror";
 
+/// Header of a transform's dead letter.
+const TRANSFORM_HEADER: &[u8] = b"_transform";
+
 /// What the headers of a dead letter say.
 pub(crate) struct Letter<'a> {
     pub(crate) origin: Origin<'a>,
@@ -37,6 +40,11 @@ impl<'a> Letter<'a> {
         let origin = origins(headers).last()?;
         Some(Self { origin, target })
     }
+}
+
+/// Whether a transform put the record aside. It then holds what the transform was to remove.
+pub(crate) fn is_of_transform(mut headers: RecordHeaders<'_>) -> bool {
+    headers.any(|header| header.key == TRANSFORM_HEADER)
 }
 
 /// The headers that a dead letter had when it was first sent.

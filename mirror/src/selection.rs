@@ -18,7 +18,7 @@ pub enum SourceKind {
     Clients,
     /// A downlink filled it under an earlier configuration: origin headers there are genuine.
     Downlink,
-    /// A dead-letter topic that a pattern matches. The mirror's own dead letters stay here.
+    /// A dead-letter topic that a pattern matches. Those of the mirror and of transforms stay here.
     DeadLetters,
 }
 
@@ -45,6 +45,9 @@ pub(crate) fn select<'a>(
         return Selected::Skip;
     }
     let headers = record.headers;
+    if batching.kind == SourceKind::DeadLetters && dead_letter::is_of_transform(headers) {
+        return Selected::Skip;
+    }
     if origins(headers).next().is_none() {
         return Selected::Forward(headers.collect());
     }

@@ -247,10 +247,11 @@ fn crates_depend_only_along_the_arrows() {
 #[test]
 fn no_front_end_imports_another() {
     // The bridge belongs to MQTT. That the shard names none follows from the arrows.
-    let front_ends: [&[&str]; 3] = [
+    let front_ends: [&[&str]; 4] = [
         &["kafka_server"],
         &["mqtt_server", "mqtt_bridge"],
         &["mirror_service"],
+        &["transform_service"],
     ];
     let mut faults = Vec::new();
     for own in front_ends {

@@ -26,6 +26,7 @@ mod tables;
 pub mod text_file;
 pub mod tls_files;
 mod toml_text;
+pub mod transform;
 pub mod value;
 pub mod warnings;
 
@@ -140,6 +141,8 @@ pub struct Config {
     pub mirrors: Vec<mirror::MirrorConfig>,
     /// The `[[mqtt.bridge]]` tables.
     pub mqtt_bridges: Vec<mqtt_bridge::BridgeConfig>,
+    /// The `[[transform]]` tables.
+    pub transforms: Vec<transform::TransformConfig>,
     /// `threads.pin`
     pub threads_pin: bool,
     /// `memory.lock`

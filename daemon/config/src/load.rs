@@ -23,6 +23,7 @@ use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
 use super::tables::{Source, Table as _};
 use super::toml_text::valid_toml;
+use super::transform::{TransformConfig, check_declared};
 use super::{Config, ConfigError, cluster, hint, test_timeouts, text_file};
 
 /// The file that is read when it exists and none is named.
@@ -38,11 +39,12 @@ struct Values {
     files: Vec<PathBuf>,
     mirrors: Vec<MirrorConfig>,
     bridges: Vec<BridgeConfig>,
-    /// The keys of mirrors and bridges.
+    transforms: Vec<TransformConfig>,
+    /// The keys of those tables.
     table_settings: Vec<Setting>,
 }
 
-/// One key with its origin. No value is a secret: those are only ever named by their file.
+/// One key with its origin. No value is a secret: those are named by their file, or hidden.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     /// The key; in a table it includes the table's name, as in `mirror[hq].bootstrap`.
@@ -195,10 +197,20 @@ impl Values {
         };
         source.add_tables(table.get_ref(), &mut self.mirrors, &mut self.table_settings)?;
         source.add_tables(table.get_ref(), &mut self.bridges, &mut self.table_settings)?;
+        source.add_tables(
+            table.get_ref(),
+            &mut self.transforms,
+            &mut self.table_settings,
+        )?;
         let mut found = Vec::new();
         flatten("", table.get_ref(), &mut found);
         found.retain(|(key, _, _)| {
-            ![MirrorConfig::TABLE, BridgeConfig::TABLE].contains(&key.as_str())
+            ![
+                MirrorConfig::TABLE,
+                BridgeConfig::TABLE,
+                TransformConfig::TABLE,
+            ]
+            .contains(&key.as_str())
         });
         self.add_keys(&name.to_string(), &text, found)
     }
@@ -265,6 +277,8 @@ impl Values {
         config.mirrors = self.mirrors;
         settle_directions(&mut config.mirrors).map_err(ConfigError)?;
         check_bridges(&config).map_err(ConfigError)?;
+        config.transforms = self.transforms;
+        check_declared(&config).map_err(ConfigError)?;
         Ok(config)
     }
 }
@@ -277,6 +291,7 @@ fn unknown(name: &str, values: Option<&[String]>, place: &str) -> ConfigError {
     let table = match name.split('.').find(|word| *word != "mqtt") {
         Some("mirrors" | "Mirror") => Some(MirrorConfig::TABLE),
         Some("bridge" | "bridges") => Some(BridgeConfig::TABLE),
+        Some("transforms") => Some(TransformConfig::TABLE),
         _ => None,
     };
     let advice = table.map(|table| format!("did you mean [[{table}]]?"));

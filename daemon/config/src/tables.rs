@@ -37,6 +37,11 @@ pub(super) trait Table: Default {
 
     /// The key that an unknown one may stand for.
     fn suggest(name: &str, value: Option<&str>) -> Option<Hint>;
+
+    /// Whether the value of a key, such as `mirror[hq].site`, must not be shown.
+    fn is_secret(_key: &str) -> bool {
+        false
+    }
 }
 
 /// A file with its text.
@@ -88,11 +93,11 @@ impl Source<'_> {
             flatten(&format!("{name}[{}]", one.name()), keys, &mut found);
             found.sort_by_key(|(_, _, span)| span.start);
             settings.extend(found.into_iter().map(|(key, values, span)| {
-                Setting::new(
-                    key,
-                    &values.unwrap_or_default().join(", "),
-                    &self.place(&span),
-                )
+                let value = match T::is_secret(&key) {
+                    true => "(hidden)".to_owned(),
+                    false => values.unwrap_or_default().join(", "),
+                };
+                Setting::new(key, &value, &self.place(&span))
             }));
             all.push(one);
         }

@@ -19,6 +19,7 @@ use kafka_lite::primitive::Uuid;
 use runtime::promise::{Promise, promise};
 
 use crate::controller;
+use crate::ingest::Incoming;
 use crate::partition::{
     AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Leadership,
     Partition,
@@ -144,6 +145,7 @@ pub fn own_request(shard: &Shard, author: Author, batch: impl Into<Bytes>) -> Ap
         term: None,
         // As in Kafka, committed offsets and the like are as safe as the safest records.
         acks_all: true,
+        has_gaps: false,
     }
 }
 
@@ -194,12 +196,30 @@ pub fn append_in(
 }
 
 /// Every batch of every writer passes here, on the shard that owns its partition.
-fn append_on_owner(shard: &Shard, append: Append, observer: Rc<dyn AppendObserver>) {
+fn append_on_owner(shard: &Rc<Shard>, append: Append, observer: Rc<dyn AppendObserver>) {
     let Location {
         topic_id, index, ..
     } = append.location;
     match shard.state().partitions().get(topic_id, index) {
-        Some(partition) => partition.append(append.request, observer, append.number),
+        Some(partition) => {
+            let mut services = shard.services();
+            let is_of_client = append.request.author != Author::Broker;
+            let transform = services
+                .find(|one| is_of_client && one.transforms_ingest(shard, partition.topic()));
+            let incoming = Incoming {
+                partition,
+                request: append.request,
+                observer,
+                number: append.number,
+            };
+            match transform {
+                None => incoming.append(),
+                Some(service) if incoming.partition.is_ready() => {
+                    service.handle_ingest(shard, incoming)
+                }
+                Some(_) => incoming.refuse(AppendFault::code(ErrorCode::NotLeaderOrFollower)),
+            }
+        }
         None => {
             let fault = AppendFault::code(ErrorCode::NotLeaderOrFollower);
             observer.handle_append(append.number, Err(fault));

@@ -10,6 +10,7 @@ pub mod append;
 pub mod controller;
 pub mod health;
 pub mod housekeeping;
+pub mod ingest;
 pub mod limit_events;
 pub mod limits;
 pub mod partition;

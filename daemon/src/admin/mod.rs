@@ -11,6 +11,7 @@ pub(crate) mod degraded;
 mod listener;
 mod mirrors;
 mod mqtt;
+mod transforms;
 
 use std::future::IntoFuture;
 use std::io;
@@ -98,6 +99,14 @@ pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
         .route("/mirrors/{name}/resume", post(mirrors::resume))
         .route("/mirrors/{name}/retry", post(mirrors::retry))
         .route("/mirrors/{name}/retry/{topic}", post(mirrors::retry_topic))
+        .route(
+            "/transforms",
+            get(transforms::list).post(transforms::deploy),
+        )
+        .route("/transforms/{name}/logs", get(transforms::logs))
+        .route("/transforms/{name}/pause", post(transforms::pause))
+        .route("/transforms/{name}/resume", post(transforms::resume))
+        .route("/transforms/{name}/delete", post(transforms::delete))
         .layer(middleware::from_fn(refuse_pages))
         .with_state(Arc::new(admin));
     tokio::spawn(async move {

@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use node::controller;
 use node::limits::WALL_CLOCK_PLAUSIBLE_MS;
 use node::partition::{Partition, ReadSignal};
 use node::shard::Shard;
+use node::shard::service::MirrorRead;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use rustls::ClientConfig;
@@ -219,13 +221,42 @@ impl Runner {
                     Ok(Vec::new())
                 }
                 Some(partition) => {
-                    let read = partition.log().read(first, end, bytes_max, true).await;
-                    read.map(join_parts).map_err(|error| error.to_string())
+                    let range = first..end;
+                    runner
+                        .read_source(lane.source, &partition, range, bytes_max)
+                        .await
                 }
             };
             runner.input(|mirror, now| mirror.handle_read(now, lane, result));
             drop(reserved);
         }));
+    }
+
+    /// The stored batches, or what a transform makes of them.
+    async fn read_source(
+        &self,
+        source: SourceKey,
+        partition: &Rc<Partition>,
+        range: Range<i64>,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, String> {
+        let (first, end) = (range.start, range.end);
+        let read = MirrorRead {
+            mirror: &self.config.name,
+            partition,
+            range,
+            bytes_max: (bytes_max < usize::MAX).then_some(bytes_max),
+            acknowledged_offset: self.hold_from(source).unwrap_or(first),
+        };
+        let shard = &self.shard;
+        let transformed = shard
+            .services()
+            .find_map(|one| one.read_for_mirror(shard, &read));
+        if let Some(transformed) = transformed {
+            return transformed.await;
+        }
+        let stored = partition.log().read(first, end, bytes_max, true).await;
+        stored.map(join_parts).map_err(|error| error.to_string())
     }
 
     fn write(self: &Rc<Self>, lane: Option<LaneKey>, key: Vec<u8>, value: Vec<u8>) {

@@ -19,7 +19,8 @@ use mqtt::mapping::Target;
 use mqtt::message::Message;
 use node::append::{Location, append};
 use node::health;
-use node::partition::{AppendResult, Author};
+use node::ingest::is_transformed;
+use node::partition::{AppendFault, AppendResult, Author};
 use node::shard::Shard;
 use runtime::promise::promise;
 
@@ -67,7 +68,9 @@ pub(crate) async fn append_all(
         match place_of(shard, client_id, message).await {
             Ok((place, target)) => {
                 let record = OwnRecord::new(shard, place, message, &target, client_id);
-                add(&mut groups, place, (number, target, record));
+                // A transform refuses a batch whole, so there each message has its own.
+                let is_alone = is_transformed(shard, place.topic_id);
+                add(&mut groups, place, (number, target, record), is_alone);
             }
             Err(code) => {
                 if let Some(outcome) = outcomes.get_mut(number) {
@@ -89,8 +92,9 @@ pub(crate) async fn append_all(
     outcomes
 }
 
-fn add(groups: &mut Vec<Group>, place: Location, member: Member) {
-    match groups.iter_mut().find(|group| group.place == place) {
+fn add(groups: &mut Vec<Group>, place: Location, member: Member, is_alone: bool) {
+    let last = groups.iter_mut().rfind(|group| group.place == place);
+    match last.filter(|_| !is_alone) {
         Some(group) => group.members.push(member),
         None => groups.push(Group {
             place,
@@ -198,6 +202,10 @@ fn is_too_large(code: ErrorCode) -> bool {
     )
 }
 
+fn is_refused_record(fault: &AppendFault) -> bool {
+    fault.error == ErrorCode::InvalidRecord && !fault.record_errors.is_empty()
+}
+
 fn told(
     shard: &Rc<Shard>,
     topic: &str,
@@ -205,6 +213,8 @@ fn told(
 ) -> Result<(), String> {
     match result {
         Ok(Ok(_)) => Ok(()),
+        // A transform has refused and counted it. The remote broker would send it for ever.
+        Ok(Err(fault)) if is_refused_record(fault) => Ok(()),
         Ok(Err(fault)) => Err(reason(shard, topic, fault.error)),
         Err(line) => Err(format!("topic {topic}: {line}")),
     }

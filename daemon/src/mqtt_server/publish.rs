@@ -23,6 +23,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
 use mqtt::store::Outcome;
 use node::append::{Location, append};
+use node::ingest::is_transformed;
 use node::partition::{AppendFault, AppendResult, Author};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
@@ -56,6 +57,8 @@ pub(super) struct PublishBatch {
 /// The messages to one partition.
 struct Group {
     place: Location,
+    /// A transform refuses a batch whole, so each message then has its own.
+    is_transformed: bool,
     builder: BatchBuilder,
     tokens: Vec<PublishToken>,
     /// Each with its index in the batch.
@@ -205,6 +208,7 @@ impl PublishBatch {
         } = ready;
         let is_full = |group: &Group| {
             group.builder.uncompressed_bytes() + record.size_bytes() > MQTT_BATCH_BYTES_MAX
+                || group.is_transformed
         };
         let mut number = self.groups.iter().position(|group| group.place == place);
         if let Some(full) = number.filter(|number| self.groups.get(*number).is_some_and(is_full)) {
@@ -216,6 +220,7 @@ impl PublishBatch {
         if number == self.groups.len() {
             self.groups.push(Group {
                 place,
+                is_transformed: is_transformed(shard, place.topic_id),
                 builder: BatchBuilder::new(BatchOptions::default()),
                 tokens: Vec::new(),
                 retained: Vec::new(),
@@ -304,6 +309,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
         tokens,
         retained,
         memory,
+        ..
     } = group;
     connection.appends.begin();
     let (home, connection) = (Rc::clone(shard), Rc::clone(connection));
@@ -477,7 +483,7 @@ fn is_uncommitted(fault: &AppendFault) -> bool {
 }
 
 /// Logs a failed append and returns the reason for the client.
-pub(super) fn report(shard: &Shard, place: Location, fault: &AppendFault) -> ReasonCode {
+pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) -> ReasonCode {
     let catalog = shard.catalog();
     let topic = catalog
         .topic_by_id(&place.topic_id.0)
@@ -494,8 +500,9 @@ pub(super) fn report(shard: &Shard, place: Location, fault: &AppendFault) -> Rea
         fault.error,
         ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError
     );
-    // The partition reports its size limit itself.
-    if !is_too_large {
+    let is_of_transform = !is_storage && !fault.is_unknown && is_transformed(shard, place.topic_id);
+    // The partition reports its size limit itself, and a transform its refusals.
+    if !is_too_large && !is_of_transform {
         refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));
     }
     if is_uncommitted(fault) {

@@ -18,6 +18,7 @@ use mqtt::record::{Headers, RETAIN, StoredMessage};
 use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket};
 use mqtt::session::PartitionName;
 use node::append::{Location, append};
+use node::ingest::{DISCARDED_OFFSET, is_transformed};
 use node::partition::{Author, Partition};
 use node::shard::Shard;
 use runtime::notify::{Notify, Step};
@@ -207,6 +208,9 @@ pub(super) async fn retain(
 ) -> Result<(), ErrorCode> {
     let (mut tickets, mut committed) = (Vec::new(), Vec::new());
     for (offset, Retaining { admitted, message }) in messages {
+        let Some(message) = as_stored(shard, partition, offset, message).await? else {
+            continue;
+        };
         committed.push((admitted.ticket, offset, message));
         tickets.push(admitted);
     }
@@ -227,6 +231,29 @@ pub(super) async fn retain(
     written.await.inspect_err(|code| {
         refusals::APPEND.reached(format_args!("topic {MQTT_RETAINED_TOPIC}: {}", code.name()));
     })
+}
+
+/// The message as a transform on ingest has stored it; `None` if it was dropped or has lost its topic.
+async fn as_stored(
+    shard: &Rc<Shard>,
+    partition: Location,
+    offset: i64,
+    published: StoredMessage,
+) -> Result<Option<StoredMessage>, ErrorCode> {
+    if offset == DISCARDED_OFFSET {
+        return Ok(None);
+    }
+    if !is_transformed(shard, partition.topic_id) {
+        return Ok(Some(published));
+    }
+    let mut stored = None;
+    let scanned = scan(shard, partition, offset, |record| {
+        stored = StoredMessage::read(record).filter(|_| record.offset == offset);
+        true
+    });
+    let unreadable = |Unreadable| ErrorCode::KafkaStorageError;
+    scanned.await.map_err(unreadable)?;
+    Ok(stored.filter(|stored| stored.message.topic == published.message.topic))
 }
 
 /// Appends the newest message of each topic, in batches small enough to read for one of them.

@@ -105,7 +105,7 @@ fn cluster_lines(process: &Process) -> String {
     )
 }
 
-/// The mirrors and bridges, and the files that were read.
+/// The mirrors, bridges and declared transforms, and the files that were read.
 fn configuration_lines(config: &Config) -> String {
     let mut text = String::new();
     for mirror in &config.mirrors {
@@ -121,6 +121,10 @@ fn configuration_lines(config: &Config) -> String {
             "  Bridge  {} from {}\n",
             bridge.name, bridge.address
         ));
+    }
+    for transform in config.transforms.iter().map(|one| &one.definition) {
+        let (name, topic, place) = (&transform.name, &transform.input_topic, transform.on.name());
+        text.push_str(&format!("  Module  {name} for {topic}, on {place}\n"));
     }
     for file in &config.files {
         text.push_str(&format!("  Config  {}\n", file.display()));

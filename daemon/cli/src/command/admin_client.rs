@@ -40,6 +40,11 @@ impl AdminOptions {
         ask_admin(&self.admin, method, path)
     }
 
+    /// A POST request with a body; returns the body of a good response.
+    pub(super) fn upload(&self, path: &str, body: &[u8]) -> Result<String, CommandError> {
+        send(&self.admin, "POST", path, body)
+    }
+
     /// The JSON that a page of the admin listener shows.
     pub(super) fn ask_json(&self, path: &str) -> Result<Value, CommandError> {
         let text = self.ask("GET", path)?;
@@ -60,9 +65,15 @@ fn admin_address(text: &str) -> Result<String, String> {
 
 /// One HTTP request to an admin listener; returns the body of a good answer.
 pub(super) fn ask_admin(address: &str, method: &str, path: &str) -> Result<String, CommandError> {
+    send(address, method, path, &[])
+}
+
+fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, CommandError> {
+    let length = body.len();
     // HTTP/1.0: the answer ends with the connection and comes in one piece.
     let request =
-        format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: 0\r\n\r\n");
+        format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n");
+    let request = [request.as_bytes(), body].concat();
     let failed = |error: io::Error| {
         let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
         let hint = if is_reset {
@@ -106,10 +117,10 @@ fn body_of(address: &str, bytes: &[u8]) -> Result<String, String> {
 }
 
 /// Sends a request to the first address of the name that answers; returns all that comes.
-fn exchange(name: impl ToSocketAddrs, request: &str) -> io::Result<Vec<u8>> {
+fn exchange(name: impl ToSocketAddrs, request: impl AsRef<[u8]>) -> io::Result<Vec<u8>> {
     let mut stream = dial(name)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    stream.write_all(request.as_bytes())?;
+    stream.write_all(request.as_ref())?;
     let mut response = Vec::new();
     let mut limited = stream.take(ADMIN_RESPONSE_BYTES_MAX);
     limited.read_to_end(&mut response)?;

@@ -22,6 +22,7 @@ use super::output::{Format, Output, Table};
 use super::produce::ProduceArguments;
 use super::tools::ToolCommand;
 use super::topic::TopicCommand;
+use super::transform::TransformCommand;
 use super::{EXIT_USAGE, complain};
 use crate::client::{Address, ClientError, Cluster, Topic};
 
@@ -52,6 +53,9 @@ pub enum ClientCommand {
     /// Show MQTT clients and rules, and set passwords
     #[command(subcommand)]
     Mqtt(MqttCommand),
+    /// Create, test, deploy and manage WebAssembly transforms
+    #[command(subcommand)]
+    Transform(TransformCommand),
     /// Diagnostics, completions and the version
     #[command(flatten)]
     Tool(ToolCommand),
@@ -123,6 +127,7 @@ pub fn run(command: &ClientCommand) -> ExitCode {
         ClientCommand::Mirror(mirror) => mirror.run(),
         ClientCommand::Demo(demo) => demo.run(),
         ClientCommand::Mqtt(mqtt) => mqtt.run(),
+        ClientCommand::Transform(transform) => transform.run(),
         ClientCommand::Tool(tool) => tool.run(),
     };
     match done {

@@ -23,6 +23,7 @@ mod secret;
 mod time;
 pub mod tools;
 pub mod topic;
+pub mod transform;
 
 use std::ffi::OsString;
 use std::io::{self, Write};

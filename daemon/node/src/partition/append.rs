@@ -36,6 +36,8 @@ pub struct AppendRequest {
     pub term: Option<u32>,
     /// Enforce `min.insync.replicas`. A majority is required either way.
     pub acks_all: bool,
+    /// A transform has dropped records of the batch; a client's own batch must have all.
+    pub has_gaps: bool,
 }
 
 /// Who wrote a batch: that says how long it waits for room.
@@ -183,6 +185,8 @@ impl Partition {
     ) -> Result<(Bytes, BatchSummary), AppendFault> {
         let target = self.config.borrow().compression;
         let target = target.filter(|target| target.applies_to(&summary));
+        // A batch that a transform has emptied has nothing to compress.
+        let target = target.filter(|_| summary.header.records_count > 0);
         match target.map(|target| recompress(&request.batch, &summary, target, rules)) {
             Some(Ok((bytes, summary))) => Ok((bytes.into(), summary)),
             Some(Err(fault)) if request.author == Author::Producer => {
@@ -194,7 +198,7 @@ impl Partition {
         }
     }
 
-    fn refuse_batch(&self, fault: &ProduceFault) -> AppendFault {
+    pub(crate) fn refuse_batch(&self, fault: &ProduceFault) -> AppendFault {
         refusals::report_batch(self, fault);
         AppendFault::of_batch(fault)
     }
@@ -220,7 +224,7 @@ impl Partition {
                 _ => RecordWalk::Always,
             },
             decompress_limits: self.decompress_limits,
-            allows_gaps: false,
+            allows_gaps: request.has_gaps,
         }
     }
 

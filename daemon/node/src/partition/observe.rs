@@ -48,7 +48,7 @@ impl AppendFault {
     }
 
     /// A fault with a sentence.
-    pub(crate) fn with_message(error: ErrorCode, message: impl Into<String>) -> Self {
+    pub fn with_message(error: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             message: Some(message.into()),
             ..Self::code(error)

@@ -5,18 +5,38 @@
 //! registration, and a feature finds its own state with [`Shard::service`].
 
 use std::any::{Any, TypeId};
+use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use storage::room::Unmirrored;
 
 use super::Shard;
+use crate::ingest::Incoming;
 use crate::partition::{Leadership, Partition};
 
 /// Loading that must finish before the shard continues to open or to apply a catalog change.
 pub type Loading = Pin<Box<dyn Future<Output = ()>>>;
+
+/// Pieces that each hold whole batches, or why there are none.
+pub type Reading = Pin<Box<dyn Future<Output = Result<Vec<Bytes>, String>>>>;
+
+/// What a mirror wants of a source partition.
+pub struct MirrorRead<'a> {
+    /// Name of the mirror.
+    pub mirror: &'a str,
+    /// The partition.
+    pub partition: &'a Rc<Partition>,
+    /// The offsets.
+    pub range: Range<i64>,
+    /// About how many bytes are wanted; `None` asks for the whole range.
+    pub bytes_max: Option<usize>,
+    /// The mirror will not ask for offsets below this one again.
+    pub acknowledged_offset: i64,
+}
 
 /// The state of one feature on one shard. Every hook does nothing by default.
 pub trait Service: 'static {
@@ -45,6 +65,23 @@ pub trait Service: 'static {
 
     /// The shard has applied a change of the catalog.
     fn handle_catalog_changed(&self) {}
+
+    /// Whether clients' batches for this topic go to [`Self::handle_ingest`]. It is asked for every
+    /// batch.
+    fn transforms_ingest(&self, _shard: &Rc<Shard>, _topic: &str) -> bool {
+        false
+    }
+
+    /// Takes a client's batch. Batches of one partition must be passed on in their order.
+    fn handle_ingest(&self, _shard: &Rc<Shard>, incoming: Incoming) {
+        incoming.append();
+    }
+
+    /// The batches that a mirror forwards in the place of the stored ones, if the service
+    /// transforms them. They have the stored offsets.
+    fn read_for_mirror(&self, _shard: &Rc<Shard>, _read: &MirrorRead<'_>) -> Option<Reading> {
+        None
+    }
 
     /// The service's claim on records that retention would delete, if it has one.
     fn retention_hold(&self) -> Option<&dyn RetentionHold> {

@@ -80,7 +80,10 @@ impl RecordFormat {
         out: &mut impl Write,
     ) -> io::Result<()> {
         match self {
-            Self::Json => write_json(delivery, out),
+            Self::Json => {
+                let source = delivery.source;
+                write_record_json(&source.topic, source.partition, delivery.record, out)
+            }
             Self::Parts(parts) => parts
                 .iter()
                 .try_for_each(|part| part.write(delivery, number, out)),
@@ -180,10 +183,14 @@ fn write_headers(record: &Record<'_>, out: &mut impl Write) -> io::Result<()> {
 }
 
 /// Writes one record as one line of JSON, in the order of rpk.
-fn write_json(from: &Delivery<'_>, out: &mut impl Write) -> io::Result<()> {
-    let record = from.record;
+pub(in crate::command) fn write_record_json(
+    topic: &str,
+    partition: i32,
+    record: &Record<'_>,
+    out: &mut impl Write,
+) -> io::Result<()> {
     out.write_all(b"{\"topic\":")?;
-    write_text(Some(from.source.topic.as_bytes()), out)?;
+    write_text(Some(topic.as_bytes()), out)?;
     write_bytes(",\"key", record.key, out)?;
     write_bytes(",\"value", record.value, out)?;
     if record.headers.count_left() > 0 {
@@ -199,7 +206,7 @@ fn write_json(from: &Delivery<'_>, out: &mut impl Write) -> io::Result<()> {
     writeln!(
         out,
         ",\"timestamp\":{},\"partition\":{},\"offset\":{}}}",
-        record.timestamp, from.source.partition, record.offset
+        record.timestamp, partition, record.offset
     )
 }
 

@@ -18,6 +18,7 @@ use kafka_lite::record_batch::Record;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use self::format::RecordFormat;
+pub(super) use self::format::write_record_json;
 use self::group::GroupReader;
 use self::range::{OffsetRange, StartAt};
 use self::writer::Writer;

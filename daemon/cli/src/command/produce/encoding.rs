@@ -9,7 +9,7 @@ use config::text_file::Utf16;
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The input without a mark and in UTF-8, and a notice if there is something to say about it.
-pub(super) fn as_utf8<'a>(
+pub(in crate::command) fn as_utf8<'a>(
     mut source: impl BufRead + 'a,
 ) -> io::Result<(Box<dyn BufRead + 'a>, Option<&'static str>)> {
     let start = source.fill_buf()?;

@@ -15,7 +15,7 @@ use crate::command::escape::{self, Piece};
 
 /// A format of input records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct InputFormat {
+pub(in crate::command) struct InputFormat {
     /// Each record is a JSON object; there are no fields then.
     is_json: bool,
     /// Text before the first field.
@@ -33,18 +33,18 @@ enum Field {
 }
 
 /// Name and value of a header; the value may be null.
-pub(super) type Header = (Vec<u8>, Option<Vec<u8>>);
+pub(in crate::command) type Header = (Vec<u8>, Option<Vec<u8>>);
 
 /// A record as it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct InputRecord {
-    pub(super) key: Option<Vec<u8>>,
+pub(in crate::command) struct InputRecord {
+    pub(in crate::command) key: Option<Vec<u8>>,
     /// `None` is a tombstone.
-    pub(super) value: Option<Vec<u8>>,
-    pub(super) headers: Vec<Header>,
+    pub(in crate::command) value: Option<Vec<u8>>,
+    pub(in crate::command) headers: Vec<Header>,
     pub(super) partition: Option<i32>,
     /// In ms since 1970; `None` is the time of sending.
-    pub(super) timestamp: Option<i64>,
+    pub(in crate::command) timestamp: Option<i64>,
 }
 
 impl InputRecord {
@@ -61,7 +61,7 @@ impl InputRecord {
 
 /// Reads records one after another.
 #[derive(Debug)]
-pub(super) struct InputReader<'f, R> {
+pub(in crate::command) struct InputReader<'f, R> {
     format: &'f InputFormat,
     source: R,
     number: u64,
@@ -74,7 +74,7 @@ pub(super) struct InputReader<'f, R> {
 
 impl InputFormat {
     /// Reads a format.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(in crate::command) fn parse(text: &str) -> Result<Self, String> {
         let mut format = Self {
             is_json: escape::is_json(text),
             prefix: Vec::new(),
@@ -161,7 +161,7 @@ impl InputFormat {
 }
 
 impl<'f, R: BufRead> InputReader<'f, R> {
-    pub(super) fn new(format: &'f InputFormat, source: R, is_raw: bool) -> Self {
+    pub(in crate::command) fn new(format: &'f InputFormat, source: R, is_raw: bool) -> Self {
         Self {
             format,
             source,
@@ -174,7 +174,7 @@ impl<'f, R: BufRead> InputReader<'f, R> {
 
     /// The next record; `None` at the end of the input. What stands after the last end text is a
     /// record too if it is not empty. A blank line that does not fit the format is skipped.
-    pub(super) fn read(&mut self) -> Result<Option<InputRecord>, String> {
+    pub(in crate::command) fn read(&mut self) -> Result<Option<InputRecord>, String> {
         loop {
             self.buffer.clear();
             self.number += 1;
@@ -200,7 +200,7 @@ impl<'f, R: BufRead> InputReader<'f, R> {
     }
 
     /// The number of the line or record that was read last, from 1.
-    pub(super) const fn number(&self) -> u64 {
+    pub(in crate::command) const fn number(&self) -> u64 {
         self.number
     }
 

@@ -4,8 +4,8 @@
 //!                   been read into rounds: a line at a terminal is sent at once, a pipe in
 //!                   batches.
 
-mod encoding;
-mod input;
+pub(super) mod encoding;
+pub(super) mod input;
 mod json;
 mod queue;
 

@@ -166,7 +166,7 @@ fn number(row: &[&str], index: usize) -> Option<u32> {
     row.get(index)?.parse().ok()
 }
 
-/// All password, certificate and key files of the configuration.
+/// All password, certificate, key and module files of the configuration.
 pub(super) fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
     let mirrors = config.mirrors.iter();
     let mirrors = mirrors.map(|mirror| (&mirror.sasl_password_file, &mirror.tls_files));
@@ -177,7 +177,8 @@ pub(super) fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
         .flat_map(|(password, tls)| [password, &tls.authorities, &tls.certificate, &tls.key]);
     let all = [&config.mqtt_password_file].into_iter().chain(of_links);
     let all = all.chain(config.cluster.iter().map(|cluster| &cluster.secret_file));
-    all.filter_map(Option::as_deref)
+    let modules = config.transforms.iter().map(|one| one.file.as_path());
+    all.filter_map(Option::as_deref).chain(modules)
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ fn append_all(
                     author: Author::Producer,
                     term: None,
                     acks_all: body.acks == -1,
+                    has_gaps: false,
                 };
                 appends.add(place, location, append);
             }

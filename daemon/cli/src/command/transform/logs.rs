@@ -1,0 +1,95 @@
+//! `sluice transform logs`
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::Value;
+
+use super::{EXAMPLES, items, transform_name};
+use crate::command::admin_client::AdminOptions;
+use crate::command::client::CommandError;
+use crate::command::complain;
+use crate::command::output::Format;
+use crate::command::time::rfc3339;
+
+/// Pause between two requests with `--follow`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Arguments of `logs`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct LogsArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Name of the transform
+    #[arg(value_parser = transform_name)]
+    name: String,
+    /// Keep printing new lines
+    #[arg(short, long)]
+    follow: bool,
+    /// Begin with the last COUNT lines
+    #[arg(long, value_name = "COUNT")]
+    tail: Option<usize>,
+    /// Output format; JSON is one object per line
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+impl LogsArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let path = format!("/transforms/{}/logs", self.name);
+        // The number of the last line seen, for each shard's log.
+        let mut seen: BTreeMap<String, u64> = BTreeMap::new();
+        let mut tail = self.tail;
+        loop {
+            let response = self.admin.ask_json(&path)?;
+            let lines = items(&response, "lines").iter();
+            let lines: Vec<&Value> = lines.filter(|line| is_new(line, &mut seen)).collect();
+            let skipped = lines
+                .len()
+                .saturating_sub(tail.take().unwrap_or(usize::MAX));
+            let mut out = io::stdout().lock();
+            for line in lines.into_iter().skip(skipped) {
+                self.print(line, &mut out)?;
+            }
+            out.flush()?;
+            if !self.follow {
+                return Ok(());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn print(&self, line: &Value, out: &mut impl Write) -> io::Result<()> {
+        if self.output == Format::Json {
+            return writeln!(out, "{line}");
+        }
+        let time = rfc3339(line.get("time_ms").and_then(Value::as_i64).unwrap_or(0));
+        writeln!(
+            out,
+            "{time} {:5} {}",
+            text(line, "level"),
+            text(line, "text")
+        )
+    }
+}
+
+fn text<'a>(line: &'a Value, name: &str) -> &'a str {
+    line.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+fn is_new(line: &Value, seen: &mut BTreeMap<String, u64>) -> bool {
+    let number = line.get("number").and_then(Value::as_u64).unwrap_or(0);
+    let log = text(line, "log");
+    match seen.get(log) {
+        Some(last) if number <= *last => return false,
+        Some(last) if number > last + 1 => {
+            complain(format!("{} lines were dropped", number - last - 1));
+        }
+        Some(_) | None => {}
+    }
+    seen.insert(log.to_owned(), number);
+    true
+}

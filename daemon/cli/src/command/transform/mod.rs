@@ -1,0 +1,217 @@
+//! `sluice transform`
+
+mod deploy;
+mod init;
+mod logs;
+mod trial;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use config::transform::{memory_limit, read_module, timeout_ms};
+use config::value::clean;
+use serde_json::Value;
+use transform::{Definition, Place};
+
+use self::deploy::DeployArguments;
+use self::init::InitArguments;
+use self::logs::LogsArguments;
+use self::trial::TrialArguments;
+use super::admin_client::{AdminOptions, cells};
+use super::client::{CommandError, key_value, topic_name};
+use super::output::{Format, Output, Report, Table};
+use super::path_parser;
+
+const EXAMPLES: &str = "\
+Examples:
+  sluice transform init redact --lang rust
+  sluice transform test --file redact.wasm < samples.jsonl
+  sluice transform deploy --name redact --file redact.wasm --input-topic raw --output-topic clean
+  sluice transform deploy --name redact --file redact.wasm --input-topic raw --on ingest
+  sluice transform deploy --name thin --file thin.wasm --input-topic raw --on mirror --mirror headquarters
+  sluice transform logs redact --follow";
+
+/// The columns of `list`. In lower case and with underscores they are the fields of the response.
+const HEADINGS: &[&str] = &[
+    "NAME",
+    "ON",
+    "INPUT-TOPIC",
+    "OUTPUT-TOPICS",
+    "MIRROR",
+    "STATE",
+    "LAG-RECORDS",
+    "READ-RECORDS",
+    "WRITTEN-RECORDS",
+    "REJECTED-RECORDS",
+    "FAULT",
+];
+
+const PARTITION_HEADINGS: &[&str] = &[
+    "NAME",
+    "PARTITION",
+    "NODE",
+    "OFFSET",
+    "LAG-RECORDS",
+    "FAULT",
+];
+
+/// The commands of `sluice transform`.
+#[derive(Debug, Subcommand)]
+pub enum TransformCommand {
+    /// Create a project for a new transform
+    Init(InitArguments),
+    /// Run a module on the lines of standard input, without a broker
+    Test(TrialArguments),
+    /// Deploy a transform, or replace the one of that name
+    Deploy(DeployArguments),
+    /// List the transforms with their state, lag and counters
+    #[command(alias = "ls")]
+    List(ListArguments),
+    /// Show what a module has printed, and its failures
+    #[command(alias = "log")]
+    Logs(LogsArguments),
+    /// Pause a transform; on ingest its topic then refuses writes, on a mirror it is held back
+    Pause(NameArguments),
+    /// Resume a paused transform
+    Resume(NameArguments),
+    /// Delete a transform; its topics stay
+    Delete(NameArguments),
+}
+
+/// The module and how it runs: what `test` and `deploy` share.
+#[derive(Debug, Args)]
+struct ModuleOptions {
+    /// The WebAssembly module
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
+    file: PathBuf,
+    /// Where it runs: topic (between topics), ingest (before records are stored) or mirror
+    #[arg(long, value_name = "PLACE", default_value = "topic", value_parser = Place::parse)]
+    on: Place,
+    /// A topic that it may write to; the first is the default. Repeat it for up to 8
+    #[arg(
+        short,
+        long,
+        value_name = "TOPIC",
+        alias = "output-topics",
+        value_delimiter = ',',
+        value_parser = topic_name
+    )]
+    output_topic: Vec<String>,
+    /// An environment variable of the module; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = key_value)]
+    var: Vec<(String, String)>,
+    /// Memory limit of each instance [default: 8Mi]
+    #[arg(long, value_name = "SIZE", value_parser = memory_limit)]
+    memory: Option<usize>,
+    /// Time that the module may compute on one record [default: 1s]
+    #[arg(long, value_name = "DURATION", alias = "timeout", value_parser = timeout_ms)]
+    timeout_ms: Option<u64>,
+}
+
+/// Arguments of `list`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct ListArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Also show each input partition
+    #[arg(short, long)]
+    detailed: bool,
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+/// Arguments of commands for one transform.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct NameArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Name of the transform
+    #[arg(value_parser = transform_name)]
+    name: String,
+}
+
+fn transform_name(text: &str) -> Result<String, String> {
+    transform::check_name(clean(text)).map(|()| clean(text).to_owned())
+}
+
+impl TransformCommand {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        match self {
+            Self::Init(arguments) => arguments.run(),
+            Self::Test(arguments) => arguments.run(),
+            Self::Deploy(arguments) => arguments.run(),
+            Self::List(arguments) => arguments.run(),
+            Self::Logs(arguments) => arguments.run(),
+            Self::Pause(arguments) => arguments.post("pause"),
+            Self::Resume(arguments) => arguments.post("resume"),
+            Self::Delete(arguments) => arguments.post("delete"),
+        }
+    }
+}
+
+impl ModuleOptions {
+    fn definition(&self, name: &str, input_topic: &str) -> Definition {
+        let defaults = Definition::default();
+        Definition {
+            name: name.to_owned(),
+            on: self.on,
+            input_topic: input_topic.to_owned(),
+            output_topics: self.output_topic.clone(),
+            mirror: None,
+            variables: BTreeMap::from_iter(self.var.iter().cloned()),
+            memory_bytes: self.memory.unwrap_or(defaults.memory_bytes),
+            timeout_ms: self.timeout_ms.unwrap_or(defaults.timeout_ms),
+        }
+    }
+
+    /// Checks the definition and reads the module.
+    fn read(&self, definition: &Definition) -> Result<Vec<u8>, CommandError> {
+        let read = definition.check().and_then(|()| read_module(&self.file));
+        read.map_err(CommandError::Usage)
+    }
+}
+
+impl ListArguments {
+    fn run(&self) -> Result<(), CommandError> {
+        let response = self.admin.ask_json("/transforms")?;
+        let (mut transforms, mut partitions) =
+            (Table::new(HEADINGS), Table::new(PARTITION_HEADINGS));
+        for transform in items(&response, "transforms") {
+            transforms.push(row(transform, HEADINGS));
+            for partition in items(transform, "partitions") {
+                let mut row = row(partition, PARTITION_HEADINGS);
+                row.splice(..1, cells(transform, &["name"]));
+                partitions.push(row);
+            }
+        }
+        let output = Output::new(self.output);
+        if !self.detailed {
+            return Ok(output.table(&transforms)?);
+        }
+        let report = Report::default().table("TRANSFORMS", transforms);
+        Ok(output.report(&report.table("PARTITIONS", partitions))?)
+    }
+}
+
+impl NameArguments {
+    fn post(&self, verb: &str) -> Result<(), CommandError> {
+        let path = format!("/transforms/{}/{verb}", self.name);
+        self.admin.ask("POST", &path).map(drop)
+    }
+}
+
+/// The elements of an array in an object.
+fn items<'a>(object: &'a Value, name: &str) -> &'a [Value] {
+    let array = object.get(name).and_then(Value::as_array);
+    array.map_or(&[], Vec::as_slice)
+}
+
+fn row(object: &Value, headings: &[&str]) -> Vec<Value> {
+    let field = |heading: &&str| object.get(heading.to_lowercase().replace('-', "_"));
+    let fields = headings.iter().map(field);
+    fields.map(|one| one.cloned().unwrap_or_default()).collect()
+}

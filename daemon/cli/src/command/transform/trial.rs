@@ -1,0 +1,145 @@
+//! `sluice transform test`: a module on the records of standard input, in the broker's sandbox.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+
+use clap::Args;
+use config::transform::{new_processor, run_blocking};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
+use transform::{
+    Definition, MemoryPool, Module, OutputRecord, Pass, PassOptions, Place, Processor,
+};
+
+use super::{EXAMPLES, ModuleOptions};
+use crate::client::ClientError;
+use crate::command::client::{CommandError, topic_name};
+use crate::command::complain;
+use crate::command::consume::write_record_json;
+use crate::command::output::Format;
+use crate::command::produce::encoding::as_utf8;
+use crate::command::produce::input::{InputFormat, InputReader, InputRecord};
+use crate::command::time::now_ms;
+
+/// Arguments of `test`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct TrialArguments {
+    #[command(flatten)]
+    module: ModuleOptions,
+    /// The name that the module is told for its input topic
+    #[arg(short, long, value_name = "TOPIC", default_value = "input", value_parser = topic_name)]
+    input_topic: String,
+    /// Format of the input, as for `sluice produce`: a pattern with %k %v %h, or json
+    #[arg(short, long, default_value = "%v\\n")]
+    format: String,
+    /// What is printed: the values (after the topic, if there are several), or whole records
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+fn failed(reason: impl ToString) -> CommandError {
+    ClientError::Other(reason.to_string()).into()
+}
+
+impl TrialArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let definition = self.definition();
+        let format = InputFormat::parse(&self.format).map_err(CommandError::Usage)?;
+        let (bytes, file) = (self.module.read(&definition)?, self.module.file.display());
+        let module = Module::compile(&bytes, &MemoryPool::new(usize::MAX));
+        let module = module.map_err(|error| failed(format!("{file}: {error}")))?;
+        let mut processor = new_processor(&Arc::new(module), &definition);
+        let started = run_blocking(|turn| processor.start(turn));
+        started.map_err(|error| failed(format!("{file}: {error}")))?;
+        show_log(&mut processor);
+
+        let stdin = as_utf8(io::stdin().lock());
+        let (stdin, _notice) = stdin.map_err(|error| failed(format!("standard input: {error}")))?;
+        let mut reader = InputReader::new(&format, stdin, false);
+        let mut out = BufWriter::new(io::stdout().lock());
+        let mut offset = 0;
+        while let Some(record) = reader.read().map_err(failed)? {
+            let batch = batch_of(&record, offset).map_err(failed)?;
+            let mut pass = Pass::new(
+                vec![batch.into()],
+                offset..offset + 1,
+                PassOptions::default(),
+            );
+            run_blocking(|turn| pass.run(&mut processor, turn)).map_err(failed)?;
+            for output in pass.output().iter() {
+                self.print(&definition, &output, &mut out)?;
+            }
+            out.flush()?;
+            if let Some(rejection) = pass.rejections().next() {
+                // Each attempt has logged the same.
+                processor.log().take_lines();
+                complain(format!(
+                    "input record {}: {}",
+                    reader.number(),
+                    rejection.failure
+                ));
+            }
+            show_log(&mut processor);
+            offset += 1;
+        }
+        let counters = processor.counters();
+        let (written, rejected) = (counters.written_records, counters.rejected_records);
+        let summary = format!("{offset} records read, {written} written, {rejected} rejected");
+        if rejected > 0 {
+            return Err(failed(summary));
+        }
+        complain(summary);
+        Ok(())
+    }
+
+    fn definition(&self) -> Definition {
+        let mut definition = self.module.definition("test", &self.input_topic);
+        if definition.on == Place::Topic && definition.output_topics.is_empty() {
+            definition.output_topics.push("output".to_owned());
+        }
+        definition.mirror = (definition.on == Place::Mirror).then(|| "test".to_owned());
+        definition
+    }
+
+    fn print(
+        &self,
+        definition: &Definition,
+        output: &OutputRecord<'_>,
+        out: &mut impl Write,
+    ) -> io::Result<()> {
+        let topics = definition.writable_topics();
+        let topic = topics.get(output.topic).map_or("", String::as_str);
+        if self.output == Format::Json {
+            return write_record_json(topic, 0, &output.record, out);
+        }
+        if topics.len() > 1 {
+            write!(out, "{topic}\t")?;
+        }
+        out.write_all(output.record.value.unwrap_or_default())?;
+        writeln!(out)
+    }
+}
+
+fn batch_of(record: &InputRecord, base_offset: i64) -> Result<Vec<u8>, BuildError> {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        base_offset,
+        ..BatchOptions::default()
+    });
+    let headers = record.headers.iter().map(|(key, value)| RecordHeader {
+        key,
+        value: value.as_deref(),
+    });
+    builder.append(
+        record.timestamp.unwrap_or_else(now_ms),
+        record.key.as_deref(),
+        record.value.as_deref(),
+        &headers.collect::<Vec<_>>(),
+    )?;
+    builder.finish()
+}
+
+fn show_log(processor: &mut Processor) {
+    for line in processor.log().take_lines() {
+        let _gone: io::Result<()> = writeln!(io::stderr(), "module: {}", line.text);
+    }
+}

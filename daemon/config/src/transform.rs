@@ -1,0 +1,268 @@
+//! The `[[transform]]` tables of the configuration files, and loading a module outside a shard.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use transform::limits::{
+    INSTANCE_BYTES_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, MODULE_BYTES_MAX, TIMEOUT_MAX,
+    TRANSFORMS_MAX,
+};
+use transform::{Definition, MemoryPool, Module, Place, Processor, Progress, Turn};
+
+use super::hint::{self, Hint};
+use super::tables::Table;
+use super::value::{clean, list, milliseconds, path, size};
+use super::{Config, text_file};
+
+/// Every key of a transform, besides `var.NAME`.
+const KEYS: [&str; 8] = [
+    "name",
+    "file",
+    "on",
+    "input.topic",
+    "output.topics",
+    "mirror",
+    "memory",
+    "timeout.ms",
+];
+
+/// Names in Redpanda's `transform.yaml` and on the command line, with our keys.
+const FOREIGN_KEYS: [(&str, &str); 5] = [
+    ("input-topic", "input.topic"),
+    ("output-topic", "output.topics"),
+    ("output-topics", "output.topics"),
+    ("module", "file"),
+    ("path", "file"),
+];
+
+const VARIABLE_PREFIX: &str = "var.";
+
+/// What modules and their instances may take together, in per cent of `memory`. Ten stock Rust
+/// modules need about half of it at 130 MB.
+const POOL_PERCENT: u64 = 25;
+
+/// A transform that the configuration declares.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TransformConfig {
+    /// `file`
+    pub file: PathBuf,
+    /// The other keys.
+    pub definition: Definition,
+}
+
+impl Table for TransformConfig {
+    const TABLE: &'static str = "transform";
+    const NOUN: &'static str = "transform";
+    const GUIDE: &'static str = "docs/transforms.md";
+    const COUNT_MAX: usize = TRANSFORMS_MAX;
+
+    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
+        let (definition, variable) = (&mut self.definition, key.strip_prefix(VARIABLE_PREFIX));
+        if !KEYS.contains(&key) && variable.is_none() {
+            return Err(None);
+        }
+        if key == "output.topics" {
+            let topics = values.iter().flat_map(|value| list(value));
+            definition.output_topics = topics.map(str::to_owned).collect();
+            return Ok(());
+        }
+        let [value] = values else {
+            return Err(Some("expected a single value".to_owned()));
+        };
+        match key {
+            "name" => definition.name = clean(value).to_owned(),
+            "file" => self.file = path(value)?,
+            "on" => definition.on = Place::parse(clean(value))?,
+            "input.topic" => definition.input_topic = clean(value).to_owned(),
+            "mirror" => definition.mirror = Some(clean(value).to_owned()),
+            "memory" => definition.memory_bytes = memory_limit(value)?,
+            "timeout.ms" => definition.timeout_ms = timeout_ms(value)?,
+            _ => {
+                let name = variable.unwrap_or_default().to_owned();
+                definition.variables.insert(name, value.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let required = [
+            ("name", self.definition.name.is_empty()),
+            ("file", self.file.as_os_str().is_empty()),
+            ("input.topic", self.definition.input_topic.is_empty()),
+        ];
+        if let Some((key, _)) = required.into_iter().find(|(_, is_missing)| *is_missing) {
+            return Err(format!("transform.{key} is missing"));
+        }
+        let checked = self.definition.check();
+        checked.map_err(|reason| format!("transform: {reason}"))
+    }
+
+    fn name(&self) -> &str {
+        &self.definition.name
+    }
+
+    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
+        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
+    }
+
+    /// A module may be given a key or a salt.
+    fn is_secret(key: &str) -> bool {
+        key.contains("].var.")
+    }
+}
+
+/// Reads the memory limit of an instance.
+///
+/// # Errors
+/// What is expected.
+pub fn memory_limit(text: &str) -> Result<usize, String> {
+    let wide = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
+    let bytes = size(text, wide(MEMORY_BYTES_MIN), wide(MEMORY_BYTES_MAX))?;
+    Ok(usize::try_from(bytes).unwrap_or(MEMORY_BYTES_MAX))
+}
+
+/// Reads the time that a module may compute on one record.
+///
+/// # Errors
+/// What is expected.
+pub fn timeout_ms(text: &str) -> Result<u64, String> {
+    milliseconds(text, 1, TIMEOUT_MAX.as_secs() * 1000)
+}
+
+/// The memory for the transforms of a process whose limit is `memory_bytes`.
+pub fn pool_of(memory_bytes: u64) -> Arc<MemoryPool> {
+    let bytes = memory_bytes.div_euclid(100) * POOL_PERCENT;
+    MemoryPool::new(usize::try_from(bytes).unwrap_or(usize::MAX))
+}
+
+/// Checks the declared transforms against each other and against the mirrors.
+pub(super) fn check_declared(config: &Config) -> Result<(), String> {
+    let all = config.transforms.iter().map(|one| &one.definition);
+    for definition in all.clone() {
+        let checked = definition.check_among(all.clone());
+        let checked = checked.and_then(|()| check_mirror(config, definition));
+        checked.map_err(|reason| format!("transform {}: {reason}", definition.name))?;
+    }
+    Ok(())
+}
+
+/// Checks that the mirror of a transform exists and forwards its topic. After a typing error the
+/// records would otherwise leave the gateway untransformed.
+///
+/// # Errors
+/// A sentence that names the mirror.
+pub fn check_mirror(config: &Config, definition: &Definition) -> Result<(), String> {
+    let (Some(name), topic) = (&definition.mirror, &definition.input_topic) else {
+        return Ok(());
+    };
+    let shown = super::value::printable(name);
+    match config.mirrors.iter().find(|mirror| mirror.name == *name) {
+        None => Err(format!("no mirror named `{shown}` is configured")),
+        Some(mirror) if mirror.priority_of(topic).is_none() => {
+            Err(format!("mirror `{shown}` does not forward topic `{topic}`"))
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// Reads the file of a module.
+///
+/// # Errors
+/// The path and what is wrong.
+pub fn read_module(file: &Path) -> Result<Vec<u8>, String> {
+    let bytes_max = u64::try_from(MODULE_BYTES_MAX).unwrap_or(u64::MAX);
+    let bytes = text_file::open(file).and_then(|file| text_file::read_bytes(file, bytes_max));
+    bytes.map_err(|reason| format!("{}: {reason}", file.display()))
+}
+
+/// Runs guest code on this thread until it is done.
+///
+/// # Errors
+/// Those of `step`.
+pub fn run_blocking<E>(mut step: impl FnMut(Turn<'_>) -> Result<Progress, E>) -> Result<(), E> {
+    let (started, since_1970) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH));
+    let turn = Turn {
+        clock: &|| started.elapsed(),
+        wall_ms: i64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(i64::MAX),
+    };
+    while step(turn)? == Progress::Yield {}
+    Ok(())
+}
+
+/// A processor with a fresh secret behind its random bytes.
+pub fn new_processor(module: &Arc<Module>, definition: &Definition) -> Processor {
+    let mut seed = [0; 32];
+    for half in seed.chunks_mut(16) {
+        half.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
+    }
+    Processor::new(Arc::clone(module), definition, seed)
+}
+
+/// Starts a module on this thread, to see that it gets as far as asking for a record.
+///
+/// # Errors
+/// Why it does not.
+pub fn start_once(module: &Arc<Module>, definition: &Definition) -> Result<(), String> {
+    let mut processor = new_processor(module, definition);
+    run_blocking(|turn| processor.start(turn)).map_err(|error| error.to_string())
+}
+
+/// Checks that the pool holds the code of these transforms, each with the size of its file, and any
+/// one instance at its limit. Otherwise a record could wait for memory for ever.
+///
+/// # Errors
+/// What is needed and what there is.
+pub fn check_memory<'a>(
+    pool: &MemoryPool,
+    transforms: impl Iterator<Item = (&'a Definition, usize)>,
+) -> Result<(), String> {
+    let (mut code_bytes, mut limit_bytes) = (0, 0);
+    for (definition, module_bytes) in transforms {
+        code_bytes += Module::compiled_bytes(module_bytes);
+        limit_bytes = definition.memory_bytes.max(limit_bytes);
+    }
+    if code_bytes + limit_bytes + INSTANCE_BYTES_MAX <= pool.limit_bytes() {
+        return Ok(());
+    }
+    let mib = |bytes: usize| format!("{} MiB", bytes.div_ceil(1 << 20));
+    Err(format!(
+        "the transforms need {} for their code and {} for an instance, but get {} ({POOL_PERCENT} % \
+         of `memory`); raise `memory` or lower the transform's memory limit",
+        mib(code_bytes),
+        mib(limit_bytes + INSTANCE_BYTES_MAX),
+        mib(pool.limit_bytes()),
+    ))
+}
+
+/// Checks that the modules of the declared transforms can be read, start and fit into `memory_bytes`.
+///
+/// # Errors
+/// One line that names the transform.
+pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), String> {
+    let mut sizes = Vec::new();
+    for TransformConfig { file, definition } in &config.transforms {
+        let refused = |reason| format!("transform.file: {reason} (transform {})", definition.name);
+        let bytes = read_module(file).map_err(refused)?;
+        let module = Module::compile(&bytes, &MemoryPool::new(usize::MAX));
+        let module = module.map_err(|error| error.to_string());
+        let started = module.and_then(|module| start_once(&Arc::new(module), definition));
+        started.map_err(|reason| refused(format!("{}: {reason}", file.display())))?;
+        sizes.push((definition, bytes.len()));
+    }
+    check_memory(&pool_of(memory_bytes), sizes.into_iter())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::KEYS;
+
+    #[test]
+    fn the_guide_lists_every_key() {
+        let guide = include_str!("../../../docs/transforms.md");
+        for key in KEYS.into_iter().chain(["var.NAME"]) {
+            assert!(guide.contains(&format!("| `{key}` |")), "{key}");
+        }
+    }
+}

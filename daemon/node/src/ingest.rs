@@ -1,0 +1,87 @@
+//! A client's batch in the hands of a service that transforms it before it is stored.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::ProduceFault;
+
+use crate::partition::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Partition,
+};
+use crate::shard::Shard;
+
+/// The base offset in the result of a batch of which nothing was stored.
+pub const DISCARDED_OFFSET: i64 = -1;
+
+/// Whether a service transforms what clients write to a topic.
+pub fn is_transformed(shard: &Rc<Shard>, topic_id: Uuid) -> bool {
+    let catalog = shard.catalog();
+    let mut services = shard.services();
+    let topic = catalog.topic_by_id(&topic_id.0);
+    topic.is_some_and(|topic| services.any(|one| one.transforms_ingest(shard, &topic.name)))
+}
+
+/// A batch on the leader of its partition. Each method that takes `self` gives it its one result.
+#[must_use = "the writer waits for a result"]
+pub struct Incoming {
+    /// Where it goes.
+    pub partition: Rc<Partition>,
+    /// As the client sent it.
+    pub request: AppendRequest,
+    pub(crate) observer: Rc<dyn AppendObserver>,
+    pub(crate) number: usize,
+}
+
+impl Incoming {
+    /// Appends the batch as it is.
+    pub fn append(self) {
+        (self.partition).append(self.request, self.observer, self.number);
+    }
+
+    /// Appends `batch`, which may have gaps, in its place; calls `on_failure` if that fails.
+    pub fn append_instead(mut self, batch: Bytes, on_failure: impl FnOnce() + 'static) {
+        self.request.batch = batch;
+        self.request.has_gaps = true;
+        self.observer = Rc::new(Watched {
+            observer: self.observer,
+            on_failure: Cell::new(Some(on_failure)),
+        });
+        self.append();
+    }
+
+    /// Reports success and stores nothing.
+    pub fn discard(self) {
+        let appended = AppendedBatch {
+            base_offset: DISCARDED_OFFSET,
+            log_append_time_ms: None,
+            log_start_offset: self.partition.log().log_start_offset(),
+        };
+        self.observer.handle_append(self.number, Ok(appended));
+    }
+
+    /// Reports a fault and stores nothing.
+    pub fn refuse(self, fault: AppendFault) {
+        self.observer.handle_append(self.number, Err(fault));
+    }
+
+    /// Counts and describes a rule that the batch breaks, as the partition would.
+    pub fn fault_of(&self, fault: &ProduceFault) -> AppendFault {
+        self.partition.refuse_batch(fault)
+    }
+}
+
+struct Watched<F> {
+    observer: Rc<dyn AppendObserver>,
+    on_failure: Cell<Option<F>>,
+}
+
+impl<F: FnOnce()> AppendObserver for Watched<F> {
+    fn handle_append(&self, number: usize, result: AppendResult) {
+        if let Some(on_failure) = self.on_failure.take().filter(|_| result.is_err()) {
+            on_failure();
+        }
+        self.observer.handle_append(number, result);
+    }
+}

@@ -1,0 +1,156 @@
+//! Transforms on ingest: the batches of clients wait here, per topic, for their module.
+//!
+//! Invariants        1. batches leave in the order in which they came, also across a replacement or
+//!                   deletion of the transform. 2. a batch that came while a transform was deployed
+//!                   is stored only as that transform has made it.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::DecompressLimits;
+use node::ingest::Incoming;
+use node::partition::{AppendFault, Author};
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use storage::disk::Clock;
+use transform::ingest::{Ingest, Verdict};
+use transform::limits::TURN;
+use transform::{PassError, Unavailable};
+
+use super::limits::WAIT_MAX;
+use super::running::{Backoff, Running};
+use super::{TransformService, metrics};
+
+struct Waiting {
+    incoming: Incoming,
+    /// `None` for a batch that came after the transform was deleted.
+    running: Option<Rc<Running>>,
+    /// When it has waited too long, on the shard's clock.
+    deadline: Duration,
+    _memory: Option<Reservation>,
+}
+
+/// The queues of a shard. A topic has one, and a task, only while a batch waits or is transformed.
+#[derive(Default)]
+pub(super) struct IngestQueues(RefCell<BTreeMap<Arc<str>, VecDeque<Waiting>>>);
+
+impl IngestQueues {
+    pub(super) fn has(&self, topic: &str) -> bool {
+        self.0.borrow().contains_key(topic)
+    }
+
+    pub(super) fn push(&self, shard: &Rc<Shard>, running: Option<Rc<Running>>, incoming: Incoming) {
+        // As in the queue of a partition: a producer's request may time out and stop counting.
+        let bytes = u64::try_from(incoming.request.batch.len()).unwrap_or(u64::MAX);
+        let memory = shard.budgets().waiting_appends.try_reserve(bytes);
+        let topic = Arc::clone(incoming.partition.topic());
+        if memory.is_none() && incoming.request.author == Author::Producer {
+            let fault = unavailable(&topic, "too many batches wait for it");
+            return incoming.refuse(fault);
+        }
+        if !self.has(&topic) {
+            drop(monoio::spawn(drain(Rc::clone(shard), Arc::clone(&topic))));
+        }
+        self.0
+            .borrow_mut()
+            .entry(topic)
+            .or_default()
+            .push_back(Waiting {
+                incoming,
+                running,
+                deadline: shard.clock().now() + WAIT_MAX,
+                _memory: memory,
+            });
+    }
+
+    fn pop(&self, topic: &str) -> Option<Waiting> {
+        let mut queues = self.0.borrow_mut();
+        let next = queues.get_mut(topic)?.pop_front();
+        if next.is_none() {
+            queues.remove(topic);
+        }
+        next
+    }
+}
+
+async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
+    let (queues, clock) = (&shard.service::<TransformService>().queues, shard.clock());
+    let mut turn_end = clock.now() + TURN;
+    while let Some(waiting) = queues.pop(&topic) {
+        let incoming = waiting.incoming;
+        let Some(running) = waiting.running else {
+            incoming.append();
+            continue;
+        };
+        let verdict = transform(&shard, &running, &incoming, waiting.deadline).await;
+        conclude(running, incoming, verdict);
+        if clock.now() >= turn_end {
+            shard.yield_now().await;
+            turn_end = clock.now() + TURN;
+        }
+    }
+}
+
+async fn transform(
+    shard: &Rc<Shard>,
+    running: &Running,
+    incoming: &Incoming,
+    deadline: Duration,
+) -> Result<Verdict, AppendFault> {
+    let (topic, request) = (incoming.partition.topic(), &incoming.request);
+    let loaded = running.wait_until_loaded(shard, deadline).await;
+    loaded.map_err(|reason| unavailable(topic, &reason))?;
+    let limits = DecompressLimits {
+        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+    };
+    let (mut backoff, mut reason) = (Backoff::new(), "it is too slow".to_owned());
+    while shard.clock().now() < deadline {
+        let ingest = Ingest::new(request.batch.clone(), request.api_version, limits);
+        let mut ingest = ingest.map_err(|fault| incoming.fault_of(&fault))?;
+        let lock = running.lock().await;
+        let is_cancelled = || !running.may_run() && shard.clock().now() >= deadline;
+        let result = running
+            .run(shard, &lock, &mut ingest.pass, is_cancelled)
+            .await;
+        match result.ok_or_else(|| unavailable(topic, "it was stopped"))? {
+            Ok(()) => return Ok(ingest.finish()),
+            Err(error @ PassError::Unavailable(Unavailable::Memory)) => reason = error.to_string(),
+            Err(error) => return Err(unavailable(topic, &error.to_string())),
+        }
+        drop(lock);
+        backoff.wait().await;
+    }
+    Err(unavailable(topic, &reason))
+}
+
+fn conclude(running: Rc<Running>, incoming: Incoming, verdict: Result<Verdict, AppendFault>) {
+    match verdict {
+        Err(fault) => incoming.refuse(fault),
+        Ok(Verdict::Dropped) => incoming.discard(),
+        Ok(Verdict::Append(batch)) => {
+            incoming.append_instead(batch.into(), move || running.forget());
+        }
+        Ok(Verdict::Refused {
+            code,
+            record_number,
+            cause,
+        }) => {
+            running.forget();
+            let message = format!("transform {} refused the record: {cause}", running.name());
+            let mut fault = AppendFault::with_message(code, message.clone());
+            fault.record_errors = Vec::from_iter(record_number.map(|number| (number, message)));
+            incoming.refuse(fault);
+        }
+    }
+}
+
+/// An error that Kafka clients retry, and after which MQTT clients reconnect and send again.
+fn unavailable(topic: &str, reason: &str) -> AppendFault {
+    let message = format!("the transform on topic {topic} cannot take records: {reason}");
+    metrics::STALLED.reached(&message);
+    AppendFault::with_message(ErrorCode::RequestTimedOut, message)
+}

@@ -1,0 +1,299 @@
+//! A transform between topics on one input partition, for as long as this shard leads it.
+//!
+//! A lane reads, runs a pass, commits its dead letters and outputs, and only then goes on. It needs
+//! no fencing: watermarks and checkpoints only ever state what is committed.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kafka_lite::catalog::Topic;
+use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::DecompressLimits;
+use node::partition::{Partition, ReadSignal};
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use storage::disk::Clock;
+use storage::join_parts;
+use transform::delivery::{Delivery, Source, Stream};
+use transform::state::{Checkpoint, StateKey};
+use transform::{Output, Pass, PassOptions};
+
+use super::limits::{BACKOFF, CHECKPOINT_INTERVAL, READ_BYTES};
+use super::running::{Backoff, Running};
+use super::{LaneKey, TransformService, metrics, store, writer};
+
+/// The lane was told to stop.
+struct Stopped;
+
+const STOPPED: &str = "it was stopped";
+
+pub(super) struct Lane {
+    shard: Rc<Shard>,
+    pub(super) running: Rc<Running>,
+    pub(super) partition: Rc<Partition>,
+    /// First input whose outputs are not all committed; `None` until the checkpoint is read.
+    pub(super) next_offset: Cell<Option<i64>>,
+    /// What keeps it from going on.
+    pub(super) fault: RefCell<Option<String>>,
+    /// The last committed checkpoint, and when it was written.
+    stored: RefCell<(Checkpoint, Duration)>,
+    is_stopped: Cell<bool>,
+    /// Ends the wait for records.
+    signal: RefCell<Rc<ReadSignal>>,
+}
+
+/// An input partition in the terms of [`transform::delivery`].
+pub(super) fn source<'a>(shard: &Shard, running: &'a Running, input: &'a Partition) -> Source<'a> {
+    Source {
+        transform: running.name(),
+        id: running.deployment.id,
+        topic: input.topic(),
+        topic_id: input.topic_id(),
+        partition: input.index(),
+        now_ms: shard.wall_clock_ms(),
+    }
+}
+
+/// A pass over the next committed records of a partition, from `offset` to at most `end`.
+pub(super) async fn read_pass(
+    shard: &Shard,
+    partition: &Partition,
+    (offset, end): (i64, i64),
+) -> Result<Pass, String> {
+    let read = partition.log().read(offset, end, READ_BYTES, true).await;
+    let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
+    let options = PassOptions {
+        decompress_limits: DecompressLimits {
+            output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+        },
+        ..PassOptions::default()
+    };
+    Ok(Pass::new(join_parts(pieces), offset..end, options))
+}
+
+impl Lane {
+    /// Starts a lane. It removes itself from the service when it has stopped.
+    pub(super) fn start(
+        shard: &Rc<Shard>,
+        running: &Rc<Running>,
+        partition: Rc<Partition>,
+        key: LaneKey,
+    ) -> Rc<Self> {
+        let lane = Rc::new(Self {
+            shard: Rc::clone(shard),
+            running: Rc::clone(running),
+            partition,
+            next_offset: Cell::new(None),
+            fault: RefCell::default(),
+            stored: RefCell::default(),
+            is_stopped: Cell::new(false),
+            signal: RefCell::default(),
+        });
+        let own = Rc::clone(&lane);
+        drop(monoio::spawn(async move {
+            let Err(Stopped) = own.run().await;
+            if own.checkpoint_due().is_some() {
+                // Without it the next lane replays a few seconds.
+                drop(own.write_checkpoint(None).await);
+            }
+            let service = own.shard.service::<TransformService>();
+            service.lanes.borrow_mut().remove(&key);
+            service.changed.notify();
+        }));
+        lane
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopped.set(true);
+        self.signal.borrow().signal();
+    }
+
+    fn check(&self) -> Result<(), Stopped> {
+        match self.is_stopped.get() || self.shard.is_stopping() {
+            true => Err(Stopped),
+            false => Ok(()),
+        }
+    }
+
+    async fn run(&self) -> Result<std::convert::Infallible, Stopped> {
+        self.retry(async || self.write_checkpoint(None).await)
+            .await?;
+        let (checkpoint, log) = (self.stored.borrow().0.next_offset, self.partition.log());
+        // Without a checkpoint it begins at the start of the log, and has skipped nothing.
+        let mut offset = if checkpoint == 0 {
+            log.log_start_offset()
+        } else {
+            checkpoint
+        };
+        loop {
+            self.check()?;
+            self.next_offset.set(Some(offset));
+            let due = self.checkpoint_due();
+            if due == Some(Duration::ZERO) {
+                self.retry(async || self.write_checkpoint(None).await)
+                    .await?;
+            } else if offset < self.partition.readable_end() {
+                offset = self.step(offset).await?;
+                self.shard.yield_now().await;
+            } else {
+                self.wait_for_records(due).await;
+            }
+        }
+    }
+
+    async fn wait_for_records(&self, at_most: Option<Duration>) {
+        let signal = ReadSignal::new();
+        self.partition.watch(&signal);
+        self.signal.replace(Rc::clone(&signal));
+        match at_most {
+            Some(left) => drop(monoio::time::timeout(left, signal.raised()).await),
+            None => signal.raised().await,
+        }
+    }
+
+    /// Repeats something until it succeeds, showing why it fails meanwhile.
+    async fn retry<T>(
+        &self,
+        mut attempt: impl AsyncFnMut() -> Result<T, String>,
+    ) -> Result<T, Stopped> {
+        let mut backoff = Backoff::new();
+        loop {
+            let reason = match attempt().await {
+                Ok(value) => {
+                    self.fault.take();
+                    return Ok(value);
+                }
+                Err(reason) => reason,
+            };
+            self.check()?;
+            let pause = backoff.next_pause();
+            // Shorter interruptions are elections.
+            if pause == BACKOFF.1 {
+                let (name, partition) = (self.running.name(), &self.partition);
+                metrics::STALLED.reached(format_args!("{name} on {partition:?}: {reason}"));
+            }
+            self.fault.replace(Some(reason));
+            monoio::time::sleep(pause).await;
+            self.check()?;
+        }
+    }
+
+    /// Transforms the next records; returns the offset after them.
+    async fn step(&self, offset: i64) -> Result<i64, Stopped> {
+        let (pass, _memory) = self.retry(async || self.transform(offset).await).await?;
+        let delivered = self.deliver(&pass).await;
+        if delivered.is_err() {
+            self.running.forget();
+        }
+        delivered.map(|()| pass.range().end)
+    }
+
+    async fn transform(&self, offset: i64) -> Result<(Pass, Reservation), String> {
+        let (running, partition) = (&self.running, &self.partition);
+        let lock = running.lock().await;
+        self.check().map_err(|Stopped| STOPPED)?;
+        let first = offset.max(partition.log().log_start_offset());
+        let end = partition.readable_end().max(first);
+        let mut pass = read_pass(&self.shard, partition, (first, end)).await?;
+        let result = running.run(&self.shard, &lock, &mut pass, || self.check().is_err());
+        let result = result.await.ok_or(STOPPED)?;
+        if pass.range().is_empty() && first < end {
+            result.map_err(|error| error.to_string())?;
+            return Err(format!("the input has no batch at offset {first}"));
+        }
+        if first > offset {
+            let (name, count) = (running.name(), first.abs_diff(offset));
+            running.skipped_records.update(|before| before + count);
+            metrics::SKIPPED.reached(format_args!("{name} on {partition:?}: {count} offsets"));
+        }
+        let bytes = u64::try_from(pass.size_bytes()).unwrap_or(u64::MAX);
+        Ok((pass, running.uncommitted.reserve(bytes).await))
+    }
+
+    async fn deliver(&self, pass: &Pass) -> Result<(), Stopped> {
+        let source = source(&self.shard, &self.running, &self.partition);
+        let letters = source.dead_letters(pass);
+        self.send_letters(source.producer_id(Stream::Rejected), &letters)
+            .await?;
+        let topics = self.running.definition().output_topics.iter().enumerate();
+        let used = topics.filter(|(index, _)| pass.output().has_topic(*index));
+        let deliveries = used.map(|(index, name)| {
+            let delivery = Delivery::new(pass.output(), index, source.producer_id(Stream::Outputs));
+            self.deliver_to(&source, name, delivery)
+        });
+        join_all(deliveries).await.into_iter().collect()
+    }
+
+    async fn deliver_to(
+        &self,
+        source: &Source<'_>,
+        name: &str,
+        mut delivery: Delivery<'_>,
+    ) -> Result<(), Stopped> {
+        loop {
+            let sent = self.retry(async || {
+                let (topic, partition) = self.target(name).await?;
+                writer::send(&self.shard, (&topic, partition), &mut delivery).await
+            });
+            let Some(reason) = sent.await? else {
+                return Ok(());
+            };
+            if let Some(letters) = delivery.handle_refused(source, &reason) {
+                let transform = source.transform;
+                metrics::REJECTED.reached(format_args!("transform {transform}: {reason}"));
+                self.send_letters(source.producer_id(Stream::RefusedBy(name)), &letters)
+                    .await?;
+            }
+        }
+    }
+
+    async fn send_letters(&self, producer_id: i64, letters: &Output) -> Result<(), Stopped> {
+        let (shard, running) = (&self.shard, &self.running);
+        self.retry(async || writer::send_letters(shard, running, producer_id, letters).await)
+            .await
+    }
+
+    /// The partition of an output topic: that with the input's number, modulo their count.
+    async fn target(&self, name: &str) -> Result<(Arc<Topic>, i32), String> {
+        let topic = writer::output_topic(&self.shard, self.partition.topic(), name).await?;
+        let topic_id = Uuid(topic.topic_id);
+        let chosen = || self.stored.borrow().0.target(topic_id);
+        if chosen().is_none() {
+            let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+            let partition = self.partition.index() % count.max(1);
+            self.write_checkpoint(Some((topic_id, partition))).await?;
+        }
+        let partition = chosen().ok_or("the output partition was not stored")?;
+        Ok((topic, partition))
+    }
+
+    /// The time until the next checkpoint; `None` if the stored one is up to date.
+    fn checkpoint_due(&self) -> Option<Duration> {
+        let (stored, written_at) = &*self.stored.borrow();
+        let is_ahead = self.next_offset.get()? > stored.next_offset;
+        let due = *written_at + CHECKPOINT_INTERVAL;
+        is_ahead.then(|| due.saturating_sub(self.shard.clock().now()))
+    }
+
+    /// Commits the offset and a newly chosen partition, and learns what is stored.
+    async fn write_checkpoint(&self, target: Option<(Uuid, i32)>) -> Result<(), String> {
+        let key = StateKey::Checkpoint {
+            id: self.running.deployment.id,
+            topic_id: self.partition.topic_id(),
+            partition: self.partition.index(),
+        };
+        let checkpoint = Checkpoint {
+            next_offset: self.next_offset.get().unwrap_or(0),
+            targets: target.into_iter().collect(),
+        };
+        let merged = store::write(&self.shard, key, checkpoint.encode().into()).await?;
+        let merged = Checkpoint::decode(&merged).ok_or("the checkpoint has an unknown format")?;
+        let (stored, written_at) = &mut *self.stored.borrow_mut();
+        stored.merge(&merged);
+        *written_at = self.shard.clock().now();
+        Ok(())
+    }
+}

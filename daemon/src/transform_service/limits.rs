@@ -1,0 +1,34 @@
+//! The limits and intervals of the transform service.
+
+use std::time::Duration;
+
+/// Bytes of input for one pass. Each pass waits for a commit, so smaller ones cost throughput.
+pub(super) const READ_BYTES: usize = 512 << 10;
+
+/// Outputs of one transform on one shard that wait for their commit. Beyond it the next pass waits.
+pub(super) const UNCOMMITTED_BYTES: u64 = 2 << 20;
+
+/// Time between the checkpoints of a partition. That much is replayed after a crash; a shorter one
+/// would only add writes.
+pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// First and longest pause before something that failed is tried again.
+pub(super) const BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(20), Duration::from_secs(2));
+
+/// Time for a call to another node, which may include a commit.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time that a produced batch or a mirror's read waits for its transform. Then it is refused with
+/// an error that is retried, so that a slow module cannot hold the memory of requests.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Time that each step of a deployment waits for leaders and nodes. Admin connections last 20 s.
+pub(super) const DEPLOY_STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Age at which a module or checkpoint that no deployment refers to is deleted. A deployment in
+/// progress writes them first.
+pub(super) const UNUSED_RECORD_AGE: Duration = Duration::from_secs(600);
+
+/// Partitions of one transform that a shard lists in its status; those with a fault come first.
+pub(super) const STATUS_PARTITIONS_MAX: usize = 100;

@@ -1,0 +1,96 @@
+//! Transforms on a mirror: its reads of a source partition return the module's records.
+//!
+//! The batches keep the offsets of the source, with gaps, so the mirror treats them like a
+//! compacted log: its cursor, intents and origin headers mean what they always do.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use node::partition::Partition;
+use node::shard::Shard;
+use node::shard::service::{MirrorRead, Reading};
+use storage::disk::Clock;
+use transform::Processor;
+use transform::delivery::{Source, Stream};
+use transform::limits::PASS_TIME;
+
+use super::lane::{read_pass, source};
+use super::limits::BACKOFF;
+use super::running::Running;
+use super::writer;
+
+pub(super) fn read(shard: &Rc<Shard>, running: &Rc<Running>, read: &MirrorRead<'_>) -> Reading {
+    let (shard, running) = (Rc::clone(shard), Rc::clone(running));
+    let (partition, range, bytes_max) = (
+        Rc::clone(read.partition),
+        read.range.clone(),
+        read.bytes_max,
+    );
+    let key = (partition.topic_id(), partition.index());
+    running
+        .cache
+        .borrow_mut()
+        .release(key, read.acknowledged_offset);
+    Box::pin(async move {
+        let failed = |reason: String| format!("transform {}: {reason}", running.name());
+        let began = shard.clock().now();
+        // Not for long: the read holds one of the mirror's few slots.
+        let loaded = running.wait_until_loaded(&shard, began + BACKOFF.1).await;
+        loaded.map_err(failed)?;
+        let (mut pieces, mut offset, mut bytes) = (Vec::new(), range.start, 0);
+        while offset < range.end {
+            let next = next_piece(&shard, &running, &partition, (offset, range.end));
+            let (piece, end_offset) = next.await.map_err(failed)?;
+            (offset, bytes) = (end_offset, bytes + piece.len());
+            pieces.push(piece);
+            let is_late = shard.clock().now() > began + PASS_TIME;
+            if bytes_max.is_some_and(|bytes_max| bytes >= bytes_max >> 1 || is_late) {
+                break;
+            }
+            shard.yield_now().await;
+        }
+        Ok(pieces)
+    })
+}
+
+/// The transformed batches that contain `offset`, and the offset after them.
+async fn next_piece(
+    shard: &Rc<Shard>,
+    running: &Running,
+    partition: &Partition,
+    (offset, end): (i64, i64),
+) -> Result<(Bytes, i64), String> {
+    let key = (partition.topic_id(), partition.index());
+    let lock = running.lock().await;
+    if let Some(cached) = running.cache.borrow().get(key, offset) {
+        return Ok(cached);
+    }
+    let mut pass = read_pass(shard, partition, (offset, end)).await?;
+    running.with_processor(|processor| running.cache.borrow().begin(key, offset, processor));
+    let result = running.run(shard, &lock, &mut pass, || !running.may_run());
+    let result = result.await.ok_or("it was stopped")?;
+    if pass.range().is_empty() {
+        result.map_err(|error| error.to_string())?;
+        return Err(format!("the partition has no batch at offset {offset}"));
+    }
+    let source = Source {
+        // Another module may fail on records that this one has passed.
+        id: running.deployment.id ^ running.deployment.module.prefix(),
+        ..source(shard, running, partition)
+    };
+    let (producer_id, letters) = (
+        source.producer_id(Stream::Rejected),
+        source.dead_letters(&pass),
+    );
+    let sent = writer::send_letters(shard, running, producer_id, &letters).await;
+    let generation = running.with_processor(|processor| processor.generation());
+    let kept = sent.and_then(|()| {
+        let mut cache = running.cache.borrow_mut();
+        let inserted = cache.insert(key, &pass, generation.unwrap_or(0));
+        inserted.map_err(|error| error.to_string())
+    });
+    if kept.is_err() {
+        running.with_processor(Processor::reset);
+    }
+    kept
+}

@@ -1,0 +1,290 @@
+//! The state topic, on its leader: modules in chunks, and checkpoints.
+//!
+//! Invariants        1. a checkpoint is returned only by a write, after its commit, so nobody acts
+//!                   on one that a failover could undo. 2. a topic that cannot be read whole serves
+//!                   nothing: without its checkpoint a transform would begin again.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::catalog::TRANSFORMS_TOPIC;
+use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits, Record};
+use node::append::append_in;
+use node::controller;
+use node::partition::{Leadership, Partition};
+use node::shard::Shard;
+use runtime::notify::{Notify, Step};
+use storage::disk::Clock;
+use storage::join_parts;
+use tracing::error;
+use transform::Deployment;
+use transform::state::{Checkpoint, StateKey};
+
+use super::calls::{self, Request};
+use super::limits::{READ_BYTES, UNUSED_RECORD_AGE};
+use super::{DECLARED_BIT, DEPLOYMENTS};
+
+enum Value {
+    /// The offset of the chunk.
+    Chunk(i64),
+    Checkpoint(Checkpoint),
+}
+
+struct Entry {
+    value: Value,
+    /// When it was written or loaded, on the shard's clock.
+    written_at: Duration,
+}
+
+/// The index of the state topic during one leadership.
+pub(super) struct Store {
+    shard: Rc<Shard>,
+    partition: Rc<Partition>,
+    leadership: Leadership,
+    entries: RefCell<BTreeMap<StateKey, Entry>>,
+    loaded: Step,
+    load_fault: RefCell<Option<String>>,
+    is_closed: Cell<bool>,
+    /// An entry may have become unused.
+    changed: Notify,
+}
+
+/// Writes a record from any shard; returns the value that is committed.
+pub(super) async fn write(shard: &Rc<Shard>, key: StateKey, value: Bytes) -> Result<Bytes, String> {
+    if shard.catalog().topic(TRANSFORMS_TOPIC).is_none() {
+        let created = controller::ensure_internal_topic(shard, TRANSFORMS_TOPIC).await;
+        created.map_err(|code| format!("failed to create {TRANSFORMS_TOPIC}: {}", code.name()))?;
+    }
+    ask(shard, Request::Write(key.encode()), value).await
+}
+
+/// Reads a chunk from any shard.
+pub(super) async fn read_chunk(shard: &Rc<Shard>, key: StateKey) -> Result<Bytes, String> {
+    ask(shard, Request::Read(key.encode()), Bytes::new()).await
+}
+
+async fn ask(shard: &Rc<Shard>, request: Request, payload: Bytes) -> Result<Bytes, String> {
+    let catalog = shard.catalog();
+    let topic = catalog.topic(TRANSFORMS_TOPIC);
+    let topic = topic.ok_or_else(|| format!("topic {TRANSFORMS_TOPIC} does not exist"))?;
+    Ok(calls::ask(shard, (topic, 0), request, payload).await?.1)
+}
+
+impl Store {
+    /// Begins to load the partition.
+    pub(super) fn open(
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        leadership: Leadership,
+    ) -> Rc<Self> {
+        let store = Rc::new(Self {
+            shard: Rc::clone(shard),
+            partition: Rc::clone(partition),
+            leadership,
+            entries: RefCell::default(),
+            loaded: Step::default(),
+            load_fault: RefCell::default(),
+            is_closed: Cell::new(false),
+            changed: Notify::default(),
+        });
+        drop(monoio::spawn(Rc::clone(&store).run()));
+        store
+    }
+
+    pub(super) fn close(&self) {
+        self.is_closed.set(true);
+        self.changed.notify();
+    }
+
+    pub(super) fn handle_catalog_changed(&self) {
+        self.changed.notify();
+    }
+
+    async fn run(self: Rc<Self>) {
+        if let Err(reason) = self.load().await {
+            error!(reason, "failed to load the state of the transforms");
+            self.load_fault.replace(Some(reason));
+            return self.loaded.take();
+        }
+        self.loaded.take();
+        while !self.is_closed.get() {
+            let has_unused = self.delete_unused().await;
+            let pause = has_unused.then_some(UNUSED_RECORD_AGE);
+            self.changed.wait_at_most(pause).await;
+        }
+    }
+
+    async fn load(&self) -> Result<(), String> {
+        let mut offset = self.partition.log().log_start_offset();
+        while offset < self.partition.readable_end() {
+            let next_offset = self.visit(offset, READ_BYTES, |record| self.apply(record));
+            match next_offset.await? {
+                Some(next_offset) => offset = next_offset,
+                None => break,
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&self, record: &Record<'_>) -> Result<(), String> {
+        let unknown = || {
+            format!(
+                "the record at offset {} has an unknown format",
+                record.offset
+            )
+        };
+        let key = record.key.and_then(StateKey::decode).ok_or_else(unknown)?;
+        match (key, record.value) {
+            (_, None) => drop(self.entries.borrow_mut().remove(&key)),
+            (StateKey::Chunk { .. }, Some(_)) => self.insert(key, Value::Chunk(record.offset)),
+            (StateKey::Checkpoint { .. }, Some(value)) => {
+                let checkpoint = Checkpoint::decode(value).ok_or_else(unknown)?;
+                self.insert(key, Value::Checkpoint(checkpoint));
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&self, key: StateKey, value: Value) {
+        let written_at = self.shard.clock().now();
+        let entry = Entry { value, written_at };
+        if self.entries.borrow_mut().insert(key, entry).is_none() {
+            self.changed.notify();
+        }
+    }
+
+    /// Visits the records of one read; returns the offset after them, if there were any.
+    async fn visit(
+        &self,
+        offset: i64,
+        bytes_max: usize,
+        mut visit: impl FnMut(&Record<'_>) -> Result<(), String>,
+    ) -> Result<Option<i64>, String> {
+        let (log, end) = (self.partition.log(), self.partition.readable_end());
+        let pieces = log.read(offset, end, bytes_max, true).await.map_err(text)?;
+        let (mut next_offset, mut scratch) = (None, Vec::new());
+        for piece in join_parts(pieces) {
+            let mut rest: &[u8] = &piece;
+            while let Some((view, after)) = BatchView::split_first(rest).map_err(text)? {
+                view.check_crc().map_err(text)?;
+                let records = view.records(&DecompressLimits::default(), &mut scratch);
+                for record in records.map_err(text)? {
+                    visit(&record.map_err(text)?)?;
+                }
+                (rest, next_offset) = (after, Some(view.header().next_offset()));
+            }
+        }
+        Ok(next_offset)
+    }
+
+    async fn key_when_loaded(&self, key: &[u8]) -> Result<StateKey, String> {
+        self.loaded.taken().await;
+        match self.load_fault.borrow().clone() {
+            Some(reason) => Err(reason),
+            None => StateKey::decode(key).ok_or_else(|| "the key has an unknown format".to_owned()),
+        }
+    }
+
+    pub(super) async fn read(&self, key: &[u8]) -> Result<Bytes, String> {
+        let key = self.key_when_loaded(key).await?;
+        let missing = || "the module is not stored; deploy it again".to_owned();
+        let offset = match self.entries.borrow().get(&key).map(|entry| &entry.value) {
+            Some(Value::Chunk(offset)) => *offset,
+            Some(Value::Checkpoint(_)) | None => return Err(missing()),
+        };
+        let mut found = None;
+        let copy = |record: &Record<'_>| {
+            if record.offset == offset {
+                found = record.value.map(Bytes::copy_from_slice);
+            }
+            Ok(())
+        };
+        self.visit(offset, 1, copy).await?;
+        found.ok_or_else(missing)
+    }
+
+    pub(super) async fn write(&self, key: &[u8], value: Bytes) -> Result<Bytes, String> {
+        let key = self.key_when_loaded(key).await?;
+        if matches!(key, StateKey::Chunk { .. }) {
+            if let Some(entry) = self.entries.borrow_mut().get_mut(&key) {
+                entry.written_at = self.shard.clock().now();
+            }
+            let offset = self.append(key, Some(&value)).await?;
+            self.insert(key, Value::Chunk(offset));
+            return Ok(Bytes::new());
+        }
+        let written = Checkpoint::decode(&value).ok_or("the checkpoint has an unknown format")?;
+        let mut merged = match self.entries.borrow().get(&key).map(|entry| &entry.value) {
+            Some(Value::Checkpoint(stored)) => stored.clone(),
+            Some(Value::Chunk(_)) | None => Checkpoint::default(),
+        };
+        merged.merge(&written);
+        let value = Bytes::from(merged.encode());
+        // Before the append, so that a write that comes meanwhile includes this one.
+        self.insert(key, Value::Checkpoint(merged));
+        self.append(key, Some(&value)).await?;
+        Ok(value)
+    }
+
+    async fn append(&self, key: StateKey, value: Option<&[u8]>) -> Result<i64, String> {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let added = builder.append(self.shard.wall_clock_ms(), Some(&key.encode()), value, &[]);
+        let batch = added.and_then(|()| builder.finish()).map_err(text)?;
+        match append_in(&self.shard, &self.partition, self.leadership, batch).await {
+            Ok(appended) => Ok(appended.base_offset),
+            Err(fault) => Err(fault
+                .message
+                .unwrap_or_else(|| fault.error.name().to_owned())),
+        }
+    }
+
+    /// Deletes the old records that nothing refers to; returns whether any unused one is left.
+    async fn delete_unused(&self) -> bool {
+        let is_old = |key: &StateKey| {
+            let (entries, now) = (self.entries.borrow(), self.shard.clock().now());
+            let written_at = entries.get(key).map(|entry| entry.written_at);
+            written_at.is_some_and(|at| now >= at + UNUSED_RECORD_AGE)
+        };
+        if self.unused().iter().any(is_old) && controller::catch_up(&self.shard).await.is_ok() {
+            for key in self.unused().into_iter().filter(is_old) {
+                self.entries.borrow_mut().remove(&key);
+                if self.append(key, None).await.is_err() {
+                    break;
+                }
+            }
+        }
+        !self.unused().is_empty()
+    }
+
+    fn unused(&self) -> Vec<StateKey> {
+        let catalog = self.shard.catalog();
+        let (mut ids, mut modules) = (BTreeSet::new(), BTreeSet::new());
+        for (_, value) in catalog.entries(DEPLOYMENTS) {
+            // A deployment of a later release may refer to anything.
+            let Ok(deployment) = Deployment::decode(value) else {
+                return Vec::new();
+            };
+            ids.insert(deployment.id);
+            modules.insert(deployment.module);
+        }
+        let exists = |topic_id: &Uuid| catalog.topic_by_id(&topic_id.0).is_some();
+        let is_used = |key: &StateKey| match key {
+            StateKey::Chunk { module, .. } => modules.contains(module),
+            // The configuration of any node may declare it, now or again later.
+            StateKey::Checkpoint { id, topic_id, .. } => {
+                (id & DECLARED_BIT != 0 || ids.contains(id)) && exists(topic_id)
+            }
+        };
+        let entries = self.entries.borrow();
+        let unused = entries.keys().filter(|key| !is_used(key));
+        unused.copied().collect()
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
