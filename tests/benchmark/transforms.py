@@ -1,0 +1,118 @@
+"""Throughput and latency of transforms through a broker with one shard: `./tests/bench transforms`.
+
+Prints a Markdown table with the median of each figure over the rounds.
+"""
+
+import argparse
+import json
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from support import Broker, wait_until
+from support.kafka import LATEST, Connection, batch
+from support.transforms import BUILDS, ROOT, cargo, deploy, produce, records_of
+
+RECORD_BYTES = 200
+BATCH_RECORDS = 2000
+FIELDS = {"sensor": "boiler-17", "temperature": 71.5, "ssn": "078-05-1120", "site": "plant-3"}
+PADDING = RECORD_BYTES - len(json.dumps(FIELDS | {"note": ""}))
+VALUE = json.dumps(FIELDS | {"note": "x" * PADDING})
+
+
+def records_per_second(broker: Broker, guest: str, records: int) -> float:
+    """From `resume` until the last output of a backlog is committed."""
+    name = f"{guest}-{time.monotonic_ns()}"
+    broker.cli("topic", "create", f"{name}-gate")
+    # Deployed on an empty topic first, so that it can be paused before it gets the backlog.
+    deploy(broker, name, guest, f"-i {name}-gate -o {name}")
+    broker.cli("transform", "pause", name)
+    deploy(broker, name, guest, f"-i backlog -o {name} --from-offset start")
+    with Connection(broker.bootstrap) as connection:
+        started = time.perf_counter()
+        broker.admin("POST", f"/transforms/{name}/resume")
+        while connection.offset(name, 0, LATEST) < records:
+            time.sleep(0.005)
+        seconds = time.perf_counter() - started
+    broker.cli("transform", "delete", name)
+    broker.cli("topic", "delete", name, f"{name}-gate")
+    return records / seconds
+
+
+def native_records_per_second(guest: str) -> float:
+    """The same function in a native program, without a broker."""
+    return float(subprocess.check_output([BUILDS / "release/native", guest, VALUE]))
+
+
+def latencies_us(broker: Broker, topics: list[str], count: int) -> list[list[float]]:
+    """Round trips of lone records with acks=all. The topics take turns, so that noise hits all."""
+    lone, samples = batch(records_of([VALUE])), [list[float]() for _ in topics]
+    with Connection(broker.bootstrap) as connection:
+        for _ in range(count):
+            for topic, times in zip(topics, samples, strict=True):
+                started = time.perf_counter()
+                connection.produce(topic, 0, lone)
+                times.append((time.perf_counter() - started) * 1e6)
+    return samples
+
+
+def added_us(broker: Broker, count: int) -> float:
+    """The median difference between a topic with redaction on ingest and one without."""
+    plain, redacted = latencies_us(broker, ["plain", "redacted"], count)
+    return statistics.median(after - before for before, after in zip(plain, redacted, strict=True))
+
+
+def p99_ratio(broker: Broker, count: int) -> float:
+    """The 99th percentile of another topic while a module loops, over that without."""
+
+    def p99() -> float:
+        return statistics.quantiles(latencies_us(broker, ["plain"], count)[0], n=100)[98]
+
+    calm = p99()
+    deploy(broker, "hostile", "probe", "-i loops -o nowhere --from-offset start")
+    busy = "sluice_transform_busy_microseconds_total"
+    wait_until(lambda: broker.metrics().total(busy, transform="hostile") > 10_000, "the loop")
+    loaded = p99()
+    broker.cli("transform", "delete", "hostile")
+    return loaded / calm
+
+
+def main() -> None:
+    """Runs all cells."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--batches", type=int, default=500, help="of 2,000 records, in the backlog")
+    parser.add_argument("--requests", type=int, default=3000, help="for each latency")
+    parser.add_argument("--work", type=Path, help="directory for the broker's data")
+    options = parser.parse_args()
+    records = options.batches * BATCH_RECORDS
+    cargo(ROOT / "tests/guests", "build", "--quiet", "--release", "--bin", "native")
+    with tempfile.TemporaryDirectory(dir=options.work) as work, Broker(Path(work)) as broker:
+        broker.cli("topic", "create", "backlog", "plain", "redacted", "loops")
+        produce(broker, "loops", ["loop"] * 1000)
+        deploy(broker, "ingest", "redact", "-i redacted --on ingest")
+        full = batch(records_of([VALUE] * BATCH_RECORDS))
+        with Connection(broker.bootstrap) as connection:
+            for _ in range(options.batches):
+                connection.produce("backlog", 0, full)
+        cells: dict[str, Callable[[], float]] = {
+            "Identity, records/s": lambda: records_per_second(broker, "identity", records),
+            "Identity natively, records/s": lambda: native_records_per_second("identity"),
+            "Redaction, records/s": lambda: records_per_second(broker, "redact", records),
+            "Redaction natively, records/s": lambda: native_records_per_second("redact"),
+            "Added by redaction on ingest, µs": lambda: added_us(broker, options.requests),
+            "p99 beside a looping module, ratio": lambda: p99_ratio(broker, options.requests),
+        }
+        print("| Figure | Median | Least | Most |\n|---|---|---|---|")
+        for title, measure in cells.items():
+            values = [measure() for _ in range(options.rounds)]
+            figures = (statistics.median(values), min(values), max(values))
+            shown = [f"{one:,.0f}" if one >= 10 else f"{one:.2f}" for one in figures]
+            print(f"| {title} | {' | '.join(shown)} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()
