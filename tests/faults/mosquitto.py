@@ -5,7 +5,7 @@ import socket
 import subprocess
 import time
 
-from broker import free_port
+from broker_process import free_port
 
 BASE = """\
 allow_anonymous true

@@ -1,0 +1,96 @@
+"""WebAssembly modules, built from source with the published SDKs, and commands on transforms."""
+
+import functools
+import json
+import os
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+from .kafka import Connection, Record, batch
+from .waiting import wait_until
+
+ROOT = Path(__file__).resolve().parents[2]
+BUILDS = ROOT / "tests/.cache/guests"
+TARGET = "wasm32-wasip1"
+
+
+def cargo(directory, *arguments):
+    """Runs cargo in a guest project. All share one target directory, so the SDK compiles once."""
+    variables = os.environ | {"CARGO_TARGET_DIR": str(BUILDS)}
+    subprocess.run(["cargo", *arguments], cwd=directory, env=variables, check=True)
+
+
+def go(directory, *arguments, **variables):
+    """Runs the Go toolchain that tests/install chose."""
+    installed = ROOT / "tests/.cache/go-toolchain/bin/go"
+    command = installed if installed.exists() else shutil.which("go")
+    subprocess.run([command, *arguments], cwd=directory, env=os.environ | variables, check=True)
+
+
+@functools.cache
+def _build(project):
+    cargo(ROOT / project, "build", "--quiet", "--locked", "--release", "--target", TARGET)
+
+
+def module(name):
+    """The path of a module of examples/rust or tests/guests."""
+    is_example = (ROOT / f"examples/rust/src/bin/{name}.rs").exists()
+    _build("examples/rust" if is_example else "tests/guests")
+    return BUILDS / TARGET / "release" / f"{name}.wasm"
+
+
+def deploy(broker, name, guest, flags, check=True):
+    """Deploys the module `guest`; `flags` are split at spaces. `broker` may be a cluster."""
+    file = guest if isinstance(guest, Path) else module(guest)
+    arguments = ["transform", "deploy", "--name", name, "--file", file, *flags.split()]
+    return broker.cli(*arguments, check=check)
+
+
+def listed(broker):
+    """The rows of `transform list` by name."""
+    rows = json.loads(broker.cli("transform", "list", "--output", "json").stdout)
+    return {row["name"]: row for row in rows}
+
+
+def records_of(values, key=None):
+    """Records of the present moment with these texts as values."""
+    now_ms = int(time.time() * 1000)
+    return [Record(key, value.encode(), now_ms) for value in values]
+
+
+def produce(broker, topic, values, partition=0, key=None):
+    """Sends one batch that must be accepted."""
+    with Connection(broker.bootstrap) as connection:
+        return connection.produce(topic, partition, batch(records_of(values, key)))
+
+
+def read(broker, topic, partition=0):
+    """All records of a partition; none if its topic does not exist yet."""
+    with Connection(broker.bootstrap) as connection:
+        fields = {"topics": [{"name": topic}], "allow_auto_topic_creation": False}
+        partitions = connection.ask("Metadata", 9, **fields).topics[0].partitions
+        is_ready = partitions and all(one.leader_id >= 0 for one in partitions)
+        return connection.read(topic, partition) if is_ready else []
+
+
+def texts(records):
+    """The values of records as text."""
+    return [record.value.decode() for record in records]
+
+
+def read_until(broker, topic, last, partition=0):
+    """The values of a partition once `last` is among them."""
+
+    def values_with_last():
+        values = texts(read(broker, topic, partition))
+        return values if last in values else None
+
+    return wait_until(values_with_last, f"{last!r} in {topic}-{partition}")
+
+
+def is_stored(broker, text):
+    """Whether any file of the data directory, or the log, contains the text."""
+    files = [path for path in broker.data_dir.rglob("*") if path.is_file()]
+    return any(text.encode() in path.read_bytes() for path in [*files, broker.log_file])

@@ -1,0 +1,31 @@
+"""Fixtures of the tests of transforms."""
+
+import os
+import random
+
+import pytest
+
+from support import Broker
+
+
+@pytest.fixture
+def seeded():
+    """The randomness of one test. TEST_SEED repeats it."""
+    seed = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
+    print(f"TEST_SEED={seed}")
+    return random.Random(seed)
+
+
+@pytest.fixture
+def kills():
+    """How often a test kills its broker."""
+    return 30 if os.environ.get("TEST_SUITE") == "long" else 4
+
+
+@pytest.fixture
+def broker(tmp_path):
+    """A gateway with two shards and a topic `raw` of one partition."""
+    with Broker(tmp_path / "gateway", {"shards": 2}) as started:
+        started.cli("topic", "create", "raw")
+        yield started
+        print(started.log())

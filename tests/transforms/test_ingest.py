@@ -1,0 +1,152 @@
+"""Transforms on ingest: what the module removes is never stored, for Kafka and MQTT alike."""
+
+import json
+import subprocess
+
+import pytest
+from confluent_kafka import Producer
+
+from faults.mosquitto import Mosquitto, table
+from mqtt5_client import Client5
+from mqtt_client import PUBACK, PUBREC, Client, publish_packet
+from support import PATIENCE_SECONDS, Broker, wait_until
+from support.kafka import Connection, batch
+from support.transforms import deploy, is_stored, module, produce, read, read_until, records_of
+
+REQUEST_TIMED_OUT, INVALID_RECORD = 7, 87
+REFUSED = 0x83
+
+
+def person(secret):
+    return json.dumps({"name": "visible", "ssn": secret})
+
+
+@pytest.mark.default
+def test_what_the_module_removes_is_in_no_file(broker):
+    for topic in ("raw", "mqtt"):
+        deploy(broker, f"redact-{topic}", "redact", f"-i {topic} --on ingest")
+    # At once after a start too, while the module is still being loaded.
+    broker.kill()
+    broker.start()
+    produce(broker, "raw", [person("secret-kafka")])
+    with Connection(broker.bootstrap) as connection:
+        refused = connection.try_produce("raw", 0, batch(records_of([person("a"), "secret-bad"])))
+    assert (refused.error_code, refused.record_errors[0].batch_index) == (INVALID_RECORD, 1)
+
+    watcher = Client(broker.mqtt_port, "watcher")
+    watcher.subscribe(1, ("people/#", 0))
+    sensor = Client5(broker.mqtt_port, "sensor", session_expiry=60)
+    sensor.publish("people/a", person("secret-retained"), 1, 1, retain=True)
+    sensor.publish("people/a", "secret-not-json", 1, 2, retain=True)
+    sensor.publish("people/b", person("secret-exact"), 2, 3, retain=True)
+    reasons = [sensor.acknowledged(kind, number) for number, kind in ((1, PUBACK), (2, PUBACK))]
+    assert [*reasons, sensor.acknowledged(PUBREC, 3)] == [0, REFUSED, 0]
+    Client(broker.mqtt_port, "dying", will=("people/c", person("secret-will"), 1, True)).close()
+    redacted = person(None).encode()
+    assert [watcher.message()[1] for _ in range(3)] == [redacted] * 3
+    wait_until(lambda: broker.admin_json("/mqtt")["retained_messages"] == 3, "retained messages")
+    late = Client(broker.mqtt_port, "late")
+    late.subscribe(1, ("people/#", 0))
+    assert [late.message()[1] for _ in range(3)] == [redacted] * 3
+
+    assert [record.value for record in read(broker, "raw")] == [redacted]
+    assert "dead-letter" not in broker.cli("topic", "list").stdout
+    broker.kill()
+    assert is_stored(broker, "visible") and not is_stored(broker, "secret-")
+
+
+@pytest.mark.default
+def test_an_idempotent_producer_works_when_its_records_are_dropped(broker):
+    deploy(broker, "thin", "probe", "-i raw --on ingest --var DROP=x")
+    batches = [(0, ["ax", "b", "cx"]), (3, ["dx", "ex"]), (5, ["f"])]
+    for _ in range(2):
+        with Connection(broker.bootstrap) as connection:
+            for sequence, values in batches * 2:
+                records = batch(records_of(values), producer=(7, 0, sequence))
+                assert connection.produce("raw", 0, records) == sequence
+        broker.kill()
+        broker.start()
+    assert produce(broker, "raw", ["gx"]) == -1
+    assert [(one.offset, one.value) for one in read(broker, "raw")] == [(1, b"b"), (5, b"f")]
+
+
+@pytest.mark.parametrize("codec", ["none", "zstd"])
+def test_real_clients_write_and_read_a_log_with_gaps(broker, codec):
+    broker.cli("topic", "create", "gaps", "-c", "compression.type=lz4")
+    deploy(broker, "thin", "probe", "-i gaps --on ingest --var DROP=x")
+    options = {"enable.idempotence": True, "compression.type": codec, "batch.num.messages": 7}
+    producer, reports = Producer({"bootstrap.servers": broker.bootstrap, **options}), []
+    # Runs of dropped records make empty batches, also at the end of the log.
+    values = [f"{number}{'x' * (number % 50 > 20)}" for number in range(1000)]
+    for value in values:
+        producer.produce("gaps", value, on_delivery=lambda *report: reports.append(report))
+    assert producer.flush(PATIENCE_SECONDS) == 0
+    assert [(error, one.offset()) for error, one in reports] == [(None, n) for n in range(1000)]
+    expected = "".join(f"{value} {value}\n" for value in values if "x" not in value)
+    kcat = ["kcat", "-b", broker.bootstrap, "-C", "-t", "gaps", "-e", "-q", "-f", "%o %s\n"]
+    assert subprocess.check_output(kcat, text=True, timeout=PATIENCE_SECONDS) == expected
+    assert broker.cli("consume", "gaps", "-o", "start", "-e", "-f", "%o %v\\n").stdout == expected
+
+
+def test_a_paused_transform_lets_nothing_pass_and_a_deleted_one_everything(broker):
+    deploy(broker, "redact", "redact", "-i raw --on ingest")
+    deploy(broker, "redact-mqtt", "redact", "-i mqtt --on ingest")
+    for name in ("redact", "redact-mqtt"):
+        broker.cli("transform", "pause", name)
+    with Connection(broker.bootstrap) as connection:
+        refused = connection.try_produce("raw", 0, batch(records_of([person("secret")])))
+    assert refused.error_code == REQUEST_TIMED_OUT and "paused" in refused.error_message
+    sensor = Client5(broker.mqtt_port, "sensor")
+    sensor.publish("a", person("secret"), 1, 1)
+    assert sensor.ends_with(PATIENCE_SECONDS) == 0x88
+    broker.cli("transform", "resume", "redact")
+    produce(broker, "raw", [person("secret")])
+    broker.cli("transform", "delete", "redact")
+    produce(broker, "raw", [person("public")])
+    assert read_until(broker, "raw", person("public")) == [person(None), person("public")]
+
+
+def test_a_filter_forgets_the_records_of_a_batch_that_was_not_stored(broker):
+    broker.cli("topic", "create", "small", "-c", "max.message.bytes=200")
+    deploy(broker, "deadband", "deadband", "-i small --on ingest")
+    with Connection(broker.bootstrap) as connection:
+        records = batch(records_of(['{"value":1}', "x" * 300]))
+        assert connection.try_produce("small", 0, records).error_code != 0
+    produce(broker, "small", ['{"value":1}', '{"value":1.1}', "end"])
+    assert read_until(broker, "small", "end") == ['{"value":1}', "end"]
+
+
+def test_a_refused_mqtt_message_takes_no_other_with_it(broker):
+    deploy(broker, "probe", "probe", "-i mqtt --on ingest --var DROP=x")
+    sensor = Client(broker.mqtt_port, "sensor")
+    burst = [publish_packet("t", value, retain=True) for value in ("a", "panic", "b", "cx")]
+    sensor.send(b"".join(burst) + publish_packet("t", "end", 1, 1))
+    sensor.expect(PUBACK, 1)
+    assert read_until(broker, "mqtt", "end") == ["a", "b", "end"]
+    wait_until(lambda: b"b" in [one.value for one in read(broker, "__mqtt_retained")], "retaining")
+    sensor.subscribe(2, ("t", 0))
+    assert sensor.message()[1] == b"b"
+    sensor.publish("t", "panic", 1, 3)
+    assert sensor.ends(PATIENCE_SECONDS) == []
+
+
+def test_a_bridge_goes_on_after_a_refused_message(tmp_path):
+    remote = Mosquitto(tmp_path / "mosquitto")
+    remote.start()
+    declared = (
+        f'[[transform]]\nname = "t"\nfile = "{module("probe")}"\n'
+        'on = "ingest"\ninput.topic = "mqtt"\nvar.SUFFIX = "!"\n'
+    )
+    try:
+        with Broker(tmp_path, tables=table(f"127.0.0.1:{remote.port}") + declared) as broker:
+            wait_until(
+                lambda: broker.admin_json("/mqtt")["bridges"][0]["state"] == "running", "the bridge"
+            )
+            sensor = Client(remote.port, "sensor")
+            values = enumerate(("a", "panic secret", "b"), 1)
+            sensor.send(b"".join(publish_packet("plant/t", value, 1, n) for n, value in values))
+            assert read_until(broker, "mqtt", "b!") == ["a!", "b!"]
+            assert broker.metrics().total("sluice_transform_rejected_records_total") == 1
+            assert not is_stored(broker, "secret")
+    finally:
+        remote.stop()
