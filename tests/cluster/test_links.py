@@ -130,7 +130,9 @@ def test_a_paused_leader_returns_with_the_leaders_that_the_others_have(make_clus
         node.pause()
         cluster.wait_until_in_sync("t")
         for partition in range(6):
-            assert cluster.produce("t", partition, batch([Record(None, bytes(200_000), -1)])) == offset
+            assert (
+                cluster.produce("t", partition, batch([Record(None, bytes(200_000), -1)])) == offset
+            )
         node.resume()
         wait_until_healthy(cluster)
         wait_until(

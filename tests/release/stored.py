@@ -126,12 +126,16 @@ def row(record: Record) -> list[Any]:
     return [record.offset, record.timestamp, _text(record.key), _text(record.value), headers]
 
 
-def _topic(kafka: Connection, topic: Any) -> dict[str, Any]:
-    own_configs = {
+def own_configs(kafka: Connection, topic: str) -> dict[str, str]:
+    """The configs that are set on a topic itself."""
+    return {
         config.name: config.value
-        for config in configs(kafka, TOPIC_RESOURCE, topic.name)
+        for config in configs(kafka, TOPIC_RESOURCE, topic)
         if config.config_source == DYNAMIC_TOPIC_CONFIG
     }
+
+
+def _topic(kafka: Connection, topic: Any) -> dict[str, Any]:
     partitions = [
         {
             "start": kafka.offset(topic.name, index, EARLIEST),
@@ -140,7 +144,8 @@ def _topic(kafka: Connection, topic: Any) -> dict[str, Any]:
         }
         for index in range(len(topic.partitions))
     ]
-    return {"id": str(topic.topic_id), "configs": own_configs, "partitions": partitions}
+    own = own_configs(kafka, topic.name)
+    return {"id": str(topic.topic_id), "configs": own, "partitions": partitions}
 
 
 def _text(data: bytes | None) -> str | None:

@@ -1,0 +1,173 @@
+"""Founding, joining and returning: which directories become members, and which are refused."""
+
+import itertools
+import shutil
+import socket
+
+import pytest
+
+from support import PATIENCE_SECONDS, wait_until
+from support.kafka import Connection, Record, batch
+
+NOT_CONTROLLER = 41
+REFUSED = 2
+RECORD = Record(b"key", b"value", 1_750_000_000_000)
+
+
+def wait_for_line(node, text):
+    wait_until(lambda: text in node.log(), f"{node} to log {text!r}")
+
+
+def marker(node):
+    lines = (node.data_dir / "sluice.meta").read_text().splitlines()
+    return dict(line.split("=") for line in lines[1:])
+
+
+def assert_refused(node, reason):
+    assert node.try_start() == REFUSED
+    assert reason in node.log().splitlines()[-1]
+
+
+def create(node, name):
+    topic = {"name": name, "num_partitions": 1, "replication_factor": -1}
+    topics = [topic | {"assignments": [], "configs": []}]
+    with Connection(node.bootstrap) as kafka:
+        return kafka.ask("CreateTopics", 5, topics=topics, timeout_ms=60_000).topics[0]
+
+
+def found_in_order(cluster, order):
+    *early, last = (cluster.nodes[index] for index in order)
+    for node in cluster.nodes:
+        node.node_id = None
+    for node in early:
+        node.spawn()
+        wait_for_line(node, last.rpc_address)
+    assert not any((node.data_dir / "sluice.meta").exists() for node in early)
+    cluster.start(last)
+    for node in cluster.nodes:
+        wait_until(lambda via=node: cluster.brokers(via) == {1, 2, 3}, "three brokers")
+        node.node_id = node.index + 1
+    markers = [marker(node) for node in cluster.nodes]
+    assert [one["node.id"] for one in markers] == ["1", "2", "3"]
+    assert {(one["format"], one["founder"]) for one in markers} == {("2", "1")}
+    assert len({one["cluster.id"] for one in markers}) == 1
+
+
+@pytest.mark.default
+def test_a_cluster_forms_without_ids_and_refuses_a_wiped_member(make_cluster):
+    cluster = make_cluster(start=False)
+    found_in_order(cluster, (2, 0, 1))
+    cluster.create_topic("t")
+    assert sorted(cluster.partitions("t")[0].replicas) == [1, 2, 3]
+    cluster.produce("t", 0, batch([RECORD]))
+
+    first = cluster.nodes[0]
+    cluster_id = marker(first)["cluster.id"]
+    first.kill()
+    seeds, first.seeds = first.seeds, []
+    assert_refused(first, "start it with --seeds")
+    first.seeds = seeds
+    shutil.rmtree(first.data_dir)
+    assert_refused(first, "node id 1 belongs to another data directory")
+
+    first.node_id = None
+    cluster.start(first)
+    assert (marker(first)["node.id"], marker(first)["cluster.id"]) == ("4", cluster_id)
+    first.node_id = 4
+    assert [record.value for record in cluster.read("t")] == [RECORD.value]
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations(range(3))), ids=str)
+def test_nodes_found_one_cluster_in_any_start_order(make_cluster, order):
+    found_in_order(make_cluster(start=False), order)
+
+
+def test_a_waiting_node_extends_the_start_timeout_and_stops_at_a_signal(make_cluster, tmp_path):
+    cluster = make_cluster(start=False)
+    node, path = cluster.nodes[0], str(tmp_path / "notify")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(path)
+        manager.settimeout(PATIENCE_SECONDS)
+        node.spawn(variables={"NOTIFY_SOCKET": path})
+        while cluster.nodes[2].rpc_address not in (message := manager.recv(4096).decode()):
+            assert "READY" not in message
+        assert message.startswith("STATUS=Waiting for ")
+        assert manager.recv(4096).startswith(b"EXTEND_TIMEOUT_USEC=")
+    node.stop()
+
+
+def test_seeds_in_different_orders_give_one_cluster(make_cluster):
+    cluster = make_cluster(start=False)
+    for node in cluster.nodes:
+        node.seeds = node.seeds[node.index :] + node.seeds[: node.index]
+    cluster.start()
+    assert len({marker(node)["cluster.id"] for node in cluster.nodes}) == 1
+
+
+def test_two_clusters_never_merge(make_cluster):
+    cluster = make_cluster(start=False)
+    first, second, third = cluster.nodes
+    seeds = first.seeds
+    for node in (first, second):
+        node.seeds = []
+        node.start()
+        assert create(node, f"of-{node.node_id}").error_code == 0
+        node.stop()
+        node.seeds = seeds
+    cluster.start(first)
+    before = marker(second)
+    assert_refused(second, "two clusters never merge")
+    assert marker(second) == before
+
+    # While the first is away, the second becomes a cluster too.
+    first.stop()
+    cluster.start(second)
+    cluster.start(first)
+    third.spawn()
+    wait_for_line(third, "waiting for the seeds to belong to one cluster")
+    for node in (first, second):
+        metadata = cluster.ask("Metadata", 9, node, topics=None, allow_auto_topic_creation=False)
+        assert [broker.node_id for broker in metadata.brokers] == [node.node_id]
+        assert [topic.name for topic in metadata.topics] == [f"of-{node.node_id}"]
+    assert not (third.data_dir / "sluice.meta").exists()
+
+
+def test_a_restored_or_partly_wiped_directory_is_refused(make_cluster, tmp_path):
+    cluster = make_cluster()
+    node = cluster.nodes[2]
+    node.stop()
+    shutil.copytree(node.data_dir, tmp_path / "backup")
+    node.settings["broker.rack"] = "roof"
+    cluster.start(node)
+    # The rack and the count of starts are recorded in one change.
+    for other in cluster.others(node):
+        wait_until(
+            lambda via=other: "roof" in [one.rack for one in cluster.metadata(via=via).brokers],
+            "the second start to be recorded",
+        )
+    node.stop()
+    shutil.rmtree(node.data_dir / "journal")
+    assert_refused(node, "its journal is missing")
+    shutil.rmtree(node.data_dir)
+    shutil.copytree(tmp_path / "backup", node.data_dir)
+    for _ in range(2):
+        assert_refused(node, "is an older copy of node 3")
+
+
+def test_a_node_starts_without_a_quorum_and_changes_nothing(make_cluster):
+    cluster = make_cluster()
+    alone = cluster.nodes[1]
+    assert create(alone, "before").error_code == 0
+    for node in cluster.nodes:
+        node.kill()
+    alone.start()
+    assert [sorted(one.replicas) for one in cluster.partitions("before")] == [[1, 2, 3]]
+    assert not alone.is_ready()
+    result = create(alone, "during")
+    assert result.error_code == NOT_CONTROLLER
+    assert "cannot reach a majority" in result.error_message
+
+    cluster.start(cluster.nodes[2])
+    assert create(alone, "during").error_code == 0
+    cluster.start()
+    cluster.wait_until_in_sync("during")
