@@ -64,6 +64,12 @@ pub enum Refusal {
 pub trait Observer {
     /// Something has happened to the replica.
     fn handle_event(&self, event: Event);
+
+    /// The first offset that a service of the leader may have to read again, exactly as it is. No
+    /// replica compacts from there on, so that the next leader reads the same.
+    fn hold_from(&self) -> Option<i64> {
+        None
+    }
 }
 
 /// What a replica reports. Gained and lost leaderships alternate.

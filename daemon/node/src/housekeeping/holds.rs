@@ -11,7 +11,7 @@ fn holds(shard: &Shard) -> impl Iterator<Item = &dyn RetentionHold> {
 }
 
 /// First offset that some service has not processed.
-pub(super) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
+pub(crate) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
     holds(shard)
         .filter_map(|hold| hold.hold_from(shard, partition))
         .min()

@@ -11,7 +11,7 @@
 
 mod compaction;
 mod cursors;
-mod holds;
+pub(crate) mod holds;
 mod retention;
 mod room;
 mod scrub;

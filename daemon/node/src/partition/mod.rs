@@ -74,6 +74,10 @@ impl std::fmt::Debug for Partition {
 }
 
 impl Observer for Partition {
+    fn hold_from(&self) -> Option<i64> {
+        crate::housekeeping::holds::hold_from(&*self.shard.upgrade()?, self)
+    }
+
     fn handle_event(&self, event: Event) {
         match event {
             Event::Readable => {}

@@ -177,9 +177,15 @@ impl<H: Host> Replica<H> {
     /// Updates who is in sync, and the floor. Returns whether the former has changed.
     fn measure_followers(&self) -> bool {
         let (settings, now) = (&self.shared.settings, self.shared.now());
+        let held = self.observer().and_then(|observer| observer.hold_from());
+        let held = held.map(|offset| {
+            self.log
+                .with_side_table(|table| table.index_of_offset(offset))
+        });
         let (raft, mut leading) = (self.raft.borrow(), self.leading.borrow_mut());
         let commit = raft.commit_index().0;
-        let (mut floor, mut is_changed) = (commit, false);
+        let mut floor = held.map_or(commit, |index| commit.min(index.saturating_sub(1)));
+        let mut is_changed = false;
         for follower in leading.iter_mut().flat_map(|one| &mut one.followers) {
             let progress = raft.peers().find(|peer| peer.node == follower.node);
             let matched = progress.map_or(0, |peer| peer.match_index.0);

@@ -330,9 +330,12 @@ impl<H: Host> Replica<H> {
         }
     }
 
+    fn observer(&self) -> Option<Rc<dyn Observer>> {
+        self.observer.borrow().as_ref().and_then(Weak::upgrade)
+    }
+
     fn emit(&self, event: Event) {
-        let observer = self.observer.borrow().as_ref().and_then(Weak::upgrade);
-        if let Some(observer) = observer {
+        if let Some(observer) = self.observer() {
             observer.handle_event(event);
         }
     }
