@@ -218,6 +218,9 @@ impl Downlink {
             return;
         };
         let topic = topic.to_owned();
+        for id in self.link.awaiting(key) {
+            self.close(now, id, "new leadership");
+        }
         if let Some(cursor) = &start.cursor {
             self.link.clusters.expect(&cursor.identity.cluster_id);
         }

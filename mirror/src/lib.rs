@@ -45,10 +45,11 @@ pub use options::{Login, Options, PartitionMapping, TargetName};
 pub use origin::{Origin, Site, incarnation_of};
 pub use output::{Address, ConnectionId, Output, SourceKey, WriteId};
 pub use progress::{
-    Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress, ProgressError,
-    ProgressTable, StateKey, Target,
+    Admitted, Claimed, Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress,
+    ProgressError, ProgressTable, Sender, StateKeeper, StateKey, StateRecord, StateRequest,
+    StateResponse, Target, WriterId,
 };
-pub use schedule::Usage;
+pub use schedule::{Share, Usage};
 pub use selection::SourceKind;
 pub use status::{Counters, LaneStatus, LinkState, MirrorStatus};
 pub use time::Now;

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// Time after its last poll at which a shard of a cluster no longer gets a part of a mirror's rate
+/// and monthly cap: three polls are missing.
+pub const ACTIVE_WRITER_TIMEOUT: Duration = Duration::from_millis(3_500);
+
 /// Batches of one lane that are not acknowledged. Kafka's leaders remember five per producer; with
 /// more a resend would not be recognised. At the bound: nothing new is read.
 pub const IN_FLIGHT_MAX: usize = 5;

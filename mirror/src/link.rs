@@ -33,6 +33,7 @@ use crate::warnings::{Kind, Warnings};
 mod authentication;
 pub(crate) mod creation;
 mod identity;
+mod leadership;
 pub(crate) mod metadata;
 
 use authentication::{Logins, Session};

@@ -21,7 +21,7 @@ use crate::output::{ConnectionId, Output, SourceKey, WriteId};
 use crate::pace::Pace;
 use crate::progress::{LaneKey, Marks, Progress, StateKey};
 use crate::random::Random;
-use crate::schedule::{Gate, Schedule, Usage};
+use crate::schedule::{Gate, Schedule, Share, Usage};
 use crate::selection::SourceKind;
 use crate::status::Counters;
 use crate::time::Now;
@@ -188,6 +188,10 @@ impl Mirror {
     /// A source partition is led by this node and belongs to this mirror. To be given only while
     /// [`Mirror::has_room`].
     pub fn handle_source(&mut self, now: &Now, key: SourceKey, start: SourceStart) {
+        for id in self.link.awaiting(key) {
+            let lost = self.link.close(now, &mut self.random, id, "new leadership");
+            self.handle_lost(lost);
+        }
         let target = self.options.target_of(&start.topic);
         self.link.metadata.want(&target, start.partitions);
         for target in start
@@ -420,6 +424,18 @@ impl Mirror {
         self.drive(now);
     }
 
+    /// News of the other shards of a cluster. `limits` are the rate and the monthly cap of the whole
+    /// cluster; the options hold this shard's part until the first call.
+    pub fn handle_share(&mut self, now: &Now, limits: (Option<u64>, Option<u64>), share: Share) {
+        let was_spent = self.schedule.is_month_spent(now);
+        self.schedule.share(now, limits, share);
+        if was_spent && !self.schedule.is_month_spent(now) {
+            self.progressed_at = now.monotonic;
+            self.due.extend(self.lanes.keys().copied());
+        }
+        self.drive(now);
+    }
+
     /// The wall clock was set: what it said before, in this process, is wrong by this much.
     pub fn handle_clock_set(&mut self, shift_ms: i64) {
         self.clock_shift_ms = shift_ms;
@@ -551,7 +567,8 @@ impl Mirror {
     }
 
     /// Whether anything is to be sent or found out.
-    fn is_wanted(&self) -> bool {
+    #[must_use]
+    pub fn is_wanted(&self) -> bool {
         !self.is_paused
             && (self.lanes.values().any(Lane::wants_link)
                 || self.unplaced.values().any(Unplaced::has_records))
@@ -636,7 +653,7 @@ impl Mirror {
             self.schedule.count(now, new);
         }
         if let Some(usage) = self.schedule.poll_write(now) {
-            let key = StateKey::Usage(self.options.name.clone(), self.options.shard);
+            let key = StateKey::usage(&self.options.name, self.options.writer);
             self.write(None, &key, usage.encode());
         }
     }

@@ -9,6 +9,7 @@ use crate::limits;
 use crate::naming::SiteSpelling;
 use crate::origin::Site;
 use crate::output::Address;
+use crate::progress::WriterId;
 
 /// What the operator chose for one mirror, checked by the daemon's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +44,8 @@ pub struct Options {
     pub month_bytes_max: Option<u64>,
     /// Time that a record stays after it was mirrored, at least; zero holds only what was not.
     pub keep: Duration,
-    /// Number of the shard that it runs on.
-    pub shard: u16,
+    /// The shard that it runs on.
+    pub writer: WriterId,
     /// Minutes of the day (UTC), start inclusive and end exclusive, in which batches are sent;
     /// empty is always. A start behind its end goes over midnight.
     pub windows: Vec<(u16, u16)>,
@@ -78,7 +79,10 @@ impl Options {
             rate_bytes_per_second: None,
             month_bytes_max: None,
             keep: limits::KEEP_DEFAULT,
-            shard: 0,
+            writer: WriterId {
+                node: None,
+                shard: 0,
+            },
             windows: Vec::new(),
             watchdog: Duration::from_secs(300),
             kept_bytes_max: limits::KEPT_BYTES_DEFAULT,

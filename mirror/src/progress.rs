@@ -18,12 +18,16 @@ use crate::limits::{IN_FLIGHT_MAX, TOPIC_BYTES_MAX};
 
 mod cursor;
 mod found;
+mod keeper;
 mod key;
 mod marks;
 mod usage;
 
 pub use cursor::{Cursor, Identity};
 pub use found::Found;
+pub use keeper::{
+    Admitted, Claimed, Sender, StateKeeper, StateRecord, StateRequest, StateResponse, WriterId,
+};
 use key::{KIND_DOWNLINK, KIND_LANE, KIND_MARKS};
 pub use key::{LaneKey, StateKey};
 pub use marks::Marks;
@@ -363,6 +367,13 @@ impl ProgressTable {
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         self.values.get(key).map(Vec::as_slice)
+    }
+
+    /// The keys that begin with `prefix`, and their values.
+    fn starting_with(&self, prefix: Vec<u8>) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let from = self.values.range(prefix.clone()..);
+        from.take_while(move |(key, _)| key.starts_with(&prefix))
+            .map(|(key, value)| (key.as_slice(), value.as_slice()))
     }
 
     /// All keys and values.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::Offset;
+use serde::{Deserialize, Serialize};
 
 use crate::options::Options;
 use crate::time::Now;
@@ -29,12 +30,23 @@ const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 
 /// Bytes of the present month.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// Months since 1970 (UTC); `None` before a synchronised clock was seen.
     pub month: Option<i64>,
     /// Bytes sent and received in it.
     pub bytes: u64,
+}
+
+/// What the other shards of a cluster use of a mirror's link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// Their bytes in the latest month that any of them knows.
+    pub others: Usage,
+    /// How many of them run.
+    pub other_writers: u64,
+    /// How many of them have records to send.
+    pub other_senders: u64,
 }
 
 /// What keeps bytes from leaving.
@@ -51,6 +63,8 @@ pub(crate) enum Gate {
 pub(crate) struct Schedule {
     rate: Option<u64>,
     month_bytes_max: Option<u64>,
+    /// In a cluster: a month, and the own bytes at which this shard stops in it.
+    allowance: Option<Usage>,
     windows: Vec<(u16, u16)>,
     usage: Usage,
     /// Bytes counted while the clock was not synchronised.
@@ -67,6 +81,7 @@ impl Schedule {
         Self {
             rate: options.rate_bytes_per_second.filter(|rate| *rate > 0),
             month_bytes_max: options.month_bytes_max,
+            allowance: None,
             windows: options.windows.clone(),
             usage,
             undated: 0,
@@ -104,7 +119,27 @@ impl Schedule {
         } else {
             self.usage.bytes
         };
-        bytes >= most - (most >> REST_SHIFT)
+        let month = month.or(self.usage.month);
+        let allowance = self.allowance.filter(|allowance| allowance.month == month);
+        bytes >= allowance.map_or(most - (most >> REST_SHIFT), |allowance| allowance.bytes)
+    }
+
+    /// Divides the cluster's `rate` among those that send, and what is left of its `month_bytes`
+    /// among all. No two get the same bytes, and a shard that needs more gets it with later polls.
+    pub(crate) fn share(&mut self, now: &Now, limits: (Option<u64>, Option<u64>), share: Share) {
+        let (rate, month_bytes) = limits;
+        let part = |rate: u64| rate.div_euclid(share.other_senders + 1).max(1);
+        self.rate = rate.filter(|rate| *rate > 0).map(part);
+        self.settle_month(now);
+        let Usage { month, bytes: own } = self.usage;
+        // Without a clock, the others' month may be this one.
+        let is_current = share.others.month >= month || share.others.month.is_none();
+        let others = if is_current { share.others.bytes } else { 0 };
+        self.allowance = month_bytes.map(|most| {
+            let left = (most - (most >> REST_SHIFT)).saturating_sub(own.saturating_add(others));
+            let bytes = own + left.div_euclid(share.other_writers + 1);
+            Usage { month, bytes }
+        });
     }
 
     /// Until when nothing at all may use the link, if the month or the windows say so.
@@ -204,7 +239,7 @@ fn month_of(wall_ms: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Gate, Schedule, Usage, month_of};
+    use super::{Gate, Schedule, Share, Usage, month_of};
     use crate::options::Options;
     use crate::origin::Site;
     use crate::time::Now;
@@ -366,5 +401,35 @@ mod tests {
             let gate = schedule.gate(&at(0, DAY_MS + hour * 3_600_000));
             assert_eq!(gate == Gate::Open, is_open, "{hour}");
         }
+    }
+
+    #[test]
+    fn a_share_divides_the_rate_and_what_is_left_of_the_month() {
+        let mut options = options();
+        options.month_bytes_max = Some(1_000);
+        let mut schedule = Schedule::new(&options, Usage::default());
+        let (now, limits) = (at(0, 0), (Some(900), Some(3_200)));
+        let share = |bytes, other_senders| Share {
+            others: Usage {
+                month: Some(month_of(now.wall_ms)),
+                bytes,
+            },
+            other_writers: 2,
+            other_senders,
+        };
+        // Far more than a fixed third, as long as the others use nothing.
+        for _ in 0..3 {
+            schedule.share(&now, limits, share(0, 0));
+            assert!(!schedule.is_month_spent(&now));
+            schedule.count(&now, 700);
+        }
+        assert_eq!(schedule.rate, Some(900));
+        schedule.share(&now, limits, share(700, 2));
+        assert_eq!(schedule.rate, Some(300));
+        schedule.count(&now, 99);
+        assert!(!schedule.is_month_spent(&now));
+        schedule.count(&now, 1);
+        assert!(schedule.is_month_spent(&now), "a third of the 300 left");
+        assert!(!schedule.is_month_spent(&at(0, 31 * DAY_MS)));
     }
 }

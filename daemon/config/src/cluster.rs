@@ -123,11 +123,7 @@ pub fn is_unspecified(address: &HostPort) -> bool {
 
 /// Checks the cluster keys and applies what a cluster changes in the other keys. `is_set` tells
 /// whether the operator has set a key.
-pub(crate) fn settle(
-    config: &mut Config,
-    has_mirrors: bool,
-    is_set: impl Fn(&str) -> bool,
-) -> Result<(), Fault> {
+pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Result<(), Fault> {
     let Some(cluster) = &mut config.cluster else {
         // `cluster.seeds = off` turns all of them off.
         let stray = DEPENDENT_KEYS.into_iter().find(|key| is_set(key));
@@ -141,11 +137,11 @@ pub(crate) fn settle(
     };
     cluster.node_id = is_set("node.id").then_some(config.node_id);
     cluster.check_addresses()?;
-    if has_mirrors || !config.mqtt_bridges.is_empty() {
-        let table = if has_mirrors { "mirror" } else { "mqtt.bridge" };
+    if !config.mqtt_bridges.is_empty() {
         return Err(Fault {
             key: "cluster.seeds",
-            reason: format!("a cluster cannot run a [[{table}]]; remove it, or run a single node"),
+            reason: "a cluster cannot run a [[mqtt.bridge]]; remove it, or run a single node"
+                .to_owned(),
         });
     }
     config.mqtt_listen = None;
@@ -260,11 +256,6 @@ mod tests {
                 with("kafka.listen = \"127.0.0.1\""),
                 "kafka.listen",
                 "loopback",
-            ),
-            (
-                with("[[mirror]]\nname = \"hq\"\nbootstrap = \"a:1\""),
-                "cluster.seeds",
-                "[[mirror]]",
             ),
         ] {
             let error = loaded(&text).unwrap_err().0;

@@ -22,6 +22,7 @@ pub mod mqtt_bridge;
 pub mod passwords;
 pub mod plan;
 pub mod security;
+mod shared;
 mod tables;
 pub mod text_file;
 pub mod tls_files;

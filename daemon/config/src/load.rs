@@ -267,7 +267,7 @@ impl Values {
         config.files = self.files;
         config.mqtt_bridges = self.bridges;
         let is_set = |key: &str| self.by_key.contains_key(key);
-        let settled = cluster::settle(&mut config, !self.mirrors.is_empty(), is_set);
+        let settled = cluster::settle(&mut config, is_set);
         let checked = settled.and_then(|()| check_together(&config));
         checked.map_err(|fault| {
             let given = self.by_key.get(fault.key);

@@ -194,16 +194,19 @@ pub(super) fn check_bridges(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
+/// The client identifier of a bridge that has none configured.
+pub(crate) fn default_client_id(site: &str, bridge: &str) -> String {
+    let mut id = format!("sluice-{site}-{bridge}");
+    while id.len() > CLIENT_ID_BYTES_MAX {
+        id.pop();
+    }
+    id
+}
+
 impl BridgeConfig {
     /// The client identifier: what is configured, or the name of the machine and of the bridge.
     pub fn client_identifier(&self) -> String {
-        let made = || {
-            let mut id = format!("sluice-{}-{}", machine_name(), self.name);
-            while id.len() > CLIENT_ID_BYTES_MAX {
-                id.pop();
-            }
-            id
-        };
+        let made = || default_client_id(&machine_name(), &self.name);
         self.client_id.clone().unwrap_or_else(made)
     }
 

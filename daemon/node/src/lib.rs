@@ -19,4 +19,5 @@ pub mod refusals;
 pub mod route;
 pub mod shard;
 pub mod shard_state;
+mod shared_settings;
 mod storage_metrics;

@@ -4,31 +4,29 @@
 //!                   `POST /mirrors/NAME/retry[/TOPIC][?force=true]`; JSON.
 //! Invariants        1. a pause is durable before it is answered.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use mirror::downlink::{DownlinkStatus, InletStatus};
-use mirror::{DEAD_LETTER_SUFFIX, LaneStatus, LinkState, MirrorStatus};
+use mirror::DEAD_LETTER_SUFFIX;
 use node::shard::Shard;
 use node::shard::control::{Control, NoAnswer};
 use serde_json::{Value, json};
 
 use super::Admin;
-use crate::mirror_service::metrics::{lag_records, lag_seconds, last_success_seconds};
+use crate::mirror_service::control::{self, Retry};
 use crate::mirror_service::retry::{Queued, Retried};
-use crate::mirror_service::{MirrorReport, MirrorService, write_paused};
 
-/// What one shard says of a mirror.
-type Part = (MirrorReport, i64);
+/// An HTTP status and a line.
+type Refusal = (StatusCode, String);
 
-/// Everything about all mirrors.
+/// Everything about all mirrors, of all nodes.
 pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
-    match collect(&admin.control).await {
-        Ok(mirrors) => axum_json(&json!({ "mirrors": mirrors })),
+    let status = |shard| async move { control::status(&shard).await };
+    match admin.control.ask_async(0, status).await {
+        Ok(mirrors) => axum_json(&mirrors),
         Err(no_answer) => failed(&no_answer),
     }
 }
@@ -70,26 +68,17 @@ async fn queue_retry(control: &Control, name: &str, topic: Option<String>, uri: 
             return (StatusCode::BAD_REQUEST, line).into_response();
         }
     };
-    let (mut topics, mut refused) = (Vec::new(), Vec::new());
-    for shard in control.shards() {
-        let (name, topic) = (name.to_owned(), topic.clone());
-        let queued = control.ask_later(shard, move |shard, answer| {
-            let shard = Rc::clone(shard);
-            drop(monoio::spawn(async move {
-                let queued = retry_on(&shard, &name, topic.as_deref(), is_forced).await;
-                // The asker may have given up.
-                drop(answer.send(queued));
-            }));
-        });
-        match queued.await {
-            Err(no_answer) => return failed(&no_answer),
-            Ok(Err(refusal)) => return refusal.into_response(),
-            Ok(Ok(retried)) => {
-                topics.extend(retried.queued);
-                refused.extend(retried.refused);
-            }
-        }
-    }
+    let retry = Retry {
+        mirror: name.to_owned(),
+        topic,
+        is_forced,
+    };
+    let retried = control.ask_async(0, |shard| async move { retry_on(&shard, retry).await });
+    let (mut topics, mut refused) = match retried.await {
+        Err(no_answer) => return failed(&no_answer),
+        Ok(Err(refusal)) => return refusal.into_response(),
+        Ok(Ok(retried)) => (retried.queued, retried.refused),
+    };
     if !refused.is_empty() {
         refused.sort();
         let others: i64 = topics.iter().map(|(_, records)| records).sum();
@@ -107,19 +96,9 @@ async fn queue_retry(control: &Control, name: &str, topic: Option<String>, uri: 
     axum_json(&json!({ "name": name, "topics": topics }))
 }
 
-async fn retry_on(
-    shard: &Rc<Shard>,
-    name: &str,
-    topic: Option<&str>,
-    is_forced: bool,
-) -> Result<Retried, (StatusCode, String)> {
-    if !shard.config().mirrors.iter().any(|one| one.name == name) {
-        return Err((
-            StatusCode::NOT_FOUND,
-            format!("there is no mirror {name}\n"),
-        ));
-    }
-    if let Some(topic) = topic {
+async fn retry_on(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, Refusal> {
+    check_known(shard, &retry.mirror)?;
+    if let Some(topic) = &retry.topic {
         let source = topic.strip_suffix(DEAD_LETTER_SUFFIX).unwrap_or(topic);
         let letters = format!("{source}{DEAD_LETTER_SUFFIX}");
         if shard.catalog().topic(&letters).is_none() {
@@ -129,11 +108,18 @@ async fn retry_on(
             ));
         }
     }
-    let queued = shard
-        .service::<MirrorService>()
-        .retry(shard, name, topic, is_forced);
     let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
-    queued.await.map_err(unavailable)
+    control::retry(shard, retry).await.map_err(unavailable)
+}
+
+fn check_known(shard: &Shard, name: &str) -> Result<(), Refusal> {
+    if shard.config().mirrors.iter().any(|one| one.name == name) {
+        return Ok(());
+    }
+    Err((
+        StatusCode::NOT_FOUND,
+        format!("there is no mirror {name}\n"),
+    ))
 }
 
 async fn set_paused(
@@ -141,181 +127,20 @@ async fn set_paused(
     Path(name): Path<String>,
     is_paused: bool,
 ) -> Response {
-    let to_write = name.clone();
-    let control = &admin.control;
-    let written = control.ask_later(0, move |shard, answer| {
-        let shard = Rc::clone(shard);
-        drop(monoio::spawn(async move {
-            let is_known = shard
-                .config()
-                .mirrors
-                .iter()
-                .any(|one| one.name == to_write);
-            let is_durable = is_known && write_paused(&shard, &to_write, is_paused).await;
-            // The asker may have given up.
-            let _gone: Result<(), _> = answer.send((is_known, is_durable));
-        }));
+    let mirror = name.clone();
+    let written = admin.control.ask_async(0, move |shard| async move {
+        check_known(&shard, &mirror)?;
+        let line = "failed to store the change\n".to_owned();
+        let is_durable = control::set_paused(&shard, &mirror, is_paused).await;
+        is_durable
+            .then_some(())
+            .ok_or((StatusCode::SERVICE_UNAVAILABLE, line))
     });
     match written.await {
-        Err(no_answer) => return failed(&no_answer),
-        Ok((false, _)) => {
-            let line = format!("there is no mirror {name}\n");
-            return (StatusCode::NOT_FOUND, line).into_response();
-        }
-        Ok((true, false)) => {
-            let line = "failed to store the change\n";
-            return (StatusCode::SERVICE_UNAVAILABLE, line).into_response();
-        }
-        Ok((true, true)) => {}
+        Err(no_answer) => failed(&no_answer),
+        Ok(Err(refusal)) => refusal.into_response(),
+        Ok(Ok(())) => axum_json(&json!({ "name": name, "paused": is_paused })),
     }
-    for shard in control.shards() {
-        let name = name.clone();
-        let told = control.ask(shard, move |shard| {
-            shard
-                .service::<MirrorService>()
-                .set_paused(&name, is_paused)
-        });
-        if let Err(no_answer) = told.await {
-            return failed(&no_answer);
-        }
-    }
-    axum_json(&json!({ "name": name, "paused": is_paused }))
-}
-
-async fn collect(control: &Control) -> Result<Vec<Value>, NoAnswer> {
-    let mut by_name: BTreeMap<String, Vec<Part>> = BTreeMap::new();
-    let mut downlinks: BTreeMap<String, Vec<DownlinkStatus>> = BTreeMap::new();
-    for shard in control.shards() {
-        let parts = control
-            .ask(shard, |shard| {
-                let mirrors = shard.service::<MirrorService>();
-                (
-                    mirrors.reports(),
-                    mirrors.downlink_status(),
-                    shard.wall_clock_ms(),
-                )
-            })
-            .await?;
-        let (reports, of_downlinks, now_ms) = parts;
-        for status in of_downlinks {
-            let parts = downlinks.entry(status.name.clone()).or_default();
-            parts.push(status);
-        }
-        for report in reports {
-            let parts = by_name.entry(report.status.name.clone()).or_default();
-            parts.push((report, now_ms));
-        }
-    }
-    let all = by_name.iter().map(|(name, parts)| {
-        let mut mirror = mirror_json(name, parts);
-        if let (Some(parts), Some(fields)) = (downlinks.get(name), mirror.as_object_mut()) {
-            fields.insert("downlink".to_owned(), downlink_json(parts));
-        }
-        mirror
-    });
-    Ok(all.collect())
-}
-
-fn mirror_json(name: &str, parts: &[Part]) -> Value {
-    let statuses = || parts.iter().map(|(report, _)| &report.status);
-    let sum = |of: fn(&MirrorStatus) -> u64| -> u64 { statuses().map(of).sum() };
-    let lanes = statuses().flat_map(|status| &status.lanes);
-    let of_lanes = |of: fn(&LaneStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
-    let link = worst(statuses().map(|status| status.link));
-    let age = parts
-        .iter()
-        .map(|(report, now_ms)| lag_seconds(&report.status, *now_ms))
-        .max();
-    let last = statuses().map(last_success_seconds).max();
-    let fault = statuses().find_map(|status| status.link_fault.clone());
-    let kept: u64 = parts.iter().map(|(report, _)| report.kept_bytes).sum();
-    let lag_bytes: u64 = parts.iter().map(|(report, _)| report.lag_bytes).sum();
-    json!({
-        "name": name,
-        "link": link,
-        "link_fault": fault,
-        "lag_records": sum(lag_records),
-        "lag_bytes": lag_bytes,
-        "oldest_unmirrored_age_seconds": age,
-        "last_success_time_seconds": last,
-        "records": sum(|status| status.counters.records),
-        "batches": sum(|status| status.counters.batches),
-        "batch_bytes": sum(|status| status.counters.batch_bytes),
-        "sent_bytes": sum(|status| status.counters.sent_bytes),
-        "received_bytes": sum(|status| status.counters.received_bytes),
-        "month_bytes": sum(|status| status.month_bytes),
-        "retries": sum(|status| status.counters.retries),
-        "conflicts": sum(|status| status.counters.conflicts),
-        "tail_checks": sum(|status| status.counters.tail_checks),
-        "missing_records": of_lanes(|lane| lane.missing_records),
-        "gaps": of_lanes(|lane| lane.gaps),
-        "dead_letters": of_lanes(|lane| lane.dead_letters),
-        "possible_duplicate_batches": of_lanes(|lane| lane.possible_duplicates),
-        "kept_bytes": kept,
-        "lanes": lanes.clone().map(lane_json).collect::<Vec<_>>(),
-    })
-}
-
-/// The shard with the worst link speaks for all.
-fn worst(links: impl Iterator<Item = LinkState>) -> Option<&'static str> {
-    let order = ["down", "connecting", "waiting", "paused", "up", "idle"];
-    let rank = |link: &str| order.iter().position(|one| *one == link);
-    links.map(LinkState::name).min_by_key(|link| rank(link))
-}
-
-fn downlink_json(parts: &[DownlinkStatus]) -> Value {
-    let sum = |of: fn(&DownlinkStatus) -> u64| -> u64 { parts.iter().map(of).sum() };
-    let lanes = parts.iter().flat_map(|status| &status.lanes);
-    let of_lanes = |of: fn(&InletStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
-    let last_ms = lanes.clone().filter_map(|lane| lane.last_success_ms).max();
-    json!({
-        "link": worst(parts.iter().map(|status| status.link)),
-        "link_fault": parts.iter().find_map(|status| status.link_fault.clone()),
-        "lag_records": of_lanes(InletStatus::lag_records),
-        "last_success_time_seconds": last_ms.unwrap_or(0).div_euclid(1000),
-        "records": sum(|status| status.counters.records),
-        "loops": sum(|status| status.counters.loops),
-        "aborted_records": sum(|status| status.counters.aborted_records),
-        "retries": sum(|status| status.counters.retries),
-        "missing_records": of_lanes(|lane| lane.missing_records),
-        "gaps": of_lanes(|lane| lane.gaps),
-        "dead_letters": of_lanes(|lane| lane.dead_letters),
-        "recreations": of_lanes(|lane| lane.recreations),
-        "lanes": lanes.clone().map(inlet_json).collect::<Vec<_>>(),
-    })
-}
-
-fn inlet_json(lane: &InletStatus) -> Value {
-    json!({
-        "topic": lane.topic,
-        "partition": lane.key.partition,
-        "local_topic": lane.local_topic,
-        "next_offset": lane.next_offset,
-        "centre_end": lane.centre_end,
-        "lag_records": lane.lag_records(),
-        "records": lane.records,
-        "missing_records": lane.missing_records,
-        "gaps": lane.gaps,
-        "dead_letters": lane.dead_letters,
-        "recreations": lane.recreations,
-        "fault": lane.fault,
-    })
-}
-
-fn lane_json(lane: &LaneStatus) -> Value {
-    json!({
-        "topic": lane.topic,
-        "partition": lane.key.source.partition,
-        "lane": lane.key.lane,
-        "target_topic": lane.target_topic,
-        "target_partition": lane.target_partition,
-        "cursor": lane.cursor,
-        "high_watermark": lane.high_watermark,
-        "lag_records": lane.lag_records(),
-        "mirrored_records": lane.mirrored_records,
-        "missing_records": lane.missing_records,
-        "fault": lane.fault,
-    })
 }
 
 pub(super) fn axum_json(value: &Value) -> Response {

@@ -5,7 +5,6 @@
 //!                   its records are appended.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +14,16 @@ use config::mirror::MirrorConfig;
 use kafka_lite::error_code::ErrorCode;
 use mirror::downlink::{DownlinkStatus, InletStart, LocalRead};
 use mirror::{
-    ConnectionId, Cursor, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now, Output,
-    SourceKey,
+    ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now, Output,
+    SourceKey, StateRequest, StateResponse,
 };
-use node::append::{Location, append_and_wait};
+use node::append::{Location, append_request, own_request};
 use node::controller;
-use node::partition::Partition;
+use node::partition::{AppendRequest, Author, Partition};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
+use runtime::promise::promise;
 use rustls::ClientConfig;
 use storage::disk::Clock;
 use storage::join_parts;
@@ -31,8 +31,10 @@ use tracing::{debug, info, warn};
 
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
-use super::runner::{Runner, append_to, now, write_state};
-use super::{keep_found, replies, source_key};
+use super::runner::{Runner, append_to, now};
+use super::sources::{Source, Sources};
+use super::state::{self, write_state};
+use super::{replies, source_key};
 use crate::mirror_service::limits::MIRROR_STATE_READ_BYTES;
 
 /// The downlink of one mirror of this shard.
@@ -41,7 +43,7 @@ pub(crate) struct DownlinkRunner {
     uplink: Rc<Runner>,
     downlink: RefCell<Downlink>,
     links: Links,
-    partitions: RefCell<BTreeMap<SourceKey, Rc<Partition>>>,
+    sources: Sources,
     /// Memory of answers whose records are not appended yet.
     reserved: RefCell<Vec<Reservation>>,
     /// Bytes of the link that the way up has counted.
@@ -61,7 +63,7 @@ impl DownlinkRunner {
             uplink: Rc::clone(uplink),
             downlink: RefCell::new(downlink),
             links: Links::default(),
-            partitions: RefCell::default(),
+            sources: Sources::default(),
             reserved: RefCell::default(),
             counted: Cell::default(),
             is_draining: Cell::new(false),
@@ -78,7 +80,7 @@ impl DownlinkRunner {
     }
 
     /// Whether it brings something into a local topic of this name.
-    pub(super) fn centre_of(&self, local: &str) -> Option<String> {
+    fn centre_of(&self, local: &str) -> Option<String> {
         let downlink = self.downlink.borrow();
         downlink.centre_of(local).map(str::to_owned)
     }
@@ -131,7 +133,7 @@ impl DownlinkRunner {
                 drop(monoio::spawn(Rc::clone(self).create(topic, partitions)));
             }
             DownlinkOutput::Read { lane, first_offset } => {
-                drop(monoio::spawn(Rc::clone(self).read(lane, first_offset)));
+                self.spawn_for(lane, Rc::clone(self).read(lane, first_offset));
             }
             DownlinkOutput::Compare {
                 lane,
@@ -139,24 +141,22 @@ impl DownlinkRunner {
                 records,
             } => {
                 let runner = Rc::clone(self);
-                drop(monoio::spawn(async move {
+                self.spawn_for(lane, async move {
                     let replies = replies::find(runner.shard(), &topic, records).await;
                     runner.input(|downlink, now| downlink.handle_compared(now, lane, replies));
-                }));
+                });
             }
             DownlinkOutput::Append { lane, batch } => {
-                drop(monoio::spawn(Rc::clone(self).append(lane, batch)));
+                self.spawn_for(lane, Rc::clone(self).append(lane, batch));
             }
             DownlinkOutput::DeadLetter { lane, topic, batch } => {
-                drop(monoio::spawn(
-                    Rc::clone(self).dead_letter(lane, topic, batch),
-                ));
+                self.spawn_for(lane, Rc::clone(self).dead_letter(lane, topic, batch));
             }
             DownlinkOutput::Find { topic, key, found } => {
                 drop(monoio::spawn(Rc::clone(self).find(topic, key, found)));
             }
             DownlinkOutput::Write { lane, key, value } => {
-                drop(monoio::spawn(Rc::clone(self).write(lane, key, value)));
+                self.spawn_for(lane, Rc::clone(self).write(lane, key, value));
             }
         }
     }
@@ -180,8 +180,13 @@ impl DownlinkRunner {
         }
     }
 
-    fn partition(&self, lane: SourceKey) -> Option<Rc<Partition>> {
-        self.partitions.borrow().get(&lane).cloned()
+    /// Runs a task whose result belongs to the current leadership of a partition.
+    fn spawn_for(&self, lane: SourceKey, task: impl Future<Output = ()> + 'static) {
+        let source = self.sources.active(lane);
+        drop(monoio::spawn(async move {
+            task.await;
+            drop(source);
+        }));
     }
 
     async fn create(self: Rc<Self>, topic: String, partitions: i32) {
@@ -197,17 +202,17 @@ impl DownlinkRunner {
     }
 
     async fn read(self: Rc<Self>, lane: SourceKey, first_offset: i64) {
-        let result = match self.partition(lane) {
+        let result = match self.sources.active(lane) {
             None => Err("the partition was deleted".to_owned()),
-            Some(partition) => read_committed(&partition, first_offset).await,
+            Some(source) => read_committed(&source.partition, first_offset).await,
         };
         self.input(|downlink, now| downlink.handle_read(now, lane, result));
     }
 
     async fn append(self: Rc<Self>, lane: SourceKey, batch: Bytes) {
-        let result = match self.partition(lane) {
+        let result = match self.sources.active(lane) {
             None => Err(ErrorCode::UnknownTopicOrPartition),
-            Some(partition) => append_to_log(self.shard(), &partition, batch).await,
+            Some(source) => append_to_log(self.shard(), &source, batch).await,
         };
         self.input(|downlink, now| downlink.handle_appended(now, lane, result));
     }
@@ -229,7 +234,11 @@ impl DownlinkRunner {
     }
 
     async fn find(self: Rc<Self>, topic: String, key: Vec<u8>, found: Found) {
-        let first = keep_found(self.shard(), key, found).await;
+        let request = StateRequest::KeepFound((key, found.encode()));
+        let first = match state::request(self.shard(), request).await {
+            Some(StateResponse::Found(first)) => Some(first),
+            Some(_) | None => None,
+        };
         self.input(|downlink, now| downlink.handle_found(now, &topic, first.as_deref()));
     }
 
@@ -245,11 +254,6 @@ impl DownlinkRunner {
         }
     }
 
-    /// Whether a partition is to be added.
-    pub(super) fn wants(&self, key: SourceKey) -> bool {
-        !self.partitions.borrow().contains_key(&key) && self.has_room()
-    }
-
     /// Whether another partition can be served; counts and warns when not.
     fn has_room(&self) -> bool {
         let has_room = self.downlink.borrow().has_room();
@@ -259,37 +263,42 @@ impl DownlinkRunner {
         has_room
     }
 
-    /// Brings records into a partition from now on.
-    pub(super) fn add_partition(
-        self: &Rc<Self>,
-        partition: &Rc<Partition>,
-        cursor: Option<Cursor>,
-    ) {
-        let key = source_key(partition);
+    /// Brings records into a partition while this shard leads it, if it is one of the downlink.
+    pub(super) fn fill(self: &Rc<Self>, partition: &Rc<Partition>) {
+        let Some(topic) = self.centre_of(partition.topic()) else {
+            return;
+        };
+        let Some(source) = self.sources.reserve(source_key(partition), partition) else {
+            return;
+        };
+        let runner = Rc::clone(self);
+        drop(monoio::spawn(async move {
+            if runner.has_room() {
+                runner.fill_until_deposed(&source, topic).await;
+            }
+            runner.sources.release(runner.shard(), source).await;
+        }));
+    }
+
+    async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {
+        let (key, partition, name) = (source.key, &source.partition, &self.config().name);
+        let claimed = source.claim(self.shard(), name, Some(topic)).await;
+        let Some(claimed) = claimed.filter(|_| self.has_room()) else {
+            return;
+        };
         let start = InletStart {
             topic: partition.topic().to_string(),
             log_start_offset: partition.log().log_start_offset(),
             high_watermark: partition.high_watermark(),
-            leader_epoch: partition.leader_epoch(),
-            cursor,
+            leader_epoch: source.epoch(),
+            cursor: claimed.cursor,
         };
-        info!(mirror = %self.config().name, ?partition, "downlink fills partition");
-        self.partitions
-            .borrow_mut()
-            .insert(key, Rc::clone(partition));
+        info!(mirror = %name, ?partition, "downlink fills partition");
+        source.is_active.set(true);
         self.input(|downlink, now| downlink.handle_partition(now, key, start));
-    }
-
-    /// Lets go of partitions that are deleted.
-    pub(super) fn remove_deleted(self: &Rc<Self>) {
-        let partitions = self.partitions.borrow();
-        let gone = partitions.iter().filter(|(_, one)| one.is_deleted());
-        let gone: Vec<SourceKey> = gone.map(|(key, _)| *key).collect();
-        drop(partitions);
-        for key in gone {
-            self.partitions.borrow_mut().remove(&key);
-            self.input(|downlink, now| downlink.handle_partition_removed(now, key));
-        }
+        partition.wait_until_deposed(source.leadership).await;
+        source.is_active.set(false);
+        self.input(|downlink, now| downlink.handle_partition_removed(now, key));
     }
 }
 
@@ -366,13 +375,18 @@ async fn read_committed(partition: &Partition, first_offset: i64) -> Result<Loca
 }
 
 /// Appends a batch; returns the offset behind it.
-async fn append_to_log(
-    shard: &Rc<Shard>,
-    partition: &Rc<Partition>,
-    batch: Bytes,
-) -> Result<i64, ErrorCode> {
+async fn append_to_log(shard: &Rc<Shard>, source: &Source, batch: Bytes) -> Result<i64, ErrorCode> {
     let header = kafka_lite::record_batch::BatchHeader::decode(&batch);
     let count = header.map_or(0, |header| i64::from(header.records_count));
-    let appended = append_and_wait(shard, Location::of(shard, partition), batch).await?;
+    let request = AppendRequest {
+        term: Some(source.leadership.term),
+        // A majority, so that the outcome is unknown only when the leadership is over. The next
+        // leader then finds the position in the records.
+        acks_all: false,
+        ..own_request(shard, Author::Broker, batch)
+    };
+    let (location, (fulfil, result)) = (Location::of(shard, &source.partition), promise());
+    append_request(shard, location, request, |result| fulfil.fulfil(result));
+    let appended = result.await.map_err(|fault| fault.error)?;
     Ok(appended.base_offset.saturating_add(count))
 }

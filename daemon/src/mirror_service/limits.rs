@@ -39,3 +39,22 @@ pub(crate) const MIRROR_ARRIVING_PAUSE: Duration = Duration::from_secs(10);
 
 /// Pause of a mirror between two looks at a partition that grows: many commits are one look.
 pub(crate) const MIRROR_WATCH_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a request waits for the state partition to get a leader; a failover takes less.
+pub(crate) const MIRROR_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time between checks for that leader; short beside a failover.
+pub(crate) const MIRROR_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time for another node to store or read mirror state, on a slow card. Then the caller retries.
+pub(crate) const MIRROR_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for another node to respond to the operator's request; below the admin API's own timeout.
+pub(crate) const MIRROR_CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Pause before a partition is claimed again; short, because nothing is mirrored until then.
+pub(crate) const MIRROR_CLAIM_RETRY: Duration = Duration::from_millis(200);
+
+/// Time between a shard's polls for the pause, rate and monthly cap of a cluster. The cap can be
+/// exceeded by what the other shards send in that time.
+pub(crate) const MIRROR_POLL_INTERVAL: Duration = Duration::from_secs(1);

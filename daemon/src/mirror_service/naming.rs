@@ -9,24 +9,11 @@ use mirror::{SiteSpelling, TargetName, near_miss};
 use node::shard::Shard;
 use tracing::{info, warn};
 
-use super::limits::MIRROR_STATE_RETRY;
-use super::runner::{Runner, write_state};
-use super::state::StateRecord;
+use super::runner::Runner;
 
-/// How a mirror spells its site. The choice is durable before any progress of the mirror is, since
-/// progress without it means that release 0.1.0 has run.
-pub(super) async fn spelling(
-    shard: &Rc<Shard>,
-    config: &MirrorConfig,
-    records: &[StateRecord],
-) -> SiteSpelling {
+/// Says how topic names spell the site, where that is not its name.
+pub(super) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: SiteSpelling) {
     let site = config.site_name();
-    let (spelling, record) = SiteSpelling::choose(&config.name, &site, records);
-    if let Some((key, value)) = record {
-        while !write_state(shard, key.encode(), value.clone()).await {
-            monoio::time::sleep(MIRROR_STATE_RETRY).await;
-        }
-    }
     let label = spelling.label(&site);
     if shard.id() == 0 && label != site && uses_site(config) {
         match spelling.warning(&site) {
@@ -34,7 +21,6 @@ pub(super) async fn spelling(
             None => info!(mirror = %config.name, label, "topic names use this label for {{site}}"),
         }
     }
-    spelling
 }
 
 fn uses_site(config: &MirrorConfig) -> bool {

@@ -4,16 +4,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use bytes::Bytes;
+use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
 use mirror::downlink::{Returned, fingerprints};
 use node::controller;
 use node::partition::Partition;
+use node::peers::{self, Call};
+use node::route::{Route, route};
 use node::shard::Shard;
+use serde::{Deserialize, Serialize};
 use storage::join_parts;
 use tracing::warn;
 
 use super::MirrorService;
-use super::limits::{MIRROR_ORIGINAL_READ_ATTEMPTS, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
+use super::limits::{
+    MIRROR_CALL_TIMEOUT, MIRROR_ORIGINAL_READ_ATTEMPTS, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY,
+};
 
 /// Offsets of the records in the centre's topic `fetched` that are not copies of local ones.
 pub(super) async fn find(
@@ -28,23 +35,69 @@ pub(super) async fn find(
         let topic = catalog.topic_by_id(&source.topic_id.0);
         let name = topic.map(|topic| &*topic.name);
         let is_in_target = runners.iter().any(|runner| runner.sends_to(name, fetched));
-        let owner = topic.and_then(|topic| controller::place(shard, topic, source.partition));
-        let Some(owner) = owner else {
-            replies.extend(compare(None, &records, is_in_target).await);
-            continue;
+        let call = Compare {
+            source: (source.topic_id.0, source.partition),
+            records,
+            is_in_target,
         };
-        let found = shard.call_with(owner, move |there, answer| {
-            let there = Rc::clone(there);
-            drop(monoio::spawn(async move {
-                let partitions = there.state().partitions();
-                let partition = partitions.get(source.topic_id, source.partition);
-                let found = compare(partition.as_deref(), &records, is_in_target).await;
-                answer.send(&there, found);
-            }));
-        });
-        replies.extend(found.await);
+        replies.extend(compare_at_leader(shard, call).await);
     }
     replies
+}
+
+/// Asks the leader of a partition which of these records are not copies of its own.
+#[derive(Clone, Serialize, Deserialize)]
+struct Compare {
+    source: ([u8; 16], i32),
+    records: Vec<Returned>,
+    is_in_target: bool,
+}
+
+impl Call for Compare {
+    const ID: u16 = 64;
+    type Response = Vec<i64>;
+}
+
+pub(super) fn serve(shard: &Shard) {
+    peers::serve(shard, |shard, _from, call: Compare, _payload| async move {
+        (compare_here(&shard, call).await, Bytes::new())
+    });
+}
+
+/// A follower may not have the originals yet. Without a leader they count as no longer stored.
+async fn compare_at_leader(shard: &Rc<Shard>, call: Compare) -> Vec<i64> {
+    let (topic_id, index) = call.source;
+    for _ in 0..MIRROR_ORIGINAL_READ_ATTEMPTS {
+        let catalog = shard.catalog();
+        let topic = catalog.topic_by_id(&topic_id);
+        match topic.map_or(Route::Absent, |topic| route(shard, topic, index)) {
+            Route::Here(_) | Route::Absent => break,
+            Route::At(node) => {
+                let (call, payload) = (call.clone(), Bytes::new());
+                let called = peers::call(shard, node, call, payload, MIRROR_CALL_TIMEOUT);
+                if let Ok((replies, _)) = called.await {
+                    return replies;
+                }
+            }
+            Route::NoLeader => {}
+        }
+        monoio::time::sleep(MIRROR_STATE_RETRY).await;
+    }
+    compare_here(shard, call).await
+}
+
+async fn compare_here(shard: &Rc<Shard>, call: Compare) -> Vec<i64> {
+    let (catalog, (topic_id, index)) = (shard.catalog(), call.source);
+    let topic = catalog.topic_by_id(&topic_id);
+    let owner = topic.and_then(|topic| controller::place(shard, topic, index));
+    let found = shard.call_async(
+        owner.unwrap_or_else(|| shard.id()),
+        move |there| async move {
+            let partition = there.state().partitions().get(Uuid(topic_id), index);
+            compare(partition.as_deref(), &call.records, call.is_in_target).await
+        },
+    );
+    found.await
 }
 
 async fn compare(

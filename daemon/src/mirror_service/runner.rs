@@ -13,14 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::mirror::MirrorConfig;
 use config::security::Security;
-use kafka_lite::catalog::MIRROR_TOPIC;
-use mirror::{
-    ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey, SourceStart,
-};
-use node::append::{Location, append_and_wait};
+use kafka_lite::primitive::Uuid;
+use mirror::{ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey};
 use node::controller;
 use node::limits::WALL_CLOCK_PLAUSIBLE_MS;
-use node::partition::{Partition, ReadSignal};
+use node::partition::{Author, Partition};
+use node::peers;
 use node::shard::Shard;
 use node::shard::service::MirrorRead;
 use runtime::memory_budget::Reservation;
@@ -33,8 +31,9 @@ use tracing::{debug, info, warn};
 use super::MirrorReport;
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
-use crate::mirror_service::MirrorService;
-use crate::mirror_service::limits::MIRROR_WATCH_PAUSE;
+use super::retry::Retries;
+use super::sources::{Source, Sources};
+use super::state::write_state;
 
 /// One mirror of this shard.
 pub(crate) struct Runner {
@@ -44,7 +43,9 @@ pub(crate) struct Runner {
     mirror: RefCell<Mirror>,
     links: Links,
     lookups: Rc<Lookups>,
-    sources: RefCell<BTreeMap<SourceKey, Rc<Partition>>>,
+    pub(super) sources: Sources,
+    /// By the id of each dead-letter topic that this shard leads and has claimed.
+    pub(super) retries: RefCell<BTreeMap<Uuid, Rc<Retries>>>,
     is_draining: Cell<bool>,
     /// At the last input: whether the wall clock was set, and its distance to the monotonic one.
     clock: Cell<Option<(bool, i64)>>,
@@ -70,7 +71,8 @@ impl Runner {
             mirror: RefCell::new(mirror),
             links: Links::default(),
             lookups: Rc::clone(lookups),
-            sources: RefCell::default(),
+            sources: Sources::default(),
+            retries: RefCell::default(),
             is_draining: Cell::new(false),
             clock: Cell::default(),
             has_told_mappings: Cell::new(false),
@@ -101,13 +103,16 @@ impl Runner {
     }
 
     fn lag_bytes(&self, mirror: &Mirror) -> u64 {
-        let sources = self.sources.borrow();
-        let of_source = |(key, partition): (&SourceKey, &Rc<Partition>)| {
+        self.sources.sum(|Source { key, partition, .. }| {
             let from = mirror.waits_from(*key)?;
             let end = partition.high_watermark();
             Some(partition.log().segments().bytes_from(from, end))
-        };
-        sources.iter().filter_map(of_source).sum()
+        })
+    }
+
+    /// Whether it has something to send.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.mirror.borrow().is_wanted()
     }
 
     pub(super) fn hold_from(&self, key: SourceKey) -> Option<i64> {
@@ -196,16 +201,18 @@ impl Runner {
                 }));
             }
             Output::DeadLetter { lane, topic, batch } => {
-                drop(monoio::spawn(
-                    Rc::clone(self).dead_letter(lane, topic, batch),
-                ));
+                let (runner, source) = (Rc::clone(self), self.sources.active(lane.source));
+                drop(monoio::spawn(async move {
+                    runner.dead_letter(lane, topic, batch).await;
+                    drop(source);
+                }));
             }
         }
     }
 
     fn read(self: &Rc<Self>, lane: LaneKey, (first, end): (i64, i64), bytes_max: usize) {
         let runner = Rc::clone(self);
-        let partition = self.sources.borrow().get(&lane.source).cloned();
+        let source = self.sources.active(lane.source);
         // What is read, and what is built of it.
         let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
         drop(monoio::spawn(async move {
@@ -213,17 +220,14 @@ impl Runner {
             let reserved = budget
                 .reserve(u64::try_from(bytes).unwrap_or(u64::MAX))
                 .await;
-            let result = match partition {
+            let result = match &source {
                 None => Err("the partition was deleted".to_owned()),
-                Some(partition) if first >= end => {
-                    // What was asked for has been removed meanwhile.
-                    drop(partition);
-                    Ok(Vec::new())
-                }
-                Some(partition) => {
-                    let range = first..end;
+                // What was asked for has been removed meanwhile.
+                Some(_) if first >= end => Ok(Vec::new()),
+                Some(source) => {
+                    let (partition, range) = (&source.partition, first..end);
                     runner
-                        .read_source(lane.source, &partition, range, bytes_max)
+                        .read_source(lane.source, partition, range, bytes_max)
                         .await
                 }
             };
@@ -261,9 +265,11 @@ impl Runner {
 
     fn write(self: &Rc<Self>, lane: Option<LaneKey>, key: Vec<u8>, value: Vec<u8>) {
         let runner = Rc::clone(self);
+        let source = lane.and_then(|lane| self.sources.active(lane.source));
         drop(monoio::spawn(async move {
             let is_durable = write_state(&runner.shard, key, value).await;
             runner.input(|mirror, now| mirror.handle_written(now, lane, is_durable));
+            drop(source);
         }));
     }
 
@@ -309,29 +315,8 @@ impl Runner {
         mirror.set_topic_settings(partition.topic(), settings);
     }
 
-    /// Whether the partition is forwarded already.
-    pub(super) fn has_source(&self, key: SourceKey) -> bool {
-        self.sources.borrow().contains_key(&key)
-    }
-
-    /// Forwards a partition from now on.
-    pub(super) fn add_source(
-        self: &Rc<Self>,
-        key: SourceKey,
-        partition: &Rc<Partition>,
-        start: SourceStart,
-    ) {
-        info!(mirror = %self.config.name, ?partition, "mirroring partition");
-        self.sources.borrow_mut().insert(key, Rc::clone(partition));
-        self.input(|mirror, now| mirror.handle_source(now, key, start));
-        self.tell_kept_mappings();
-        drop(monoio::spawn(
-            Rc::clone(self).watch(key, Rc::clone(partition)),
-        ));
-    }
-
     /// Says once that the setting does not hold for all partitions.
-    fn tell_kept_mappings(&self) {
+    pub(super) fn tell_kept_mappings(&self) {
         let keeps = self.mirror.borrow().keeps_mappings();
         if keeps && !self.has_told_mappings.replace(true) {
             warn!(
@@ -349,30 +334,6 @@ impl Runner {
             let mirror = &self.config.name;
             warn!(%mirror, records, "data loss: the centre no longer has records that it acknowledged");
         }
-    }
-
-    /// Tells the mirror how the partition grows, until it is gone.
-    async fn watch(self: Rc<Self>, key: SourceKey, partition: Rc<Partition>) {
-        let mut seen = (0, 0);
-        while !partition.is_deleted() {
-            let signal = ReadSignal::new();
-            partition.watch(&signal);
-            let ends = (
-                partition.log().log_start_offset(),
-                partition.high_watermark(),
-            );
-            // A retry ends where the operator asked, however its topic grows.
-            if ends != seen && !key.is_retry() {
-                seen = ends;
-                let (start, end) = ends;
-                self.input(|mirror, now| mirror.handle_source_moved(now, key, start, end));
-            }
-            signal.raised().await;
-            // Many commits are one input.
-            monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
-        }
-        self.sources.borrow_mut().remove(&key);
-        self.input(|mirror, now| mirror.handle_source_removed(now, key));
     }
 }
 
@@ -439,27 +400,6 @@ pub(super) fn now(shard: &Shard) -> Now {
     }
 }
 
-/// Makes a state record durable on the shard that owns the state partition.
-pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
-    let catalog = shard.catalog();
-    let owner = catalog
-        .topic(MIRROR_TOPIC)
-        .and_then(|topic| controller::place(shard, topic, 0));
-    let Some(owner) = owner else {
-        return false;
-    };
-    shard
-        .call_with(owner, move |there, answer| {
-            let there = Rc::clone(there);
-            drop(monoio::spawn(async move {
-                let state = &there.service::<MirrorService>().state;
-                let is_durable = state.write(&there, key, value).await;
-                answer.send(&there, is_durable);
-            }));
-        })
-        .await
-}
-
 /// Appends a batch to the first partition of a dead-letter topic, which is created if it is
 /// missing: one that takes what others refuse for its size.
 pub(super) async fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> bool {
@@ -470,8 +410,7 @@ pub(super) async fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> 
     }
     let catalog = shard.catalog();
     let topic = catalog.topic(&name);
-    let Some(location) = topic.and_then(|topic| Location::find(shard, topic, 0)) else {
-        return false;
-    };
-    append_and_wait(shard, location, batch).await.is_ok()
+    let Some(topic) = topic else { return false };
+    let appended = peers::append_to_leader(shard, topic, 0, Author::Broker, batch);
+    appended.await.is_ok()
 }

@@ -1,54 +1,99 @@
-//! The progress of mirrors: `__sluice_mirror` on the shard that owns it.
-//!
-//! What it is        the newest value of every key, loaded at start; writes of all shards, each
-//!                   durable before it is answered.
-//! What it is not    a rule: `mirror::ProgressTable` decides who may write.
+//! The progress of mirrors: `__sluice_mirror` on its leader, and requests to it from any shard of
+//! any node. The rules are [`StateKeeper`]'s.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use bytes::Bytes;
+use kafka_lite::catalog::MIRROR_TOPIC;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
-use mirror::{Found, ProgressTable};
-use node::append::{Location, append_and_wait};
-use node::partition::Partition;
+use mirror::{Admitted, Sender, StateKeeper, StateRecord, StateRequest, StateResponse, WriterId};
+use node::append::{Location, append_request, own_request};
+use node::controller;
+use node::partition::{AppendRequest, Author, Leadership, Partition};
+use node::peers::{self, Call};
+use node::route;
 use node::shard::Shard;
-use runtime::notify::Notify;
+use runtime::notify::Step;
+use runtime::promise::promise;
+use serde::{Deserialize, Serialize};
+use storage::disk::Clock;
 use storage::join_parts;
 use tracing::warn;
 
-use crate::mirror_service::MirrorService;
-use crate::mirror_service::limits::MIRROR_STATE_READ_BYTES;
+use super::MirrorService;
+use super::limits::{
+    MIRROR_CALL_TIMEOUT, MIRROR_LEADER_POLL_INTERVAL, MIRROR_LEADER_TIMEOUT,
+    MIRROR_STATE_READ_BYTES,
+};
 
-/// Key and value of a state record.
-pub(crate) type StateRecord = (Vec<u8>, Vec<u8>);
-
-/// The state partition on its shard.
+/// The state partition, as one shard sees it.
 #[derive(Default)]
-pub(crate) struct MirrorState {
-    table: RefCell<ProgressTable>,
-    partition: RefCell<Option<Rc<Partition>>>,
-    is_loaded: Cell<bool>,
-    loaded: Notify,
+pub(super) struct MirrorState {
+    /// While this shard leads the partition.
+    led: RefCell<Option<Rc<Led>>>,
+    /// Sequence number of this shard's next request.
+    next_sequence: Cell<u64>,
+}
+
+struct Led {
+    partition: Rc<Partition>,
+    leadership: Leadership,
+    keeper: RefCell<StateKeeper>,
+    loaded: Step,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StateCall {
+    /// The leader epoch of the state partition that the sender means; -1 outside a cluster.
+    epoch: i32,
+    sender: Sender,
+    request: StateRequest,
+}
+
+impl Call for StateCall {
+    const ID: u16 = 60;
+    type Response = Option<StateResponse>;
 }
 
 impl MirrorState {
-    /// Takes the partition over: replays it, then answers.
-    pub(crate) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
-        let state = &shard.service::<MirrorService>().state;
-        if let Err(reason) = state.replay(&partition).await {
-            warn!(
-                reason,
-                "the mirror state is corrupt; only the records before the corrupt one were loaded"
-            );
-        }
-        *state.partition.borrow_mut() = Some(partition);
-        state.is_loaded.set(true);
-        state.loaded.notify();
+    /// Replays the partition, then serves requests until the leadership ends.
+    pub(super) fn lead(&self, partition: &Rc<Partition>, leadership: Leadership) {
+        let led = Rc::new(Led {
+            partition: Rc::clone(partition),
+            leadership,
+            keeper: RefCell::default(),
+            loaded: Step::default(),
+        });
+        self.led.replace(Some(Rc::clone(&led)));
+        drop(monoio::spawn(async move {
+            if let Err(reason) = led.replay().await
+                && led.is_current()
+            {
+                warn!(
+                    reason,
+                    "the mirror state is corrupt; only the records before the corrupt one were loaded"
+                );
+            }
+            led.loaded.take();
+        }));
     }
 
-    async fn replay(&self, partition: &Rc<Partition>) -> Result<(), String> {
-        let log = partition.log();
-        let (mut offset, end) = (log.log_start_offset(), log.log_end_offset());
+    pub(super) fn resign(&self) {
+        self.led.replace(None);
+    }
+}
+
+impl Led {
+    /// An only replica has no successor, also when its log has failed.
+    fn is_current(&self) -> bool {
+        !self.partition.replica().has_peers()
+            || self.partition.leadership() == Some(self.leadership)
+    }
+
+    async fn replay(&self) -> Result<(), String> {
+        let log = self.partition.log();
+        let (mut offset, end) = (log.log_start_offset(), self.leadership.own_offset);
         while offset < end {
             let pieces = log
                 .read(offset, end, MIRROR_STATE_READ_BYTES, true)
@@ -65,7 +110,7 @@ impl MirrorState {
         Ok(())
     }
 
-    /// Takes the records of whole batches; returns the offset behind them.
+    /// Takes the records of whole batches; returns the offset after them.
     fn replay_batches(&self, bytes: &[u8]) -> Result<Option<i64>, String> {
         let mut next_offset = None;
         let mut rest = bytes;
@@ -81,74 +126,119 @@ impl MirrorState {
             for record in records {
                 let record = record.map_err(|error| error.to_string())?;
                 if let Some(key) = record.key {
-                    self.table.borrow_mut().load(key, record.value);
+                    self.keeper.borrow_mut().load(key, record.value);
                 }
             }
         }
         Ok(next_offset)
     }
 
-    /// Everything that is known, once it is loaded.
-    pub(crate) async fn snapshot(&self) -> Vec<StateRecord> {
-        while !self.is_loaded.get() {
-            self.loaded.wait().await;
+    async fn handle(self: Rc<Self>, shard: &Rc<Shard>, call: StateCall) -> Option<StateResponse> {
+        self.loaded.taken().await;
+        let is_meant = call.epoch < 0 || call.epoch.unsigned_abs() == self.leadership.term;
+        if !is_meant || !self.is_current() {
+            return None;
         }
-        // Others may wait as well: the wake-up is passed on.
-        self.loaded.notify();
-        let table = self.table.borrow();
-        table
-            .iter()
-            .map(|(key, value)| (key.to_vec(), value.to_vec()))
-            .collect()
+        let now = shard.clock().now();
+        let admitted = (self.keeper.borrow_mut()).admit(now, call.sender, &call.request);
+        match admitted {
+            Admitted::Refused => return None,
+            Admitted::Read => {}
+            Admitted::Store(record) => self.store(shard, record).await?,
+        }
+        let keeper = self.keeper.borrow();
+        Some(keeper.respond(call.sender.writer, &call.request))
     }
 
-    /// The newest value of a key.
-    pub(crate) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.table.borrow().get(key).map(<[u8]>::to_vec)
-    }
-
-    /// Makes durable how a topic was found, unless that is known; returns what holds.
-    pub(crate) async fn keep_found(
-        &self,
-        shard: &Rc<Shard>,
-        key: Vec<u8>,
-        found: &Found,
-    ) -> Option<Vec<u8>> {
-        let is_known = self.value(&key).is_some();
-        let first = self.table.borrow().first_found(&key, found);
-        if is_known {
-            return Some(first);
-        }
-        // Who asks meanwhile gets the same answer; what follows from it is written behind this.
-        self.table.borrow_mut().load(&key, Some(&first));
-        if self.write(shard, key.clone(), first.clone()).await {
-            return Some(first);
-        }
-        self.table.borrow_mut().load(&key, None);
-        None
-    }
-
-    /// Makes a record durable; returns whether it is.
-    pub(crate) async fn write(&self, shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
-        let partition = self.partition.borrow().clone();
-        let may_write = self.table.borrow().may_write(&key, &value);
-        let Some(partition) = partition.filter(|_| may_write) else {
-            return false;
-        };
-        let now_ms = shard.wall_clock_ms();
+    /// Commits a record. The keeper gets the records in the order of the log.
+    async fn store(self: &Rc<Self>, shard: &Rc<Shard>, (key, value): StateRecord) -> Option<()> {
         let mut builder = BatchBuilder::new(BatchOptions::default());
-        let built = builder.append(now_ms, Some(&key), Some(&value), &[]);
-        let Ok(batch) = built.and_then(|()| builder.finish()) else {
-            return false;
+        let built = builder.append(shard.wall_clock_ms(), Some(&key), Some(&value), &[]);
+        let batch = built.and_then(|()| builder.finish()).ok()?;
+        let request = AppendRequest {
+            term: Some(self.leadership.term),
+            // A majority, so that the outcome is unknown only when the leadership is over.
+            acks_all: false,
+            ..own_request(shard, Author::Broker, batch)
         };
-        if let Err(code) = append_and_wait(shard, Location::of(shard, &partition), batch).await {
-            warn!(
-                error = code.name(),
-                "failed to store the progress of a mirror"
-            );
-            return false;
+        let (led, (fulfil, result)) = (Rc::clone(self), promise());
+        let location = Location::of(shard, &self.partition);
+        append_request(shard, location, request, move |result| {
+            if result.is_ok() {
+                led.keeper.borrow_mut().load(&key, Some(&value));
+            }
+            fulfil.fulfil(result);
+        });
+        let fault = result.await.err();
+        if let Some(fault) = fault.as_ref().filter(|_| self.is_current()) {
+            let error = fault.error.name();
+            warn!(error, "failed to store the progress of a mirror");
         }
-        self.table.borrow_mut().load(&key, Some(&value));
-        true
+        fault.is_none().then_some(())
     }
+}
+
+/// Serves the requests of other nodes, also on a node that has no mirror itself.
+pub(super) fn serve(shard: &Shard) {
+    peers::serve(
+        shard,
+        |shard, _from, call: StateCall, _payload| async move {
+            (handle_here(&shard, call).await, Bytes::new())
+        },
+    );
+}
+
+async fn handle_here(shard: &Rc<Shard>, call: StateCall) -> Option<StateResponse> {
+    let owner = controller::place(shard, shard.catalog().topic(MIRROR_TOPIC)?, 0)?;
+    let handled = shard.call_async(owner, |there| async move {
+        let led = there.service::<MirrorService>().state.led.borrow().clone();
+        led?.handle(&there, call).await
+    });
+    handled.await
+}
+
+/// This shard as a writer of state records.
+pub(super) fn writer(shard: &Shard) -> WriterId {
+    WriterId {
+        node: shard.is_clustered().then(|| shard.node_id()),
+        shard: shard.id(),
+    }
+}
+
+/// Sends a request to the leader of the state partition, and waits briefly if there is none. `None`
+/// if it was refused or its outcome is unknown.
+pub(super) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
+    // Now, so that the numbers follow the order of the calls also for requests that have to wait.
+    let sequence = &shard.service::<MirrorService>().state.next_sequence;
+    let endpoint = shard.process().endpoint.as_ref();
+    let sender = Sender {
+        writer: writer(shard),
+        process: endpoint.map_or(0, |endpoint| endpoint.process_id()),
+        sequence: sequence.replace(sequence.get() + 1),
+    };
+    let deadline = shard.clock().now() + MIRROR_LEADER_TIMEOUT;
+    let leader = loop {
+        match route::leader(shard, shard.catalog().topic(MIRROR_TOPIC)?, 0) {
+            Some(leader) => break leader,
+            None if shard.clock().now() >= deadline => return None,
+            None => {}
+        }
+        monoio::time::sleep(MIRROR_LEADER_POLL_INTERVAL).await;
+    };
+    let call = StateCall {
+        epoch: leader.epoch,
+        sender,
+        request,
+    };
+    if leader.node == shard.node_id() {
+        return handle_here(shard, call).await;
+    }
+    let called = peers::call(shard, leader.node, call, Bytes::new(), MIRROR_CALL_TIMEOUT);
+    called.await.ok()?.0
+}
+
+/// Makes a state record durable; returns whether it is known to be.
+pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
+    let written = request(shard, StateRequest::Write((key, value)));
+    written.await.is_some()
 }

@@ -88,6 +88,10 @@ pub(super) fn open_directory(
     };
     let data = locked.open(identity).map_err(unusable)?;
     config.node_id = data.identity().node_id;
+    if let Some(site) = &data.identity().site {
+        let adopted = config.adopt_site(site);
+        adopted.map_err(|reason| refused(false, reason))?;
+    }
     Ok(data)
 }
 

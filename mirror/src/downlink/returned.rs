@@ -10,12 +10,13 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
+use serde::{Deserialize, Serialize};
 
 use crate::origin::{Site, is_mirror_header, is_mirrored, stable_hash};
 use crate::output::SourceKey;
 
 /// A fetched record that claims to be a copy of a local one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Returned {
     /// Its offset at the centre.
     pub centre_offset: i64,

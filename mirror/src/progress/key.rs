@@ -4,7 +4,7 @@
 
 use kafka_lite::primitive::Uuid;
 
-use super::{ProgressError, Reader, VERSION, Writer};
+use super::{ProgressError, Reader, VERSION, Writer, WriterId};
 use crate::output::SourceKey;
 
 /// Kinds of keys.
@@ -16,6 +16,8 @@ pub(super) const KIND_MARKS: u8 = 4;
 const KIND_FOUND: u8 = 5;
 const KIND_RETRY: u8 = 6;
 const KIND_SPELLING: u8 = 7;
+const KIND_CLAIM: u8 = 8;
+const KIND_NODE_USAGE: u8 = 9;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +47,10 @@ pub enum StateKey {
     Retry(String, Uuid),
     /// How this mirror spells this site in topic names.
     Spelling(String, String),
+    /// The latest leader epoch under which this mirror has taken over a source, in a cluster.
+    Claim(String, SourceKey),
+    /// Bytes that a node and shard of a cluster has sent for this mirror in a month.
+    NodeUsage(String, i32, u16),
 }
 
 impl LaneKey {
@@ -66,6 +72,24 @@ impl LaneKey {
 }
 
 impl StateKey {
+    /// Where a shard keeps what it has used of a mirror's month.
+    #[must_use]
+    pub fn usage(mirror: &str, writer: WriterId) -> Self {
+        match writer.node {
+            Some(node) => Self::NodeUsage(mirror.to_owned(), node, writer.shard),
+            None => Self::Usage(mirror.to_owned(), writer.shard),
+        }
+    }
+
+    /// How the encoded usage keys of a mirror begin.
+    pub(super) fn usage_prefixes(mirror: &str) -> [Vec<u8>; 2] {
+        [KIND_USAGE, KIND_NODE_USAGE].map(|kind| {
+            let mut out = Writer(vec![VERSION, kind]);
+            out.text(mirror);
+            out.0
+        })
+    }
+
     /// The bytes of the key.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -106,6 +130,18 @@ impl StateKey {
                 out.text(mirror);
                 out.text(site);
             }
+            Self::Claim(mirror, source) => {
+                out.number(&[KIND_CLAIM]);
+                out.text(mirror);
+                out.number(&source.topic_id.0);
+                out.number(&source.partition.to_be_bytes());
+            }
+            Self::NodeUsage(mirror, node, shard) => {
+                out.number(&[KIND_NODE_USAGE]);
+                out.text(mirror);
+                out.number(&node.to_be_bytes());
+                out.number(&shard.to_be_bytes());
+            }
             Self::Found(mirror, topic) => {
                 out.number(&[KIND_FOUND]);
                 out.text(mirror);
@@ -136,6 +172,17 @@ impl StateKey {
             KIND_FOUND => Self::Found(mirror, reader.text("topic")?),
             KIND_SPELLING => Self::Spelling(mirror, reader.text("site")?),
             KIND_RETRY => Self::Retry(mirror, Uuid(reader.take("topic id")?)),
+            KIND_CLAIM => {
+                let source = SourceKey {
+                    topic_id: Uuid(reader.take("topic id")?),
+                    partition: i32::from_be_bytes(reader.take("partition")?),
+                };
+                Self::Claim(mirror, source)
+            }
+            KIND_NODE_USAGE => {
+                let node = i32::from_be_bytes(reader.take("node")?);
+                Self::NodeUsage(mirror, node, u16::from_be_bytes(reader.take("shard")?))
+            }
             _ => return Err(ProgressError::Damaged { field: "kind" }),
         };
         reader.end()?;
@@ -164,6 +211,8 @@ mod tests {
             StateKey::Control("m".to_owned()),
             StateKey::Retry("m".to_owned(), Uuid([2; 16])),
             StateKey::Usage("m".to_owned(), 3),
+            StateKey::NodeUsage("m".to_owned(), 2, 3),
+            StateKey::Claim("m".to_owned(), lane.source),
             StateKey::Found("m".to_owned(), "t".to_owned()),
         ] {
             let bytes = key.encode();

@@ -137,6 +137,32 @@ pub async fn call<C: Call>(
     Ok((decode(body).map_err(|_| CallError::Unknown)?, payload))
 }
 
+/// Calls all other members at once, and returns the outcome for each node id. None on a single node.
+pub async fn call_others<C: Call + Clone>(
+    shard: &Rc<Shard>,
+    request: C,
+    timeout: Duration,
+) -> Vec<(i32, Result<(C::Response, Bytes), CallError>)> {
+    let catalog = shard.catalog();
+    let is_other = |node: &i32| *node != shard.node_id() && !catalog.is_removed(*node);
+    let nodes = catalog.nodes().keys().copied().filter(is_other);
+    let calls: Vec<_> = nodes
+        .filter(|_| shard.is_clustered())
+        .map(|node| {
+            let (shard, request) = (Rc::clone(shard), request.clone());
+            monoio::spawn(async move {
+                let outcome = call(&shard, node, request, Bytes::new(), timeout).await;
+                (node, outcome)
+            })
+        })
+        .collect();
+    let mut outcomes = Vec::new();
+    for called in calls {
+        outcomes.push(called.await);
+    }
+    outcomes
+}
+
 fn call_self(shard: &Rc<Shard>, request: Encoded) {
     let (shard, node) = (Rc::clone(shard), shard.node_id());
     let header = request.head.get(PREFIX_BYTES..).unwrap_or_default();

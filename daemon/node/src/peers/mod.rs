@@ -40,7 +40,7 @@ use tracing::{info, warn};
 
 use self::beats::Watch;
 use self::calls::Calls;
-pub use self::calls::{Call, CallError, call, serve, serve_visits};
+pub use self::calls::{Call, CallError, call, call_others, serve, serve_visits};
 pub use self::endpoint::Endpoint;
 use self::forward::Forwards;
 pub use self::forward::append_to_leader;

@@ -146,6 +146,9 @@ pub fn report(shard: &Shard) -> ClusterReport {
         (under_replicated > 0).then(|| format!("under-replicated partitions: {under_replicated}")),
     ];
     health.problems = problems.into_iter().flatten().collect();
+    health
+        .problems
+        .extend(crate::shared_settings::differences(&catalog));
     health.healthy = health.problems.is_empty();
     ClusterReport {
         cluster_id: shard.process().identity.cluster_id.clone(),

@@ -65,6 +65,25 @@ impl Control {
         .await
     }
 
+    /// Like [`Control::ask`], for a task that runs on the shard.
+    ///
+    /// # Errors
+    /// [`NoAnswer`] after [`SHARD_ANSWER_TIMEOUT`].
+    pub async fn ask_async<T: Send + 'static, F: Future<Output = T> + 'static>(
+        &self,
+        shard: ShardId,
+        task: impl FnOnce(Rc<Shard>) -> F + Send + 'static,
+    ) -> Result<T, NoAnswer> {
+        self.ask_later(shard, |shard, answer| {
+            let task = task(Rc::clone(shard));
+            drop(monoio::spawn(async move {
+                // The asker may have given up.
+                let _gone: Result<(), T> = answer.send(task.await);
+            }));
+        })
+        .await
+    }
+
     /// Like [`Control::ask`], for an answer that comes later.
     ///
     /// # Errors

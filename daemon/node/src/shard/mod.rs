@@ -252,6 +252,20 @@ impl Shard {
         result
     }
 
+    /// Like [`Shard::call`], for a task that runs on the other shard.
+    pub fn call_async<T: Send + 'static, F: Future<Output = T> + 'static>(
+        self: &Rc<Self>,
+        target: ShardId,
+        task: impl FnOnce(Rc<Self>) -> F + Send + 'static,
+    ) -> Promise<T> {
+        self.call_with(target, move |there, answer| {
+            let (task, there) = (task(Rc::clone(there)), Rc::clone(there));
+            drop(monoio::spawn(
+                async move { answer.send(&there, task.await) },
+            ));
+        })
+    }
+
     /// Waits while messages to some shard do not fit their ring.
     pub async fn wait_until_not_congested(&self) {
         while self.congested.get() > 0 {

@@ -24,7 +24,7 @@ use crate::partition::set::PartitionSet;
 use crate::partition::{Groups, LogEngine, RemoteWaits};
 use crate::shard::Shard;
 use crate::shard::core_options::engine_options;
-use crate::storage_metrics;
+use crate::{shared_settings, storage_metrics};
 
 /// The logs and the catalog of one shard.
 pub struct ShardState {
@@ -129,6 +129,9 @@ impl ShardState {
         storage_metrics::register(shard, state.engine());
         for service in shard.services() {
             service.start(shard);
+        }
+        if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
+            drop(monoio::spawn(shared_settings::register(Rc::clone(shard))));
         }
         if !shard.config().storage_discard {
             housekeeping::start(shard);

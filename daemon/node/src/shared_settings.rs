@@ -1,0 +1,63 @@
+//! Settings that must be the same on all nodes of a cluster, and which nodes differ.
+//!
+//! Each node registers a checksum of its mirror and its MQTT settings in the catalog. A node that
+//! differs keeps running, because a change reaches the nodes one after the other.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kafka_lite::catalog::CatalogSnapshot;
+
+use crate::controller;
+use crate::shard::Shard;
+
+/// The catalog's entries: the key is a node id in decimal, the value two big-endian CRC-32C.
+const SPACE: &str = "settings";
+
+/// What the checksums are of, in their order.
+const PARTS: [&str; 2] = ["mirror", "MQTT"];
+
+/// Pause between attempts while the controller has no quorum.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Stores this node's checksums, unless the catalog has them.
+pub(crate) async fn register(shard: Rc<Shard>) {
+    let key = shard.node_id().to_string();
+    let checksums = shard.config().shared_checksums();
+    let value = checksums.map(u32::to_be_bytes).concat();
+    while shard.catalog().entry(SPACE, &key) != Some(&value) {
+        let (key, value) = (key.clone(), value.clone());
+        let stored = controller::change(&shard, move |catalog, context| {
+            let view = catalog.view();
+            let layers = view.layers(context.node_id, &context.static_configs);
+            let mut planner = context.planner(catalog, layers);
+            let command = planner.set_entry(SPACE, &key, Some(value.clone()));
+            (command.into_iter().collect(), ())
+        });
+        // The catalog shows whether it worked.
+        let _outcome: Result<(), _> = stored.await;
+        monoio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// One sentence for each part of the settings in which the members differ.
+pub(crate) fn differences(catalog: &CatalogSnapshot) -> impl Iterator<Item = String> {
+    PARTS.into_iter().enumerate().filter_map(|(index, part)| {
+        let mut by_checksum: BTreeMap<&[u8], Vec<String>> = BTreeMap::new();
+        for (node, value) in catalog.entries(SPACE) {
+            let is_member = node.parse().is_ok_and(|node| !catalog.is_removed(node));
+            let checksum = value.chunks(size_of::<u32>()).nth(index);
+            if let Some(checksum) = checksum.filter(|_| is_member) {
+                let nodes = by_checksum.entry(checksum).or_default();
+                nodes.push(format!("node {node}"));
+            }
+        }
+        let mut groups: Vec<String> = by_checksum.values().map(|one| one.join(", ")).collect();
+        groups.sort();
+        (groups.len() > 1).then(|| {
+            let groups = groups.join(" against ");
+            format!("the {part} settings differ ({groups}); give all nodes the same ones")
+        })
+    })
+}

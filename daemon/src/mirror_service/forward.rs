@@ -1,0 +1,101 @@
+//! The forwarding of one partition, from the start of a leadership to its end.
+
+use std::rc::Rc;
+
+use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
+use node::partition::{Partition, ReadSignal};
+use tracing::info;
+
+use super::connection::Host;
+use super::limits::MIRROR_WATCH_PAUSE;
+use super::runner::Runner;
+use super::source_key;
+use super::sources::Source;
+
+impl Runner {
+    /// Forwards a partition that this shard leads, unless it does so already.
+    pub(super) fn forward(self: &Rc<Self>, partition: &Rc<Partition>, priority: u8) {
+        let Some(source) = self.sources.reserve(source_key(partition), partition) else {
+            return;
+        };
+        let runner = Rc::clone(self);
+        drop(monoio::spawn(async move {
+            if let Some(claimed) = runner.claim(&source).await
+                && let Some(start) = runner.start_of(&source, claimed, priority)
+            {
+                runner.add_source(&source, start);
+                runner.watch(&source).await;
+                runner.remove_source(&source);
+            }
+            runner.sources.release(runner.shard(), source).await;
+        }));
+    }
+
+    /// Claims a source, if there are lanes for it before and after.
+    pub(super) async fn claim(self: &Rc<Self>, source: &Source) -> Option<Claimed> {
+        if !self.has_room() {
+            return None;
+        }
+        let claimed = source.claim(self.shard(), &self.config().name, None).await;
+        claimed.filter(|_| self.has_room())
+    }
+
+    pub(super) fn start_of(
+        &self,
+        source: &Source,
+        claimed: Claimed,
+        priority: u8,
+    ) -> Option<SourceStart> {
+        let (catalog, partition) = (self.shard().catalog(), &source.partition);
+        let topic = catalog.topic(partition.topic())?;
+        let kind = if claimed.is_downlink {
+            SourceKind::Downlink
+        } else if partition.topic().ends_with(DEAD_LETTER_SUFFIX) {
+            SourceKind::DeadLetters
+        } else {
+            SourceKind::Clients
+        };
+        Some(SourceStart {
+            topic: partition.topic().to_string(),
+            partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
+            log_start_offset: partition.log().log_start_offset(),
+            high_watermark: partition.high_watermark(),
+            own_offset: source.leadership.own_offset,
+            leader_epoch: source.epoch(),
+            priority,
+            kind,
+            progress: claimed.progress,
+            marks: claimed.marks,
+        })
+    }
+
+    pub(super) fn add_source(self: &Rc<Self>, source: &Source, start: SourceStart) {
+        info!(mirror = %self.config().name, partition = ?source.partition, "mirroring partition");
+        source.is_active.set(true);
+        self.input(|mirror, now| mirror.handle_source(now, source.key, start));
+        self.tell_kept_mappings();
+    }
+
+    pub(super) fn remove_source(self: &Rc<Self>, source: &Source) {
+        source.is_active.set(false);
+        self.input(|mirror, now| mirror.handle_source_removed(now, source.key));
+    }
+
+    /// Tells the mirror how the partition grows, until the leadership ends.
+    async fn watch(self: &Rc<Self>, source: &Source) {
+        let (partition, mut seen) = (&source.partition, (0, 0));
+        while !source.is_deposed() {
+            let signal = ReadSignal::new();
+            partition.watch(&signal);
+            let ends = (partition.log().log_start_offset(), partition.readable_end());
+            if ends != seen {
+                seen = ends;
+                let (start, end) = ends;
+                self.input(|mirror, now| mirror.handle_source_moved(now, source.key, start, end));
+            }
+            signal.raised().await;
+            // Many commits are one input.
+            monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
+        }
+    }
+}

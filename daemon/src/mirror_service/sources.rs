@@ -1,0 +1,116 @@
+//! The partitions that one mirror or downlink works on, each for one leadership.
+//!
+//! A partition is claimed at the state keeper before anything is sent. When its leadership ends,
+//! its place stays taken until its reads and writes have finished, so that none of their results
+//! reaches the lanes of a later leadership.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use mirror::{Claimed, SourceKey, StateRequest, StateResponse};
+use node::partition::{Leadership, Partition};
+use node::shard::Shard;
+use tracing::warn;
+
+use super::limits::{MIRROR_CLAIM_RETRY, MIRROR_WATCH_PAUSE};
+use super::{MirrorService, state};
+
+/// One partition during one leadership. A task that works on it holds a reference.
+pub(super) struct Source {
+    pub(super) key: SourceKey,
+    pub(super) partition: Rc<Partition>,
+    pub(super) leadership: Leadership,
+    /// The state machine has it.
+    pub(super) is_active: Cell<bool>,
+}
+
+/// The sources of one state machine.
+#[derive(Default)]
+pub(super) struct Sources(RefCell<BTreeMap<SourceKey, Rc<Source>>>);
+
+impl Source {
+    pub(super) fn is_deposed(&self) -> bool {
+        self.partition.leadership() != Some(self.leadership)
+    }
+
+    pub(super) fn epoch(&self) -> i32 {
+        i32::try_from(self.leadership.term).unwrap_or(i32::MAX)
+    }
+
+    /// Fences earlier leaders and returns how far they got; `None` if the leadership ends first.
+    pub(super) async fn claim(
+        &self,
+        shard: &Rc<Shard>,
+        mirror: &str,
+        centre_topic: Option<String>,
+    ) -> Option<Claimed> {
+        let claim = StateRequest::Claim {
+            mirror: mirror.to_owned(),
+            source: (self.key.topic_id.0, self.key.partition),
+            epoch: self.epoch(),
+            centre_topic,
+        };
+        loop {
+            let response = state::request(shard, claim.clone()).await;
+            if self.is_deposed() {
+                return None;
+            }
+            if let Some(StateResponse::Claimed {
+                records,
+                is_downlink,
+            }) = response
+            {
+                let claimed = Claimed::decode(&records, is_downlink);
+                for fault in &claimed.faults {
+                    warn!(mirror, partition = ?self.partition, "{fault}");
+                }
+                return Some(claimed);
+            }
+            monoio::time::sleep(MIRROR_CLAIM_RETRY).await;
+        }
+    }
+}
+
+impl Sources {
+    /// Takes the place of `key`, if this shard leads the partition and the place is free.
+    pub(super) fn reserve(&self, key: SourceKey, partition: &Rc<Partition>) -> Option<Rc<Source>> {
+        if self.0.borrow().contains_key(&key) {
+            return None;
+        }
+        let source = Rc::new(Source {
+            key,
+            partition: Rc::clone(partition),
+            leadership: partition.leadership()?,
+            is_active: Cell::new(false),
+        });
+        self.0.borrow_mut().insert(key, Rc::clone(&source));
+        Some(source)
+    }
+
+    /// Frees a place when no task refers to the source any more.
+    pub(super) async fn release(&self, shard: &Shard, source: Rc<Source>) {
+        // This reference and the map's.
+        while Rc::strong_count(&source) > 2 {
+            monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
+        }
+        self.0.borrow_mut().remove(&source.key);
+        if source.is_deposed() {
+            // This shard may lead it again, and another partition may wait for its lanes.
+            shard.service::<MirrorService>().changed.notify();
+        }
+    }
+
+    /// The source that the state machine has under `key`.
+    pub(super) fn active(&self, key: SourceKey) -> Option<Rc<Source>> {
+        let sources = self.0.borrow();
+        sources.get(&key).filter(|one| one.is_active.get()).cloned()
+    }
+
+    /// The sum of a number over the active sources.
+    pub(super) fn sum(&self, of_source: impl Fn(&Source) -> Option<u64>) -> u64 {
+        let sources = self.0.borrow();
+        let active = sources.values().filter(|one| one.is_active.get());
+        active.filter_map(|one| of_source(one)).sum()
+    }
+}

@@ -1,0 +1,213 @@
+"""A mirror and a downlink on three nodes, judged by a consumer at the centre."""
+
+import json
+import struct
+import time
+
+import pytest
+
+from support import wait_until
+from support.cluster import Cluster
+from support.history_workload import HistoryWorkload
+from support.kafka import Record, batch
+from support.kafka_cluster import KafkaCluster
+
+PARTITIONS = 3
+
+
+def mirror_table(centre, **keys):
+    values = {
+        "name": "hq",
+        "bootstrap": centre.bootstrap,
+        "topics": ["events"],
+        "linger.ms": 10,
+        **keys,
+    }
+    return "[[mirror]]\n" + "".join(f"{key} = {json.dumps(one)}\n" for key, one in values.items())
+
+
+def single_centre(make_cluster):
+    centre = make_cluster(1, start=False)
+    centre.nodes[0].seeds = []
+    centre.start()
+    return centre
+
+
+def make_site(make_cluster, centre, namespaces=False, **keys):
+    site = make_cluster(start=False, namespaces=namespaces)
+    for node in site.nodes:
+        node.tables = mirror_table(centre, **keys)
+    site.start()
+    site.create_topic("events", PARTITIONS)
+    return site
+
+
+def status(site):
+    return site.live()[0].admin_json("/mirrors")["mirrors"][0]
+
+
+def cursors(site):
+    mirrors = site.live()[0].admin_json("/mirrors")["mirrors"]
+    lanes = mirrors[0]["lanes"] if mirrors else []
+    return {lane["partition"]: lane["cursor"] for lane in lanes}
+
+
+def wait_until_mirrored(site):
+    ends = {partition: site.end_offset("events", partition) for partition in range(PARTITIONS)}
+
+    def has_reached():
+        found = cursors(site)
+        return all(found.get(partition, -1) >= end for partition, end in ends.items())
+
+    wait_until(has_reached, f"the mirror to reach {ends}")
+
+
+def assert_once_and_in_order(site, centre):
+    """The centre has exactly the records of the site, each partition in its order."""
+    wait_until_mirrored(site)
+    arrived = {partition: [] for partition in range(PARTITIONS)}
+    for target in range(len(centre.partitions("events"))):
+        for record in centre.read("events", target):
+            partition, offset = struct.unpack(">iq", dict(record.headers)["_o"][-12:])
+            arrived[partition].append((offset, record.value))
+    for partition, records in arrived.items():
+        stored = [(one.offset, one.value) for one in site.read("events", partition)]
+        assert stored
+        assert [offset for offset, _ in records] == [offset for offset, _ in stored]
+        assert records == stored
+
+
+def fill(cluster, topic, count, size=100):
+    for partition in range(PARTITIONS):
+        for number in range(count):
+            value = (b"%d " % number).ljust(size, b".")
+            cluster.produce(topic, partition, batch([Record(None, value, time.time_ns() // 10**6)]))
+
+
+@pytest.mark.default
+def test_the_centre_has_every_record_once_when_each_node_is_killed(make_cluster, tmp_path):
+    centre = single_centre(make_cluster)
+    site = make_site(make_cluster, centre)
+    with HistoryWorkload(site, "events", rate=100, sizes=(40, 900)) as workload:
+        for node in site.nodes:
+            workload.wait_for_progress()
+            node.kill()
+            workload.wait_for_progress()
+            wait_until_mirrored(site)
+            site.heal()
+        workload.judge(tmp_path)
+    assert_once_and_in_order(site, centre)
+
+
+@pytest.mark.parametrize(("kind", "faults"), [(Cluster, 20), (KafkaCluster, 100)])
+def test_kills_and_pauses_between_send_and_acknowledgement(
+    make_cluster, tmp_path, seeded, kind, faults
+):
+    centre = make_cluster(kind=kind)
+    site = make_site(make_cluster, centre)
+    with HistoryWorkload(site, "events", rate=100, sizes=(40, 900)) as workload:
+        for _ in range(faults):
+            workload.wait_for_progress()
+            victim = site.leader("events", seeded.randrange(PARTITIONS))
+            # While the centre stands still, batches are sent and not acknowledged.
+            for node in centre.nodes:
+                node.pause()
+            time.sleep(0.05 + seeded.random() * 0.2)
+            seeded.choice([victim.kill, victim.pause])()
+            for node in centre.nodes:
+                node.resume()
+            workload.wait_for_progress()
+            site.heal()
+        workload.judge(tmp_path)
+    assert_once_and_in_order(site, centre)
+
+
+def test_a_pause_and_unmirrored_records_outlast_their_node(make_cluster):
+    centre = single_centre(make_cluster)
+    site = make_site(make_cluster, centre, **{"keep.after.mirrored.ms": 0})
+    site.cli("topic", "alter", "events", "--set", "retention.ms=1")
+    wait_until(lambda: len(cursors(site)) == PARTITIONS, "the lanes")
+    assert site.nodes[0].admin("POST", "/mirrors/hq/pause")[0] == 200
+    fill(site, "events", 20)
+    site.nodes[0].kill()
+    wait_until(lambda: status(site)["lag_records"] == 20 * PARTITIONS, "the new leaders")
+    assert status(site)["link"] == "paused"
+    assert site.nodes[1].admin_json("/mirrors")["nodes_missing"] == [1]
+    assert centre.partitions("events") == []
+    assert site.nodes[2].admin("POST", "/mirrors/hq/resume")[0] == 200
+    wait_until_mirrored(site)
+    assert sum(centre.end_offset("events", one) for one in range(PARTITIONS)) == 20 * PARTITIONS
+
+
+def test_the_monthly_cap_holds_for_the_sum_of_all_nodes(make_cluster):
+    centre, cap = single_centre(make_cluster), 2 << 20
+    site = make_site(make_cluster, centre, compression="none", **{"month.bytes.max": cap})
+    fill(site, "events", 200, size=8_000)
+
+    def is_spent():
+        found = status(site)
+        return found["link"] == "waiting" and found["month_bytes"] > 0.9 * cap
+
+    wait_until(is_spent, "the cap to be reached")
+    time.sleep(3)
+    assert status(site)["month_bytes"] <= cap
+    assert status(site)["lag_records"] > 0
+
+
+def test_the_downlink_brings_every_command_once_when_each_node_is_killed(make_cluster, tmp_path):
+    centre = single_centre(make_cluster)
+    centre.create_topic("commands", PARTITIONS)
+    keys = {"downlink.topics": ["commands"], "downlink.fetch.max.wait.ms": 500}
+    site = make_site(make_cluster, centre, **keys)
+    wait_until(lambda: site.partitions("commands"), "the local topic")
+    with HistoryWorkload(centre, "commands", rate=100, sizes=(40, 900)) as workload:
+        for node in site.nodes:
+            workload.wait_for_progress(30)
+            node.kill()
+            site.wait_until_in_sync("commands")
+            workload.wait_for_progress(30)
+            site.heal()
+        workload.judge(tmp_path)
+    for partition in range(PARTITIONS):
+        sent = [one.value for one in centre.read("commands", partition)]
+        wait_until(lambda at=partition, n=len(sent): site.end_offset("commands", at) >= n, "all")
+        assert [one.value for one in site.read("commands", partition)] == sent
+
+
+def test_a_gateway_with_a_mirror_half_way_grows_into_a_cluster(make_cluster):
+    centre = single_centre(make_cluster)
+    site = make_cluster(start=False)
+    first, seeds = site.nodes[0], site.nodes[0].seeds
+    for node in site.nodes:
+        node.tables = mirror_table(centre)
+    first.seeds = []
+    site.start(first)
+    site.create_topic("events", PARTITIONS)
+    fill(site, "events", 20)
+    wait_until_mirrored(site)
+    centre.nodes[0].pause()
+    fill(site, "events", 20)
+    first.kill()
+    centre.nodes[0].resume()
+    first.seeds = seeds
+    site.start()
+    for topic in ("events", "__sluice_mirror"):
+        site.wait_for_partitions(topic, lambda one: len(one.in_sync) == 3, "three replicas")
+    first.kill()
+    fill(site, "events", 20)
+    assert_once_and_in_order(site, centre)
+
+
+def test_a_node_with_other_mirror_settings_is_reported(make_cluster):
+    centre = single_centre(make_cluster)
+    site = make_site(make_cluster, centre)
+
+    def problems():
+        return site.nodes[0].admin_json("/cluster")["health"]["problems"]
+
+    wait_until(lambda: problems() == [], "a healthy cluster")
+    odd = site.nodes[2]
+    odd.stop()
+    odd.tables = mirror_table(centre, topics=["other"])
+    site.start(odd)
+    wait_until(lambda: any("mirror" in one and "node 3" in one for one in problems()), "the report")
