@@ -1,8 +1,8 @@
 //! From the controller's log to the catalog and to every shard.
 //!
 //! Invariants        1. only committed commands are applied, batch by batch, in log order.
-//!                   2. a member stores how far the log is committed before any shard acts on it, so
-//!                      that its next start needs no quorum and finds the topics of its logs.
+//!                   2. a member stores how far the log is committed before any shard acts on it,
+//!                      so that its next start needs no quorum and knows the topics of its logs.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! What it is not    a rule: plans are made and applied by the catalog.
 //! Invariants        1. a change is planned on the state that all earlier ones made.
 //!                   2. a change is applied when its commands are committed, in log order.
-//!                   3. the requester hears of a change when every shard of its node has applied it.
+//!                   3. the requester hears of a change when all shards of its node have it.
 //! Reading order     [`change`], [`Controller::open`], `jobs`, `quorum`, `apply`, `membership`.
 
 mod apply;
@@ -90,10 +90,10 @@ pub(crate) struct Controller {
     deleted: RefCell<BTreeSet<TopicId>>,
 }
 
-/// Plans on the latest catalog, commits the commands, and resolves when every shard of this node has
-/// applied them. `plan` runs again if another node's change comes first. Who drops the future does
-/// not know whether the change is made: one that has begun may be finished, one that has not gives
-/// way to the next that comes.
+/// Plans on the latest catalog, commits the commands, and resolves when every shard of this node
+/// has applied them. `plan` runs again if another node's change comes first. Who drops the future
+/// does not know whether the change is made: one that has begun may be finished, one that has not
+/// gives way to the next that comes.
 ///
 /// # Errors
 /// The code of a controller that has no quorum ([`explain`]) or cannot write its log; a retry may

@@ -208,7 +208,7 @@ impl LockedDirectory {
         !self.root.join(JOURNALS).exists()
     }
 
-    /// The incarnation of an empty directory that founds or joins a cluster; the same at each start.
+    /// The incarnation of an empty directory that founds or joins a cluster, across restarts.
     ///
     /// # Errors
     /// It cannot be stored.

@@ -1,8 +1,8 @@
 //! Chooses nodes and shards for replicas: the least loaded, or as the client says.
 //!
 //! Rules             in this order: nodes that are up, racks that the partition does not have yet,
-//!                   the fewest replicas. A node at its limit is never chosen. Preferred leaders are
-//!                   spread within the topic first, then over all topics.
+//!                   the fewest replicas. A node at its limit is never chosen. Preferred leaders
+//!                   are spread within the topic first, then over all topics.
 //! Source            Kafka 4.3 `StripedReplicaPlacer`. A replica lives on exactly one shard.
 
 use std::collections::BTreeMap;
