@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import socket
 
 import pytest
 
@@ -54,6 +55,34 @@ def test_each_record_arrives_once_though_the_module_is_replaced_under_way(tmp_pa
         assert {value[-1] for value in set(sent) - set(originals)} <= set("123")
         assert not any(value.endswith("1") for value in originals)
         assert texts(read(gateway, "raw")) == sent
+
+
+@pytest.mark.parametrize(("replaces", "crashes"), [(True, False), (False, True), (True, True)])
+def test_a_request_that_arrives_late_is_recognised_or_counted(tmp_path, replaces, crashes):
+    with mirrored(tmp_path) as (gateway, relay, centre):
+        deploy(gateway, "thin", "probe", f"{ON_MIRROR} --var DROP=1")
+        produce(gateway, "raw", ["first"])
+        read_until(centre, "raw", "first")
+        relay.arm("late")
+        produce(gateway, "raw", ["a1", "b2", "c3"])
+        assert relay.seen.wait(PATIENCE_SECONDS)
+        if replaces:
+            deploy(gateway, "thin", "probe", f"{ON_MIRROR} --var DROP=12")
+        if crashes:
+            gateway.kill()
+            gateway.start()
+        relay.cut()
+        relay.mend()
+        produce(gateway, "raw", ["last"])
+        before = read_until(centre, "raw", "last")
+        with socket.create_connection((centre.host, centre.kafka_port)) as connection:
+            connection.sendall(relay.late[0])
+            assert connection.recv(4)
+        counted = gateway.metrics().total("sluice_mirror_possible_duplicate_batches_total")
+        if replaces and crashes:
+            assert (before, counted) == (["first", "c3", "last"], 1)
+        else:
+            assert (texts(read(centre, "raw")), counted) == (["first", "b2", "c3", "last"], 0)
 
 
 @pytest.mark.parametrize("mapping", ["sticky", "key"])

@@ -9,7 +9,7 @@ pub const MODULE_BYTES_MAX: usize = 10 << 20;
 pub const COMPILED_BYTES_PER_BYTE: usize = 4;
 
 /// Linear memory of an instance unless the deployment says otherwise. A Rust module starts with
-/// 1.1 MiB and needs several copies of a record, which may have 1 MiB. Only what is used is charged.
+/// 1.1 MiB and needs several copies of a record, which may have 1 MiB. Only its use is charged.
 pub const MEMORY_BYTES_DEFAULT: usize = 8 << 20;
 
 /// Least memory limit: one WebAssembly page.
@@ -18,7 +18,7 @@ pub const MEMORY_BYTES_MIN: usize = 64 << 10;
 /// Largest memory limit. Growing memory is one step, which must not hold up a shard for long.
 pub const MEMORY_BYTES_MAX: usize = 256 << 20;
 
-/// Memory charged for an instance besides its linear memory and tables: interpreter stack and state.
+/// Memory charged for an instance besides its linear memory and table: its stack and state.
 pub const INSTANCE_BYTES: usize = 128 << 10;
 
 /// Size of the interpreter's value stack. A deeper recursion traps.
@@ -45,8 +45,9 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Least time for a module to start: runtimes such as Go's initialise a lot, on slow processors.
 pub const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Guest time after which the shard serves its other work. It is about one request's own latency.
-pub const TURN: Duration = Duration::from_micros(200);
+/// Guest time after which the shard serves its other work. A produce request needs several turns of
+/// the shard, and each may wait this long.
+pub const TURN: Duration = Duration::from_micros(100);
 
 /// Fuel between two readings of the clock: 5 to 40 µs on a server, ten times that on a gateway.
 pub const SLICE_FUEL: u64 = 100_000;

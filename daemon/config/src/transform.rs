@@ -236,7 +236,7 @@ pub fn check_memory<'a>(
     ))
 }
 
-/// Checks that the modules of the declared transforms can be read, start and fit into `memory_bytes`.
+/// Checks that the declared modules can be read, start, and fit into `memory_bytes`.
 ///
 /// # Errors
 /// One line that names the transform.

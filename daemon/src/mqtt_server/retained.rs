@@ -233,7 +233,7 @@ pub(super) async fn retain(
     })
 }
 
-/// The message as a transform on ingest has stored it; `None` if it was dropped or has lost its topic.
+/// The message as a transform on ingest stored it; `None` if it was dropped or lost its topic.
 async fn as_stored(
     shard: &Rc<Shard>,
     partition: Location,

@@ -1,8 +1,8 @@
 //! The host functions of transforms, called in any order with any arguments.
 //!
 //! The input is a script for a module that interprets it: for each call one byte that selects the
-//! function and ten arguments of two bytes. An argument from 0xff00 up is extended to 0xffffff00 and
-//! up. The script lies in the module's memory, so it is also the data that pointers refer to.
+//! function and ten arguments of two bytes. An argument from 0xff00 up is sign-extended. The
+//! script lies in the module's memory, so it is also the data that pointers refer to.
 
 use std::cell::Cell;
 use std::fmt::Write;
@@ -69,7 +69,8 @@ static MODULE: LazyLock<Arc<Module>> = LazyLock::new(|| {
   (memory (export "memory") 1)
   (func $argument (param $call i32) (param $index i32) (result i32) (local $value i32)
     (local.set $value
-      (i32.load16_u offset=1 (i32.add (local.get $call) (i32.shl (local.get $index) (i32.const 1)))))
+      (i32.load16_u offset=1
+        (i32.add (local.get $call) (i32.shl (local.get $index) (i32.const 1)))))
     (select (i32.extend16_s (local.get $value)) (local.get $value)
       (i32.ge_u (local.get $value) (i32.const 0xff00))))
   (func (export "_start") (local $call i32)

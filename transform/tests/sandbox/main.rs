@@ -1,9 +1,5 @@
 //! The sandbox and its rules, with small modules in the text format and a simulated clock.
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a test fails by panicking"
-)]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod definitions;
 mod delivery;

@@ -43,7 +43,8 @@ pub(crate) fn source(body: &str) -> String {
       (drop (call $header (i32.const 0) (i32.const 8) (i32.const 16) (i32.const 24) (i32.const 32)
         (i32.const 40) (i32.const 48) (i32.const 56) (i32.const 64) (i32.const 72)))
       (local.set $length
-        (call $read (i32.const 80) (i32.const 88) (i32.const 96) (i32.const 1024) (i32.const 60000)))
+        (call $read (i32.const 80) (i32.const 88) (i32.const 96)
+          (i32.const 1024) (i32.const 60000)))
       (local.set $first (i32.load8_u (i32.const 1026)))
       {body}
       (br $next))))"#

@@ -29,7 +29,7 @@ Examples:
   sluice transform test --file redact.wasm < samples.jsonl
   sluice transform deploy --name redact --file redact.wasm --input-topic raw --output-topic clean
   sluice transform deploy --name redact --file redact.wasm --input-topic raw --on ingest
-  sluice transform deploy --name thin --file thin.wasm --input-topic raw --on mirror --mirror headquarters
+  sluice transform deploy --name thin --file thin.wasm --input-topic raw --on mirror --mirror hq
   sluice transform logs redact --follow";
 
 /// The columns of `list`. In lower case and with underscores they are the fields of the response.
