@@ -91,6 +91,7 @@ def read_until(broker, topic, last, partition=0):
 
 
 def is_stored(broker, text):
-    """Whether any file of the data directory, or the log, contains the text."""
+    """Kills the broker, and tells whether its data directory or its log contains the text."""
+    broker.kill()
     files = [path for path in broker.data_dir.rglob("*") if path.is_file()]
     return any(text.encode() in path.read_bytes() for path in [*files, broker.log_file])

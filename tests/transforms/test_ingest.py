@@ -51,7 +51,6 @@ def test_what_the_module_removes_is_in_no_file(broker):
 
     assert [record.value for record in read(broker, "raw")] == [redacted]
     assert "dead-letter" not in broker.cli("topic", "list").stdout
-    broker.kill()
     assert is_stored(broker, "visible") and not is_stored(broker, "secret-")
 
 
