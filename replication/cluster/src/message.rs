@@ -75,7 +75,7 @@ pub enum GroupMessage {
 /// could never reach an entry that frees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SenderState {
-    /// Its log start offset.
+    /// Its log start offset, or a higher one that it knows a leader has decided.
     pub log_start: i64,
     /// The index up to which replicas may compact, inclusive.
     pub floor: u64,

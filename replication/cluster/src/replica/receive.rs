@@ -116,10 +116,11 @@ impl<H: Host> Replica<H> {
         }
     }
 
-    /// Takes log start and floor from the leader.
+    /// Takes the floor from the leader, and the log start from anybody: some leader has decided it,
+    /// and the present one may have missed that.
     fn adopt(&self, from: NodeId, state: SenderState) {
+        self.trimming.raise_start(state.log_start);
         if self.raft.borrow().leader() == Some(from) {
-            self.trimming.raise_start(state.log_start);
             self.trimming.raise_floor(state.floor);
         }
     }

@@ -54,7 +54,7 @@ impl<H: Host> Replica<H> {
 
     fn sender_state(&self) -> SenderState {
         SenderState {
-            log_start: self.log.log_start_offset(),
+            log_start: self.decided_log_start(),
             floor: self.trimming.floor.get(),
             is_full: self.is_full(),
         }

@@ -1,7 +1,8 @@
 //! Giving up the old end of a log: retention, DeleteRecords and compaction.
 //!
 //! Only a leader moves the log start, because only it knows what a mirror still needs. Followers
-//! take the start from its messages, and ask when they are short of space.
+//! take the start from its messages, and ask when they are short of space. A new leader takes it
+//! from its followers.
 //!
 //! Each replica compacts by itself, but only up to the floor: the lowest index that every member
 //! which makes progress has. So appends never contain holes, and no follower misses a tombstone.
@@ -98,9 +99,12 @@ impl<H: Host> Replica<H> {
     /// [`DeleteError`]; the records may still be deleted later.
     pub async fn delete_records(&self, offset: i64) -> Result<(), DeleteError> {
         let offset = offset.min(self.high_watermark());
-        if self.has_peers.get() {
+        // Also without peers: a former member may come back with the records.
+        if self.shared.settings.is_clustered {
             let leadership = self.check_leadership(None)?;
-            let index = self.append_note(Note::LogStart(offset))?.last_index;
+            // A log keeps only its last note, so that one must cover the earlier ones.
+            let note = Note::LogStart(offset.max(self.noted_log_start(0, u64::MAX)));
+            let index = self.append_note(note)?.last_index;
             let is_deposed = || self.leadership.get() != Some(leadership);
             let is_decided = || is_deposed() || self.durable_index() >= index;
             self.changed.until(is_decided).await;
@@ -185,17 +189,27 @@ impl<H: Host> Replica<H> {
 
     /// Follows the notes that were committed with `after + 1..=last`.
     pub(super) fn apply_notes(&self, after: u64, last: u64) {
+        self.trimming.raise_start(self.noted_log_start(after, last));
+    }
+
+    /// The highest log start in the notes at `after + 1..=last`; 0 if there is none.
+    fn noted_log_start(&self, after: u64, last: u64) -> i64 {
         self.log.with_side_table(|table| {
             let newest_first = table.entries().iter().rev();
-            for side in newest_first.take_while(|side| side.index > after) {
-                if side.kind == SideKind::Note
-                    && side.index <= last
-                    && let Ok(Note::LogStart(offset)) = postcard::from_bytes(&side.payload)
-                {
-                    self.trimming.raise_start(offset);
-                }
-            }
-        });
+            let notes = newest_first
+                .take_while(|side| side.index > after)
+                .filter(|side| side.kind == SideKind::Note && side.index <= last)
+                .filter_map(|side| postcard::from_bytes(&side.payload).ok());
+            notes
+                .map(|Note::LogStart(offset)| offset)
+                .max()
+                .unwrap_or(0)
+        })
+    }
+
+    /// The log start that this replica has, or is about to have.
+    pub(super) fn decided_log_start(&self) -> i64 {
+        self.trimming.start.get().max(self.log.log_start_offset())
     }
 
     /// Whether records are deleted that this log still has.
