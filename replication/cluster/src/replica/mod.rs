@@ -61,6 +61,9 @@ pub struct Replica<H: Host> {
     announces_commit: bool,
     /// The voter set in force has a member other than this node.
     has_peers: Cell<bool>,
+    /// Nothing is replicated before this index is flushed. Entries below it may have been committed
+    /// without a flush, while the group had no other member.
+    shared_from: Cell<u64>,
     /// Last committed index that is in the log.
     applied_index: Cell<u64>,
     high_watermark: Cell<i64>,
@@ -121,6 +124,7 @@ impl<H: Host> Replica<H> {
             voters_version: Cell::new(log.with_side_table(recover::voters_version)),
             announces_commit: options.announces_commit,
             has_peers: Cell::new(has_peers(&raft.voters().set, raft.node())),
+            shared_from: Cell::new(0),
             raft: RefCell::new(raft),
             applied_index: Cell::new(0),
             high_watermark: Cell::new(log.log_start_offset()),
@@ -236,6 +240,9 @@ impl<H: Host> Replica<H> {
         };
         if self.has_peers.replace(has_peers) != has_peers {
             self.apply_log_config();
+            if has_peers && self.log_config.borrow().flush_messages > 1 {
+                self.shared_from.set(self.raft.borrow().voters().index.0);
+            }
         }
         self.update_followers();
     }

@@ -33,6 +33,14 @@ struct Batches {
 
 impl<H: Host> Replica<H> {
     pub(super) fn send(&self, to: NodeId, message: Message) {
+        let is_data = matches!(
+            message,
+            Message::AppendRequest(_) | Message::InstallRequest(_)
+        );
+        if is_data && self.raft.borrow().log().persisted_index().0 < self.shared_from.get() {
+            // A follower would take records as committed that a power cut can still undo here.
+            return;
+        }
         if let Message::AppendRequest(request) = &message {
             self.queue_entries(to, request);
         } else if let Message::InstallRequest(_) = &message {

@@ -147,8 +147,26 @@ impl<H: Host> Replica<H> {
             self.log.set_dense_start(index + 1).await.ok()?;
         } else {
             self.forget_up_to(self.applied_index.get());
+            if self.shared.settings.is_clustered {
+                // A former member may come back, and must not be sent what is compacted now.
+                let (end_offset, index) = self.flushed_end()?;
+                permit.end_offset = end_offset;
+                self.log.set_dense_start(index + 1).await.ok()?;
+            }
         }
         Some(permit)
+    }
+
+    /// End offset and last index of the committed records in closed segments, which are flushed
+    /// whatever `flush.messages` says.
+    fn flushed_end(&self) -> Option<(i64, u64)> {
+        let closed_end = self.log.segments().closed.last()?.next_offset;
+        let end_offset = closed_end.min(self.high_watermark());
+        let last_offset = (end_offset > self.log.log_start_offset()).then_some(end_offset - 1)?;
+        let index = self
+            .log
+            .with_side_table(|table| table.index_of_offset(last_offset));
+        Some((end_offset, index))
     }
 
     /// The offset below which this replica may compact now.
