@@ -232,6 +232,11 @@ impl LogView {
         true
     }
 
+    /// Records that only the entries up to `index` are known to be persisted.
+    pub(crate) fn set_persisted(&mut self, index: LogIndex) {
+        self.persisted_index = index.min(self.last_index);
+    }
+
     /// Tells whether an acknowledgement of the entry `id` may stem from before a truncation.
     pub(crate) fn is_doubtful(&self, id: EntryId) -> bool {
         id.index <= self.doubtful_through && id.term < self.doubtful_below

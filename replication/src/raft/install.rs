@@ -8,8 +8,10 @@
 
 use std::time::Duration;
 
-use super::{Raft, micros};
-use crate::{EntryId, InstallOrder, InstallRequest, MessageError, NodeId};
+use super::{Options, Raft, Recovered, micros};
+use crate::{
+    EntryId, InstallOrder, InstallRequest, LogIndex, MessageError, NodeId, RecoveredError,
+};
 
 impl Raft {
     /// Records that the log start of an [`InstallOrder`] is on stable storage.
@@ -19,6 +21,36 @@ impl Raft {
             self.handle_follower_persisted(persisted_before);
             self.reset_election_deadline(micros(now));
         }
+    }
+
+    /// Records that an [`InstallOrder`] could not be carried out, and that the owner has dropped the
+    /// writes ordered after it. `recovered` describes the old log, which counts as persisted only
+    /// up to its commit index. Term and vote stay as they are.
+    ///
+    /// # Errors
+    /// [`RecoveredError`] if `recovered` contradicts itself; nothing has changed then.
+    pub fn handle_install_failed(
+        &mut self,
+        now: Duration,
+        recovered: Recovered,
+    ) -> Result<(), RecoveredError> {
+        let options = Options {
+            node: self.node,
+            election_timeout_ms: self.election_timeout_ms,
+            heartbeat_interval_ms: self.heartbeat_interval_ms,
+            in_flight_max: self.in_flight_max,
+            seed: 0,
+        };
+        let old = Self::follower(options, recovered)?;
+        (self.log, self.voters) = (old.log, old.voters);
+        (self.commit_index, self.commit_reported) = (old.commit_index, old.commit_index);
+        self.log.set_persisted(self.commit_index);
+        self.verified_index = LogIndex::ZERO;
+        self.is_asleep = false;
+        // It may have won an election with the log that it was about to get.
+        let leader = self.leader.filter(|leader| *leader != self.node);
+        self.follow(micros(now), self.hard_state.term, leader);
+        Ok(())
     }
 
     pub(super) fn handle_install(

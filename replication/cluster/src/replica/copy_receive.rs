@@ -11,7 +11,7 @@ use bytes::Bytes;
 use replication::{InstallRequest, Message, NodeId};
 use storage::{ChangeError, Install, Manifest};
 
-use super::recover::{entry_id, voters_version};
+use super::recover::{entry_id, recovered, voters_version};
 use super::{Delivery, Replica};
 use crate::groups::limits::COPY_TIMEOUT;
 use crate::host::{Event, Host};
@@ -162,7 +162,9 @@ impl<H: Host> Replica<H> {
             return Ok(());
         }
         manifest.raise_log_start(self.log.log_start_offset());
-        staging.finish(&manifest).await?;
+        if let Err(error) = staging.finish(&manifest).await {
+            return self.keep_old_log(error);
+        }
         let version = self.log.with_side_table(voters_version);
         self.voters_version
             .set(self.voters_version.get().max(version));
@@ -171,6 +173,31 @@ impl<H: Host> Replica<H> {
         self.raft.borrow_mut().handle_installed(now, before);
         self.emit(Event::Installed);
         self.drive();
+        Ok(())
+    }
+
+    /// Goes on with the old log after an install that failed, usually on a full disk. The leader
+    /// sends another copy.
+    fn keep_old_log(&self, error: ChangeError) -> Result<(), ChangeError> {
+        if error == ChangeError::Closed || self.log.failure().is_some() {
+            return Err(error);
+        }
+        let now = self.shared.now();
+        let is_restored = recovered(&self.shared, &self.log, &self.founders).is_ok_and(|old| {
+            let mut raft = self.raft.borrow_mut();
+            raft.handle_install_failed(now, old).is_ok()
+        });
+        if !is_restored {
+            return Err(error);
+        }
+        if self.shared.may_warn() {
+            tracing::warn!(
+                partition = ?self, %error,
+                "failed to install a copy of the partition; the leader retries"
+            );
+        }
+        self.drop_queued_writes();
+        self.follow_members();
         Ok(())
     }
 

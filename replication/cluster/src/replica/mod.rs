@@ -55,6 +55,8 @@ pub struct Replica<H: Host> {
     observer: RefCell<Option<Weak<dyn Observer>>>,
     raft: RefCell<Raft>,
     log_config: RefCell<LogConfig>,
+    /// The voters of a log that holds no voter set.
+    founders: Box<[NodeId]>,
     wanted: RefCell<Members>,
     /// The highest catalog version in any voter set that this replica has seen.
     voters_version: Cell<u64>,
@@ -120,6 +122,7 @@ impl<H: Host> Replica<H> {
             engine: engine.clone(),
             observer: RefCell::new(None),
             log_config: RefCell::new(options.log_config),
+            founders: options.founders.into(),
             wanted: RefCell::new(options.wanted),
             voters_version: Cell::new(log.with_side_table(recover::voters_version)),
             announces_commit: options.announces_commit,

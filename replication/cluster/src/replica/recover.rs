@@ -45,6 +45,26 @@ pub(super) fn raft<H: Host>(
     log: &Log<H>,
     founders: &[NodeId],
 ) -> Result<Raft, OpenError> {
+    let (settings, recovered) = (&shared.settings, recovered(shared, log, founders)?);
+    let [.., a, b, c, d] = log.key().topic_id;
+    let group = u64::from(u32::from_be_bytes([a, b, c, d]))
+        ^ (u64::from(log.key().partition.unsigned_abs()) << 32);
+    let options = Options {
+        node: settings.node,
+        election_timeout_ms: settings.election_timeout_ms,
+        heartbeat_interval_ms: settings.heartbeat_interval_ms,
+        in_flight_max: IN_FLIGHT_MAX,
+        seed: group ^ settings.seed.rotate_left(48),
+    };
+    Ok(Raft::new(shared.now(), options, recovered)?)
+}
+
+/// What a log holds, in Raft's terms.
+pub(super) fn recovered<H: Host>(
+    shared: &Shared<H>,
+    log: &Log<H>,
+    founders: &[NodeId],
+) -> Result<Recovered, OpenError> {
     let settings = &shared.settings;
     let first = VotersEntry {
         index: LogIndex::ZERO,
@@ -73,25 +93,14 @@ pub(super) fn raft<H: Host>(
     let replaced = voters.iter().filter(|one| one.index <= before.index);
     let replaced = replaced.count().saturating_sub(1);
     voters.drain(..replaced);
-    let recovered = Recovered {
+    Ok(Recovered {
         hard_state: hard_state(term, vote),
         before,
         runs,
         last_index: last.index,
         commit_index: LogIndex(log.commit_index()),
         voters,
-    };
-    let [.., a, b, c, d] = log.key().topic_id;
-    let group = u64::from(u32::from_be_bytes([a, b, c, d]))
-        ^ (u64::from(log.key().partition.unsigned_abs()) << 32);
-    let options = Options {
-        node: settings.node,
-        election_timeout_ms: settings.election_timeout_ms,
-        heartbeat_interval_ms: settings.heartbeat_interval_ms,
-        in_flight_max: IN_FLIGHT_MAX,
-        seed: group ^ settings.seed.rotate_left(48),
-    };
-    Ok(Raft::new(shared.now(), options, recovered)?)
+    })
 }
 
 /// The catalog version of the newest voter set of a log; 0 if it has none.

@@ -94,6 +94,16 @@ impl<H: Host> Replica<H> {
         });
     }
 
+    /// Forgets the writes that wait for the one in progress.
+    pub(super) fn drop_queued_writes(&self) {
+        self.with_writes(|writes| {
+            let dropped = writes.queue.drain(..);
+            writes.replacements -= dropped
+                .filter(|one| !matches!(one, Write::Entry(_)))
+                .count();
+        });
+    }
+
     fn with_writes<T>(&self, change: impl FnOnce(&mut Writes<H>) -> T) -> Option<T> {
         self.writes.borrow_mut().as_deref_mut().map(change)
     }
