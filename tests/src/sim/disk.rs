@@ -139,6 +139,21 @@ impl SimDisk {
         self.next_start(executor, false, Inode::after_exit)
     }
 
+    /// A copy of what is safe at this moment, under another executor. This disk does not change.
+    pub fn flushed_copy(&self, executor: &Executor) -> Self {
+        let copy = Self::new(0, executor, self.alignment_bytes);
+        let (world, mut state) = (self.world.borrow(), copy.world.borrow_mut());
+        state.names = world.names.clone();
+        state.inode_next = world.inode_next;
+        for number in world.names.values() {
+            if let Some(inode) = world.inodes.get(number) {
+                state.inodes.insert(*number, Inode::of(inode.safe.clone()));
+            }
+        }
+        drop(state);
+        copy
+    }
+
     fn next_start(
         &self,
         executor: &Executor,
