@@ -20,6 +20,8 @@ pub mod limits;
 mod log_view;
 mod message;
 mod output;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 mod progress;
 pub mod quorum;
 mod raft;
@@ -42,6 +44,24 @@ pub use voters::{VoterSet, VotersEntry};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+/// Whether a test has planted the named bug.
+#[cfg(feature = "planted-bugs")]
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident) => {
+        $crate::planted::is_planted($crate::planted::Bug::$bug)
+    };
+}
+
+/// Whether a test has planted the named bug: never, in a build without the feature `planted-bugs`.
+#[cfg(not(feature = "planted-bugs"))]
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident) => {
+        false
+    };
+}
 
 /// A Raft term: a period with at most one leader. Kafka calls it leader epoch.
 ///

@@ -7,7 +7,7 @@
 //! Source            Raft §5.3, §5.4, §6.
 
 use crate::limits::VOTERS_MAX;
-use crate::{LogIndex, NodeId, VoterSet};
+use crate::{LogIndex, NodeId, VoterSet, planted};
 
 /// The outcome of a vote so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +32,7 @@ pub const fn majority(count: usize) -> usize {
 pub fn committed_index(set: &VoterSet, match_index: impl Fn(NodeId) -> LogIndex) -> LogIndex {
     let incoming = side_committed(set.voters(), &match_index);
     let outgoing = side_committed(set.outgoing(), &match_index);
+    let outgoing = outgoing.filter(|_| !planted!(JointIgnoresOldVoters));
     match (incoming, outgoing) {
         (Some(one), Some(other)) => one.min(other),
         (Some(one), None) | (None, Some(one)) => one,

@@ -12,7 +12,7 @@ use crate::progress::ProgressState;
 use crate::voters::VotersHistory;
 use crate::{
     AppendRequest, AppendResult, EntryId, EntryRuns, Envelope, InstallRequest, LogIndex, LogView,
-    Message, NodeId, VotersEntry,
+    Message, NodeId, VotersEntry, planted,
 };
 
 impl Raft {
@@ -193,7 +193,10 @@ impl Raft {
         let heartbeats: Vec<(NodeId, LogIndex)> = leading
             .peers
             .iter()
-            .map(|p| (p.node, p.match_index.min(commit_index)))
+            .map(|p| match planted!(HeartbeatCommitsUnmatched) {
+                true => (p.node, commit_index),
+                false => (p.node, p.match_index.min(commit_index)),
+            })
             .collect();
         for (to, commit_index) in heartbeats {
             self.send(to, Message::Heartbeat { term, commit_index });

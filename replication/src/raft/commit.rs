@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{HardStateStorage, Raft, State, micros};
 use crate::quorum::committed_index;
-use crate::{EntryId, HardState, LogIndex, NodeId, Term};
+use crate::{EntryId, HardState, LogIndex, NodeId, Term, planted};
 
 impl Raft {
     /// Records that the log is on stable storage up to the entry at `index`, inclusive, which has
@@ -46,6 +46,9 @@ impl Raft {
             return;
         };
         let match_index = |member: NodeId| {
+            if member == node && planted!(LeaderCountsUnflushed) {
+                return self.log.last_index();
+            }
             if member == node {
                 return persisted_index;
             }

@@ -11,7 +11,7 @@ use super::{HardStateStorage, Leading, NEVER, Raft, State, Votes};
 use crate::limits::TERM_MAX;
 use crate::progress::Progress;
 use crate::quorum::{VoteResult, vote_result};
-use crate::{EntryId, LogIndex, Message, NodeId, SideEntryKind, Term};
+use crate::{EntryId, LogIndex, Message, NodeId, SideEntryKind, Term, planted};
 
 impl Votes {
     fn record(&mut self, node: NodeId, granted: bool) {
@@ -186,7 +186,7 @@ impl Raft {
     pub(super) fn handle_vote_request(&mut self, now: u64, from: NodeId, last: EntryId) {
         let term = self.hard_state.term;
         let vote = self.hard_state.vote;
-        let free = vote.is_none() && self.leader.is_none();
+        let free = (vote.is_none() || planted!(SecondVote)) && self.leader.is_none();
         if !(vote == Some(from) || free) || !self.is_up_to_date(last) {
             self.send(
                 from,
@@ -273,7 +273,10 @@ impl Raft {
 
     fn is_up_to_date(&self, last: EntryId) -> bool {
         let ours = self.log.last();
-        (last.term, last.index) >= (ours.term, ours.index)
+        if planted!(VoteIgnoresLastTerm) {
+            return last.index >= ours.index;
+        }
+        (last.term, last.index) >= (ours.term, ours.index) || planted!(VoteIgnoresLog)
     }
 
     /// Tells whether this node may stand for election: as a voter, also one that a set removed

@@ -9,7 +9,8 @@
 
 use super::{HardStateStorage, Raft, State};
 use crate::{
-    AppendRequest, AppendResult, EntryId, EntryRange, LogIndex, Message, MessageError, NodeId, Role,
+    AppendRequest, AppendResult, EntryId, EntryRange, LogIndex, Message, MessageError, NodeId,
+    Role, planted,
 };
 
 impl Raft {
@@ -70,7 +71,7 @@ impl Raft {
 
     /// Queues the answers that waited for stable storage and need wait no more.
     pub(super) fn queue_follower_responses(&mut self) {
-        if self.storage != HardStateStorage::Persisted {
+        if self.storage != HardStateStorage::Persisted && !planted!(VoteBeforeFlush) {
             return;
         }
         let term = self.hard_state.term;
@@ -89,7 +90,10 @@ impl Raft {
         if self.append_response_due {
             self.append_response_due = false;
             if let (Role::Follower, Some(leader)) = (self.role(), self.leader) {
-                let match_index = self.verified_index.min(self.log.persisted_index());
+                let match_index = match planted!(FollowerAcknowledgesBeforeFlush) {
+                    true => self.verified_index,
+                    false => self.verified_index.min(self.log.persisted_index()),
+                };
                 let result = AppendResult::Accepted { match_index };
                 self.send(leader, Message::AppendResponse { term, result });
             }

@@ -23,9 +23,9 @@ impl Raft {
         }
     }
 
-    /// Records that an [`InstallOrder`] could not be carried out, and that the owner has dropped the
-    /// writes ordered after it. `recovered` describes the old log, which counts as persisted only
-    /// up to its commit index. Term and vote stay as they are.
+    /// Records that an [`InstallOrder`] could not be carried out, and that the owner has dropped
+    /// the writes ordered after it. `recovered` describes the old log, which counts as persisted
+    /// only up to its commit index. Term and vote stay as they are.
     ///
     /// # Errors
     /// [`RecoveredError`] if `recovered` contradicts itself; nothing has changed then.

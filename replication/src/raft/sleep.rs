@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Raft, State, micros};
 use crate::quorum::{VoteResult, vote_result};
-use crate::{LogIndex, Message, MessageError, NodeId};
+use crate::{LogIndex, Message, MessageError, NodeId, planted};
 
 impl Raft {
     /// Puts the group to sleep if this node leads and has nothing to replicate to the peers for
@@ -24,7 +24,8 @@ impl Raft {
         let is_idle = self.commit_index == last_index
             && self.log.persisted_index() == last_index
             && leading.transfer.is_none()
-            && reachable().all(|peer| peer.match_index == last_index)
+            && reachable()
+                .all(|peer| peer.match_index == last_index || planted!(SleepsWhileFollowerLags))
             && vote_result(self.voter_set(), vote) == VoteResult::Won;
         if is_idle && !self.is_asleep {
             let peers: Vec<NodeId> = reachable().map(|peer| peer.node).collect();
@@ -60,6 +61,9 @@ impl Raft {
     /// intervals for one election timeout. The owner gives each voter another delay.
     pub fn handle_leader_lost(&mut self, now: Duration, delay: Duration) {
         if matches!(self.state, State::Leader(_) | State::Candidate { .. }) {
+            return;
+        }
+        if self.is_asleep && planted!(SleepsThroughLeaderLoss) {
             return;
         }
         self.is_asleep = false;

@@ -165,7 +165,9 @@ impl<H: Host> Groups<H> {
             return;
         }
         let now = self.shared.now();
-        self.shared.peer(node).up_since.set(Some(now));
+        let peer = self.shared.peer(node);
+        peer.up_since.set(Some(now));
+        peer.control.replace(VecDeque::new());
         for replica in self.all() {
             replica.handle_peer_up(node);
         }

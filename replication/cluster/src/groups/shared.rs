@@ -98,9 +98,16 @@ impl<H: Host> Shared<H> {
 
     /// Queues a message without payload, unless the peer is down or its queue is full.
     pub(crate) fn send_control(&self, to: NodeId, header: GroupHeader) {
+        if self.is_up(to) {
+            self.queue_control(to, header);
+        }
+    }
+
+    /// Queues a message also for a peer that is down: it may still hear this node.
+    pub(crate) fn queue_control(&self, to: NodeId, header: GroupHeader) {
         let peer = self.peer(to);
         let limit = CONTROL_MESSAGES_BASE + CONTROL_MESSAGES_PER_REPLICA * self.replica_count.get();
-        if peer.up_since.get().is_some() && peer.control.borrow().len() < limit {
+        if peer.control.borrow().len() < limit {
             peer.control.borrow_mut().push_back(header);
             peer.control_queued.notify();
         }

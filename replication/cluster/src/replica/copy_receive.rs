@@ -1,14 +1,14 @@
 //! Receiving a copy of the leader's log.
 //!
-//! The parts go to a staging directory while the old log stays in use. Raft sees the install request
-//! only when all of them are there; otherwise this replica could win an election with records that
-//! it does not have.
+//! The parts go to a staging directory while the old log stays in use. Raft sees the install
+//! request only when all of them are there; otherwise this replica could win an election with
+//! records that it does not have.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use replication::{InstallRequest, Message, NodeId};
+use replication::{InstallRequest, Message, NodeId, planted};
 use storage::{ChangeError, Install, Manifest};
 
 use super::recover::{entry_id, recovered, voters_version};
@@ -56,7 +56,9 @@ impl<H: Host> Replica<H> {
             Some(copy) if copy.id < id && sequence == 0 && is_current => {
                 (copy.staging.take(), None)
             }
-            None if sequence == 0 && is_current => (None, None),
+            None if (sequence == 0 || planted!(CopyResumesWithoutStart)) && is_current => {
+                (None, None)
+            }
             Some(_) | None => return self.respond(from, (id, sequence), false),
         };
         *receiving = Some(Box::new(Receiving {

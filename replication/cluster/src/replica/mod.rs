@@ -26,7 +26,9 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use replication::{LogIndex, NodeId, Output, Raft, Role, SideEntry, SideEntryKind, Term, VoterSet};
+use replication::{
+    LogIndex, NodeId, Output, Raft, Role, SideEntry, SideEntryKind, Term, VoterSet, planted,
+};
 use storage::{AppendError, Engine, Entry, LogConfig, PartitionLog, SideKind};
 
 use self::copy_receive::{Receiving, Staged};
@@ -264,7 +266,7 @@ impl<H: Host> Replica<H> {
 
     /// Follows Raft's commit index; returns whether the high watermark rose.
     fn advance_applied(&self) -> bool {
-        if self.is_log_diverged() || self.is_stopped() {
+        if self.is_log_diverged() && !planted!(CommitDuringTruncation) || self.is_stopped() {
             return false;
         }
         let commit_index = self.raft.borrow().commit_index().0;
@@ -303,7 +305,9 @@ impl<H: Host> Replica<H> {
     /// The term in which Raft leads and has committed an entry.
     fn ready_term(&self) -> Option<u32> {
         let raft = self.raft.borrow();
-        (raft.is_ready_leader() && !self.is_stopped()).then(|| stored_term(raft.term()))
+        let is_ready = raft.is_ready_leader()
+            || planted!(ReadyBeforeFirstCommit) && raft.role() == Role::Leader;
+        (is_ready && !self.is_stopped()).then(|| stored_term(raft.term()))
     }
 
     fn update_leadership(&self) {
@@ -319,7 +323,7 @@ impl<H: Host> Replica<H> {
         // Records that an earlier leader has deleted are never served again.
         if let Some(term) = ready_term
             && self.leadership.get().is_none()
-            && !self.is_log_start_pending()
+            && (!self.is_log_start_pending() || planted!(ServesBeforeLogStart))
         {
             let own_offset = self.log.log_end_offset();
             let leadership = Leadership { term, own_offset };
@@ -403,7 +407,7 @@ impl<H: Host> Replica<H> {
 
     fn apply_log_config(&self) {
         let mut config = self.log_config.borrow().clone();
-        if self.has_peers.get() {
+        if self.has_peers.get() && !planted!(FlushMessagesWithPeers) {
             // Raft's safety depends on every acknowledgement meaning a flush.
             config.flush_messages = 1;
         }

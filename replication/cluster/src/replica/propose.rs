@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::BatchHeader;
-use replication::Proposed;
+use replication::{Proposed, planted};
 use storage::{AppendError, AppendedEntry, Entry, SideKind};
 
 use super::Replica;
@@ -57,7 +57,7 @@ impl<H: Host> Replica<H> {
         conditions: Conditions,
     ) -> Result<Admission, Refusal> {
         // Before duplicates are recognized: a follower's copy of the batch may yet be truncated.
-        self.check_leadership(conditions.term)?;
+        let leadership = self.check_leadership(conditions.term)?;
         if conditions.copies > 1 {
             let (in_sync, required) = (self.in_sync_count(), self.required(conditions.copies));
             if in_sync < required {
@@ -66,6 +66,11 @@ impl<H: Host> Replica<H> {
         }
         match self.log.check_producer(header) {
             ProducerCheck::Append => Ok(Admission::New),
+            ProducerCheck::Duplicate { base_offset, .. }
+                if planted!(RetryAppendedAfterFailover) && base_offset < leadership.own_offset =>
+            {
+                Ok(Admission::New)
+            }
             ProducerCheck::Duplicate {
                 base_offset,
                 last_offset,
@@ -73,9 +78,12 @@ impl<H: Host> Replica<H> {
             } => Ok(Admission::Duplicate {
                 base_offset,
                 log_append_time,
-                last_index: self
-                    .log
-                    .with_side_table(|table| table.index_of_offset(last_offset)),
+                last_index: match planted!(RetryAcknowledgedAtOnce) {
+                    true => 0,
+                    false => self
+                        .log
+                        .with_side_table(|table| table.index_of_offset(last_offset)),
+                },
             }),
             ProducerCheck::Refuse(fault) => Err(Refusal::Producer(fault)),
         }
@@ -186,6 +194,9 @@ impl<H: Host> Replica<H> {
     }
 
     pub(super) fn fail_waiters(&self, cause: &Refusal) {
+        if planted!(WaitersOutliveLeadership) {
+            return;
+        }
         for waiting in self.waiters.take() {
             let outcome = Outcome::Unknown(cause.clone());
             self.shared.host.finish(waiting.waiter, outcome);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
-use replication::{AppendRequest, Message, NodeId, Role};
+use replication::{AppendRequest, Message, NodeId, Role, planted};
 use storage::{Entry, SideKind};
 
 use super::recover::stored_term;
@@ -119,7 +119,9 @@ impl<H: Host> Replica<H> {
     /// Takes the floor from the leader, and the log start from anybody: some leader has decided it,
     /// and the present one may have missed that.
     fn adopt(&self, from: NodeId, state: SenderState) {
-        self.trimming.raise_start(state.log_start);
+        if !planted!(LogStartNotFollowed) {
+            self.trimming.raise_start(state.log_start);
+        }
         if self.raft.borrow().leader() == Some(from) {
             self.trimming.raise_floor(state.floor);
         }

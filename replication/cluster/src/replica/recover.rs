@@ -2,7 +2,7 @@
 
 use replication::{
     EntryId, HardState, LogIndex, NodeId, Options, Raft, Recovered, RecoveredError, Term, TermRun,
-    VoterSet, VoterSetError, VotersEntry,
+    VoterSet, VoterSetError, VotersEntry, planted,
 };
 use storage::{SideKind, SideTable};
 
@@ -80,16 +80,18 @@ pub(super) fn recovered<H: Host>(
         log.remove_empty_terms();
     }
     let (term, vote) = log.hard_state();
+    let vote = vote.filter(|_| !planted!(VoteLostInRestart));
     let last_term = log.with_side_table(SideTable::last_term).unwrap_or(0);
     let last = entry_id(log.next_index() - 1, last_term);
     // All that a sole voter has stored is committed, and no other node asks for its terms. Nor does
     // any ask a log that has failed.
-    let (before, runs) = if was_never_shared || log.failure().is_some() {
-        (last, Vec::new())
-    } else {
-        let first = log.dense_start();
-        log.with_side_table(|table| term_runs(table, first, last.index.0))?
-    };
+    let (before, runs) =
+        if was_never_shared || log.failure().is_some() || planted!(RestartCommitsLog) {
+            (last, Vec::new())
+        } else {
+            let first = log.dense_start();
+            log.with_side_table(|table| term_runs(table, first, last.index.0))?
+        };
     let replaced = voters.iter().filter(|one| one.index <= before.index);
     let replaced = replaced.count().saturating_sub(1);
     voters.drain(..replaced);

@@ -60,7 +60,7 @@ impl<H: Host> Replica<H> {
         GroupHeader { group, message }
     }
 
-    fn sender_state(&self) -> SenderState {
+    pub(super) fn sender_state(&self) -> SenderState {
         SenderState {
             log_start: self.decided_log_start(),
             floor: self.trimming.floor.get(),

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use replication::{NodeId, Role};
+use replication::quorum::{VoteResult, vote_result};
+use replication::{LogIndex, Message, NodeId, Role, planted};
 
 use super::Replica;
 use crate::groups::limits::{FAILOVER_STAGGER, REJOIN_DELAY, STARTUP_STAGGER};
@@ -80,7 +81,9 @@ impl<H: Host> Replica<H> {
         if self.leading.borrow().is_some() {
             // After a restart its log may work again, or have space.
             self.with_follower(node, |one| (one.has_failed, one.is_full) = (false, false));
-            self.wake();
+            if !planted!(SleepsThroughPeerReturn) {
+                self.wake();
+            }
         } else if self.leader().is_none() {
             self.expect_leader();
         }
@@ -107,10 +110,34 @@ impl<H: Host> Replica<H> {
             // Awake, the leader steps down if it has lost its quorum.
             self.wake();
             self.maintain();
+            self.wake_unheard_voters();
         } else if self.leader() == Some(node) {
             let delay =
                 FAILOVER_STAGGER * self.rank(|other| other != node && self.shared.is_up(other));
             self.stand_after(delay);
+        }
+    }
+
+    /// A leader that no longer hears a quorum is about to step down. If only that direction has
+    /// failed, its followers see it up and would sleep on without a leader.
+    fn wake_unheard_voters(&self) {
+        let raft = self.raft.borrow();
+        let is_heard = |node| node == raft.node() || self.shared.is_up(node);
+        let set = &raft.voters().set;
+        if raft.role() != Role::Leader
+            || vote_result(set, |node| Some(is_heard(node))) == VoteResult::Won
+            || planted!(DeafLeaderStaysSilent)
+        {
+            return;
+        }
+        for node in set.members().into_iter().filter(|node| !is_heard(*node)) {
+            let message = Message::Heartbeat {
+                term: raft.term(),
+                commit_index: LogIndex::ZERO,
+            };
+            let state = self.sender_state();
+            self.shared
+                .queue_control(node, self.header(GroupMessage::Raft { message, state }));
         }
     }
 
@@ -143,7 +170,7 @@ impl<H: Host> Replica<H> {
         raft.voters().set.is_member(node) || raft.leader() == Some(node)
     }
 
-    /// Tells the other members that this replica has failed. They may be asleep, and its node is up.
+    /// Tells the other members that this replica has failed. They may sleep, and its node is up.
     pub(super) fn announce_failure(&self) {
         let members = self.raft.borrow().voters().set.members();
         let own = self.shared.settings.node;

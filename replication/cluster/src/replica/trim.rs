@@ -10,7 +10,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use replication::LogIndex;
+use replication::{LogIndex, planted};
 use storage::{ChangeError, SideKind};
 
 use super::Replica;
@@ -100,7 +100,7 @@ impl<H: Host> Replica<H> {
     pub async fn delete_records(&self, offset: i64) -> Result<(), DeleteError> {
         let offset = offset.min(self.high_watermark());
         // Also without peers: a former member may come back with the records.
-        if self.shared.settings.is_clustered {
+        if self.shared.settings.is_clustered && !planted!(DeleteRecordsNotReplicated) {
             let leadership = self.check_leadership(None)?;
             // A log keeps only its last note, so that one must cover the earlier ones.
             let note = Note::LogStart(offset.max(self.noted_log_start(0, u64::MAX)));
@@ -140,7 +140,13 @@ impl<H: Host> Replica<H> {
             end_offset: self.high_watermark(),
         };
         trimming.is_compacting.set(true);
-        if self.has_peers.get() {
+        if planted!(CompactsUncommitted) {
+            permit.end_offset = self.log.log_end_offset();
+            return Some(permit);
+        }
+        if planted!(AppendsCompactedRange) {
+            permit.end_offset = self.compactable_end();
+        } else if self.has_peers.get() {
             let index = self.compactable_index();
             permit.end_offset = self.end_offset_of(index);
             self.forget_up_to(index);

@@ -1,0 +1,78 @@
+//! Bugs that the cluster simulator must find: the proof that its checks can fail.
+//!
+//! This module exists only with the feature `planted-bugs`, which only `tests` enables. Even then
+//! no bug is active until a test plants one on its own thread.
+
+use std::cell::Cell;
+
+/// A mistake that an implementation of replication could plausibly contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// A vote is sent before it is flushed.
+    VoteBeforeFlush,
+    /// A replica votes for a second candidate in one term.
+    SecondVote,
+    /// A restart forgets the vote.
+    VoteLostInRestart,
+    /// A voter does not compare the candidate's log with its own.
+    VoteIgnoresLog,
+    /// A voter prefers the longer log, whatever its last term.
+    VoteIgnoresLastTerm,
+    /// A follower acknowledges entries before they are flushed.
+    FollowerAcknowledgesBeforeFlush,
+    /// A leader counts its own entries before they are flushed.
+    LeaderCountsUnflushed,
+    /// `flush.messages` also applies to a group with peers.
+    FlushMessagesWithPeers,
+    /// A joint voter set commits with a majority of the new voters alone.
+    JointIgnoresOldVoters,
+    /// A heartbeat carries a commit index above what the follower is known to hold.
+    HeartbeatCommitsUnmatched,
+    /// A leader serves clients before it has committed an entry of its term.
+    ReadyBeforeFirstCommit,
+    /// A restart takes everything stored as committed, as on a single node.
+    RestartCommitsLog,
+    /// The high watermark follows Raft while a truncation is still in progress.
+    CommitDuringTruncation,
+    /// Appends keep waiting for their index after the leadership has ended.
+    WaitersOutliveLeadership,
+    /// A retry is acknowledged without waiting for the commit of the original.
+    RetryAcknowledgedAtOnce,
+    /// A leader recognises only retries of what it has appended itself.
+    RetryAppendedAfterFailover,
+    /// DeleteRecords is confirmed before the followers know of it.
+    DeleteRecordsNotReplicated,
+    /// A new leader serves before it has applied the last DeleteRecords.
+    ServesBeforeLogStart,
+    /// Followers ignore the leader's log start.
+    LogStartNotFollowed,
+    /// A compacted range is sent as appends, so that a follower misses tombstones.
+    AppendsCompactedRange,
+    /// A replica compacts records that are not committed.
+    CompactsUncommitted,
+    /// A follower that lost its staged parts in a restart accepts the rest of the copy.
+    CopyResumesWithoutStart,
+    /// A group sleeps although a reachable follower lags.
+    SleepsWhileFollowerLags,
+    /// A sleeping follower ignores that its leader is down.
+    SleepsThroughLeaderLoss,
+    /// A sleeping leader ignores that a follower is back.
+    SleepsThroughPeerReturn,
+    /// A leader that hears nobody steps down without waking its followers.
+    DeafLeaderStaysSilent,
+}
+
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+/// Makes `bug` the only active one on this thread.
+pub fn plant(bug: Option<Bug>) {
+    PLANTED.set(bug);
+}
+
+/// Returns whether `bug` is active on this thread.
+#[must_use]
+pub fn is_planted(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}

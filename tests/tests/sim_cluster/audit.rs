@@ -1,0 +1,155 @@
+//! The checks that read: the bytes that replicas serve, and what their disks would keep.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kafka_lite::record_batch::{BatchView, DecompressLimits};
+use replication::VoterSet;
+use storage::{AppendError, Engine, LogEvents, ReadError};
+use tests::sim::executor::Executor;
+
+use crate::model::{PartitionModel, is_quorum, term_at};
+use crate::node::Hosted;
+use crate::scenario::log_key;
+use crate::world::World;
+
+/// Reads a replica from `from` to its high watermark, as a consumer would, and compares each
+/// record. Returns whether the read was complete.
+pub(crate) async fn read_and_compare(world: &World, hosted: &Hosted, from: i64) -> bool {
+    let (log, end) = (hosted.replica.log(), hosted.replica.high_watermark());
+    let name = format!("p{} n{}", hosted.partition, hosted.node);
+    let rewrites = hosted.rewrites();
+    let start = from.max(log.log_start_offset());
+    let (mut next, mut found) = (start, Vec::new());
+    while next < end {
+        let bytes = match log.read(next, end, 16 * 1024, true).await {
+            Ok(pieces) if pieces.is_empty() => break,
+            Ok(pieces) => pieces.concat(),
+            Err(ReadError::OutOfRange { start, .. }) if start > next => return false,
+            // Retention or a copy may remove a segment under the read.
+            Err(ReadError::Disk(_)) => return false,
+            Err(error) => panic!("[read] {name} at offset {next}: {error}"),
+        };
+        let model = world.models[hosted.partition].borrow();
+        next = compare_batches(&model, &name, &bytes, next, &mut found);
+    }
+    found.retain(|offset| *offset < end);
+    let model = world.models[hosted.partition].borrow();
+    if !world.scenario.partitions[hosted.partition].is_compacted {
+        let missing = (start..end).find(|offset| found.binary_search(offset).is_err());
+        if log.log_start_offset() <= start {
+            assert!(missing.is_none(), "[loss] {name} lacks {missing:?}");
+        }
+    } else if rewrites.is_some() && rewrites == hosted.rewrites() {
+        if found.len() < usize::try_from(end - start).unwrap_or(0) {
+            world.count("reads with holes");
+        }
+        if log.log_start_offset() <= start {
+            compare_keys(world, &model, &name, start..end, &found);
+        }
+    }
+    world.count("compared reads");
+    true
+}
+
+/// Adds the offsets of the records from `from` on to `found`; returns the offset after them.
+fn compare_batches(
+    model: &PartitionModel,
+    name: &str,
+    mut bytes: &[u8],
+    from: i64,
+    found: &mut Vec<i64>,
+) -> i64 {
+    let (mut next, mut scratch) = (from, Vec::new());
+    while let Some((batch, rest)) = BatchView::split_first(bytes).unwrap() {
+        let header = batch.header();
+        assert!(batch.check_crc().is_ok(), "[read] {name}: {header:?}");
+        assert!(header.next_offset() > next, "[read] {name}: offsets fall");
+        for record in batch
+            .records(&DecompressLimits::default(), &mut scratch)
+            .unwrap()
+        {
+            let record = record.unwrap();
+            let is_same = model.record_at(record.offset).is_some_and(|committed| {
+                let (key, value) = &committed.batch.records[committed.index_in_batch];
+                record.key == Some(&[*key])
+                    && record.value == value.as_ref().map(Bytes::as_ref)
+                    && u32::try_from(header.partition_leader_epoch) == Ok(committed.term)
+            });
+            assert!(
+                is_same,
+                "[agreement] {name}: the record at {} is not the committed one: {header:?}",
+                record.offset
+            );
+            if record.offset >= next {
+                found.push(record.offset);
+            }
+        }
+        (next, bytes) = (header.next_offset(), rest);
+    }
+    next
+}
+
+/// A consumer of a compacted log ends up with the latest value of each key, and without the keys
+/// that were deleted.
+fn compare_keys(
+    world: &World,
+    model: &PartitionModel,
+    name: &str,
+    range: std::ops::Range<i64>,
+    found: &[i64],
+) {
+    let record = |offset: i64| {
+        let committed = model.record_at(offset).unwrap();
+        let (key, value) = &committed.batch.records[committed.index_in_batch];
+        (*key, (offset, value.is_none()))
+    };
+    let latest: BTreeMap<_, _> = range.map(record).collect();
+    let latest_found: BTreeMap<_, _> = found.iter().copied().map(record).collect();
+    for (key, (offset, is_tombstone)) in latest {
+        match latest_found.get(&key) {
+            Some((found, _)) if *found == offset => {}
+            None if is_tombstone => world.count("removed tombstones"),
+            Some((_, true)) if is_tombstone => {}
+            other if is_tombstone => {
+                panic!("[deleted keys] {name}: key {key}, deleted at {offset}, is back: {other:?}")
+            }
+            _ => panic!("[loss] {name} lacks offset {offset}, the latest of key {key}"),
+        }
+    }
+}
+
+struct IgnoredEvents;
+
+impl LogEvents for IgnoredEvents {
+    fn handle_persisted(&self, _: u32, _: u64, _: u32) {}
+    fn handle_hard_state_persisted(&self, _: u32, _: u32, _: Option<i32>) {}
+    fn handle_failed(&self, _: u32, _: &AppendError) {}
+}
+
+/// Recovers a copy of each disk as a power cut would leave it now: a majority must have the last
+/// committed record. Unlike the model's count, this does not believe what storage reports.
+pub(crate) fn check_disks(world: &World, partition: usize, voters: [&VoterSet; 2]) {
+    let model = world.models[partition].borrow();
+    let offset = model.committed_end() - 1;
+    let term = model.record_at(offset).unwrap().term;
+    let holds = |number: &usize| {
+        let executor = Executor::new(0);
+        let disk = world.nodes[*number].disk().flushed_copy(&executor);
+        let options = world.scenario.storage_options();
+        let opening = Engine::open(disk, executor.clone(), options, Rc::new(IgnoredEvents));
+        let opened = executor.block_on(opening).unwrap();
+        executor.clear();
+        let opened = opened.unwrap_or_else(|error| panic!("[recovery] n{number}: {error}"));
+        let log = opened.engine.log(log_key(partition));
+        log.is_some_and(|log| log.log_end_offset() > offset && term_at(&log, offset) == Some(term))
+    };
+    let holders: Vec<usize> = (0..world.nodes.len()).filter(holds).collect();
+    assert!(
+        voters.iter().any(|set| is_quorum(set, &holders)),
+        "[majority] p{partition}: offset {offset} is committed, and would survive a power cut \
+         only on {holders:?} of {voters:?}"
+    );
+    world.count("compared disks");
+}

@@ -1,0 +1,186 @@
+//! A cluster of three or five nodes in one thread: real storage engines and real `Groups` on faulty
+//! disks, with a faulty network between them. One seed is one run.
+//!
+//! Reading order     `story` (the course of a run), `model` and `audit` (the checks), `faults`.
+//! Variables         `CLUSTER_SEEDS=first..end` chooses the seeds. `CLUSTER_TRACE=n` prints the
+//!                   last n lines of the trace of a failure. `CLUSTER_BUG=name` plants a bug.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    reason = "a test stops at the first surprise"
+)]
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Once;
+
+use crate::world::{Counters, World};
+
+mod audit;
+mod faults;
+mod housekeeping;
+mod model;
+mod network;
+mod node;
+mod operator;
+mod peers;
+mod planted;
+mod producer;
+mod scenario;
+mod signal;
+mod story;
+mod world;
+
+const DEFAULT_SEEDS: Range<u64> = 0..16;
+
+/// Every range of seeds that is as long as the default one meets all of these.
+const REQUIRED: [&str; 39] = [
+    "DeleteRecords",
+    "acknowledgements",
+    "chased leaders",
+    "compactions",
+    "compared disks",
+    "compared reads",
+    "completed drains",
+    "copies",
+    "delays",
+    "direct batches",
+    "elections",
+    "failed disks",
+    "failed installs",
+    "failovers from sleep",
+    "full disks",
+    "growths",
+    "joint voter sets",
+    "journaled batches",
+    "kills",
+    "lost frames",
+    "moves",
+    "one-way partitions",
+    "partitions",
+    "pauses",
+    "power cuts",
+    "power cuts of all nodes",
+    "reads with holes",
+    "recognised retries",
+    "removed tombstones",
+    "requested log starts",
+    "resets",
+    "retentions",
+    "silent peers",
+    "sleeping clusters",
+    "slow disks",
+    "transfers",
+    "truncations",
+    "unknown outcomes",
+    "votes",
+];
+
+struct Run {
+    /// The message and the place of the panic.
+    failure: Option<String>,
+    counters: Counters,
+    fingerprint: u64,
+    trace: Vec<String>,
+}
+
+thread_local! {
+    /// `Some` while this thread simulates: a panic is then a result, and is not printed.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+fn simulate(seed: u64, is_traced: bool) -> Run {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let usual = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            PANIC.with_borrow_mut(|kept| match kept {
+                Some(kept) if kept.is_empty() => *kept = panic.to_string(),
+                Some(_) | None => usual(panic),
+            });
+        }));
+    });
+    let world = World::new(seed, is_traced);
+    PANIC.set(Some(String::new()));
+    let result = panic::catch_unwind(AssertUnwindSafe(|| world.run(story::run(world.clone()))));
+    let message = PANIC.take();
+    let run = Run {
+        failure: result.err().and(message),
+        counters: world.counters.take(),
+        fingerprint: world.fingerprint(),
+        trace: world.trace.as_ref().map(RefCell::take).unwrap_or_default(),
+    };
+    world.dismantle();
+    run
+}
+
+/// Replays a failed seed with a trace.
+fn explain(seed: u64) -> String {
+    let run = simulate(seed, true);
+    let lines = std::env::var("CLUSTER_TRACE").map_or(60, |lines| lines.parse().unwrap());
+    format!(
+        "{:?}\n{}\nseed {seed} {}\nreplay: CLUSTER_SEEDS={seed}..{} cargo test -p tests --test \
+         sim_cluster survives",
+        scenario::Scenario::new(seed),
+        run.trace[run.trace.len().saturating_sub(lines)..].join("\n"),
+        run.failure.expect("a failure replays"),
+        seed + 1,
+    )
+}
+
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("CLUSTER_SEEDS") else {
+        return DEFAULT_SEEDS;
+    };
+    let (first, end) = text.split_once("..").expect("first..end");
+    first.parse().expect("a number")..end.parse().expect("a number")
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
+fn the_cluster_survives_every_fault() {
+    planted::plant_from_environment();
+    let mut total = Counters::new();
+    // The seeds that fail, by the place of the panic.
+    let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for seed in seeds() {
+        let run = simulate(seed, false);
+        for (what, count) in run.counters {
+            *total.entry(what).or_default() += count;
+        }
+        if let Some(failure) = run.failure {
+            println!(
+                "seed {seed} {}",
+                failure.lines().take(2).collect::<Vec<_>>().join(" ")
+            );
+            let place = failure.lines().next().unwrap_or_default().to_owned();
+            failures.entry(place).or_default().push(seed);
+        }
+    }
+    println!("{total:?}");
+    let explained = failures
+        .values()
+        .map(|seeds| format!("{}\nseeds that fail there: {seeds:?}", explain(seeds[0])));
+    let explained: Vec<String> = explained.collect();
+    assert!(explained.is_empty(), "{}", explained.join("\n\n"));
+    if seeds().count() >= DEFAULT_SEEDS.count() {
+        let missing = REQUIRED.iter().filter(|what| !total.contains_key(*what));
+        let missing: Vec<_> = missing.collect();
+        assert!(missing.is_empty(), "never occurred: {missing:?}");
+    }
+}
+
+#[test]
+fn a_seed_replays_exactly_and_another_seed_differs() {
+    let [first, again, other] = [1, 1, 2].map(|seed| simulate(seed, true));
+    assert!(first.trace.len() > 1000);
+    assert!(first.trace == again.trace && first.counters == again.counters);
+    assert_eq!(first.fingerprint, again.fingerprint);
+    assert_ne!(first.fingerprint, other.fingerprint);
+    // Else the trace of a failure would show another run.
+    assert_eq!(first.fingerprint, simulate(1, false).fingerprint);
+}
