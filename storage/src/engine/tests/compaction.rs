@@ -19,7 +19,7 @@ use crate::{ChangeError, CompactionRequest, LogConfig, Options};
 /// What each key was last set to.
 type State = BTreeMap<u8, Vec<u8>>;
 
-fn keyed(first_key: u8, seed: u8, value_bytes: usize) -> Bytes {
+pub(super) fn keyed(first_key: u8, seed: u8, value_bytes: usize) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for key in [first_key, first_key + 1] {
         let value = vec![seed; value_bytes];
@@ -54,7 +54,7 @@ fn filled(disk: &MemoryDisk) -> (Harness, TestLog, State) {
     (harness, log, state)
 }
 
-fn compact(harness: &mut Harness, log: &TestLog) -> Result<u64, ChangeError> {
+pub(super) fn compact(harness: &mut Harness, log: &TestLog) -> Result<u64, ChangeError> {
     let mut pace = Pace::new(harness.clock.clone(), 0);
     let figures = harness.run(log.compact(whole_log(log), &mut pace))?;
     assert!(figures.bytes_after <= figures.bytes_before);
@@ -62,7 +62,7 @@ fn compact(harness: &mut Harness, log: &TestLog) -> Result<u64, ChangeError> {
 }
 
 /// A round over all that is closed.
-fn whole_log(log: &TestLog) -> CompactionRequest<'static> {
+pub(super) fn whole_log(log: &TestLog) -> CompactionRequest<'static> {
     let facts = log.segments();
     let rules = CompactionRules {
         min_cleanable_dirty_ratio: 0.0,

@@ -22,7 +22,7 @@ const UNANSWERED_MAXIMUM: usize = 5;
 const LOGS: u8 = 2;
 
 /// A batch of two keyed records of producer `id`.
-fn produced(id: i64, base_sequence: i32, value_bytes: usize) -> Bytes {
+pub(super) fn produced(id: i64, base_sequence: i32, value_bytes: usize) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions {
         producer: Some(BatchProducer {
             id,
@@ -38,11 +38,11 @@ fn produced(id: i64, base_sequence: i32, value_bytes: usize) -> Bytes {
     Bytes::from(builder.finish().unwrap())
 }
 
-fn check(log: &TestLog, bytes: &[u8]) -> ProducerCheck {
+pub(super) fn check(log: &TestLog, bytes: &[u8]) -> ProducerCheck {
     log.check_producer(&BatchHeader::decode(bytes).unwrap())
 }
 
-fn duplicate_of(base_offset: i64) -> ProducerCheck {
+pub(super) fn duplicate_of(base_offset: i64) -> ProducerCheck {
     ProducerCheck::Duplicate {
         base_offset,
         last_offset: base_offset + 1,
