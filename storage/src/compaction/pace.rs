@@ -5,11 +5,19 @@ use std::time::Duration;
 use crate::disk::Clock;
 
 /// Spreads bytes over time; one per background task.
-#[derive(Clone, Debug)]
 pub struct Pace<C: Clock> {
     clock: C,
     bytes_per_second: u64,
     ready_at: Duration,
+    should_stop: Option<Box<dyn Fn() -> bool>>,
+    is_stopped: bool,
+}
+
+impl<C: Clock> std::fmt::Debug for Pace<C> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut debug = formatter.debug_tuple("Pace");
+        debug.field(&self.bytes_per_second).finish()
+    }
 }
 
 impl<C: Clock> Pace<C> {
@@ -20,7 +28,19 @@ impl<C: Clock> Pace<C> {
             clock,
             bytes_per_second,
             ready_at,
+            should_stop: None,
+            is_stopped: false,
         }
+    }
+
+    /// Ends the work early once `should_stop` returns true; it is called for each batch.
+    pub fn stop_when(&mut self, should_stop: impl Fn() -> bool + 'static) {
+        self.should_stop = Some(Box::new(should_stop));
+    }
+
+    /// Whether the condition of [`Pace::stop_when`] has been met.
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped
     }
 
     /// The clock that it goes by.
@@ -30,6 +50,7 @@ impl<C: Clock> Pace<C> {
 
     /// Accounts for `bytes` and waits until as many more may move. Idle time is not saved up.
     pub async fn spend(&mut self, bytes: u64) {
+        self.is_stopped |= self.should_stop.as_ref().is_some_and(|is_due| is_due());
         if self.bytes_per_second == 0 {
             return;
         }

@@ -81,7 +81,7 @@ pub struct CompactionFigures {
 /// # Errors
 /// [`SegmentError::Corrupt`] for a damaged batch: nothing of its group changed.
 /// [`SegmentError::Disk`]: groups already switched stay so; see [`super::recover_interrupted`] for
-/// the rest.
+/// the rest. [`SegmentError::Replaced`] after [`Pace::stop_when`].
 pub async fn compact_log<D: Disk, C: Clock>(
     store: &SegmentStore<D>,
     directory: &Rc<str>,
@@ -179,9 +179,18 @@ async fn fill_map<D: Disk, C: Clock>(
                 note_keys(&batch, map, &mut scratch);
             }
             pace.spend(bytes.len() as u64).await;
+            check_not_stopped(pace)?;
         }
     }
     Ok(plan.end_offset)
+}
+
+/// Ends the round when its owner wants that; the groups that are switched stay.
+fn check_not_stopped<C: Clock>(pace: &Pace<C>) -> Result<(), SegmentError> {
+    match pace.is_stopped() {
+        true => Err(SegmentError::Replaced),
+        false => Ok(()),
+    }
 }
 
 /// Notes the keys of one batch; of a batch that does not parse, those before the fault are right
@@ -306,6 +315,7 @@ impl<D: Disk> Group<'_, D> {
         let mut changed = false;
         while let Some((position, bytes)) = stream.next().await? {
             pace.spend(bytes.len() as u64 * 2).await;
+            check_not_stopped(pace)?;
             let wrong = |error: &dyn ToString| {
                 reader.corrupt(position, "a record batch", error.to_string())
             };

@@ -25,7 +25,8 @@ use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,6 +97,15 @@ pub(crate) struct Harness {
     pub(crate) engine: Engine<MemoryDisk, TestClock>,
     pub(crate) recovered: Vec<RecoveredLog>,
     workers: Vec<Option<Worker>>,
+    waker: Waker,
+}
+
+/// Wakes nobody. Without optimisation a clone of `Waker::noop` differs from it, so that each poll
+/// would add one to a list of waiters.
+struct IdleWaker;
+
+impl Wake for IdleWaker {
+    fn wake(self: Arc<Self>) {}
 }
 
 impl Harness {
@@ -114,12 +124,13 @@ impl Harness {
             engine: opened.engine,
             recovered: opened.logs,
             workers: opened.workers.into_iter().map(Some).collect(),
+            waker: Waker::from(Arc::new(IdleWaker)),
         })
     }
 
     /// Polls every worker until nothing changes; returns whether any still lives.
     pub(crate) fn settle(&mut self) {
-        let mut context = Context::from_waker(Waker::noop());
+        let mut context = Context::from_waker(&self.waker);
         for _ in 0..64 {
             for worker in &mut self.workers {
                 let ended = worker

@@ -95,7 +95,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             self.shared.halt_log(&self.log, damage.clone());
         } else if self.log.state.borrow().switch_end.is_some() {
             self.shared.fail_log(&self.log, halfway(&error));
-        } else if self.was_overtaken(&closed, &error) {
+        } else if pace.is_stopped() || self.was_overtaken(&closed, &error) {
             return Ok(stopped);
         }
         Err(error.into())

@@ -1,5 +1,6 @@
 //! Replacing a log with a copy: the result, a crash at every step, a full disk, concurrent work.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Waker};
@@ -372,6 +373,8 @@ fn a_copy_may_end_with_a_hole_or_have_no_batch() {
         let (mut harness, log) = follower(&disk);
         harness.run(copy.install(&log)).unwrap();
         assert_eq!(contents(&mut harness, &log), copy.contents());
+        let step = harness.run(log.scrub_step(33, 4096)).unwrap();
+        assert_eq!(step.map(|step| step.next_offset), Some(34));
         if pieces > 0 {
             compact(&mut harness, &log).unwrap();
         }
@@ -525,6 +528,29 @@ fn a_compaction_that_overlaps_an_install_stops() {
     assert!(!has_files(&disk, NEW_DIRECTORY));
     assert_eq!(contents(&mut harness, &log), copy.contents());
     check_budget(&disk, &harness);
+}
+
+#[test]
+fn a_compaction_that_gives_way_to_a_copy_can_run_again() {
+    for batches in [1, 20] {
+        let disk = MemoryDisk::new();
+        let mut harness = Harness::open(&disk, small_ring());
+        let log = new_log(&harness, 1);
+        log.apply_config(config());
+        for seed in 0..16 {
+            append(&log, keyed(0, seed, 40_000));
+            harness.settle();
+        }
+        let (mut pace, calls) = (Pace::new(harness.clock.clone(), 0), Cell::new(0));
+        pace.stop_when(move || calls.replace(calls.get() + 1) >= batches);
+        let figures = harness
+            .run(log.compact(whole_log(&log), &mut pace))
+            .unwrap();
+        assert_eq!((figures.was_stopped, figures.first_dirty_offset), (true, 0));
+        assert!(!disk.paths().iter().any(|path| path.ends_with(".cleaned")));
+        assert!(compact(&mut harness, &log).unwrap() > 0);
+        check_continues(&disk, harness, &log);
+    }
 }
 
 #[test]
