@@ -52,6 +52,10 @@ pub const HOUSEKEEPING_INTERVAL_FULL: Duration = Duration::from_secs(1);
 /// Pause after an attempt to make room in which nothing could go.
 pub const ROOM_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// Time that a follower which is short of space waits for leaders to move their log starts: a round
+/// trip and a flush, with a wide margin. Then it deletes from other partitions.
+pub const LOG_START_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Least time between two lines that say that records went for lack of room.
 pub const ROOM_TOLD_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -1,10 +1,12 @@
 //! Compaction: the dirtiest log of the shard first, one round at a time.
 //!
 //! What it is        one task; how far each log is clean is kept in the journal as a cursor, so
-//!                   that a restart does not begin again.
+//!                   that a restart does not begin again. A log that a copy has replaced does begin
+//!                   again: the leader may have compacted less.
+//! Invariants        1. a round runs only under the replica's permit, and ends below its limit.
 //! Source            Kafka 4.3 `LogCleaner`; `storage::compaction`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use storage::disk::Clock;
 use storage::{CompactionRequest, LogKey};
 use tracing::{info, warn};
 
-use super::cursors::COMPACTED;
+use super::cursors::{COMPACTED, Cursor};
 use super::{is_kept_whole, is_sound, wall_clock};
 use crate::limits::{
     COMPACTION_BYTES_PER_SECOND, COMPACTION_CHECK_INTERVAL, COMPACTION_RETRY_PAUSE,
@@ -29,14 +31,15 @@ pub(super) async fn run(shard: Rc<Shard>) {
         clean_ends: COMPACTED.all(&shard),
         shard,
         pauses: BTreeMap::new(),
+        interrupted: BTreeSet::new(),
     };
     loop {
         monoio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
-        while let Some((partition, plan)) = cleaner.dirtiest() {
+        while let Some(partition) = cleaner.dirtiest() {
             if cleaner.shard.is_stopping() {
                 return;
             }
-            cleaner.compact(&partition, plan).await;
+            cleaner.compact(&partition).await;
         }
         cleaner.forget_deleted().await;
         if cleaner.shard.is_stopping() {
@@ -48,13 +51,16 @@ pub(super) async fn run(shard: Rc<Shard>) {
 struct Cleaner {
     shard: Rc<Shard>,
     /// Where the last round of each log ended.
-    clean_ends: BTreeMap<LogKey, i64>,
+    clean_ends: BTreeMap<LogKey, Cursor>,
     /// Logs whose round failed, and until when they wait.
     pauses: BTreeMap<LogKey, Duration>,
+    /// Logs whose last round gave way to a copy. The next one does not, or a copy that keeps
+    /// failing would stop compaction for good.
+    interrupted: BTreeSet<LogKey>,
 }
 
 impl Cleaner {
-    fn dirtiest(&self) -> Option<(Rc<Partition>, CompactionPlan)> {
+    fn dirtiest(&self) -> Option<Rc<Partition>> {
         let now = self.shard.clock().now();
         let partitions = self.shard.state().partitions().all();
         let waits = |partition: &Partition| {
@@ -67,25 +73,40 @@ impl Cleaner {
                 let is_compact = partition.config().cleanup_policy.is_compact;
                 is_compact && !is_kept_whole(partition) && is_sound(partition) && !waits(partition)
             })
-            .filter_map(|partition| self.plan(&partition).map(|plan| (partition, plan)))
-            .max_by(|(_, one), (_, other)| one.dirty_ratio.total_cmp(&other.dirty_ratio))
+            .filter_map(|partition| {
+                let plan = self.plan(&partition, partition.replica().compactable_end())?;
+                Some((partition, plan.dirty_ratio))
+            })
+            .max_by(|(_, one), (_, other)| one.total_cmp(other))
+            .map(|(partition, _)| partition)
     }
 
-    fn plan(&self, partition: &Partition) -> Option<CompactionPlan> {
+    fn plan(&self, partition: &Partition, end_offset: i64) -> Option<CompactionPlan> {
         let segments = partition.log().segments();
-        let clean_end = self.clean_ends.get(&partition.log().key()).copied();
+        let clean_end = self.clean_ends.get(&partition.log().key());
         let facts = CompactionFacts {
             closed: &segments.closed,
             first_dirty_offset: clean_end
+                .and_then(|cursor| cursor.offset_in(partition.log()))
                 .unwrap_or(0)
                 .max(partition.log().log_start_offset()),
-            end_offset: partition.high_watermark(),
+            end_offset,
             earliest_dirty_timestamp: None,
         };
         plan_compaction(&facts, &rules(partition), wall_clock(&self.shard))
     }
 
-    async fn compact(&mut self, partition: &Partition, plan: CompactionPlan) {
+    async fn compact(&mut self, partition: &Partition) {
+        let key = partition.log().key();
+        let permit = partition.replica().begin_compaction().await;
+        let planned = permit.and_then(|permit| {
+            let plan = self.plan(partition, permit.end_offset())?;
+            Some((Rc::new(permit), plan))
+        });
+        let Some((permit, plan)) = planned else {
+            // A copy reads or replaces the log.
+            return self.pause(key, COMPACTION_CHECK_INTERVAL);
+        };
         let map_bytes = self.shard.budgets().plan.compaction_bytes;
         let request = CompactionRequest {
             plan,
@@ -95,9 +116,16 @@ impl Cleaner {
             aborted: &[],
         };
         let mut pace = Pace::new(self.shard.clock(), COMPACTION_BYTES_PER_SECOND);
-        let key = partition.log().key();
+        if !self.interrupted.remove(&key) {
+            let permit = Rc::clone(&permit);
+            pace.stop_when(move || permit.is_contended());
+        }
         let before = plan.first_dirty_offset;
-        match partition.log().compact(request, &mut pace).await {
+        let cursor = Cursor::new(partition.log(), before);
+        let compacted = partition.log().compact(request, &mut pace).await;
+        let gave_way = pace.is_stopped();
+        drop((permit, pace));
+        match compacted {
             Ok(figures) if figures.first_dirty_offset > before => {
                 info!(
                     ?partition,
@@ -106,23 +134,28 @@ impl Cleaner {
                     clean_end = figures.first_dirty_offset,
                     "compacted"
                 );
-                self.clean_ends.insert(key, figures.first_dirty_offset);
-                self.keep_end(key, Some(figures.first_dirty_offset)).await;
+                let cursor = cursor.moved_to(figures.first_dirty_offset);
+                self.clean_ends.insert(key, cursor);
+                self.keep_end(key, Some(cursor)).await;
             }
-            Ok(_) => self.pause(key),
+            Ok(_) if gave_way => {
+                self.interrupted.insert(key);
+                self.pause(key, COMPACTION_CHECK_INTERVAL);
+            }
+            Ok(_) => self.pause(key, COMPACTION_RETRY_PAUSE),
             Err(error) => {
                 warn!(?partition, %error, "compaction failed");
-                self.pause(key);
+                self.pause(key, COMPACTION_RETRY_PAUSE);
             }
         }
     }
 
-    fn pause(&mut self, key: LogKey) {
-        let until = self.shard.clock().now() + COMPACTION_RETRY_PAUSE;
+    fn pause(&mut self, key: LogKey, pause: Duration) {
+        let until = self.shard.clock().now() + pause;
         self.pauses.insert(key, until);
     }
 
-    async fn keep_end(&self, key: LogKey, end: Option<i64>) {
+    async fn keep_end(&self, key: LogKey, end: Option<Cursor>) {
         if let Err(error) = COMPACTED.set(&self.shard, key, end).await {
             warn!(
                 %error,
@@ -139,6 +172,7 @@ impl Cleaner {
             self.keep_end(key, None).await;
             self.clean_ends.remove(&key);
             self.pauses.remove(&key);
+            self.interrupted.remove(&key);
         }
     }
 }

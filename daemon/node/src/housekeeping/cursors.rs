@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use storage::{DiskError, LogKey};
 
+use crate::partition::Log;
 use crate::shard::Shard;
 
 /// How far a log is compacted, exclusive.
@@ -16,18 +17,60 @@ pub(super) const COMPACTED: LogCursors = LogCursors(b"compacted/");
 /// Where the step of the scrub began that found damage.
 pub(super) const DAMAGED: LogCursors = LogCursors(b"damaged/");
 
+/// An offset in one generation of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cursor {
+    offset: i64,
+    generation: u32,
+}
+
+impl Cursor {
+    /// An offset in the log as it is now.
+    pub(super) fn new(log: &Log, offset: i64) -> Self {
+        let generation = log.generation();
+        Self { offset, generation }
+    }
+
+    /// The offset, unless a copy from another node has replaced the log since.
+    pub(super) fn offset_in(self, log: &Log) -> Option<i64> {
+        (self.generation == log.generation()).then_some(self.offset)
+    }
+
+    /// The same generation at another offset.
+    pub(super) fn moved_to(self, offset: i64) -> Self {
+        Self { offset, ..self }
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let mut bytes = self.offset.to_be_bytes().to_vec();
+        if self.generation > 0 {
+            bytes.extend_from_slice(&self.generation.to_be_bytes());
+        }
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (offset, rest) = bytes.split_first_chunk()?;
+        let generation = match rest {
+            [] => 0,
+            _ => u32::from_be_bytes(rest.try_into().ok()?),
+        };
+        let offset = i64::from_be_bytes(*offset);
+        Some(Self { offset, generation })
+    }
+}
+
 /// The cursors of one purpose, by the first bytes of their names.
 #[derive(Clone, Copy)]
 pub(super) struct LogCursors(&'static [u8]);
 
 impl LogCursors {
     /// The offsets of all logs that have one.
-    pub(super) fn all(self, shard: &Shard) -> BTreeMap<LogKey, i64> {
+    pub(super) fn all(self, shard: &Shard) -> BTreeMap<LogKey, Cursor> {
         let cursors = shard.state().engine().cursors();
-        let ours = cursors.iter().filter_map(|(name, value)| {
-            let offset = i64::from_be_bytes(value.as_slice().try_into().ok()?);
-            Some((self.key_of(name)?, offset))
-        });
+        let ours = cursors
+            .iter()
+            .filter_map(|(name, value)| Some((self.key_of(name)?, Cursor::decode(value)?)));
         ours.collect()
     }
 
@@ -36,11 +79,13 @@ impl LogCursors {
         self,
         shard: &Shard,
         key: LogKey,
-        offset: Option<i64>,
+        cursor: Option<Cursor>,
     ) -> Result<(), DiskError> {
-        let (name, value) = (self.name(key), offset.map(i64::to_be_bytes));
-        let value = value.as_ref().map_or(&[][..], |bytes| bytes);
-        shard.state().engine().journal_cursor(&name, value).await
+        let (name, value) = (
+            self.name(key),
+            cursor.map(Cursor::encode).unwrap_or_default(),
+        );
+        shard.state().engine().journal_cursor(&name, &value).await
     }
 
     fn name(self, key: LogKey) -> Vec<u8> {
@@ -61,7 +106,20 @@ impl LogCursors {
 mod tests {
     use storage::LogKey;
 
-    use super::{COMPACTED, DAMAGED};
+    use super::{COMPACTED, Cursor, DAMAGED};
+
+    #[test]
+    fn only_a_replaced_log_adds_its_generation_to_the_offset() {
+        let offset = [0, 0, 0, 0, 0, 0, 1, 2];
+        for (generation, suffix) in [(0, &[][..]), (3, &[0, 0, 0, 3])] {
+            let cursor = Cursor {
+                offset: 258,
+                generation,
+            };
+            assert_eq!(cursor.encode(), [&offset, suffix].concat());
+            assert_eq!(Cursor::decode(&cursor.encode()), Some(cursor));
+        }
+    }
 
     #[test]
     fn a_cursor_names_its_log_and_no_other_cursor_does() {

@@ -6,16 +6,20 @@
 //! What it is not    on the way of any request.
 //! Invariants        1. an idle broker wakes every ten seconds and writes no file. 2. the log of
 //!                   the controller never loses a record. 3. nothing goes by time while the wall
-//!                   clock was never set.
+//!                   clock was never set. 4. in a cluster only a leader moves the log start, because
+//!                   only it knows the retention holds; rolling, compaction and the scrub run on
+//!                   every replica.
 //! Source            Kafka 4.3 `LogManager`.
 
 mod compaction;
 mod cursors;
 pub(crate) mod holds;
+mod log_start_requests;
 mod retention;
 mod room;
 mod scrub;
 
+pub(crate) use log_start_requests::handle_log_start_request;
 pub(crate) use room::RoomOrders;
 pub use scrub::examine;
 pub(crate) use scrub::look_at_known_damage;
@@ -35,6 +39,9 @@ pub fn start(shard: &Rc<Shard>) {
     drop(monoio::spawn(retention::run(Rc::clone(shard))));
     drop(monoio::spawn(compaction::run(Rc::clone(shard))));
     drop(monoio::spawn(room::run(Rc::clone(shard))));
+    if shard.is_clustered() {
+        drop(monoio::spawn(log_start_requests::run(Rc::clone(shard))));
+    }
     if let Some(interval) = shard.config().storage_scrub_interval {
         drop(monoio::spawn(scrub::run(Rc::clone(shard), interval)));
     }
@@ -52,6 +59,11 @@ fn wall_clock(shard: &Shard) -> WallClock {
 /// Whether records of this partition may be removed at all.
 fn is_kept_whole(partition: &Partition) -> bool {
     partition.topic().as_ref() == METADATA_TOPIC
+}
+
+/// Whether another node decides where this partition's log starts.
+fn is_follower(partition: &Partition) -> bool {
+    partition.replica().has_peers() && partition.leadership().is_none()
 }
 
 /// Whether the partition's log can be worked on.

@@ -27,7 +27,7 @@ use storage::{ChangeError, DiskError, LogKey, SegmentFacts, join_parts};
 use tracing::{error, info, warn};
 
 use super::holds;
-use super::{Bounds, is_kept_whole, is_sound, log_facts, wall_clock};
+use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts, wall_clock};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL, RETENTION_FIRST_CHECK_DELAY, SETTLE_AFTER,
@@ -174,13 +174,14 @@ impl Keeper {
             memo.is_settled = true;
             partition.log().settle().await?;
         }
+        partition.log().remove_abandoned_install().await;
         if is_kept_whole(partition) {
             return Ok(());
         }
         if has_grown || is_full_round {
             self.roll_if_due(partition, now, has_grown).await?;
         }
-        if is_full_round {
+        if is_full_round && !is_follower(partition) {
             self.remove_expired(partition).await?;
         }
         Ok(())
@@ -317,7 +318,7 @@ impl Keeper {
                 segment.max_timestamp = rolled.max_timestamp;
             }
             if segment.max_timestamp.is_none() && segment.size_bytes > 0 {
-                let directory = partition.log().key().directory(partition.topic());
+                let directory = partition.log().directory();
                 let path = file_path(&directory, segment.base_offset, FileKind::Log);
                 segment.max_timestamp = self.shard.disk().modified_ms(&path).await.ok();
             }

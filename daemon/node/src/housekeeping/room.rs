@@ -5,7 +5,8 @@
 //! What it is not    the choice of what goes: that is `storage::room`.
 //! Invariants        1. without `storage.bytes.max` nothing goes: somebody else may have filled the
 //!                   disk. 2. when nothing could go it is tried again after a pause, since what is
-//!                   written now may go then.
+//!                   written now may go then. 3. a follower asks its leader to move the log start;
+//!                   if the leader does not, the next plan takes from other logs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +21,12 @@ use storage::room::{BudgetLog, BudgetPlan, Unmirrored, plan_room};
 use storage::{ChangeError, SegmentFacts};
 use tracing::warn;
 
-use super::holds;
-use super::{Bounds, is_kept_whole, is_sound, log_facts};
+use super::log_start_requests::{LogStartRequests, wait_for_start};
+use super::{Bounds, holds, is_follower, is_kept_whole, is_sound, log_facts};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limits::{HOUSEKEEPING_INTERVAL, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL};
+use crate::limits::{
+    HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL,
+};
 use crate::partition::Partition;
 use crate::refusals::STORAGE_BYTES_MAX;
 use crate::shard::{CallAnswer, Shard, ShardId};
@@ -37,6 +40,8 @@ pub(crate) struct RoomOrders {
     wanted: Cell<RoomWanted>,
     answers: RefCell<Vec<CallAnswer<bool>>>,
     placed: Notify,
+    /// What followers on other nodes want of this shard.
+    pub(super) from_followers: LogStartRequests,
 }
 
 impl RoomOrders {
@@ -91,6 +96,18 @@ struct CarriedOut {
     gone: Gone,
     has_changed: bool,
     failed: Vec<(LogSlot, String)>,
+}
+
+impl CarriedOut {
+    fn note(&mut self, partition: &Partition, result: Result<(), String>) {
+        match result {
+            Ok(()) => self.has_changed = true,
+            Err(error) => {
+                let error = format!("{partition:?}: {error}");
+                self.failed.push((partition.log().slot(), error));
+            }
+        }
+    }
 }
 
 /// A log of some shard.
@@ -324,18 +341,31 @@ fn candidates(shard: &Rc<Shard>) -> Vec<Candidate> {
 async fn remove_all(shard: &Rc<Shard>, removals: Vec<Removal>) -> CarriedOut {
     let partitions = shard.state().partitions().all();
     let mut done = CarriedOut::default();
+    let mut requested = Vec::new();
     for removal in removals {
         let mut partitions = partitions.iter();
         let Some(partition) = partitions.find(|one| one.log().slot() == removal.slot) else {
             continue;
         };
-        match remove(shard, partition, &removal, &mut done.gone).await {
-            Ok(()) => done.has_changed = true,
-            Err(error) => {
-                let error = format!("{partition:?}: {error}");
-                done.failed.push((removal.slot, error));
+        match removal.log_start_offset.filter(|_| is_follower(partition)) {
+            Some(start) => {
+                partition.replica().request_log_start(start);
+                requested.push((partition, start, removal));
+            }
+            None => {
+                let removed = remove(shard, partition, &removal, &mut done.gone).await;
+                done.note(partition, removed.map_err(|error| error.to_string()));
             }
         }
+    }
+    let deadline = shard.clock().now() + LOG_START_REQUEST_TIMEOUT;
+    for (partition, start, removal) in requested {
+        let mut moved = wait_for_start(shard, partition, start, deadline).await;
+        if moved.is_ok() && removal.closes_segment {
+            let closed = partition.log().close_segment().await;
+            moved = closed.map_err(|error| error.to_string());
+        }
+        done.note(partition, moved);
     }
     done
 }

@@ -16,7 +16,7 @@ use storage::scrub::ScrubStep;
 use storage::{ChangeError, LogKey};
 use tracing::{error, info, warn};
 
-use super::cursors::DAMAGED;
+use super::cursors::{Cursor, DAMAGED};
 use super::{is_kept_whole, is_sound};
 use crate::limits::{SCRUB_FIRST_PAUSE, SCRUB_PAUSE_MAX, SCRUB_PAUSE_MIN, SCRUB_STEP_BYTES};
 use crate::partition::Partition;
@@ -47,9 +47,10 @@ pub(crate) async fn look_at_known_damage(shard: &Rc<Shard>) {
     if shard.config().storage_scrub_interval.is_none() {
         return;
     }
-    for (key, offset) in DAMAGED.all(shard) {
+    for (key, cursor) in DAMAGED.all(shard) {
         let partitions = shard.state().partitions();
         if let Some(partition) = partitions.get(Uuid(key.topic_id), key.partition)
+            && let Some(offset) = cursor.offset_in(partition.log())
             && let Err(error) = partition.log().scrub_step(offset, SCRUB_STEP_BYTES).await
         {
             tell(&partition, offset, &error);
@@ -77,13 +78,13 @@ pub async fn examine(
         false => log.scrub_step(offset, SCRUB_STEP_BYTES).await,
     };
     if matches!(step, Err(ChangeError::Corrupt(_))) && !is_own {
-        note_damage(Rc::clone(shard), log.key(), Some(offset)).await;
+        note_damage(Rc::clone(shard), log.key(), Some(Cursor::new(log, offset))).await;
     }
     step.inspect_err(|error| tell(partition, offset, error))
 }
 
-async fn note_damage(shard: Rc<Shard>, key: LogKey, offset: Option<i64>) {
-    if let Err(error) = DAMAGED.set(&shard, key, offset).await {
+async fn note_damage(shard: Rc<Shard>, key: LogKey, cursor: Option<Cursor>) {
+    if let Err(error) = DAMAGED.set(&shard, key, cursor).await {
         warn!(%error, "failed to save the scrub result for the next start");
     }
 }

@@ -88,7 +88,13 @@ impl Observer for Partition {
             }
             Event::Failed(_) => self.refuse_queue_unless_leader(),
             Event::StatusChanged => return self.announce(),
-            Event::Installed | Event::LogStartRequested(_) => return,
+            Event::Installed => return,
+            Event::LogStartRequested(offset) => {
+                if let Some(shard) = self.shard.upgrade() {
+                    crate::housekeeping::handle_log_start_request(&shard, self.log().key(), offset);
+                }
+                return;
+            }
         }
         self.wake_readers();
     }
