@@ -16,6 +16,7 @@
 
 pub mod host_calls;
 mod image;
+pub mod links;
 pub mod mqtt_packets;
 pub mod mutate;
 pub mod record_batches;
@@ -38,7 +39,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 7] = [
+pub const TARGETS: [Target; 8] = [
     Target {
         name: "requests",
         check: requests::check,
@@ -80,6 +81,12 @@ pub const TARGETS: [Target; 7] = [
         check: host_calls::check,
         corpus: host_calls::corpus,
         input_bytes_max: 512,
+    },
+    Target {
+        name: "links",
+        check: links::check,
+        corpus: links::corpus,
+        input_bytes_max: 1024,
     },
 ];
 
