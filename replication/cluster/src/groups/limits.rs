@@ -39,6 +39,10 @@ pub(crate) const REJOIN_DELAY: Duration = Duration::from_millis(300);
 /// A follower under steady load is in sync again when it reaches a commit index this recent.
 pub(crate) const CATCH_UP_LAG_MAX: Duration = Duration::from_secs(1);
 
+/// Time after a retriable refusal in which a gap in a producer's sequence is retriable too. The
+/// batches that the producer had in flight arrive within it.
+pub(crate) const SEQUENCE_GAP_WINDOW: Duration = Duration::from_secs(1);
+
 /// How long the disk is full before leaderships move. Retention usually frees space sooner.
 pub(crate) const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(5);
 

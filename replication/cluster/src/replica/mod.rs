@@ -24,6 +24,7 @@ mod write;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use replication::{
@@ -72,6 +73,8 @@ pub struct Replica<H: Host> {
     applied_index: Cell<u64>,
     high_watermark: Cell<i64>,
     leadership: Cell<Option<Leadership>>,
+    /// When an append was last refused for a cause that passes.
+    refused_at: Cell<Option<Duration>>,
     waiters: RefCell<VecDeque<Waiting<H>>>,
     /// Only while Raft leads and has peers.
     leading: RefCell<Option<Box<Leading>>>,
@@ -134,6 +137,7 @@ impl<H: Host> Replica<H> {
             applied_index: Cell::new(0),
             high_watermark: Cell::new(log.log_start_offset()),
             leadership: Cell::new(None),
+            refused_at: Cell::new(None),
             // Not the four of a first push: most partitions never have more than one.
             waiters: RefCell::new(VecDeque::with_capacity(1)),
             leading: RefCell::new(None),

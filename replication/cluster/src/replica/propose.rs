@@ -3,13 +3,14 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use kafka_lite::producer::ProducerCheck;
+use kafka_lite::producer::{ProducerCheck, ProducerFault, Watermark};
 use kafka_lite::record_batch::BatchHeader;
 use replication::{Proposed, planted};
 use storage::{AppendError, AppendedEntry, Entry, SideKind};
 
 use super::Replica;
 use super::recover::stored_term;
+use crate::groups::limits::SEQUENCE_GAP_WINDOW;
 use crate::host::{Host, Leadership, Outcome, Refusal};
 use crate::message::{Note, encode_side};
 
@@ -47,7 +48,7 @@ pub(super) struct Waiting<H: Host> {
 }
 
 impl<H: Host> Replica<H> {
-    /// Decides about a batch; changes nothing.
+    /// Decides about a batch; stores nothing.
     ///
     /// # Errors
     /// Why it must not be appended.
@@ -61,10 +62,15 @@ impl<H: Host> Replica<H> {
         if conditions.copies > 1 {
             let (in_sync, required) = (self.in_sync_count(), self.required(conditions.copies));
             if in_sync < required {
+                self.note_refusal();
                 return Err(Refusal::TooFewInSync { in_sync, required });
             }
         }
-        match self.log.check_producer(header) {
+        let check = self.log.check_producer(header);
+        if self.may_follow_refused_batch(header, &check) {
+            return Err(Refusal::NotLeader);
+        }
+        match check {
             ProducerCheck::Append => Ok(Admission::New),
             ProducerCheck::Duplicate { base_offset, .. }
                 if planted!(RetryAppendedAfterFailover) && base_offset < leadership.own_offset =>
@@ -97,7 +103,45 @@ impl<H: Host> Replica<H> {
         let is_meant = |current: &Leadership| term.is_none_or(|term| term == current.term);
         let leadership = self.leadership.get().filter(is_meant);
         let leadership = leadership.filter(|_| self.failure().is_none());
-        leadership.ok_or_else(|| self.refusal())
+        leadership.ok_or_else(|| {
+            self.note_refusal();
+            self.refusal()
+        })
+    }
+
+    /// Remembers a refusal whose cause may have passed when the producer's next batch arrives.
+    fn note_refusal(&self) {
+        if self.shared.settings.is_clustered {
+            self.refused_at.set(Some(self.shared.now()));
+        }
+    }
+
+    /// Whether a gap in the producer's sequence may be a batch that was just refused, as during a
+    /// leadership transfer. The batches behind it then need a retriable error too. On
+    /// OUT_OF_ORDER_SEQUENCE_NUMBER librdkafka resends under a new epoch, which duplicates batches
+    /// of unknown outcome; and accepting a new producer's second batch would lose its first.
+    fn may_follow_refused_batch(&self, header: &BatchHeader, check: &ProducerCheck) -> bool {
+        let Some(refused_at) = self.refused_at.get() else {
+            return false;
+        };
+        if self.shared.now() >= refused_at + SEQUENCE_GAP_WINDOW {
+            self.refused_at.set(None);
+            return false;
+        }
+        let is_known = |id| {
+            Watermark::is_producer(id)
+                || self
+                    .log
+                    .with_producers(|table| table.last_offsets().any(|(known, _)| known == id))
+        };
+        match check {
+            ProducerCheck::Append => header
+                .producer()
+                .is_some_and(|producer| producer.base_sequence > 0 && !is_known(producer.id)),
+            ProducerCheck::Refuse(ProducerFault::OutOfOrderSequence { .. }) => true,
+            ProducerCheck::Refuse(ProducerFault::InvalidProducerEpoch { .. })
+            | ProducerCheck::Duplicate { .. } => false,
+        }
     }
 
     /// Appends one admitted batch, for which the log has space. Call [`Self::wait`] next.
@@ -134,7 +178,10 @@ impl<H: Host> Replica<H> {
             return Err(self.refusal());
         }
         let proposed = self.raft.borrow_mut().handle_propose(count);
-        let proposed = proposed.map_err(|_| Refusal::NotLeader)?;
+        let proposed = proposed.map_err(|_| {
+            self.note_refusal();
+            Refusal::NotLeader
+        })?;
         let appended = self.log.append(entry(proposed)).map_err(|error| {
             // Raft has an entry that the log refused. A stop closes logs under running requests.
             if error != AppendError::Closed {
