@@ -273,9 +273,10 @@ class Cluster:
                 return connection.ask(api, version, **fields)
         return None
 
-    def metadata(self, topics: Iterable[str] = (), via: Node | None = None) -> Any:
-        """A Metadata response that creates no topic."""
-        fields = {"topics": [{"name": name} for name in topics], "allow_auto_topic_creation": False}
+    def metadata(self, topics: Iterable[str] | None = (), via: Node | None = None) -> Any:
+        """A Metadata response that creates no topic. None asks for all topics."""
+        wanted = None if topics is None else [{"name": name} for name in topics]
+        fields = {"topics": wanted, "allow_auto_topic_creation": False}
         return wait_until(lambda: self.ask("Metadata", 9, via, **fields), "a Metadata response")
 
     def brokers(self, via: Node | None = None) -> set[int]:
