@@ -121,6 +121,10 @@ pub(crate) const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// controller. Then they respond from the catalog as it is.
 pub(crate) const CATALOG_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Time after which a missing leader is no longer taken for an election, and Metadata sends its
+/// client to another broker. Clients that lack a leader ask at least once a second.
+pub(crate) const PARTIAL_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long ElectLeaders waits at most for leaderships to move. A transfer takes one round trip to
 /// an in-sync replica; one that takes longer is reported as failed.
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);

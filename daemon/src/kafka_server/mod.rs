@@ -18,7 +18,7 @@ use node::shard::service::Service;
 use node::shard::{ConnectionId, Shard};
 
 use self::connection::{Connection, end_stalled_connections};
-use self::handlers::{PendingProduces, ReadAhead, expire_produces, serve_transfers};
+use self::handlers::{PartialView, PendingProduces, ReadAhead, expire_produces, serve_transfers};
 
 /// What the Kafka API keeps on one shard, apart from groups.
 pub(crate) struct KafkaService {
@@ -29,6 +29,7 @@ pub(crate) struct KafkaService {
     read_ahead: Rc<ReadAhead>,
     /// The Produce requests of this shard's connections that wait for their commit.
     pending_produces: Rc<PendingProduces>,
+    partial_view: PartialView,
 }
 
 impl KafkaService {
@@ -50,6 +51,7 @@ impl KafkaService {
             fetch_sessions: RefCell::new(FetchSessions::new(sessions)),
             read_ahead: ReadAhead::new(&shard.budgets().responses),
             pending_produces: Rc::default(),
+            partial_view: PartialView::default(),
         })
     }
 

@@ -127,12 +127,12 @@ pub(super) fn live_nodes(shard: &Shard) -> Vec<i32> {
     nodes
 }
 
-/// The brokers that are up, in the order of their ids. A node that sees no controller may be the
-/// one that is cut off, so it lists all brokers: its clients must not forget the others.
-pub(super) fn brokers(shard: &Shard) -> Vec<Broker> {
-    let nodes = match route::controller(shard) {
-        Some(_) => live_nodes(shard),
-        None => known_nodes(shard),
+/// The brokers that are up, in the order of their ids. A node that sees no controller, or whose
+/// view `is_partial`, may be the one that is cut off, so it lists all brokers.
+pub(super) fn brokers(shard: &Shard, is_partial: bool) -> Vec<Broker> {
+    let nodes = match is_partial || route::controller(shard).is_none() {
+        true => known_nodes(shard),
+        false => live_nodes(shard),
     };
     nodes
         .into_iter()

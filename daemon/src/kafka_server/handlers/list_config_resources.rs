@@ -53,7 +53,7 @@ fn resources(shard: &Shard, wanted: &[ResourceType]) -> ListConfigResourcesRespo
             .extend(topics.map(|topic| resource(topic.name.to_string(), ResourceType::Topic)));
     }
     if wanted.contains(&ResourceType::Broker) {
-        let brokers = brokers(shard).into_iter();
+        let brokers = brokers(shard, false).into_iter();
         config_resources
             .extend(brokers.map(|one| resource(one.node_id.to_string(), ResourceType::Broker)));
     }

@@ -21,13 +21,16 @@ use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::route::Leader;
 use node::shard::Shard;
+use storage::disk::Clock;
 
 use super::cluster_view::{
     Broker, CLUSTER_OPERATIONS, PartitionView, REPLICA_ANSWER_BYTES, TOPIC_OPERATIONS,
     answer_bytes, brokers, controller_id, leaders, live_nodes, make_room, refresh_catalog,
     wait_for_leaders,
 };
+use super::partial_view::may_have_hidden_leader;
 use super::{Reply, RequestContext};
+use crate::kafka_server::KafkaService;
 
 /// A request, free of its frame.
 #[derive(Debug, PartialEq, Eq)]
@@ -185,18 +188,26 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
         .collect();
     let mut leaders = leaders(shard, &topics).await.into_iter();
     let live = live_nodes(shard);
-    let brokers = brokers(shard);
     let mut topic = |found| {
         response_topic(found, &question, |topic| {
             response_partitions(&live, topic, leaders.next().unwrap_or_default())
         })
     };
+    let topics: Vec<MetadataResponseTopic<'_>> = found.iter().map(&mut topic).collect();
+    let has_controller = controller::leader(shard).is_some();
+    let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
+    let is_partial = partitions.any(|one| may_have_hidden_leader(one, has_controller));
+    let partial_view = &shard.service::<KafkaService>().partial_view;
+    if is_partial && partial_view.handle_response(shard.clock().now()) {
+        reply.connection().stop_reading();
+    }
+    let brokers = brokers(shard, is_partial);
     let operations = question.cluster_operations.then_some(CLUSTER_OPERATIONS);
     reply.send(&MetadataResponse {
         brokers: brokers.iter().map(response_broker).collect(),
         cluster_id: Some(shard.process().identity.cluster_id.as_str().into()),
         controller_id: Some(controller_id(shard)),
-        topics: found.iter().map(&mut topic).collect(),
+        topics,
         cluster_authorized_operations: operations.unwrap_or(i32::MIN),
         ..MetadataResponse::default()
     });

@@ -67,6 +67,7 @@ mod list_partition_reassignments;
 mod measured;
 mod metadata;
 mod offset_for_leader_epoch;
+mod partial_view;
 mod produce;
 mod sasl;
 #[cfg(test)]
@@ -89,6 +90,7 @@ use crate::kafka_server::refusals;
 
 pub(crate) use elect_leaders::serve_transfers;
 pub(crate) use fetch::ReadAhead;
+pub(crate) use partial_view::PartialView;
 pub(crate) use produce::{PendingProduces, expire_produces};
 
 /// An answer as a frame, or why it has no form.
