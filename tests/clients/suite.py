@@ -11,6 +11,8 @@ _numbers = itertools.count()
 # checked, and a wait for a condition gets this multiple of its deadline.
 TIMED = bool(os.environ.get("TEST_TIMING"))
 PATIENCE = 1 if TIMED else 4
+# Of the topics that the helpers create; more when the suites run against a cluster.
+REPLICAS = int(os.environ.get("REPLICAS", 1))
 
 
 @pytest.fixture(scope="session")

@@ -36,7 +36,7 @@ func franzTopic(t *testing.T, partitions int32, configs ...string) string {
 	for i := 0; i < len(configs); i += 2 {
 		settings[configs[i]] = &configs[i+1]
 	}
-	made, err := franzAdmin(t).CreateTopic(within(t), partitions, 1, settings, name)
+	made, err := franzAdmin(t).CreateTopic(within(t), partitions, replicas(), settings, name)
 	must(t, err)
 	equal(t, partitions, made.NumPartitions, "partitions that the answer names")
 	return name

@@ -21,7 +21,7 @@ func kafkaGo() *kafka.Client {
 func kafkaGoTopic(t *testing.T, partitions int) string {
 	t.Helper()
 	name := fresh("kafka-go")
-	topic := kafka.TopicConfig{Topic: name, NumPartitions: partitions, ReplicationFactor: 1}
+	topic := kafka.TopicConfig{Topic: name, NumPartitions: partitions, ReplicationFactor: int(replicas())}
 	made, err := kafkaGo().CreateTopics(within(t), &kafka.CreateTopicsRequest{
 		Topics: []kafka.TopicConfig{topic}})
 	must(t, err)

@@ -46,7 +46,7 @@ func saramaAdmin(t *testing.T, config *sarama.Config) sarama.ClusterAdmin {
 func saramaTopic(t *testing.T, config *sarama.Config, partitions int32) string {
 	t.Helper()
 	name := fresh("sarama")
-	detail := &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}
+	detail := &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: replicas()}
 	must(t, saramaAdmin(t, config).CreateTopic(name, detail, false))
 	return name
 }

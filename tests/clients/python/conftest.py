@@ -5,4 +5,4 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 
-from suite import PATIENCE, TIMED, bootstrap, eventually, fresh  # noqa: E402, F401
+from suite import PATIENCE, REPLICAS, TIMED, bootstrap, eventually, fresh  # noqa: E402, F401

@@ -7,7 +7,7 @@ import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.structs import OffsetAndMetadata
-from conftest import fresh
+from conftest import REPLICAS, fresh
 
 CODECS = [None, "gzip", "snappy", "lz4", "zstd"]
 
@@ -32,7 +32,7 @@ async def new_topic(bootstrap, partitions=1):
     topic = fresh("aio")
     admin = AIOKafkaAdminClient(bootstrap_servers=bootstrap)
     await admin.start()
-    await admin.create_topics([NewTopic(topic, partitions, 1)])
+    await admin.create_topics([NewTopic(topic, partitions, REPLICAS)])
     while topic not in await admin.list_topics():
         await asyncio.sleep(0.02)
     await admin.close()

@@ -24,7 +24,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, NewTopic
-from conftest import PATIENCE, TIMED, eventually, fresh
+from conftest import REPLICAS, PATIENCE, TIMED, eventually, fresh
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -41,7 +41,7 @@ def new_topic(admin):
     def create(partitions=1, **config):
         name = fresh("confluent")
         config = {key.replace("_", "."): str(value) for key, value in config.items()}
-        futures = admin.create_topics([NewTopic(name, partitions, 1, config=config)])
+        futures = admin.create_topics([NewTopic(name, partitions, REPLICAS, config=config)])
         futures[name].result(10)
         eventually(lambda: name in admin.list_topics(timeout=5).topics)
         return name

@@ -24,7 +24,7 @@ from confluent_kafka.admin import (
     OffsetSpec,
     ResourceType,
 )
-from conftest import eventually, fresh
+from conftest import REPLICAS, eventually, fresh
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +47,7 @@ def error_of(futures):
 def new_topic(admin):
     def create(partitions=1, **config):
         name = fresh("admin")
-        one(admin.create_topics([NewTopic(name, partitions, 1, config=config)]))
+        one(admin.create_topics([NewTopic(name, partitions, REPLICAS, config=config)]))
         eventually(lambda: name in admin.list_topics(timeout=5).topics)
         return name
 
@@ -119,13 +119,13 @@ def test_default_partitions_and_replication_are_filled_in(admin):
     one(admin.create_topics([NewTopic(name)]))
     topic = eventually(lambda: admin.list_topics(timeout=5).topics.get(name))
     assert len(topic.partitions) >= 1
-    assert len(topic.partitions[0].replicas) == 1
+    assert len(topic.partitions[0].replicas) == REPLICAS
 
 
 @pytest.mark.parametrize(
     ("arguments", "config", "error"),
     [
-        ((1, 3), {}, KafkaError.INVALID_REPLICATION_FACTOR),
+        ((1, REPLICAS + 2), {}, KafkaError.INVALID_REPLICATION_FACTOR),
         ((0, 1), {}, KafkaError.INVALID_PARTITIONS),
         ((1, 1), {"retention.ms": "soon"}, KafkaError.INVALID_CONFIG),
         ((1, 1), {"no.such.config": "1"}, KafkaError.INVALID_CONFIG),

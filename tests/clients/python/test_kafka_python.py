@@ -11,7 +11,7 @@ import uuid
 
 import kafka.errors as errors
 import pytest
-from conftest import PATIENCE, TIMED, eventually, fresh
+from conftest import REPLICAS, PATIENCE, TIMED, eventually, fresh
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import AlterConfigOp, ConfigResource, MemberToRemove
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
@@ -33,7 +33,7 @@ def new_topic(admin):
     def create(partitions=1, **config):
         name = fresh("python")
         configs = {key.replace("_", "."): str(value) for key, value in config.items()}
-        options = {"num_partitions": partitions, "replication_factor": 1, "configs": configs}
+        options = {"num_partitions": partitions, "replication_factor": REPLICAS, "configs": configs}
         admin.create_topics({name: options}, wait_for_metadata=True)
         return name
 
@@ -442,7 +442,8 @@ def test_null_key_on_a_compacted_topic_is_refused(new_topic, new_producer):
 
 
 @pytest.mark.parametrize(("options", "error"), [
-    ({"num_partitions": 1, "replication_factor": 3}, errors.InvalidReplicationFactorError),
+    ({"num_partitions": 1, "replication_factor": REPLICAS + 2},
+     errors.InvalidReplicationFactorError),
     ({"num_partitions": 0, "replication_factor": 1}, errors.InvalidPartitionsError),
     ({"configs": {"retention.ms": "soon"}}, errors.InvalidConfigurationError),
     ({"configs": {"no.such.config": "1"}}, errors.InvalidConfigurationError),

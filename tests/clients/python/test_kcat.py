@@ -7,7 +7,7 @@ import time
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
-from conftest import eventually, fresh
+from conftest import REPLICAS, eventually, fresh
 from kafka import KafkaAdminClient
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
@@ -35,7 +35,7 @@ def new_topic(bootstrap):
     def create(partitions=1, **config):
         name = fresh("kcat")
         configs = {key.replace("_", "."): str(value) for key, value in config.items()}
-        admin.create_topics([NewTopic(name, partitions, 1, config=configs)])[name].result(10)
+        admin.create_topics([NewTopic(name, partitions, REPLICAS, config=configs)])[name].result(10)
         eventually(lambda: name in admin.list_topics(timeout=5).topics)
         return name
 
@@ -45,9 +45,10 @@ def new_topic(bootstrap):
 def stored_bytes(bootstrap, topic):
     admin = KafkaAdminClient(bootstrap_servers=bootstrap)
     try:
-        (broker,) = admin.describe_log_dirs([topic])
-        return sum(
+        brokers = admin.describe_log_dirs([topic])
+        return max(
             partition["partition_size"]
+            for broker in brokers
             for directory in broker["log_dirs"]
             for found in directory["topics"]
             for partition in found["partitions"]

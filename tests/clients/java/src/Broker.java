@@ -74,7 +74,7 @@ final class Broker implements AutoCloseable {
     /** A new topic; configs are name, value, name, value. It can be used when this returns. */
     String topic(int partitions, String... configs) throws Exception {
         String name = fresh("java");
-        NewTopic topic = new NewTopic(name, partitions, (short) 1).configs(pairs(configs));
+        NewTopic topic = new NewTopic(name, partitions, Suite.REPLICAS).configs(pairs(configs));
         admin.createTopics(List.of(topic)).all().get(15L * Suite.PATIENCE, TimeUnit.SECONDS);
         awaitTopic(name);
         return name;

@@ -29,6 +29,12 @@ public final class Suite {
     /** A wait for a condition gets this multiple of its deadline. */
     static final int PATIENCE = TIMED ? 1 : 4;
 
+    /** Of the topics that the helpers create; more when the suite runs against a cluster. */
+    static final short REPLICAS = Short.parseShort(System.getenv().getOrDefault("REPLICAS", "1"));
+
+    /** Checks whose names match are left out. */
+    private static final String SKIPPED = System.getenv().getOrDefault("SKIP_CASES", "");
+
     private static final long DEADLINE_SECONDS = 60L * PATIENCE;
 
     private final Map<String, Check> checks = new LinkedHashMap<>();
@@ -57,7 +63,8 @@ public final class Suite {
         try (Broker broker = new Broker(bootstrap)) {
             for (Map.Entry<String, Check> check : checks.entrySet()) {
                 String name = check.getKey();
-                if (!wanted.isEmpty() && wanted.stream().noneMatch(name::contains)) {
+                if (name.matches(SKIPPED)
+                    || !wanted.isEmpty() && wanted.stream().noneMatch(name::contains)) {
                     continue;
                 }
                 long start = System.nanoTime();

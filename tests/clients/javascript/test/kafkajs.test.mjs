@@ -1,6 +1,6 @@
 // kafkajs against the broker at BOOTSTRAP: produce, consume, groups, admin.
 
-import { after, before, test } from 'node:test'
+import { after, before, test as nodeTest } from 'node:test'
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { fileURLToPath } from 'node:url'
@@ -23,6 +23,10 @@ const clients = []
 let number = 0
 // Upper bounds on time are checked only when the long suite runs one test at a time.
 const timed = Boolean(process.env.TEST_TIMING)
+// Of the topics that newTopic creates; more when the suite runs against a cluster.
+const replicationFactor = Number(process.env.REPLICAS ?? 1)
+const skipped = new RegExp(`^(${process.env.SKIP_CASES ?? ''})$`)
+const test = (name, ...rest) => (skipped.test(name) ? nodeTest.skip : nodeTest)(name, ...rest)
 
 const fresh = (word) => `${word}-${process.pid}-${Date.now() % 1e6}-${++number}`
 
@@ -50,7 +54,7 @@ async function newTopic(numPartitions = 1, configs = {}) {
   const topic = fresh('kafkajs')
   const configEntries = Object.entries(configs).map(([name, value]) => ({ name, value }))
   await admin.createTopics({
-    topics: [{ topic, numPartitions, replicationFactor: 1, configEntries }],
+    topics: [{ topic, numPartitions, replicationFactor, configEntries }],
     waitForLeaders: true,
   })
   return topic
