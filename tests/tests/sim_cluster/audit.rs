@@ -11,7 +11,7 @@ use tests::sim::executor::Executor;
 
 use crate::model::{PartitionModel, is_quorum, term_at};
 use crate::node::Hosted;
-use crate::scenario::log_key;
+use crate::scenario::{GROWING_PARTITION, log_key};
 use crate::world::World;
 
 /// Reads a replica from `from` to its high watermark, as a consumer would, and compares each
@@ -105,7 +105,13 @@ fn compare_keys(
         let (key, value) = &committed.batch.records[committed.index_in_batch];
         (*key, (offset, value.is_none()))
     };
-    let latest: BTreeMap<_, _> = range.map(record).collect();
+    // A log that was compacted before its node joined the cluster may reach a follower as appends.
+    // Until that has caught up, it lacks records whose successors it does not have yet.
+    let is_replaced_later = |key: u8| {
+        model.number == GROWING_PARTITION
+            && (range.end..model.committed_end()).any(|offset| record(offset).0 == key)
+    };
+    let latest: BTreeMap<_, _> = range.clone().map(record).collect();
     let latest_found: BTreeMap<_, _> = found.iter().copied().map(record).collect();
     for (key, (offset, is_tombstone)) in latest {
         match latest_found.get(&key) {
@@ -115,6 +121,7 @@ fn compare_keys(
             other if is_tombstone => {
                 panic!("[deleted keys] {name}: key {key}, deleted at {offset}, is back: {other:?}")
             }
+            _ if is_replaced_later(key) => {}
             _ => panic!("[loss] {name} lacks offset {offset}, the latest of key {key}"),
         }
     }

@@ -84,7 +84,7 @@ struct Promised {
 
 #[derive(Default)]
 pub(crate) struct PartitionModel {
-    number: usize,
+    pub(crate) number: usize,
     /// By base offset and term.
     proposals: BTreeMap<(i64, u32), Proposal>,
     /// By offset.

@@ -350,8 +350,11 @@ impl Hosted {
         let old = self.checked.replace(new.clone());
         world.note(format_args!("{self:?} {new}"));
         let model = &world.models[self.partition];
-        self.replica
-            .with_raft(|raft| model.borrow_mut().check_raft(self.node, raft));
+        // A node that runs alone reuses the indices of terms without records.
+        if world.is_clustered.get() {
+            self.replica
+                .with_raft(|raft| model.borrow_mut().check_raft(self.node, raft));
+        }
         let committed_before = model.borrow().committed_end();
         let log = self.replica.log();
         model.borrow_mut().check_change(self.node, log, &old, &new);
