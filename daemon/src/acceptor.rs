@@ -20,6 +20,7 @@ use node::shard::{AddressCounts, Process, Protocol, Shard, ShardId};
 use runtime::sys::socket;
 use tracing::warn;
 
+use crate::access::{Listener, entrance};
 use crate::kafka_server::connection;
 use crate::limits::ACCEPT_PAUSE;
 use crate::mqtt_server::{self, Framing};
@@ -60,12 +61,13 @@ pub(crate) struct ConnectionTicket {
 /// What the system says when the listener cannot be given to the runtime.
 pub(crate) fn start(
     shard: &Rc<Shard>,
-    listener: TcpListener,
+    socket: TcpListener,
     protocol: Protocol,
+    listener: Arc<Listener>,
 ) -> io::Result<()> {
-    listener.set_nonblocking(monoio::utils::is_legacy())?;
-    let descriptor = listener.as_raw_fd();
-    let listener = monoio::net::TcpListener::from_std(listener)?;
+    socket.set_nonblocking(monoio::utils::is_legacy())?;
+    let descriptor = socket.as_raw_fd();
+    let socket = monoio::net::TcpListener::from_std(socket)?;
     shard.add_listener(descriptor);
     let limits = [
         total_limit(shard.process(), protocol).0,
@@ -73,39 +75,51 @@ pub(crate) fn start(
         &OPEN_FILES,
     ];
     limits.into_iter().for_each(Limit::register);
-    monoio::spawn(accept_all(Rc::clone(shard), listener, protocol));
+    monoio::spawn(accept_all(Rc::clone(shard), socket, protocol, listener));
     Ok(())
 }
 
 /// Serves a connection that was accepted on shard 0.
-fn serve(shard: &Rc<Shard>, stream: TcpStream, ticket: ConnectionTicket) {
+fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listener: Arc<Listener>) {
     let id = shard.next_connection_id();
     let shard = Rc::clone(shard);
-    // Two tasks, not one with two branches: the smaller kind would take the memory of the larger.
-    match ticket.protocol {
-        Protocol::Kafka => drop(monoio::spawn(async move {
-            connection::serve(shard, stream, id).await;
-            drop(ticket);
-        })),
-        Protocol::Mqtt => drop(monoio::spawn(async move {
-            mqtt_server::serve(shard, stream, id, Framing::Plain).await;
-            drop(ticket);
-        })),
-        Protocol::MqttWebSocket => drop(monoio::spawn(async move {
-            mqtt_server::serve(shard, stream, id, Framing::WebSocket).await;
-            drop(ticket);
-        })),
-    }
+    let framing = match ticket.protocol {
+        Protocol::Kafka => None,
+        Protocol::Mqtt => Some(Framing::Plain),
+        Protocol::MqttWebSocket => Some(Framing::WebSocket),
+    };
+    // A task for the entrance, then one of two kinds: in one task the smaller kind would take the
+    // memory of the larger.
+    drop(monoio::spawn(async move {
+        let Some((stream, session)) = entrance::admit(&shard, socket, listener).await else {
+            return;
+        };
+        match framing {
+            None => drop(monoio::spawn(async move {
+                connection::serve(shard, stream, session, id).await;
+                drop(ticket);
+            })),
+            Some(framing) => drop(monoio::spawn(async move {
+                mqtt_server::serve(shard, stream, session, id, framing).await;
+                drop(ticket);
+            })),
+        }
+    }));
 }
 
-async fn accept_all(shard: Rc<Shard>, listener: monoio::net::TcpListener, protocol: Protocol) {
-    let descriptor = listener.as_raw_fd();
+async fn accept_all(
+    shard: Rc<Shard>,
+    socket: monoio::net::TcpListener,
+    protocol: Protocol,
+    listener: Arc<Listener>,
+) {
+    let descriptor = socket.as_raw_fd();
     let mut is_told = false;
     while !shard.is_stopping() {
-        match listener.accept().await {
+        match socket.accept().await {
             Ok((stream, peer)) => {
                 is_told = false;
-                place(&shard, stream, peer.ip(), protocol);
+                place(&shard, stream, peer.ip(), protocol, Arc::clone(&listener));
             }
             Err(_shut_down) if shard.is_stopping() => break,
             Err(error) => {
@@ -119,11 +133,17 @@ async fn accept_all(shard: Rc<Shard>, listener: monoio::net::TcpListener, protoc
         }
     }
     shard.remove_listener(descriptor);
-    drop(listener);
+    drop(socket);
 }
 
 /// Gives an accepted socket to a shard, or closes it.
-fn place(shard: &Rc<Shard>, stream: TcpStream, address: IpAddr, protocol: Protocol) {
+fn place(
+    shard: &Rc<Shard>,
+    stream: TcpStream,
+    address: IpAddr,
+    protocol: Protocol,
+    listener: Arc<Listener>,
+) {
     let ticket = match ConnectionTicket::issue(shard.process(), address, protocol) {
         Ok(ticket) => ticket,
         Err((limit, value)) => {
@@ -134,13 +154,13 @@ fn place(shard: &Rc<Shard>, stream: TcpStream, address: IpAddr, protocol: Protoc
     // Answers are small and waited for; a failure only makes them slower.
     let _slower: io::Result<()> = stream.set_nodelay(true);
     if ticket.shard == shard.id() {
-        serve(shard, stream, ticket);
+        serve(shard, stream, ticket, listener);
         return;
     }
     let stream = socket::release(stream);
     shard.send(ticket.shard, move |target| {
         match TcpStream::from_std(stream) {
-            Ok(stream) => serve(target, stream, ticket),
+            Ok(stream) => serve(target, stream, ticket, listener),
             Err(error) => warn!(%error, "failed to hand a connection to another shard"),
         }
     });

@@ -86,6 +86,9 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
     if let Some(cluster) = &config.cluster {
         drop(cluster.read_secret()?);
     }
+    for listener in &config.listeners {
+        drop(listener.load_tls()?);
+    }
     for mirror in &config.mirrors {
         let refused = |reason| format!("mirror.{reason} (mirror {})", mirror.name);
         drop(Security::load(mirror).map_err(refused)?);

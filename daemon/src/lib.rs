@@ -7,6 +7,7 @@
 //! Reading order     `main.rs`, then [`start`], [`shard_thread`], [`kafka_server`].
 
 mod acceptor;
+mod access;
 mod admin;
 pub mod config_check;
 mod kafka_server;

@@ -33,6 +33,7 @@ use runtime::sys::{memory, process};
 use storage::disk::Clock;
 use tracing::{debug, warn};
 
+use crate::access::{AccessService, audit};
 use crate::kafka_server::KafkaService;
 use crate::kafka_server::group_service::GroupService;
 use crate::kafka_server::refusals::IDLE_CONNECTION;
@@ -171,6 +172,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
 /// The features of the broker, in the order in which their hooks are called.
 fn services(shard: &Shard) -> Services {
     Services::default()
+        .with(AccessService::new(shard))
         .with(KafkaService::new(shard))
         .with(GroupService::new(shard))
         .with(MqttService::new(shard))
@@ -248,6 +250,7 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     for connection in shard.service::<KafkaService>().connections() {
         connection.close("broker is shutting down");
     }
+    audit::flush(&shard).await;
     node::peers::stop(&shard);
     shard.state().close().await;
     debug!(shard = shard.id(), "stopped");

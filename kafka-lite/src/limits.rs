@@ -128,6 +128,10 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 const _: () = assert!(PARTITIONS_PER_TOPIC_MAX <= PARTITIONS_MAX);
 
+/// `retention.bytes` of a new audit topic, about 300,000 records. A lower value is refused, so that
+/// nobody can erase recent records through the topic's configs.
+pub const AUDIT_RETENTION_BYTES_MIN: i64 = 64 << 20;
+
 /// Iterations of SCRAM that a server may ask for: RFC 7677 asks for 4,096 at least, Kafka allows
 /// 16,384 at most. Outside: the exchange fails. More would keep a slow core busy for seconds.
 pub const SCRAM_ITERATIONS: std::ops::RangeInclusive<u32> = 4096..=65_536;

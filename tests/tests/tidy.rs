@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: [(&str, &[&str]); 13] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -22,6 +22,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
     ("mirror", &["kafka-lite"]),
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite"]),
+    ("security", &["kafka-lite", "mqtt"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
     (
         "daemon-config",
@@ -40,6 +41,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
             "daemon-runtime",
             "kafka-lite",
             "mirror",
+            "security",
             "mqtt",
             "transform",
         ],
@@ -65,6 +67,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
             "daemon-runtime",
             "kafka-lite",
             "mirror",
+            "security",
             "mqtt",
             "replication",
             "storage",
@@ -74,7 +77,8 @@ const ARROWS: [(&str, &[&str]); 12] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 7] = [
+const CORES: [&str; 8] = [
+    "security",
     "kafka-lite",
     "storage",
     "replication",

@@ -102,7 +102,7 @@ fn check_mqtt_access(config: &Config) -> Result<(), Fault> {
             });
         }
     }
-    if !config.serves_mqtt() {
+    if config.mqtt_listen.is_none() && config.mqtt_websocket_listen.is_none() {
         return Ok(());
     }
     if config.mqtt_anonymous == Some(false) && config.mqtt_password_file.is_none() {

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use crate::check::Fault;
 use crate::limits::{CLUSTER_SECRET_CHARS_MIN, SEEDS_MAX};
+use crate::listener::{ListenerConfig, ListenerProtocol};
 use crate::security::read_password;
 use crate::value::{RPC, broker_addresses};
 use crate::{Config, HostPort};
@@ -137,6 +138,15 @@ pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Resu
     };
     cluster.node_id = is_set("node.id").then_some(config.node_id);
     cluster.check_addresses()?;
+    if let Some(listener) = config.listeners.iter().find(|one| one.protocol.is_mqtt()) {
+        return Err(Fault {
+            key: "cluster.seeds",
+            reason: format!(
+                "a cluster does not serve MQTT; remove the listener {}",
+                listener.name
+            ),
+        });
+    }
     if !config.mqtt_bridges.is_empty() {
         return Err(Fault {
             key: "cluster.seeds",
@@ -146,7 +156,9 @@ pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Resu
     }
     config.mqtt_listen = None;
     config.mqtt_websocket_listen = None;
-    if cluster.is_local() {
+    // With a Kafka listener of their own for clients, kafka.listen is the operator's way in.
+    let is_kafka = |one: &ListenerConfig| one.protocol == ListenerProtocol::Kafka;
+    if cluster.is_local() || config.listeners.iter().any(is_kafka) {
         return Ok(());
     }
     // Every node sends clients to the other nodes, so all must be reachable from other machines.

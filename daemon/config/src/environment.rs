@@ -23,7 +23,19 @@ const VARIABLE_PREFIX: &str = "SLUICE_";
 const SERVICE_HOST: &str = "_SERVICE_HOST";
 
 /// Variables of the client commands, which no key stands for.
-pub const CLIENT_VARIABLES: [&str; 2] = ["SLUICE_ADMIN", "SLUICE_BROKERS"];
+pub const CLIENT_VARIABLES: [&str; 11] = [
+    "SLUICE_ADMIN",
+    "SLUICE_BROKERS",
+    "SLUICE_PASSWORD",
+    "SLUICE_PASSWORD_FILE",
+    "SLUICE_PROFILE",
+    "SLUICE_SASL_MECHANISM",
+    "SLUICE_TLS",
+    "SLUICE_TLS_CA",
+    "SLUICE_TLS_CERTIFICATE",
+    "SLUICE_TLS_KEY",
+    "SLUICE_USERNAME",
+];
 
 /// The variables as text. Names that are not UTF-8 are left out: they cannot be ours.
 ///

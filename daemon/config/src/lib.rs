@@ -15,12 +15,16 @@ pub mod hint;
 mod in_force;
 pub mod keys;
 pub mod limits;
+pub mod listener;
 pub mod load;
 pub mod memory;
 pub mod mirror;
 pub mod mqtt_bridge;
+pub mod oauth;
 pub mod passwords;
 pub mod plan;
+pub mod profile;
+pub mod proxy;
 pub mod security;
 mod shared;
 mod tables;
@@ -138,6 +142,10 @@ pub struct Config {
     pub test_timeout_divisor: Option<std::num::NonZeroU32>,
     /// Kafka's broker configs, under Kafka's names.
     pub broker_configs: ConfigMap,
+    /// `super.users`, without `User:`.
+    pub super_users: Vec<String>,
+    /// The `[[listener]]` tables.
+    pub listeners: Vec<listener::ListenerConfig>,
     /// The `[[mirror]]` tables.
     pub mirrors: Vec<mirror::MirrorConfig>,
     /// The `[[mqtt.bridge]]` tables.
@@ -183,7 +191,15 @@ impl HostPort {
 impl Config {
     /// Whether MQTT clients are listened for.
     pub fn serves_mqtt(&self) -> bool {
-        self.mqtt_listen.is_some() || self.mqtt_websocket_listen.is_some()
+        let has_table = self.listeners.iter().any(|one| one.protocol.is_mqtt());
+        has_table || self.mqtt_listen.is_some() || self.mqtt_websocket_listen.is_some()
+    }
+
+    /// Whether some listener authenticates. Then there are ACLs and an audit trail.
+    pub fn has_authentication(&self) -> bool {
+        self.listeners
+            .iter()
+            .any(listener::ListenerConfig::authenticates)
     }
 
     /// Bytes that the bridges hold on the control thread: what is not acknowledged, and what is

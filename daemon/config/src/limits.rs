@@ -1,5 +1,7 @@
 //! Bounds that the configuration is checked against: unit, reason, and what happens at each.
 
+use std::time::Duration;
+
 /// Shards of one process; leaves room for the other senders of
 /// [`runtime::limits::MAIL_SENDERS_MAX`]. More are refused at start.
 pub const SHARDS_MAX: u16 = 250;
@@ -29,6 +31,22 @@ pub const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
 /// Bytes of a PEM file with certificates; a system's whole bundle has about 250 kB. A larger one is
 /// refused.
 pub const CERTIFICATE_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// `[[listener]]` tables: several for each protocol. More are refused.
+pub const LISTENERS_MAX: usize = 32;
+
+/// Bytes of the status line and headers of a proxy's response. A longer one fails the connection.
+pub const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
+
+/// Time for a proxy or an OAuth server to accept a connection, and their longest silence; generous
+/// for a mobile link. Then the attempt fails.
+pub const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for which a bearer token is used at least, and after which a token file is read again.
+pub const TOKEN_REFRESH_MIN: Duration = Duration::from_secs(1);
+
+/// Time for which a bearer token is used at most, so that a revoked one is replaced.
+pub const TOKEN_REFRESH_MAX: Duration = Duration::from_secs(3600);
 
 /// Bytes of the file with MQTT passwords. A larger one is refused.
 pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;

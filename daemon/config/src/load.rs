@@ -19,6 +19,7 @@ use super::check::check_together;
 use super::downlink::settle_directions;
 use super::environment::key_of;
 use super::keys::{self, Key, find};
+use super::listener::{ListenerConfig, check_listeners};
 use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
 use super::tables::{Source, Table as _};
@@ -39,6 +40,7 @@ struct Values {
     files: Vec<PathBuf>,
     mirrors: Vec<MirrorConfig>,
     bridges: Vec<BridgeConfig>,
+    listeners: Vec<ListenerConfig>,
     transforms: Vec<TransformConfig>,
     /// The keys of those tables.
     table_settings: Vec<Setting>,
@@ -172,7 +174,7 @@ fn is_there(path: &Path) -> Result<bool, ConfigError> {
 }
 
 /// The text of a file as valid TOML.
-fn read(file: &Path) -> Result<String, ConfigError> {
+pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
     let name = file.display();
     let bytes = text_file::open(file).and_then(|file| text_file::read_bytes(file, FILE_BYTES_MAX));
     let bytes = bytes.map_err(|reason| ConfigError(format!("{name}: {reason}")))?;
@@ -202,6 +204,11 @@ impl Values {
             &mut self.transforms,
             &mut self.table_settings,
         )?;
+        source.add_tables(
+            table.get_ref(),
+            &mut self.listeners,
+            &mut self.table_settings,
+        )?;
         let mut found = Vec::new();
         flatten("", table.get_ref(), &mut found);
         found.retain(|(key, _, _)| {
@@ -209,6 +216,7 @@ impl Values {
                 MirrorConfig::TABLE,
                 BridgeConfig::TABLE,
                 TransformConfig::TABLE,
+                ListenerConfig::TABLE,
             ]
             .contains(&key.as_str())
         });
@@ -266,6 +274,7 @@ impl Values {
         }
         config.files = self.files;
         config.mqtt_bridges = self.bridges;
+        config.listeners = self.listeners;
         let is_set = |key: &str| self.by_key.contains_key(key);
         let settled = cluster::settle(&mut config, is_set);
         let checked = settled.and_then(|()| check_together(&config));
@@ -279,6 +288,7 @@ impl Values {
         check_bridges(&config).map_err(ConfigError)?;
         config.transforms = self.transforms;
         check_declared(&config).map_err(ConfigError)?;
+        check_listeners(&config).map_err(ConfigError)?;
         Ok(config)
     }
 }

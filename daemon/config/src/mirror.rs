@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
 use kafka_lite::record_batch::Compression;
 use kafka_lite::sasl::Mechanism;
 use mirror::downlink::{DownlinkTopics, matches};
@@ -15,12 +16,14 @@ use mirror::{Address, PartitionMapping, TargetName};
 use super::downlink::DownlinkConfig;
 use super::hint::{self, Hint};
 use super::machine_name;
+use super::oauth::{self, OAuthConfig};
+use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
 use super::value::{self, boolean, broker_addresses, clean, list, one_of, path, size, unless};
 
 /// Every key of a mirror.
-const KEYS: [&str; 28] = [
+const KEYS: [&str; 38] = [
     "name",
     "bootstrap",
     "topics",
@@ -40,6 +43,16 @@ const KEYS: [&str; 28] = [
     "sasl.mechanism",
     "sasl.username",
     "sasl.password.file",
+    "sasl.oauthbearer.token.file",
+    "sasl.oauthbearer.token.endpoint.url",
+    "sasl.oauthbearer.client.id",
+    "sasl.oauthbearer.client.secret.file",
+    "sasl.oauthbearer.scope",
+    "sasl.oauthbearer.extensions",
+    "sasl.oauthbearer.ca.location",
+    "proxy.url",
+    "proxy.username",
+    "proxy.password.file",
     "ssl.ca.location",
     "ssl.certificate.location",
     "ssl.key.location",
@@ -102,6 +115,10 @@ pub struct MirrorConfig {
     pub sasl_username: Option<String>,
     /// `sasl.password.file`
     pub sasl_password_file: Option<PathBuf>,
+    /// `sasl.oauthbearer.*`
+    pub oauth: OAuthConfig,
+    /// `proxy.*`
+    pub proxy: ProxyConfig,
     /// `ssl.*.location`
     pub tls_files: TlsFiles,
     /// `ssl.server.name`; `None` is the host that is dialled.
@@ -198,6 +215,8 @@ impl Default for MirrorConfig {
             sasl_mechanism: None,
             sasl_username: None,
             sasl_password_file: None,
+            oauth: OAuthConfig::default(),
+            proxy: ProxyConfig::default(),
             tls_files: TlsFiles::default(),
             ssl_server_name: None,
             topics: vec!["*".to_owned()],
@@ -248,14 +267,20 @@ impl MirrorConfig {
     /// What is expected; `None` for an unknown key.
     pub fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
         match key {
-            "sasl.password" => {
-                let reason = "put the password in a file and set sasl.password.file";
-                return Err(Some(reason.to_owned()));
+            "sasl.password" | "proxy.password" | "sasl.oauthbearer.client.secret" => {
+                return Err(Some(format!(
+                    "put the password in a file and set {key}.file"
+                )));
             }
             _ if !KEYS.contains(&key) => return Err(None),
             _ if key.starts_with("downlink.") => {
                 let key = key.trim_start_matches("downlink.");
                 return self.downlink.apply(key, values);
+            }
+            _ if key.starts_with(oauth::PREFIX) => {
+                return self
+                    .oauth
+                    .apply(key.trim_start_matches(oauth::PREFIX), values);
             }
             "bootstrap" => self.apply_bootstrap(values)?,
             "topics" => self.topics = each(values, pattern)?,
@@ -286,6 +311,9 @@ impl MirrorConfig {
     }
 
     fn apply_single(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
+        if let Some(key) = key.strip_prefix("proxy.") {
+            return self.proxy.apply(key, value);
+        }
         if key.starts_with("security.") || key.starts_with("sasl.") || key.starts_with("ssl.") {
             return self.apply_security(key, value);
         }
@@ -373,6 +401,7 @@ impl MirrorConfig {
             ));
         }
         self.check_security()
+            .and_then(|()| self.proxy.check())
             .and_then(|()| self.downlink.check())
             .map_err(|reason| format!("mirror.{reason} (mirror {})", self.name))
     }
@@ -404,7 +433,14 @@ impl MirrorConfig {
             ));
         }
         let has = protocol.has_sasl();
-        if let Some((key, _)) = sasl.iter().find(|(_, is_set)| *is_set != has) {
+        let has_token = has && self.sasl_mechanism == Some(Mechanism::OAuthBearer);
+        self.oauth.check(has_token)?;
+        if has_token && (self.sasl_username.is_some() || self.sasl_password_file.is_some()) {
+            return Err(
+                "sasl.username and sasl.password.file are of no use with OAUTHBEARER".into(),
+            );
+        }
+        if let Some((key, _)) = sasl.iter().find(|(_, is_set)| *is_set != has && !has_token) {
             let what = if has { "is missing" } else { "is of no use" };
             return Err(format!("{key} {what} with security.protocol {name}"));
         }
@@ -413,6 +449,18 @@ impl MirrorConfig {
             return Err(format!("{key} is of no use with security.protocol {name}"));
         }
         files.check()
+    }
+
+    /// Its files with passwords and other secrets that are text.
+    pub fn password_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let (oauth, proxy) = (&self.oauth, &self.proxy);
+        let files = [
+            &self.sasl_password_file,
+            &oauth.secret_file,
+            &oauth.token_file,
+            &proxy.password_file,
+        ];
+        files.into_iter().flatten()
     }
 
     /// `site`, or the name of the machine.
@@ -430,7 +478,11 @@ impl MirrorConfig {
             return None;
         }
         let mut patterns = self.topics.iter();
-        let place = patterns.position(|pattern| matches(pattern, topic))?;
+        // Of the broker's own topics only the audit trail is forwarded, and only by its full name.
+        let place = patterns.position(|pattern| match is_internal(topic) {
+            true => topic == AUDIT_TOPIC && pattern == topic,
+            false => matches(pattern, topic),
+        })?;
         Some(u8::try_from(place).unwrap_or(u8::MAX))
     }
 }

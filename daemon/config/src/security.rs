@@ -10,7 +10,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use kafka_lite::sasl::Credentials;
+use kafka_lite::sasl::{Credentials, Mechanism};
 use mirror::options::Login;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -18,6 +18,8 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
+use crate::oauth::TokenSource;
+use crate::proxy::Proxy;
 use crate::text_file;
 use crate::tls_files::TlsFiles;
 
@@ -28,6 +30,10 @@ pub struct Security {
     pub login: Option<Login>,
     /// With TLS.
     pub tls: Option<Arc<ClientConfig>>,
+    /// With OAUTHBEARER. `login` has no token then, until one is fetched from here.
+    pub tokens: Option<Arc<TokenSource>>,
+    /// With `proxy.url`.
+    pub proxy: Option<Proxy>,
 }
 
 impl Security {
@@ -37,7 +43,13 @@ impl Security {
     /// One line that names the key and the file.
     pub fn load(config: &MirrorConfig) -> Result<Self, String> {
         let protocol = config.security_protocol;
+        let proxy = config.proxy.load()?;
         Ok(Self {
+            tokens: match config.sasl_mechanism == Some(Mechanism::OAuthBearer) {
+                true => Some(Arc::new(config.oauth.load(proxy.as_ref())?)),
+                false => None,
+            },
+            proxy,
             login: match protocol.has_sasl() {
                 true => Some(login(config)?),
                 false => None,
@@ -51,19 +63,24 @@ impl Security {
 }
 
 fn login(config: &MirrorConfig) -> Result<Login, String> {
+    let credentials = match config.sasl_mechanism {
+        Some(Mechanism::OAuthBearer) => Credentials::bearer("", &[]),
+        _ => password_credentials(config)?,
+    };
+    Ok(Login {
+        credentials,
+        nonce_key: random_bytes()?,
+    })
+}
+
+fn password_credentials(config: &MirrorConfig) -> Result<Credentials, String> {
     let missing = || "sasl.mechanism, sasl.username or sasl.password.file is missing".to_owned();
     let file = config.sasl_password_file.as_deref().ok_or_else(missing)?;
     let mechanism = config.sasl_mechanism.ok_or_else(missing)?;
     let username = config.sasl_username.as_deref().ok_or_else(missing)?;
     let refused = |reason: &str| format!("sasl.password.file {}: {reason}", file.display());
     let password = read_password(file).map_err(|reason| refused(&reason))?;
-    let credentials = Credentials::new(mechanism, username, &password).map_err(refused)?;
-    let nonce_key =
-        random_bytes().map_err(|error| format!("failed to read /dev/urandom: {error}"))?;
-    Ok(Login {
-        credentials,
-        nonce_key,
-    })
+    Credentials::new(mechanism, username, &password).map_err(refused)
 }
 
 /// Reads the files of a connection with TLS.
@@ -71,17 +88,47 @@ fn login(config: &MirrorConfig) -> Result<Login, String> {
 /// # Errors
 /// One line that names the key and the file.
 pub fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
+    client_tls(
+        files,
+        [
+            "ssl.ca.location",
+            "ssl.certificate.location",
+            "ssl.key.location",
+        ],
+    )
+}
+
+/// As [`tls`], where the three files are set by other keys or by flags.
+///
+/// # Errors
+/// As there.
+pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, String> {
+    let [authorities_name, certificate_name, key_name] = names;
+    let roots = match &files.authorities {
+        Some(file) => authorities(authorities_name, file)?,
+        None => system_authorities(authorities_name)?,
+    };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
-        .with_root_certificates(roots(files.authorities.as_deref())?);
+        .with_root_certificates(roots);
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else {
         return Ok(builder.with_no_client_auth());
     };
-    let chain = certificates("ssl.certificate.location", certificate)?;
-    let refused = |reason: &str| format!("ssl.key.location {}: {reason}", key.display());
-    let bytes = read_secret(key).map_err(|reason| refused(&reason))?;
+    let chain = certificates(certificate_name, certificate)?;
+    builder
+        .with_client_auth_cert(chain, private_key(key_name, key)?)
+        .map_err(|error| format!("{key_name} {}: {error}", key.display()))
+}
+
+/// Reads an unencrypted PEM key.
+///
+/// # Errors
+/// One line that names `key` and the file.
+pub fn private_key(key: &str, file: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
+    let bytes = read_secret(file).map_err(|reason| refused(&reason))?;
     let pem = text_file::pem(&bytes).map_err(|reason| refused(&reason))?;
     if pem.contains("BEGIN ENCRYPTED") || pem.contains("DEK-Info:") {
         return Err(refused(
@@ -89,32 +136,34 @@ pub fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
         ));
     }
     let private = PrivateKeyDer::from_pem_slice(pem.as_bytes());
-    let private = private.map_err(|_| refused("the file has no PEM private key"))?;
-    builder
-        .with_client_auth_cert(chain, private)
-        .map_err(|error| refused(&error.to_string()))
+    private.map_err(|_| refused("the file has no PEM private key"))
 }
 
-/// Whom to believe: a file, or what the system believes.
-fn roots(authorities: Option<&Path>) -> Result<RootCertStore, String> {
+pub(crate) fn authorities(key: &str, file: &Path) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    if let Some(file) = authorities {
-        let key = "ssl.ca.location";
-        for certificate in certificates(key, file)? {
-            let added = roots.add(certificate);
-            added.map_err(|error| format!("{key} {}: {error}", file.display()))?;
-        }
-        return Ok(roots);
-    }
-    let found = rustls_native_certs::load_native_certs();
-    roots.add_parsable_certificates(found.certs);
-    if roots.is_empty() {
-        return Err("no CA certificates found on this system; set ssl.ca.location".to_owned());
+    for certificate in certificates(key, file)? {
+        let added = roots.add(certificate);
+        added.map_err(|error| format!("{key} {}: {error}", file.display()))?;
     }
     Ok(roots)
 }
 
-fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+fn system_authorities(key: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        return Err(format!(
+            "no CA certificates found on this system; set {key}"
+        ));
+    }
+    Ok(roots)
+}
+
+/// Reads the certificates of a PEM file.
+///
+/// # Errors
+/// One line that names `key` and the file.
+pub fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
     let pem = text_file::open(file)
         .and_then(|opened| text_file::read_bytes(opened, CERTIFICATE_FILE_BYTES_MAX))
@@ -142,9 +191,14 @@ fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
     text_file::read_bytes(text_file::open_secret(path)?, SECRET_FILE_BYTES_MAX)
 }
 
-fn random_bytes() -> std::io::Result<[u8; 32]> {
+/// Bytes for a nonce, a salt or a key.
+///
+/// # Errors
+/// The system has none.
+pub fn random_bytes() -> Result<[u8; 32], String> {
     let mut bytes = [0; 32];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
+    read.map_err(|error| format!("failed to read /dev/urandom: {error}"))?;
     Ok(bytes)
 }
 

@@ -6,15 +6,19 @@ use std::path::{Path, PathBuf};
 use super::Config;
 use super::downlink::idle_patterns;
 use super::load::DEFAULT_FILE;
+use super::mirror::MirrorConfig;
 use super::security::read_password;
 use super::value::is_blank;
 
 /// One line for each finding.
 pub fn warnings(config: &Config) -> Vec<String> {
     let mut lines = idle_patterns(&config.mirrors);
-    let of_mirrors = config.mirrors.iter().map(|one| &one.sasl_password_file);
-    let of_bridges = config.mqtt_bridges.iter().map(|one| &one.password_file);
-    let files = of_mirrors.chain(of_bridges).flatten();
+    let of_mirrors = config.mirrors.iter().flat_map(MirrorConfig::password_files);
+    let of_bridges = config
+        .mqtt_bridges
+        .iter()
+        .flat_map(|one| &one.password_file);
+    let files = of_mirrors.chain(of_bridges);
     lines.extend(files.filter_map(|file| stray_characters(file)));
     for bridge in &config.mqtt_bridges {
         let filters = bridge.filters.iter().map(|one| &one.filter);

@@ -18,7 +18,7 @@ use crate::process_info;
 /// Serves until the tokio runtime that is entered is dropped.
 pub(crate) fn start(listener: TcpListener, reason: watch::Receiver<String>) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    let listener = AdminListener::new(tokio::net::TcpListener::from_std(listener)?);
+    let listener = AdminListener::new(tokio::net::TcpListener::from_std(listener)?, None);
     // Liveness stays good: a supervisor that restarts the process would gain nothing.
     let routes = Router::new()
         .route("/healthz", get(async || "ok\n"))

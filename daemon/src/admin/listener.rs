@@ -11,16 +11,20 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
-use axum::serve::Listener;
+use axum::extract::connect_info::Connected;
+use axum::serve::{IncomingStream, Listener};
 use node::limit_events::Limit;
+use node::shard::control::Control;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 
+use super::transport::Transport;
+use crate::access;
 use crate::limits::{ADMIN_CONNECTION_TIMEOUT, ADMIN_CONNECTIONS_MAX};
 
 static ADMIN_CONNECTIONS: Limit = Limit::new(
@@ -35,18 +39,40 @@ static ADMIN_TIMEOUT: Limit = Limit::new(
 );
 
 /// A listener that keeps the limits.
-#[derive(Debug)]
 pub(super) struct AdminListener {
     listener: TcpListener,
+    /// `None` while the broker has no shards.
+    served: Option<(Arc<access::Listener>, Arc<Control>)>,
     places: Arc<Semaphore>,
 }
 
+/// The other end of a connection, as its requests see it.
+#[derive(Clone, Debug)]
+pub(super) struct Peer {
+    pub(super) address: SocketAddr,
+    /// Of its certificate; set by the handshake.
+    pub(super) common_name: Arc<OnceLock<String>>,
+}
+
+impl Connected<IncomingStream<'_, AdminListener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, AdminListener>) -> Self {
+        stream.io().peer.clone()
+    }
+}
+
 impl AdminListener {
-    pub(super) fn new(listener: TcpListener) -> Self {
+    pub(super) fn new(
+        listener: TcpListener,
+        served: Option<(Arc<access::Listener>, Arc<Control>)>,
+    ) -> Self {
         ADMIN_CONNECTIONS.register();
         ADMIN_TIMEOUT.register();
         let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
-        Self { listener, places }
+        Self {
+            listener,
+            served,
+            places,
+        }
     }
 }
 
@@ -60,8 +86,13 @@ impl Listener for AdminListener {
         }
         let place = Arc::clone(&self.places).acquire_owned().await.ok();
         let (stream, address) = Listener::accept(&mut self.listener).await;
+        let peer = Peer {
+            address,
+            common_name: Arc::default(),
+        };
         let connection = AdminConnection {
-            stream,
+            stream: Transport::new(stream, &peer, self.served.as_ref()),
+            peer,
             unserved_peer: Some(address),
             end: Box::pin(sleep(ADMIN_CONNECTION_TIMEOUT)),
             _place: place,
@@ -75,9 +106,9 @@ impl Listener for AdminListener {
 }
 
 /// A connection that holds its place and has an end.
-#[derive(Debug)]
 pub(super) struct AdminConnection {
-    stream: TcpStream,
+    stream: Transport,
+    peer: Peer,
     /// The peer until it gets its first response. Closing a keep-alive connection after that is
     /// routine and not reported.
     unserved_peer: Option<SocketAddr>,
@@ -110,7 +141,9 @@ impl AsyncRead for AdminConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let polled = self
+            .stream
+            .poll(context, |stream, context| stream.poll_read(context, buffer));
         self.or_end(context, polled)
     }
 }
@@ -122,15 +155,23 @@ impl AsyncWrite for AdminConnection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.unserved_peer = None;
-        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
+        let polled = self
+            .stream
+            .poll(context, |stream, context| stream.poll_write(context, bytes));
         self.or_end(context, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let polled = self
+            .stream
+            .poll(context, |stream, context| stream.poll_flush(context));
+        self.or_end(context, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let polled = self
+            .stream
+            .poll(context, |stream, context| stream.poll_shutdown(context));
+        self.or_end(context, polled)
     }
 }

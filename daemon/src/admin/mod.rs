@@ -6,12 +6,14 @@
 //!                      healthy; nobody waits for it longer. 2. no page in a browser changes
 //!                      anything: a POST that has an `Origin` is refused.
 
+pub(crate) mod access;
 mod cluster;
 pub(crate) mod degraded;
 mod listener;
 mod mirrors;
 mod mqtt;
 mod transforms;
+mod transport;
 
 use std::future::IntoFuture;
 use std::io;
@@ -31,7 +33,8 @@ use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
 use runtime::sys::memory::ResidentMemory;
 use tracing::{error, warn};
 
-use self::listener::AdminListener;
+use self::listener::{AdminListener, Peer};
+use crate::access::Listener;
 use crate::mqtt_bridge::BridgeTask;
 use crate::process_info;
 
@@ -84,9 +87,15 @@ impl Admin {
 ///
 /// # Errors
 /// What the system says about the listener.
-pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
-    listener.set_nonblocking(true)?;
-    let listener = AdminListener::new(tokio::net::TcpListener::from_std(listener)?);
+pub(crate) fn start(
+    socket: TcpListener,
+    listener: Arc<Listener>,
+    admin: &Arc<Admin>,
+) -> io::Result<()> {
+    socket.set_nonblocking(true)?;
+    let guard = access::Guard::new(Arc::clone(&listener), Arc::clone(&admin.control));
+    let served = Some((listener, Arc::clone(&admin.control)));
+    let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);
     let routes = Router::new()
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
@@ -107,8 +116,11 @@ pub(crate) fn start(listener: TcpListener, admin: Admin) -> io::Result<()> {
         .route("/transforms/{name}/pause", post(transforms::pause))
         .route("/transforms/{name}/resume", post(transforms::resume))
         .route("/transforms/{name}/delete", post(transforms::delete))
+        // A layer covers only the routes above it.
+        .layer(middleware::from_fn_with_state(guard, access::guard))
         .layer(middleware::from_fn(refuse_pages))
-        .with_state(Arc::new(admin));
+        .with_state(Arc::clone(admin))
+        .into_make_service_with_connect_info::<Peer>();
     tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, routes).into_future().await {
             error!(%error, "admin HTTP server failed");

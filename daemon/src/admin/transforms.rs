@@ -6,15 +6,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use node::shard::Shard;
+use security::access::Resource;
+use security::acl::Operation;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
+use transform::Definition;
 use transform::limits::MODULE_BYTES_MAX;
 
 use super::Admin;
+use super::access::Caller;
 use super::mirrors::{axum_json, failed};
 use crate::transform_service::manage::{self, DeployRequest, HOME_SHARD, Refusal};
 use crate::transform_service::status;
@@ -30,17 +34,36 @@ pub(super) async fn list(State(admin): State<Arc<Admin>>) -> Response {
     on_home_shard(&admin, async |shard| Ok(status::list(&shard).await)).await
 }
 
-/// `GET /transforms/NAME/logs`
-pub(super) async fn logs(State(admin): State<Arc<Admin>>, Path(name): Path<String>) -> Response {
+/// `GET /transforms/NAME/logs`. A module may log the records that it reads.
+pub(super) async fn logs(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> Response {
+    let wanted = name.clone();
+    let found = admin
+        .control
+        .ask(HOME_SHARD, move |shard| manage::find(shard, &wanted));
+    let input = match found.await {
+        Ok(Ok(deployment)) => deployment.definition.input_topic,
+        Ok(Err(refusal)) => return respond(Err(refusal)),
+        Err(error) => return failed(&error),
+    };
+    if let Err(denial) = caller.require(Operation::Read, Resource::topic(&input)) {
+        return denial.into_response();
+    }
     on_home_shard(&admin, async move |shard| {
-        manage::find(&shard, &name)?;
         Ok(status::logs(&shard, name).await)
     })
     .await
 }
 
 /// `POST /transforms`
-pub(super) async fn deploy(State(admin): State<Arc<Admin>>, body: Body) -> Response {
+pub(super) async fn deploy(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Response {
     let deploying = DEPLOYING.lock().await;
     let invalid = |reason: String| respond(Err(Refusal::Invalid(reason)));
     let mut body = match to_bytes(body, HEAD_BYTES_MAX + MODULE_BYTES_MAX).await {
@@ -56,6 +79,21 @@ pub(super) async fn deploy(State(admin): State<Arc<Admin>>, body: Body) -> Respo
         Ok(request) => request,
         Err(error) => return invalid(format!("invalid request: {error}")),
     };
+    let outputs = request.definition.output_topics.clone();
+    let missing = admin.control.ask(HOME_SHARD, move |shard| {
+        let is_missing = |name: &String| shard.catalog().topic(name).is_none();
+        outputs
+            .into_iter()
+            .filter(is_missing)
+            .collect::<Vec<String>>()
+    });
+    let missing = match missing.await {
+        Ok(missing) => missing,
+        Err(error) => return failed(&error),
+    };
+    if let Err(denial) = authorize(&caller, &request.definition, &missing) {
+        return denial.into_response();
+    }
     on_home_shard(&admin, async move |shard| {
         // The deployment goes on if the client leaves.
         let _deploying = deploying;
@@ -63,6 +101,26 @@ pub(super) async fn deploy(State(admin): State<Arc<Admin>>, body: Body) -> Respo
         Ok(json!({"replaced": deployed.is_replacement, "notices": deployed.notices}))
     })
     .await
+}
+
+/// A transform may do only what the one who deploys it may. It creates the `missing` topics.
+fn authorize(
+    caller: &Caller,
+    definition: &Definition,
+    missing: &[String],
+) -> Result<(), (StatusCode, String)> {
+    let (name, input) = (&definition.name, &definition.input_topic);
+    let (place, outputs) = (definition.on.name(), definition.writable_topics());
+    caller
+        .detail
+        .get_or_init(|| format!("{name} on {place}: {input} -> {}", outputs.join(", ")));
+    caller.require(Operation::Read, Resource::topic(input))?;
+    for topic in outputs.iter().chain([&definition.dead_letter_topic()]) {
+        caller.require(Operation::Write, Resource::topic(topic))?;
+    }
+    missing
+        .iter()
+        .try_for_each(|topic| caller.require(Operation::Create, Resource::topic(topic)))
 }
 
 /// `POST /transforms/NAME/pause`

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,12 +23,12 @@ use monoio::net::TcpStream;
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
+use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
-use rustls::ClientConfig;
 use storage::disk::Clock;
 
 use super::lookup::Lookups;
-use super::stream::{self, Reader, Tls, Writer};
+use super::transport::{Transport, explain};
 use crate::mirror_service::limits::{
     MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_PROBE_PAUSES, MIRROR_SEGMENT_TIMEOUT,
     MIRROR_SMALL_RESPONSE_BYTES,
@@ -44,8 +43,8 @@ pub(super) trait Host: 'static {
     fn shard(&self) -> &Rc<Shard>;
     /// What the operator wants.
     fn config(&self) -> &MirrorConfig;
-    /// How connections are encrypted, if they are.
-    fn tls(&self) -> Option<Arc<ClientConfig>>;
+    /// How connections are opened.
+    fn transport(&self) -> Transport;
     /// The connection is open.
     fn handle_connected(self: &Rc<Self>, id: ConnectionId);
     /// It could not be opened, or is gone.
@@ -101,7 +100,7 @@ impl Links {
 #[derive(Default)]
 struct Link {
     frames: RefCell<VecDeque<Bytes>>,
-    added: Rc<Notify>,
+    added: Notify,
     is_closed: Cell<bool>,
     /// The reader has ended.
     is_ended: Cell<bool>,
@@ -164,13 +163,9 @@ impl Link {
 
 /// Opens a connection and serves it until it ends.
 async fn run<H: Host>(host: Rc<H>, link: Rc<Link>, id: ConnectionId, address: Address) {
-    let reason = match dial(&*host, &address).await {
+    let reason = match open(&*host, &link, &address).await {
         Err(error) => error.to_string(),
-        Ok(_) if link.is_closed.get() => return,
-        Ok(stream) => match secure(&*host, &link, &address, stream).await {
-            Err(error) => error.to_string(),
-            Ok((stream, tls)) => serve(&host, &link, id, stream, tls).await,
-        },
+        Ok(stream) => serve(&host, &link, id, stream).await,
     };
     if !link.is_closed.replace(true) {
         host.handle_closed(id, &reason);
@@ -200,45 +195,43 @@ async fn dial<H: Host>(host: &H, address: &Address) -> io::Result<TcpStream> {
     Err(last)
 }
 
-/// Shakes hands where the mirror has TLS.
-async fn secure<H: Host>(
-    host: &H,
-    link: &Link,
-    address: &Address,
-    mut stream: TcpStream,
-) -> io::Result<(TcpStream, Option<Rc<Tls>>)> {
-    let Some(config) = host.tls() else {
-        return Ok((stream, None));
-    };
-    link.descriptor.set(Some(stream.as_raw_fd()));
-    let name = host.config().ssl_server_name.as_deref();
-    let name = name.unwrap_or(&address.host);
-    let added = Rc::clone(&link.added);
-    let shaken = stream::shake_hands(&mut stream, config, name, added).await;
-    link.descriptor.set(None);
-    Ok((stream, Some(shaken?)))
+/// Gets a token, connects, and passes the proxy and the TLS handshake, as far as there are any.
+async fn open<H: Host>(host: &H, link: &Link, address: &Address) -> io::Result<Stream> {
+    let transport = host.transport();
+    if let Some(token) = &transport.token {
+        token
+            .refresh(host.shard())
+            .await
+            .map_err(io::Error::other)?;
+    }
+    let socket = dial(host, &transport.first_hop(address)).await;
+    let mut stream = Stream::new(socket.map_err(|error| match &transport.proxy {
+        Some(proxy) => io::Error::other(format!("proxy {}: {error}", proxy.address)),
+        None => error,
+    })?);
+    if !link.is_closed.get() {
+        link.descriptor.set(Some(stream.descriptor()));
+        let name = host.config().ssl_server_name.as_deref();
+        let opened = transport.open(&mut stream, address, name).await;
+        link.descriptor.set(None);
+        opened?;
+    }
+    Ok(stream)
 }
 
 /// Reads frames until the end; returns why it ended.
-async fn serve<H: Host>(
-    host: &Rc<H>,
-    link: &Rc<Link>,
-    id: ConnectionId,
-    stream: TcpStream,
-    tls: Option<Rc<Tls>>,
-) -> String {
+async fn serve<H: Host>(host: &Rc<H>, link: &Rc<Link>, id: ConnectionId, stream: Stream) -> String {
     if link.is_closed.get() {
         return "closed".to_owned();
     }
-    link.descriptor.set(Some(stream.as_raw_fd()));
-    let (mut reader, writer) = stream::split(stream, tls.clone());
-    let count_overhead = || {
-        if let Some(tls) = &tls {
-            let (sent, received) = tls.take_overhead();
-            host.handle_overhead(sent, received);
-        }
+    link.descriptor.set(Some(stream.descriptor()));
+    let (mut reader, writer) = stream.split();
+    let token = host.transport().token;
+    let count_overhead = |reader: &Reader| match reader.take_overhead() {
+        (0, 0) => {}
+        (sent, received) => host.handle_overhead(sent, received),
     };
-    count_overhead();
+    count_overhead(&reader);
     let writing = monoio::spawn(write(Rc::clone(link), writer));
     host.handle_connected(id);
     let splitter = FrameSplitter::for_responses(mirror::limits::RESPONSE_BYTES_MAX);
@@ -251,20 +244,23 @@ async fn serve<H: Host>(
     let reason = loop {
         match read_frame(&mut reader, &splitter, budget, arrived).await {
             Ok((frame, reserved)) if !link.is_closed.get() => {
-                count_overhead();
+                count_overhead(&reader);
                 link.arriving.bytes.set(0);
                 link.set_owed(link.owed.get().saturating_sub(1));
                 host.handle_frame(id, frame, reserved);
+                if let Some(token) = &token {
+                    token.refresh_soon(host.shard());
+                }
             }
             Ok(_) => break "closed".to_owned(),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 break "the broker closed the connection".to_owned();
             }
-            Err(error) => break error.to_string(),
+            Err(error) => break explain(error).to_string(),
         }
     };
     // What came of a last answer has passed the link as well.
-    count_overhead();
+    count_overhead(&reader);
     match link.arriving.bytes.take() {
         0 => {}
         bytes => host.handle_arriving(id, bytes),
@@ -319,17 +315,11 @@ async fn read_frame(
 async fn write(link: Rc<Link>, mut writer: Writer) {
     while !link.is_closed.get() && !link.is_ended.get() {
         let next = link.frames.borrow_mut().pop_front();
-        let result = match next {
-            Some(piece) => writer.write_all(piece).await,
-            None => {
-                let flushed = writer.flush().await;
-                if flushed.is_ok() {
-                    link.added.wait().await;
-                }
-                flushed
-            }
+        let Some(piece) = next else {
+            link.added.wait().await;
+            continue;
         };
-        if result.is_err() {
+        if writer.write_all(piece).await.is_err() {
             // The reader hears of the end as well and tells it.
             if let Some(descriptor) = link.descriptor.get() {
                 socket::shut_down(descriptor);

@@ -6,7 +6,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +23,6 @@ use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::promise::promise;
-use rustls::ClientConfig;
 use storage::disk::Clock;
 use storage::join_parts;
 use tracing::{debug, info, warn};
@@ -34,6 +32,7 @@ use super::lookup::Lookups;
 use super::runner::{Runner, append_to, now};
 use super::sources::{Source, Sources};
 use super::state::{self, write_state};
+use super::transport::Transport;
 use super::{replies, source_key};
 use crate::mirror_service::limits::MIRROR_STATE_READ_BYTES;
 
@@ -311,8 +310,8 @@ impl Host for DownlinkRunner {
         self.uplink.config()
     }
 
-    fn tls(&self) -> Option<Arc<ClientConfig>> {
-        self.uplink.tls()
+    fn transport(&self) -> Transport {
+        self.uplink.transport()
     }
 
     fn handle_connected(self: &Rc<Self>, id: ConnectionId) {

@@ -54,9 +54,6 @@ impl MirrorService {
     ) -> Option<i64> {
         let wants = |config: &&MirrorConfig| config.priority_of(partition.topic()).is_some();
         let configs = shard.config().mirrors.iter().filter(wants);
-        if is_internal(partition.topic()) {
-            return None;
-        }
         // A follower knows only the floor, which its leader keeps below what is held.
         let unknown = match partition.replica().has_peers() && !partition.is_ready() {
             true => partition.replica().compactable_end(),
@@ -73,6 +70,7 @@ impl MirrorService {
                 .unwrap_or(unknown)
         });
         let brought = self.hold_for_downlink(shard, partition, unknown);
+        let brought = brought.filter(|_| !is_internal(partition.topic()));
         let mirrors = shard.config().mirrors.iter();
         let retried = mirrors.filter_map(|config| Some(self.pending_retry(config, partition)?.0));
         held.chain(brought).chain(retried).min()

@@ -58,3 +58,10 @@ pub(crate) const MIRROR_CLAIM_RETRY: Duration = Duration::from_millis(200);
 /// Time between a shard's polls for the pause, rate and monthly cap of a cluster. The cap can be
 /// exceeded by what the other shards send in that time.
 pub(crate) const MIRROR_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for a TLS handshake, beyond which the connection fails. The mirror gives a connection up
+/// earlier if nothing at all comes.
+pub(crate) const MIRROR_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Pause before a bearer token is requested again after a failure.
+pub(crate) const MIRROR_TOKEN_RETRY: Duration = Duration::from_secs(2);

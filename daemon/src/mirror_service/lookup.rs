@@ -43,6 +43,11 @@ impl Lookups {
         }))
     }
 
+    /// The threads for calls to other machines that block.
+    pub(super) fn helper(&self) -> &Helper {
+        &self.helper
+    }
+
     /// Finds where a broker listens. An address in numbers asks nobody.
     pub(super) async fn find(self: &Rc<Self>, broker: &Address) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = broker.host.parse::<IpAddr>() {

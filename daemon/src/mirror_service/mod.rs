@@ -22,7 +22,8 @@ pub(crate) mod retry;
 mod runner;
 mod sources;
 mod state;
-mod stream;
+mod token;
+mod transport;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -33,7 +34,7 @@ use config::security::Security;
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
-    Downlink, Mirror, MirrorStatus, Options, Site, SiteSpelling, SourceKey, StateRequest,
+    Downlink, Login, Mirror, MirrorStatus, Options, Site, SiteSpelling, SourceKey, StateRequest,
     StateResponse, Usage, incarnation_of,
 };
 use node::controller;
@@ -49,6 +50,8 @@ use self::limits::{MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY};
 use self::lookup::Lookups;
 use self::runner::Runner;
 use self::state::MirrorState;
+use self::token::Token;
+use self::transport::Transport;
 
 /// Parts of a mirror's lanes of which its downlink gets one.
 const DOWNLINK_LANES_PARTS: usize = 4;
@@ -162,7 +165,13 @@ impl MirrorService {
         let nodes = shard.config().cluster.as_ref().map(|one| one.seeds.len());
         let shards = u64::from(shard.shard_count()).max(1) * nodes.unwrap_or(1) as u64;
         let part = |bytes: u64| bytes.div_euclid(shards).max(1);
-        let Security { login, tls } = Security::load(config)?;
+        let Security {
+            login,
+            tls,
+            tokens,
+            proxy,
+        } = Security::load(config)?;
+        let token = tokens.map(|source| Token::new(&config.name, source, lookups.helper().clone()));
         let kept_bytes = per_mirror(shard, shard.budgets().plan.mirror_kept_bytes());
         let lanes = per_mirror(shard, shard.budgets().plan.mirror_lanes_max());
         let options = Options {
@@ -190,7 +199,13 @@ impl MirrorService {
         };
         let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
         let mirror = Mirror::new(&runner::now(shard), options, usage, seed);
-        Ok(Runner::new(shard, config.clone(), mirror, tls, lookups))
+        Ok(Runner::new(
+            shard,
+            config.clone(),
+            mirror,
+            Transport { tls, proxy, token },
+            lookups,
+        ))
     }
 
     /// Starts the downlink of a mirror that has one.
@@ -242,7 +257,7 @@ impl MirrorService {
             naming::check_patterns(shard, runner);
         }
         for partition in shard.state().partitions().all() {
-            if !partition.is_ready() || is_internal(partition.topic()) {
+            if !partition.is_ready() {
                 continue;
             }
             for runner in &runners {
@@ -251,6 +266,10 @@ impl MirrorService {
                     runner.forward(&partition, priority);
                 }
                 runner.serve_retries(&partition);
+            }
+            // The audit trail may be forwarded, but no internal topic is ever filled.
+            if is_internal(partition.topic()) {
+                continue;
             }
             for downlink in &downlinks {
                 downlink.fill(&partition);
@@ -276,7 +295,22 @@ impl MirrorService {
         for runner in runners.iter().filter(|one| one.config().name == name) {
             runner.replace_security(security);
         }
-        let Some(login) = &security.login else { return };
+        // A bearer token is fetched from the new source when it is needed.
+        if let Some(login) = security
+            .login
+            .as_ref()
+            .filter(|_| security.tokens.is_none())
+        {
+            self.replace_login(name, login);
+        }
+    }
+
+    /// Sets the credentials of a mirror's later logins.
+    fn replace_login(&self, name: &str, login: &Login) {
+        let runners = self.runners.borrow();
+        for runner in runners.iter().filter(|one| one.config().name == name) {
+            runner.replace_credentials(login);
+        }
         let downlinks = self.downlinks.borrow();
         for downlink in downlinks.iter().filter(|one| one.config().name == name) {
             downlink.replace_credentials(login);

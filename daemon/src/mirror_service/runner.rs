@@ -7,7 +7,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +22,6 @@ use node::shard::Shard;
 use node::shard::service::MirrorRead;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
-use rustls::ClientConfig;
 use storage::disk::Clock;
 use storage::join_parts;
 use tracing::{debug, info, warn};
@@ -34,12 +32,13 @@ use super::lookup::Lookups;
 use super::retry::Retries;
 use super::sources::{Source, Sources};
 use super::state::write_state;
+use super::transport::Transport;
 
 /// One mirror of this shard.
 pub(crate) struct Runner {
     shard: Rc<Shard>,
     config: MirrorConfig,
-    tls: RefCell<Option<Arc<ClientConfig>>>,
+    transport: RefCell<Transport>,
     mirror: RefCell<Mirror>,
     links: Links,
     lookups: Rc<Lookups>,
@@ -61,13 +60,13 @@ impl Runner {
         shard: &Rc<Shard>,
         config: MirrorConfig,
         mirror: Mirror,
-        tls: Option<Arc<ClientConfig>>,
+        transport: Transport,
         lookups: &Rc<Lookups>,
     ) -> Rc<Self> {
         Rc::new(Self {
             shard: Rc::clone(shard),
             config,
-            tls: RefCell::new(tls),
+            transport: RefCell::new(transport),
             mirror: RefCell::new(mirror),
             links: Links::default(),
             lookups: Rc::clone(lookups),
@@ -85,12 +84,18 @@ impl Runner {
         &self.config
     }
 
-    /// Sets the certificates and the password of later connections.
+    /// Sets the certificates, the proxy and the source of tokens of later connections.
     pub(super) fn replace_security(&self, security: &Security) {
-        self.tls.borrow_mut().clone_from(&security.tls);
-        if let Some(login) = &security.login {
-            self.mirror.borrow_mut().replace_credentials(login);
+        let mut transport = self.transport.borrow_mut();
+        transport.tls.clone_from(&security.tls);
+        transport.proxy.clone_from(&security.proxy);
+        if let Some((token, source)) = transport.token.as_ref().zip(security.tokens.clone()) {
+            token.replace_source(source);
         }
+    }
+
+    pub(super) fn replace_credentials(&self, login: &mirror::Login) {
+        self.mirror.borrow_mut().replace_credentials(login);
     }
 
     pub(super) fn report(&self) -> MirrorReport {
@@ -346,8 +351,8 @@ impl Host for Runner {
         &self.config
     }
 
-    fn tls(&self) -> Option<Arc<ClientConfig>> {
-        self.tls.borrow().clone()
+    fn transport(&self) -> Transport {
+        self.transport.borrow().clone()
     }
 
     fn handle_connected(self: &Rc<Self>, id: ConnectionId) {

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// A client above its quota is not read, in steps of this length: shorter than the shortest keep
+/// alive, which starts again at each.
+pub(crate) const MQTT_THROTTLE_STEP: Duration = Duration::from_millis(500);
+
 /// Read buffer of an MQTT connection in bytes while little arrives: a packet of a sensor.
 pub(crate) const MQTT_READ_BUFFER_IDLE_BYTES: usize = 256;
 

@@ -1,4 +1,4 @@
-//! Who may connect.
+//! Who may connect to `mqtt.listen` and `mqtt.websocket.listen`.
 //!
 //! What it is        the check of user name and password of a CONNECT, before anything else is done
 //!                   for it: a client that is not let in takes no session over.
@@ -20,6 +20,7 @@ use mqtt::reason::ReasonCode;
 use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
 use runtime::memory_budget::MemoryBudget;
+use security::audit::Kind;
 use tracing::{info, warn};
 
 use super::connection::MqttConnection;
@@ -89,6 +90,7 @@ impl Login {
     /// Whether a client may connect.
     pub(super) async fn check(
         &self,
+        shard: &Rc<Shard>,
         connection: &MqttConnection,
         connect: &Connect,
     ) -> Result<(), ReasonCode> {
@@ -115,11 +117,15 @@ impl Login {
             loaded.refresh(&file);
             loaded.verifier.verify(&user, &password)
         });
-        if verified.await {
-            Ok(())
-        } else {
-            Err(ReasonCode::BadUserNameOrPassword)
-        }
+        let (kind, outcome) = match verified.await {
+            true => (Kind::Login, Ok(())),
+            false => (Kind::LoginFailed, Err(ReasonCode::BadUserNameOrPassword)),
+        };
+        let user = connect.user_name.as_deref();
+        connection
+            .session
+            .record(shard, kind, user, &[("mechanism", "password file")]);
+        outcome
     }
 }
 

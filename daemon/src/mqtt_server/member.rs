@@ -252,6 +252,11 @@ fn hand_on(
     let (Some(subscription), Ok(expiry_seconds)) = (subscription, expiry) else {
         return give_back(shard, membership, place);
     };
+    if !connection.may_receive(shard, &stored.message.topic) {
+        // The rules have changed since it joined. Another member gets the message.
+        give_back(shard, membership, place);
+        return connection.end(shard, ReasonCode::NotAuthorized);
+    }
     let qos = subscription.quality().min(stored.message.qos);
     let needs_window = qos != Qos::AtMostOnce;
     if !deliveries.has_room(connection, needs_window) {

@@ -12,6 +12,7 @@
 //! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
 //!                   [`subscribe`], [`deliver`], [`shares`], [`bridged`].
 
+mod access;
 pub(crate) mod bridged;
 mod connection;
 mod deliver;

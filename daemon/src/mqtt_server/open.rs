@@ -66,10 +66,17 @@ async fn open(
     connect: &Connect,
 ) -> Result<Opened, ReasonCode> {
     let service = shard.service::<MqttService>();
-    if let Err(reason) = service.login.check(connection, connect).await {
+    let checked = match connection.session.listener.is_table() {
+        true => connection.log_in(shard, connect).await,
+        false => service.login.check(shard, connection, connect).await,
+    };
+    if let Err(reason) = checked {
         // Who left before the check was not refused.
         if reason != ReasonCode::Unspecified {
             service.metrics.count_login_refused();
+        }
+        // A `[[listener]]` has reported it.
+        if reason != ReasonCode::Unspecified && !connection.session.listener.is_table() {
             let (client_id, peer) = (&connect.client_id, connection.peer());
             refusals::LOGIN.reached(format_args!("client {client_id:?} at {peer}: {reason:?}"));
         }
@@ -81,6 +88,10 @@ async fn open(
     } else {
         Arc::clone(&connect.client_id)
     };
+    let will = connect.will.as_ref().map(|will| &will.message.topic);
+    if will.is_some_and(|topic| !connection.may_publish(shard, "CONNECT will", &client_id, topic)) {
+        return Err(ReasonCode::NotAuthorized);
+    }
     acquire(shard, connection, &client_id).await?;
     let resumed = match resume(shard, &client_id, connect).await {
         Ok(resumed) => resumed,
@@ -221,7 +232,9 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
     let will = connection.take_will().filter(|_| !shard.is_stopping());
-    if let Some(will) = will {
+    let is_allowed =
+        |will: &Will| connection.may_publish(shard, "will", &client_id, &will.message.topic);
+    if let Some(will) = will.filter(is_allowed) {
         publish_will(shard, &client_id, will, connection.expiry_seconds.get()).await;
     }
     release(shard, connection, client_id);

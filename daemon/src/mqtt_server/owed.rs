@@ -162,6 +162,9 @@ fn begin(
     if subscription.no_local && stored.client_id.as_deref() == Some(&*connection.client_id()) {
         return None;
     }
+    if !connection.may_receive(shard, &stored.message.topic) {
+        return None;
+    }
     let mut delivery = Delivery {
         retain: true,
         identifiers: subscription.identifier.into_iter().collect(),

@@ -103,6 +103,10 @@ impl PublishBatch {
             return Taken::MustWait(output);
         }
         let client_id = connection.client_id();
+        if !connection.may_publish(shard, "PUBLISH", &client_id, &message.topic) {
+            self.refuse(shard, connection, *token, ReasonCode::NotAuthorized);
+            return Taken::Yes;
+        }
         let (found, target) = find_place(shard, connection, message, &client_id);
         let place = match found {
             Found::Place(place) => place,
@@ -111,7 +115,7 @@ impl PublishBatch {
                 return Taken::MustWait(output);
             }
             Found::Refused => {
-                self.refuse(shard, connection, *token);
+                self.refuse(shard, connection, *token, ReasonCode::QuotaExceeded);
                 return Taken::Yes;
             }
         };
@@ -139,7 +143,7 @@ impl PublishBatch {
             return Taken::MustWait(output);
         };
         if token.is_some() && matches!(admission, Admission::Refused) {
-            self.refuse(shard, connection, *token);
+            self.refuse(shard, connection, *token, ReasonCode::QuotaExceeded);
             return Taken::Yes;
         }
         metrics.count_publish(message.qos, target.rule);
@@ -247,10 +251,11 @@ impl PublishBatch {
         shard: &Rc<Shard>,
         connection: &Rc<MqttConnection>,
         token: Option<PublishToken>,
+        reason: ReasonCode,
     ) {
         shard.service::<MqttService>().metrics.count_refused();
         if let Some(token) = token {
-            connection.handle_published(shard, &[token], ReasonCode::QuotaExceeded);
+            connection.handle_published(shard, &[token], reason);
         }
     }
 

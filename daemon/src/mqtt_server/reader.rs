@@ -8,16 +8,15 @@
 //!                   2. a packet larger than the read buffer is read only after its memory is
 //!                      reserved.
 
-use std::os::fd::AsRawFd;
 use std::rc::Rc;
 
-use monoio::io::{AsyncReadRent, OwnedReadHalf, Splitable};
-use monoio::net::TcpStream;
 use node::shard::{ConnectionId, Shard};
+use runtime::stream::{Reader, Stream};
 
 use super::connection::MqttConnection;
 use super::open;
 use super::sender::Sender;
+use crate::access::Session;
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
 
@@ -31,18 +30,20 @@ pub(crate) enum Framing {
 }
 
 /// Serves one connection until it ends.
-pub(crate) async fn serve(shard: Rc<Shard>, stream: TcpStream, id: ConnectionId, framing: Framing) {
-    let Ok(peer) = stream.peer_addr() else {
-        // The client is gone already.
-        return;
-    };
-    let descriptor = stream.as_raw_fd();
-    let (half, write_half) = stream.into_split();
+pub(crate) async fn serve(
+    shard: Rc<Shard>,
+    stream: Stream,
+    session: Session,
+    id: ConnectionId,
+    framing: Framing,
+) {
+    let descriptor = stream.descriptor();
+    let (half, write_half) = stream.split();
     let service = Rc::clone(shard.service::<MqttService>());
     let connection = MqttConnection::new(
         &shard,
         id,
-        (peer, framing),
+        (session, framing),
         Sender::new(descriptor, write_half),
     );
     service.add(&connection);
@@ -62,11 +63,7 @@ async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     connection.finish_sending().await;
 }
 
-async fn read_all(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    mut half: OwnedReadHalf<TcpStream>,
-) -> OwnedReadHalf<TcpStream> {
+async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: Reader) -> Reader {
     let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
     while !connection.is_closed() {
         shard.watch_memory();
@@ -85,6 +82,7 @@ async fn read_all(
         let is_full = buffer.capacity() == count;
         buffer.clear();
         resize(&mut buffer, is_full, count);
+        connection.throttle(shard, count).await;
     }
     half
 }

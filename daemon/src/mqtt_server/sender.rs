@@ -12,10 +12,9 @@ use std::io::{self, IoSlice};
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use monoio::io::{AsyncWriteRent, OwnedWriteHalf};
-use monoio::net::TcpStream;
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::stream::Writer;
 use runtime::sys::socket;
 
 use super::limits::{MQTT_SEND_BYTES_MAX, MQTT_STREAMED_CHUNK_BYTES};
@@ -31,13 +30,13 @@ struct Shared {
     descriptor: Cell<Option<RawFd>>,
     waiting: RefCell<Vec<u8>>,
     /// Away while a task writes.
-    half: RefCell<Option<OwnedWriteHalf<TcpStream>>>,
+    half: RefCell<Option<Writer>>,
     is_shut_down: Cell<bool>,
     written: Notify,
 }
 
 impl Sender {
-    pub(super) fn new(descriptor: RawFd, half: OwnedWriteHalf<TcpStream>) -> Self {
+    pub(super) fn new(descriptor: RawFd, half: Writer) -> Self {
         Self {
             shared: Rc::new(Shared {
                 descriptor: Cell::new(Some(descriptor)),
@@ -52,22 +51,21 @@ impl Sender {
     /// Sends bytes behind those that wait; false when the client is to be given up.
     pub(super) fn send(&self, shard: &Rc<Shard>, bytes: Vec<u8>) -> bool {
         let shared = &self.shared;
-        let Some(descriptor) = shared.descriptor.get() else {
-            return true;
-        };
-        if bytes.is_empty() || shared.is_shut_down.get() {
+        if bytes.is_empty() || shared.is_shut_down.get() || shared.descriptor.get().is_none() {
             return true;
         }
-        if shared.half.borrow().is_none() {
+        let mut kept = shared.half.borrow_mut();
+        let Some(half) = kept.as_mut() else {
             let mut waiting = shared.waiting.borrow_mut();
             waiting.extend_from_slice(&bytes);
             return waiting.len() <= MQTT_SEND_BYTES_MAX;
-        }
+        };
         let mut sent = 0;
         while let Some(rest) = bytes.get(sent..).filter(|rest| !rest.is_empty()) {
-            match socket::try_send(descriptor, &[IoSlice::new(rest)]) {
+            match half.try_send(&[IoSlice::new(rest)]) {
                 Ok(count @ 1..) => sent += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    drop(kept);
                     self.start_writing(shard, rest.to_vec(), None);
                     break;
                 }
@@ -117,6 +115,9 @@ impl Sender {
 impl Shared {
     fn shut_down(&self) {
         self.is_shut_down.set(true);
+        if let Some(half) = self.half.borrow_mut().as_mut() {
+            half.send_close_notify();
+        }
         if let Some(descriptor) = self.descriptor.get() {
             socket::shut_down(descriptor);
         }
@@ -125,16 +126,15 @@ impl Shared {
 
 /// Sends as much of the last `tail.bytes` of a payload as the socket takes at once. Returns a copy
 /// of the next chunk to wait with, or `None` if the payload cannot be read any more.
-async fn stream(shard: &Rc<Shard>, shared: &Shared, tail: &mut Tail) -> Option<Vec<u8>> {
+async fn stream(shard: &Rc<Shard>, half: &mut Writer, tail: &mut Tail) -> Option<Vec<u8>> {
     let Some(payload) = read_tail(shard, *tail).await else {
         refusals::UNDELIVERABLE.reached("a large message left the log while it was being sent");
         return None;
     };
     let mut rest = payload.get(payload.len().checked_sub(tail.bytes)?..)?;
-    let descriptor = shared.descriptor.get()?;
     // An error shows again at the write of the chunk.
     while !rest.is_empty()
-        && let Ok(count @ 1..) = socket::try_send(descriptor, &[IoSlice::new(rest)])
+        && let Ok(count @ 1..) = half.try_send(&[IoSlice::new(rest)])
     {
         shard.metrics().count_sent(count);
         rest = rest.get(count..)?;
@@ -147,7 +147,7 @@ async fn stream(shard: &Rc<Shard>, shared: &Shared, tail: &mut Tail) -> Option<V
 async fn write_rest(
     shard: Rc<Shard>,
     shared: Rc<Shared>,
-    mut half: OwnedWriteHalf<TcpStream>,
+    mut half: Writer,
     mut bytes: Vec<u8>,
     mut tail: Option<Tail>,
 ) {
@@ -160,7 +160,7 @@ async fn write_rest(
         if bytes.is_empty()
             && let Some(rest) = tail.as_mut().filter(|rest| rest.bytes > 0)
         {
-            let Some(chunk) = Box::pin(stream(&shard, &shared, rest)).await else {
+            let Some(chunk) = Box::pin(stream(&shard, &mut half, rest)).await else {
                 // The packet cannot be completed.
                 shared.shut_down();
                 break;

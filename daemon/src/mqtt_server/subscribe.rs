@@ -55,6 +55,8 @@ pub(super) async fn subscribe(
             let rule = "a filter has at most 512 bytes and 32 levels, and no control characters";
             refusals::FILTER.reached(format_args!("{rule}: {}", detail()));
             refusal
+        } else if !connection.may_subscribe(shard, &request.filter) {
+            ReasonCode::NotAuthorized
         } else if is_shared(&request.filter) {
             let wanted = (request, subscribe.identifier);
             take_shared(shard, connection, wanted, count_max).await
@@ -188,6 +190,11 @@ pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
     }
     owed::start(shard, connection, &deliveries);
     for one in session.subscriptions.iter().filter(|one| one.is_shared()) {
+        if !connection.may_subscribe(shard, &one.filter) {
+            // The session may have been another user's, or the rules have changed.
+            deliveries.drop_subscription(&one.filter);
+            continue;
+        }
         let group = one.filter.as_str().into();
         if let Err(reason) = member::join(shard, connection, &deliveries, &group).await {
             return connection.end(shard, reason);

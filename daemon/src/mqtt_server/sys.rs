@@ -92,7 +92,9 @@ async fn run(
             }
             wait_for_room(connection, deliveries, (&feed.room, false)).await;
             let found = deliveries.matching(topic, false, (PartitionName::RETAINED, 0));
-            let Some(found) = found.filter(|_| !deliveries.has_ended()) else {
+            let Some(found) =
+                found.filter(|_| !deliveries.has_ended() && connection.may_receive(shard, topic))
+            else {
                 continue;
             };
             let delivery = Delivery {

@@ -8,6 +8,7 @@ use node::shard::Process;
 use runtime::io::disk::FileDriver;
 use tracing::{info, warn};
 
+use super::listeners::Bound;
 use super::prepare::{Listeners, Sizes};
 
 /// Says on standard output where the broker listens and what to try.
@@ -51,6 +52,7 @@ pub(super) fn announce(
     if let Some(admin) = address(&listeners.admin) {
         text.push_str(&format!("  Admin   http://{admin}/metrics\n"));
     }
+    text.extend(listeners.tables.iter().map(Bound::line));
     text.push_str(&cluster_lines(process));
     text.push_str(&configuration_lines(config));
     let kafka = dialable(kafka);

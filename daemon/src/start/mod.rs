@@ -9,6 +9,7 @@
 
 mod announce;
 mod effective;
+mod listeners;
 mod membership;
 mod not_started;
 mod prepare;
@@ -47,6 +48,7 @@ pub(crate) use self::prepare::choose_memory_and_shards;
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
 use self::reload::Reloader;
 use crate::acceptor;
+use crate::access::Listener;
 use crate::admin;
 use crate::admin::Admin;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
@@ -93,6 +95,12 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
             config: prepared.loaded.clone(),
             control: Arc::clone(&control),
             bridges: bridges.clone(),
+            listeners: prepared
+                .listeners
+                .tables
+                .iter()
+                .map(|one| Arc::clone(&one.listener))
+                .collect(),
         },
         serving: format!("Serving Kafka on {}", prepared.kafka_address),
     });
@@ -314,11 +322,14 @@ async fn serve(
     process: &Arc<Process>,
 ) -> Result<(), NotStarted> {
     let admin_listener = listeners.admin.take();
-    let control = Arc::clone(&admin.control);
+    let tables = std::mem::take(&mut listeners.tables);
+    let (control, admin) = (Arc::clone(&admin.control), Arc::new(admin));
     accept(&control, kafka, listeners).await?;
+    listeners::serve(tables, &admin, &process.config).await?;
     let bridges = mqtt_bridge::start(&admin.bridges, &control);
     if let Some(listener) = admin_listener {
-        admin::start(listener, admin).map_err(failure("admin.listen"))?;
+        admin::start(listener, Listener::keyed("admin.listen"), &admin)
+            .map_err(failure("admin.listen"))?;
     }
     let supervision = supervision.map(Supervision::start).transpose()?;
     tokio::spawn(read_only::watch(Arc::clone(process)));
@@ -344,14 +355,23 @@ async fn accept(
     listeners: Listeners,
 ) -> Result<(), NotStarted> {
     let accepting = control.ask(0, move |shard| {
-        acceptor::start(shard, kafka, Protocol::Kafka)?;
+        acceptor::start(
+            shard,
+            kafka,
+            Protocol::Kafka,
+            Listener::keyed("kafka.listen"),
+        )?;
         let others = [
-            (listeners.mqtt, Protocol::Mqtt),
-            (listeners.mqtt_websocket, Protocol::MqttWebSocket),
+            (listeners.mqtt, Protocol::Mqtt, "mqtt.listen"),
+            (
+                listeners.mqtt_websocket,
+                Protocol::MqttWebSocket,
+                "mqtt.websocket.listen",
+            ),
         ];
-        for (listener, protocol) in others {
+        for (listener, protocol, key) in others {
             if let Some(listener) = listener {
-                acceptor::start(shard, listener, protocol)?;
+                acceptor::start(shard, listener, protocol, Listener::keyed(key))?;
             }
         }
         Ok(())

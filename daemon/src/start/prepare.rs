@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use cli::command::show;
 use config::check::check_memory;
+use config::listener::exposures;
 use config::load::{self, Flags};
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, memory};
@@ -25,6 +26,7 @@ use runtime::sys::process::{self, StopSignals};
 use rustix::fs::statvfs;
 use tracing::{info, warn};
 
+use super::listeners::{self, Bound};
 use super::membership::open_directory;
 use super::not_started::{NotStarted, failure, refused, usage};
 use super::read_only::ReadOnly;
@@ -62,6 +64,8 @@ pub(super) struct Listeners {
     pub(super) mqtt: Option<TcpListener>,
     pub(super) mqtt_websocket: Option<TcpListener>,
     pub(super) admin: Option<TcpListener>,
+    /// The `[[listener]]` tables.
+    pub(super) tables: Vec<Bound>,
 }
 
 /// Everything that can be refused before anything is started.
@@ -72,7 +76,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
     check_named_files(&config).map_err(usage)?;
-    for line in warnings(&config) {
+    for line in warnings(&config).into_iter().chain(exposures(&config)) {
         warn!("{line}");
     }
     wait_while_read_only(&config, signals)?;
@@ -190,6 +194,7 @@ impl Listeners {
             mqtt: bind_if_on("mqtt.listen", &config.mqtt_listen)?,
             mqtt_websocket: bind_if_on("mqtt.websocket.listen", &config.mqtt_websocket_listen)?,
             admin: bind_if_on("admin.listen", &config.admin_listen)?,
+            tables: listeners::bind_all(config, signals)?,
         })
     }
 }
@@ -277,7 +282,11 @@ fn disk_bytes(directory: &Path) -> Result<u64, NotStarted> {
     Ok(bytes)
 }
 
-fn bind(key: &str, address: &HostPort, signals: &StopSignals) -> Result<TcpListener, NotStarted> {
+pub(super) fn bind(
+    key: &str,
+    address: &HostPort,
+    signals: &StopSignals,
+) -> Result<TcpListener, NotStarted> {
     let failed = |error: std::io::Error| {
         // Anything else may pass: a name or an address of this machine comes with its network.
         let is_final = matches!(
@@ -318,6 +327,9 @@ fn bind_advice(key: &str, address: &HostPort, kind: ErrorKind) -> String {
     } else {
         "failed to listen: the host must be a name or an address of this machine, or 0.0.0.0"
     };
+    if key.starts_with("listener[") {
+        return format!("{cause}; choose another address");
+    }
     let off = if matches!(key, "kafka.listen" | "rpc.listen") {
         ""
     } else {

@@ -16,6 +16,7 @@ use tokio::io::unix::AsyncFd;
 use tracing::{error, info, warn};
 
 use super::wait_for_signal;
+use crate::access::Listener;
 use crate::mirror_service::MirrorService;
 use crate::mqtt_bridge::BridgeTask;
 use crate::mqtt_server::MqttService;
@@ -29,6 +30,7 @@ pub(super) struct Reloader {
     pub(super) config: Config,
     pub(super) control: Arc<Control>,
     pub(super) bridges: Vec<Arc<BridgeTask>>,
+    pub(super) listeners: Vec<Arc<Listener>>,
 }
 
 impl Reloader {
@@ -53,6 +55,7 @@ impl Reloader {
             results.push(self.reload_mirror(mirror).await);
         }
         results.extend(self.bridges.iter().map(|bridge| bridge.reload()));
+        results.extend(self.listeners.iter().map(|listener| listener.reload()));
         results.into_iter().filter_map(Result::err).collect()
     }
 

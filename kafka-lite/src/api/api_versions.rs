@@ -7,8 +7,8 @@
 //! Source            Apache Kafka 4.1, `ApiVersionsRequest` and its response; KIP-511, KIP-584.
 
 use super::table::{api, structs};
-use super::{ApiKey, ApiTable, encode_response};
-use crate::error::EncodeError;
+use super::{ApiKey, ApiTable, decode_body, encode_response};
+use crate::error::{DecodeError, EncodeError};
 use crate::error_code::ErrorCode;
 use crate::primitive::{EncodedFrame, Text};
 
@@ -65,6 +65,28 @@ structs! {
 #[must_use]
 pub fn advertised() -> Vec<ApiVersion> {
     ApiKey::ALL.iter().map(|key| advertised_range(key.table())).collect()
+}
+
+/// Builds the response to a request of any version.
+///
+/// # Errors
+/// If the body is not well formed.
+pub fn respond(
+    correlation_id: i32,
+    version: i16,
+    body: &[u8],
+) -> Result<Result<EncodedFrame, EncodeError>, DecodeError> {
+    if !API.is_accepted(version) {
+        return Ok(encode_unsupported_version(correlation_id));
+    }
+    let request: ApiVersionsRequest<'_> = decode_body(version, body)?;
+    let (name, software_version) = (&request.client_software_name, &request.client_software_version);
+    let mut response = ApiVersionsResponse::default();
+    match check_client_software(name, software_version) {
+        Err(error_code) if version >= 3 => response.error_code = error_code,
+        Ok(()) | Err(_) => response.api_keys = advertised(),
+    }
+    Ok(encode_response(correlation_id, version, &response))
 }
 
 /// Encodes the answer to an ApiVersions request in an unknown version: error 35 and only the

@@ -249,8 +249,23 @@ macro_rules! apis {
             /// If the version is not accepted, the body is not well formed, or bytes are left
             /// over.
             pub fn decode(key: ApiKey, version: i16, body: &'a [u8]) -> Result<Self, DecodeError> {
+                Self::decode_within(key, version, body, usize::MAX)
+            }
+
+            /// As [`Request::decode`], with at most `elements_max` elements over all arrays.
+            ///
+            /// # Errors
+            /// As there, and [`DecodeError::FEWER_ELEMENTS`].
+            pub fn decode_within(
+                key: ApiKey,
+                version: i16,
+                body: &'a [u8],
+                elements_max: usize,
+            ) -> Result<Self, DecodeError> {
                 match key {
-                    $(ApiKey::$key => decode_body(version, body).map(Self::$key),)*
+                    $(ApiKey::$key => {
+                        decode_body_within(version, body, elements_max).map(Self::$key)
+                    })*
                 }
             }
 
@@ -498,6 +513,18 @@ apis! {
     47 OffsetDelete offset_delete
         offset_delete::OffsetDeleteRequest<'a>,
         offset_delete::OffsetDeleteResponse<'a>;
+    48 DescribeClientQuotas describe_client_quotas
+        describe_client_quotas::DescribeClientQuotasRequest<'a>,
+        describe_client_quotas::DescribeClientQuotasResponse<'a>;
+    49 AlterClientQuotas alter_client_quotas
+        alter_client_quotas::AlterClientQuotasRequest<'a>,
+        alter_client_quotas::AlterClientQuotasResponse<'a>;
+    50 DescribeUserScramCredentials describe_user_scram_credentials
+        describe_user_scram_credentials::DescribeUserScramCredentialsRequest<'a>,
+        describe_user_scram_credentials::DescribeUserScramCredentialsResponse<'a>;
+    51 AlterUserScramCredentials alter_user_scram_credentials
+        alter_user_scram_credentials::AlterUserScramCredentialsRequest<'a>,
+        alter_user_scram_credentials::AlterUserScramCredentialsResponse<'a>;
     60 DescribeCluster describe_cluster
         describe_cluster::DescribeClusterRequest,
         describe_cluster::DescribeClusterResponse<'a>;

@@ -30,6 +30,6 @@ pub use plan::{CatalogLimit, NewPartitions, NewTopic, Planner};
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
 pub use topic_name::{
-    METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC,
-    TRANSFORMS_TOPIC, check_topic_name, collision_key, is_bookkeeping, is_internal,
+    AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
+    OFFSETS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key, is_bookkeeping, is_internal,
 };

@@ -23,6 +23,9 @@ pub const MQTT_RETAINED_TOPIC: &str = "__mqtt_retained";
 /// The topic of the modules and checkpoints of transforms, with one partition.
 pub const TRANSFORMS_TOPIC: &str = "__sluice_transforms";
 
+/// The audit trail, with one partition. Unlike the other internal topics it is not compacted.
+pub const AUDIT_TOPIC: &str = "__sluice_audit";
+
 pub(super) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 const NAME_BYTES_MAX: usize = 249;
 
@@ -52,7 +55,8 @@ pub fn check_topic_name(name: &str) -> Result<(), String> {
 }
 
 /// The topics that belong to the broker.
-pub(super) const INTERNAL_TOPICS: [&str; 6] = [
+pub(super) const INTERNAL_TOPICS: [&str; 7] = [
+    AUDIT_TOPIC,
     OFFSETS_TOPIC,
     TRANSACTIONS_TOPIC,
     MIRROR_TOPIC,

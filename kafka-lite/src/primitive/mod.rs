@@ -27,6 +27,7 @@ pub use array::ShortArray;
 pub use bytes::RecordData;
 pub use decoder::Decoder;
 pub use encoder::{EncodedFrame, Encoder, FrameMemory};
+pub use number::Float64;
 pub use string::Text;
 pub use uuid::Uuid;
 

@@ -76,3 +76,36 @@ impl<'a> Wire<'a> for ErrorCode {
         2
     }
 }
+
+/// A double that is compared by its bits, so that a message which holds one has equality.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Float64(u64);
+
+impl Float64 {
+    /// Wraps a number.
+    #[must_use]
+    pub const fn new(value: f64) -> Self {
+        Self(value.to_bits())
+    }
+
+    /// Returns the number.
+    #[must_use]
+    pub const fn get(self) -> f64 {
+        f64::from_bits(self.0)
+    }
+}
+
+impl<'a> Wire<'a> for Float64 {
+    fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
+        Ok(Self(u64::from_be_bytes(decoder.array()?)))
+    }
+
+    fn encode(&self, encoder: &mut Encoder) -> Result<(), EncodeError> {
+        encoder.put_slice(&self.0.to_be_bytes());
+        Ok(())
+    }
+
+    fn bytes_min(_version: i16, _flexible: bool) -> usize {
+        8
+    }
+}

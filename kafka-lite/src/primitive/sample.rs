@@ -52,6 +52,12 @@ macro_rules! integers {
 
 integers! { i8 i16 u16 i32 i64 }
 
+impl Sample for super::Float64 {
+    fn sample(generator: &mut Generator) -> Self {
+        Self::new(f64::from(i32::sample(generator)) / 4.0)
+    }
+}
+
 impl Sample for bool {
     fn sample(generator: &mut Generator) -> Self {
         generator.below(2) == 0

@@ -1,12 +1,12 @@
-//! Authentication with SASL, as a client: PLAIN and SCRAM.
+//! Authentication with SASL, as a client: PLAIN, SCRAM and OAUTHBEARER.
 //!
 //! What it is        credentials, and the exchange of tokens with a server as a state machine.
 //! What it is not    the requests that carry the tokens, nor TLS, without which PLAIN shows the
 //!                   password to everybody on the way.
 //! Invariants        1. no secret is in a `Debug` output or an error. 2. with SCRAM the exchange
 //!                   ends well only after the server has proved that it knows the password too.
-//! Source            RFC 4616 (PLAIN), RFC 5802 and 7677 (SCRAM), KIP-84. As Kafka, texts are not
-//!                   normalised (no SASLprep).
+//! Source            RFC 4616 (PLAIN), RFC 5802 and 7677 (SCRAM), RFC 7628 (OAUTHBEARER), KIP-84,
+//!                   KIP-342. As Kafka, texts are not normalised (no SASLprep).
 
 mod scram;
 
@@ -25,6 +25,8 @@ pub enum Mechanism {
     ScramSha256,
     /// The same over SHA-512.
     ScramSha512,
+    /// A token from an OAuth server, in place of a password.
+    OAuthBearer,
 }
 
 /// Who a client is, and how it proves that.
@@ -71,12 +73,19 @@ pub struct Exchange {
 enum State {
     /// PLAIN has one token.
     Plain(Vec<u8>),
+    /// OAUTHBEARER too; a server that says anything to it has refused.
+    Bearer(Vec<u8>),
     Scram(Box<Scram>),
 }
 
 impl Mechanism {
     /// All, in the order in which errors name them.
-    pub const ALL: [Self; 3] = [Self::Plain, Self::ScramSha256, Self::ScramSha512];
+    pub const ALL: [Self; 4] = [
+        Self::Plain,
+        Self::ScramSha256,
+        Self::ScramSha512,
+        Self::OAuthBearer,
+    ];
 
     /// The name on the wire and in configurations.
     #[must_use]
@@ -85,6 +94,7 @@ impl Mechanism {
             Self::Plain => "PLAIN",
             Self::ScramSha256 => "SCRAM-SHA-256",
             Self::ScramSha512 => "SCRAM-SHA-512",
+            Self::OAuthBearer => "OAUTHBEARER",
         }
     }
 
@@ -96,6 +106,17 @@ impl Mechanism {
 }
 
 impl Credentials {
+    /// A bearer token with SASL extensions, each of the form `name=value`.
+    #[must_use]
+    pub fn bearer(token: &str, extensions: &[String]) -> Self {
+        let extensions = extensions.iter().flat_map(|one| [one.as_str(), "\x01"]);
+        Self {
+            mechanism: Mechanism::OAuthBearer,
+            username: String::new(),
+            password: format!("auth=Bearer {token}\x01{}", extensions.collect::<String>()),
+        }
+    }
+
     /// A name and its password; neither may be empty or hold a NUL.
     ///
     /// # Errors
@@ -155,6 +176,9 @@ impl Exchange {
                 } = credentials;
                 State::Plain(format!("\0{username}\0{password}").into_bytes())
             }
+            Mechanism::OAuthBearer => {
+                State::Bearer(format!("n,,\x01{}\x01", credentials.password).into_bytes())
+            }
             Mechanism::ScramSha256 | Mechanism::ScramSha512 => {
                 State::Scram(Box::new(Scram::new(credentials, nonce)))
             }
@@ -166,7 +190,7 @@ impl Exchange {
     #[must_use]
     pub fn first(&self) -> Vec<u8> {
         match &self.state {
-            State::Plain(token) => token.clone(),
+            State::Plain(token) | State::Bearer(token) => token.clone(),
             State::Scram(scram) => scram.first(),
         }
     }
@@ -183,6 +207,10 @@ impl Exchange {
         match &mut self.state {
             // What a server may say after a good password is nothing.
             State::Plain(_) => Ok(None),
+            State::Bearer(_) if token.is_empty() => Ok(None),
+            State::Bearer(_) => Err(SaslError::Refused {
+                reason: String::from_utf8_lossy(token).chars().take(200).collect(),
+            }),
             State::Scram(scram) => scram.respond(&mut salted.0, token),
         }
     }
@@ -199,6 +227,16 @@ mod tests {
         assert_eq!(exchange.first(), b"\0user\0secret");
         let answer = exchange.respond(&mut SaltedPassword::default(), b"");
         assert_eq!(answer, Ok(None));
+    }
+
+    #[test]
+    fn a_bearer_token_is_sent_with_its_extensions_and_any_answer_is_a_refusal() {
+        let mut exchange = Exchange::new(&Credentials::bearer("t0", &["pool=7".to_owned()]), "");
+        assert_eq!(exchange.first(), b"n,,\x01auth=Bearer t0\x01pool=7\x01\x01");
+        let mut salted = SaltedPassword::default();
+        assert_eq!(exchange.respond(&mut salted, b""), Ok(None));
+        let refusal = exchange.respond(&mut salted, br#"{"status":"invalid_token"}"#);
+        assert!(refusal.unwrap_err().to_string().contains("invalid_token"));
     }
 
     #[test]

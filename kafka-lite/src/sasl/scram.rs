@@ -120,7 +120,7 @@ impl Scram {
             Mechanism::ScramSha512 => {
                 pbkdf2::pbkdf2_hmac_array::<Sha512, 64>(password, &salt, iterations).to_vec()
             }
-            Mechanism::Plain | Mechanism::ScramSha256 => {
+            Mechanism::Plain | Mechanism::OAuthBearer | Mechanism::ScramSha256 => {
                 pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password, &salt, iterations).to_vec()
             }
         };
@@ -135,14 +135,18 @@ impl Scram {
     fn hmac(&self, key: &[u8], data: &[u8]) -> Vec<u8> {
         match self.mechanism {
             Mechanism::ScramSha512 => hmac_of::<Hmac<Sha512>>(key, data),
-            Mechanism::Plain | Mechanism::ScramSha256 => hmac_of::<Hmac<Sha256>>(key, data),
+            Mechanism::Plain | Mechanism::OAuthBearer | Mechanism::ScramSha256 => {
+                hmac_of::<Hmac<Sha256>>(key, data)
+            }
         }
     }
 
     fn hash(&self, data: &[u8]) -> Vec<u8> {
         match self.mechanism {
             Mechanism::ScramSha512 => Sha512::digest(data).to_vec(),
-            Mechanism::Plain | Mechanism::ScramSha256 => Sha256::digest(data).to_vec(),
+            Mechanism::Plain | Mechanism::OAuthBearer | Mechanism::ScramSha256 => {
+                Sha256::digest(data).to_vec()
+            }
         }
     }
 

@@ -147,17 +147,13 @@ func TestFranzRefusals(t *testing.T) {
 	if !errors.Is(err, kerr.SecurityDisabled) {
 		t.Fatalf("access rules: %v", err)
 	}
-	if isKafka {
-		return // The rest is served there.
+	quotas, err := admin.DescribeClientQuotas(within(t), false, nil)
+	must(t, err)
+	users, err := admin.DescribeUserSCRAMs(within(t))
+	must(t, err)
+	if len(quotas) != 0 || len(users) != 0 {
+		t.Fatalf("quotas %v, users %v", quotas, users)
 	}
-	refusedSoon(t, "quotas", func() error {
-		_, err := admin.DescribeClientQuotas(within(t), false, nil)
-		return err
-	})
-	refusedSoon(t, "SCRAM", func() error {
-		_, err := admin.DescribeUserSCRAMs(within(t))
-		return err
-	})
 }
 
 func TestFranzNothingIsMovedAndNoTransactionIsKnown(t *testing.T) {

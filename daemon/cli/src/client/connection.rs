@@ -18,16 +18,21 @@ use kafka_lite::api::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::decode_response_header;
+use runtime::stream::blocking::BlockingStream;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::error::{ClientError, check, system_words};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
+use super::login::{Login, explain};
 
 /// The name that we give ourselves.
 const CLIENT_ID: &str = "sluice";
 
 /// Version of ApiVersions that is asked first; a broker that does not know it answers in version 0.
 const API_VERSIONS_VERSION: i16 = 3;
+
+/// How the alert begins that a TLS listener sends to a client without TLS.
+pub const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
 /// Between two looks whether an answer is still wanted.
 const SILENCE: Timespec = Timespec {
@@ -39,7 +44,7 @@ const SILENCE: Timespec = Timespec {
 #[derive(Debug)]
 pub struct Connection {
     address: Address,
-    stream: TcpStream,
+    stream: BlockingStream,
     splitter: FrameSplitter,
     next_correlation_id: i32,
     versions: BTreeMap<i16, (i16, i16)>,
@@ -56,13 +61,14 @@ pub struct Answer {
 }
 
 impl Connection {
-    /// Connects and asks for the versions.
+    /// Connects, asks for the versions and logs in.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] when no connection can be opened; others if the first call
     /// fails.
     pub fn open(address: &Address) -> Result<Self, ClientError> {
         let stream = dial((address.host.as_str(), address.port))
+            .and_then(|socket| Login::current().secure(socket, &address.host))
             .map_err(|error| unreachable_at(address, &error))?;
         let mut connection = Self {
             address: address.clone(),
@@ -73,6 +79,7 @@ impl Connection {
             is_broken: false,
         };
         connection.ask_versions()?;
+        Login::current().authenticate(&mut connection)?;
         Ok(connection)
     }
 
@@ -91,9 +98,9 @@ impl Connection {
 
     /// Between two calls nothing is to be read: what can be read is the end, or nonsense.
     fn is_hung_up(&self) -> io::Result<bool> {
-        self.stream.set_nonblocking(true)?;
-        let peeked = self.stream.peek(&mut [0]);
-        self.stream.set_nonblocking(false)?;
+        self.stream.socket().set_nonblocking(true)?;
+        let peeked = self.stream.socket().peek(&mut [0]);
+        self.stream.socket().set_nonblocking(false)?;
         Ok(!peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock))
     }
 
@@ -170,7 +177,7 @@ impl Connection {
 
     /// Whether nothing comes for half a second.
     fn is_silent(&self) -> bool {
-        let mut watched = [PollFd::new(&self.stream, PollFlags::IN)];
+        let mut watched = [PollFd::new(self.stream.socket(), PollFlags::IN)];
         poll(&mut watched, Some(&SILENCE)).is_ok_and(|count| count == 0)
     }
 
@@ -221,7 +228,22 @@ impl Connection {
     /// Reads one frame and returns it without its length prefix.
     fn receive_frame(&mut self, deadline: Instant) -> io::Result<Vec<u8>> {
         let mut prefix = [0_u8; LENGTH_PREFIX_BYTES];
-        read_exact(&mut self.stream, &mut prefix, deadline)?;
+        let read = read_exact(&mut self.stream, &mut prefix, deadline);
+        // A SASL listener closes at the first request after ApiVersions.
+        let lacks_login = self.next_correlation_id == 2 && Login::current().credentials.is_none();
+        read.map_err(
+            |error| match lacks_login && error.kind() == io::ErrorKind::UnexpectedEof {
+                true => {
+                    io::Error::other("the broker closed the connection; does it need --username?")
+                }
+                false => explain(error),
+            },
+        )?;
+        if prefix.starts_with(&TLS_ALERT) {
+            return Err(io::Error::other(
+                "the listener speaks TLS; add --tls or --tls-ca",
+            ));
+        }
         let status = self.splitter.poll_frame(&prefix);
         // A web server, say: its first bytes read as a length that no answer has.
         let foreign = |error| io::Error::other(format!("this is no Kafka broker: {error}"));
@@ -343,14 +365,14 @@ fn unreachable_at(address: &Address, error: &io::Error) -> ClientError {
 }
 
 /// Fills the buffer; every read gets what is left of the time.
-fn read_exact(stream: &mut TcpStream, buffer: &mut [u8], deadline: Instant) -> io::Result<()> {
+fn read_exact(stream: &mut BlockingStream, buffer: &mut [u8], deadline: Instant) -> io::Result<()> {
     let mut filled = 0;
     while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        stream.set_read_timeout(Some(left))?;
+        stream.socket().set_read_timeout(Some(left))?;
         match stream.read(rest) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(count) => filled += count,

@@ -18,6 +18,7 @@ pub mod consumer_protocol;
 pub mod error;
 pub mod fetch;
 pub mod limits;
+pub mod login;
 pub mod member;
 pub mod offsets;
 pub use kafka_lite::partitioner;

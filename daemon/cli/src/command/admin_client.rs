@@ -10,9 +10,10 @@ use serde_json::Value;
 
 use super::client::CommandError;
 use crate::client::ClientError;
-use crate::client::connection::dial;
+use crate::client::connection::{TLS_ALERT, dial};
 use crate::client::error::system_words;
 use crate::client::limits::ADMIN_RESPONSE_BYTES_MAX;
+use crate::client::login::{Login, explain};
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -71,9 +72,17 @@ pub(super) fn ask_admin(address: &str, method: &str, path: &str) -> Result<Strin
 fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, CommandError> {
     let length = body.len();
     // HTTP/1.0: the answer ends with the connection and comes in one piece.
-    let request =
-        format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n");
+    let login = Login::current().authorization.iter();
+    let login: String = login
+        .flat_map(|value| ["Authorization: ", value, "\r\n"])
+        .collect();
+    let request = format!(
+        "{method} {path} HTTP/1.0\r\nHost: {address}\r\n{login}Content-Length: {length}\r\n\r\n"
+    );
     let request = [request.as_bytes(), body].concat();
+    let host = remote_address(address, ADMIN)
+        .map_err(CommandError::Usage)?
+        .host;
     let failed = |error: io::Error| {
         let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
         let hint = if is_reset {
@@ -86,7 +95,7 @@ fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, 
             "cannot reach the admin listener {address}: {reason}; {hint}"
         ))
     };
-    let response = exchange(address, &request).map_err(failed)?;
+    let response = exchange(address, &host, &request).map_err(failed)?;
     Ok(body_of(address, &response).map_err(ClientError::Other)?)
 }
 
@@ -95,6 +104,9 @@ const NOT_ADMIN: &str =
 
 /// The body of a response with status 200; otherwise one line that says what came instead.
 fn body_of(address: &str, bytes: &[u8]) -> Result<String, String> {
+    if bytes.starts_with(&TLS_ALERT) {
+        return Err(format!("{address} speaks TLS; add --tls or --tls-ca"));
+    }
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
     let Ok(httparse::Status::Complete(head_bytes)) = response.parse(bytes) else {
@@ -117,13 +129,17 @@ fn body_of(address: &str, bytes: &[u8]) -> Result<String, String> {
 }
 
 /// Sends a request to the first address of the name that answers; returns all that comes.
-fn exchange(name: impl ToSocketAddrs, request: impl AsRef<[u8]>) -> io::Result<Vec<u8>> {
-    let mut stream = dial(name)?;
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+fn exchange(
+    name: impl ToSocketAddrs,
+    host: &str,
+    request: impl AsRef<[u8]>,
+) -> io::Result<Vec<u8>> {
+    let mut stream = Login::current().secure(dial(name)?, host)?;
+    stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.write_all(request.as_ref())?;
     let mut response = Vec::new();
     let mut limited = stream.take(ADMIN_RESPONSE_BYTES_MAX);
-    limited.read_to_end(&mut response)?;
+    limited.read_to_end(&mut response).map_err(explain)?;
     if limited.limit() == 0 {
         return Err(io::Error::other("the response is too large"));
     }
@@ -154,7 +170,7 @@ mod tests {
             stream.read_exact(&mut [0; 4]).unwrap();
             stream.write_all(b"fine").unwrap();
         });
-        let answer = exchange([closed, good].as_slice(), "GET ");
+        let answer = exchange([closed, good].as_slice(), "localhost", "GET ");
         assert_eq!(answer.unwrap(), b"fine");
         broker.join().unwrap();
     }

@@ -12,6 +12,7 @@ use config::value::{KAFKA, broker_addresses, number};
 use serde_json::json;
 use thiserror::Error;
 
+use super::acl::AclCommand;
 use super::cluster::ClusterCommand;
 use super::consume::ConsumeArguments;
 use super::demo::DemoArguments;
@@ -20,9 +21,11 @@ use super::mirror::MirrorCommand;
 use super::mqtt::MqttCommand;
 use super::output::{Format, Output, Table};
 use super::produce::ProduceArguments;
+use super::tls::TlsCommand;
 use super::tools::ToolCommand;
 use super::topic::TopicCommand;
 use super::transform::TransformCommand;
+use super::user::UserCommand;
 use super::{EXIT_USAGE, complain};
 use crate::client::{Address, ClientError, Cluster, Topic};
 
@@ -56,6 +59,15 @@ pub enum ClientCommand {
     /// Create, test, deploy and manage WebAssembly transforms
     #[command(subcommand)]
     Transform(TransformCommand),
+    /// Make the certificates of a site
+    #[command(subcommand)]
+    Tls(TlsCommand),
+    /// Create, list and delete users
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Create, list, delete and import access rules
+    #[command(subcommand)]
+    Acl(AclCommand),
     /// Diagnostics, completions and the version
     #[command(flatten)]
     Tool(ToolCommand),
@@ -128,6 +140,9 @@ pub fn run(command: &ClientCommand) -> ExitCode {
         ClientCommand::Demo(demo) => demo.run(),
         ClientCommand::Mqtt(mqtt) => mqtt.run(),
         ClientCommand::Transform(transform) => transform.run(),
+        ClientCommand::Tls(tls) => tls.run(),
+        ClientCommand::User(user) => user.run(),
+        ClientCommand::Acl(acl) => acl.run(),
         ClientCommand::Tool(tool) => tool.run(),
     };
     match done {

@@ -5,6 +5,7 @@
 //!                      configuration.
 //!                   2. an error is one line on standard error.
 
+pub mod acl;
 mod admin_client;
 pub mod client;
 pub mod cluster;
@@ -14,6 +15,7 @@ mod escape;
 pub mod group;
 mod habit;
 mod interrupt;
+mod login;
 pub mod mirror;
 pub mod mqtt;
 mod output;
@@ -21,9 +23,11 @@ pub mod produce;
 mod progress;
 mod secret;
 mod time;
+pub mod tls;
 pub mod tools;
 pub mod topic;
 pub mod transform;
+pub mod user;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -60,9 +64,16 @@ pub enum Command {
 /// The help or version that was asked for, or what is wrong with the call.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, clap::Error> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let matches = tree()
-        .try_get_matches_from(&arguments)
-        .map_err(|error| habit::point(name_what_is_no_text(error, &arguments), &arguments))?;
+    let read = |tree: clap::Command| {
+        tree.try_get_matches_from(&arguments)
+            .map_err(|error| habit::point(name_what_is_no_text(error, &arguments), &arguments))
+    };
+    let invalid = |line: String| clap::Error::raw(ErrorKind::InvalidValue, line);
+    let mut matches = read(tree())?;
+    if let Some(profile) = login::profile(&matches).map_err(invalid)? {
+        matches = read(tree_with(&profile))?;
+    }
+    login::load(&matches).map_err(invalid)?.install();
     match matches.subcommand() {
         Some(("config", config)) => {
             if let Some(show) = config.subcommand_matches("show") {
@@ -139,6 +150,10 @@ pub fn show(text: impl std::fmt::Display) {
 }
 
 fn tree() -> clap::Command {
+    tree_with(&login::Profile::new())
+}
+
+fn tree_with(profile: &login::Profile) -> clap::Command {
     let file = Arg::new("FILE")
         .value_parser(path_parser())
         .help("Check this file alone [default: everything that `sluice start` reads]");
@@ -162,8 +177,11 @@ fn tree() -> clap::Command {
                 .subcommand(show),
         );
     // What is below brings a description of its own.
-    ignore_case(ClientCommand::augment_subcommands(sluice))
-        .about("A Kafka-compatible durable event broker for the edge")
+    ignore_case(login::add_flags(
+        ClientCommand::augment_subcommands(sluice),
+        profile,
+    ))
+    .about("A Kafka-compatible durable event broker for the edge")
 }
 
 /// Lets every flag that takes one of a few words take them in any letter case.

@@ -14,6 +14,7 @@ mod process;
 mod storage;
 mod values;
 
+pub(crate) use self::values::reachable;
 use super::Config;
 
 /// The keys that most installations set, in the order in which the help shows them first.
@@ -66,6 +67,7 @@ impl Key {
     /// Whether a file may give the value as an array.
     pub fn is_list(&self) -> bool {
         self.value.starts_with("ADDRESSES")
+            || self.value.starts_with("USERS")
             || self.value.starts_with("RULES")
             || self.value.starts_with("ORIGINS")
     }

@@ -4,7 +4,7 @@ use kafka_lite::limits::{FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST, FRAME_BYTES_MAX_D
 
 use super::Key;
 use super::values::{milliseconds, number, reachable, set, size, unless};
-use crate::value::{ADMIN, KAFKA, listen_address};
+use crate::value::{ADMIN, KAFKA, is_word, list, listen_address};
 
 /// In the order of the help.
 pub(super) static KEYS: &[Key] = &[
@@ -39,6 +39,18 @@ pub(super) static KEYS: &[Key] = &[
         apply: |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, ADMIN));
             set(&mut config.admin_listen, parsed)
+        },
+    },
+    Key {
+        name: "super.users",
+        flag: None,
+        default: "none",
+        value: "USERS|none",
+        help: "Users to whom no ACL applies, as in User:ada;User:bob",
+        apply: |config, text| {
+            let names = list(text).filter(|_| !is_word(text, "none"));
+            let names = names.map(|name| name.strip_prefix("User:").unwrap_or(name).to_owned());
+            set(&mut config.super_users, Ok(names.collect()))
         },
     },
     Key {

@@ -7,7 +7,7 @@ use crate::value::{KAFKA, url};
 pub(super) use crate::value::{boolean, milliseconds, number, size, unless};
 
 /// An address that a client can connect to; without a port it has that of the listener.
-pub(super) fn reachable(text: &str, listen_port: u16) -> Result<HostPort, String> {
+pub(crate) fn reachable(text: &str, listen_port: u16) -> Result<HostPort, String> {
     let address = url(text, KAFKA.schemes)?;
     if address.port.is_none() && boolean(&address.host).is_ok() {
         return Err(crate::value::expected("HOST:PORT or auto", text));

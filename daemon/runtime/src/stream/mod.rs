@@ -9,6 +9,7 @@
 //!                   3. reads and writes must not be cancelled: shut the descriptor down
 //!                      ([`socket::shut_down`]) and they return.
 
+pub mod blocking;
 mod session;
 #[cfg(test)]
 mod tests;

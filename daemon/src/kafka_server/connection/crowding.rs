@@ -67,7 +67,7 @@ impl Connection {
         let bytes: u64 = answers.slots.iter().map(|slot| slot.memory.bytes()).sum();
         if self.is_joining() && bytes > joining_bytes_max && looks >= ANSWER_LOOKS_MAX_CROWDED {
             refusals::PENDING_GROUP_REQUEST
-                .reached(format_args!("client {}, {bytes} bytes", self.peer));
+                .reached(format_args!("client {}, {bytes} bytes", self.peer()));
             self.close("pending group request holds memory that others need");
         }
     }

@@ -9,10 +9,11 @@
 //!                   3. the descriptor is open as long as the reader task runs; it clears
 //!                      `descriptor` before it lets the socket go, so that nobody shuts down a
 //!                      descriptor that belongs to somebody else.
-//! Reading order     [`Connection`], then `reader`, `writer`, `stall`, `crowding`, `admission`.
+//! Reading order     [`Connection`], `login`, `reader`, `writer`, `stall`, `crowding`, `admission`.
 
 mod admission;
 mod crowding;
+mod login;
 mod reader;
 mod stall;
 mod writer;
@@ -28,12 +29,14 @@ use std::time::{Duration, Instant};
 
 use kafka_lite::api::ApiKey;
 use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
-use node::shard::ConnectionId;
+use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::sys::socket;
+use security::quota::Direction;
 use tracing::debug;
 
+use crate::access::Session;
 use crate::kafka_server::limits::REQUESTS_IN_FLIGHT_MAX;
 use crate::kafka_server::refusals;
 use stall::Stall;
@@ -45,7 +48,9 @@ pub(crate) use stall::end_stalled_connections;
 #[derive(Debug)]
 pub(crate) struct Connection {
     id: ConnectionId,
-    peer: SocketAddr,
+    session: Session,
+    /// The client has exceeded a quota: no request is taken before this time.
+    throttled_until: Cell<Option<Instant>>,
     descriptor: Cell<Option<RawFd>>,
     answers: RefCell<AnswerQueue>,
     frame_memory: RefCell<FrameMemory>,
@@ -101,10 +106,18 @@ enum Answer {
 }
 
 impl Connection {
+    /// A connection of a listener without authentication.
+    #[cfg(test)]
     pub(crate) fn new(id: ConnectionId, peer: SocketAddr, descriptor: RawFd) -> Rc<Self> {
+        let client = crate::access::Client::new(crate::access::Listener::keyed("test"), peer);
+        Self::of_session(id, Session::new(client), descriptor)
+    }
+
+    fn of_session(id: ConnectionId, session: Session, descriptor: RawFd) -> Rc<Self> {
         Rc::new(Self {
             id,
-            peer,
+            session,
+            throttled_until: Cell::new(None),
             descriptor: Cell::new(Some(descriptor)),
             answers: RefCell::default(),
             frame_memory: RefCell::default(),
@@ -129,7 +142,35 @@ impl Connection {
 
     /// Address of the client.
     pub(crate) fn peer(&self) -> SocketAddr {
-        self.peer
+        self.session.peer
+    }
+
+    /// Who the client is and what it may do.
+    pub(crate) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    /// Counts bytes against the client's quota. Above it, the next request has to wait.
+    pub(crate) fn charge(&self, shard: &Shard, direction: Direction, bytes: usize) {
+        let pause = self.session.charge(shard, direction, bytes);
+        if !pause.is_zero() {
+            let until = Instant::now().checked_add(pause);
+            self.throttled_until
+                .set(until.max(self.throttled_until.get()));
+        }
+    }
+
+    /// How much longer no request is taken.
+    fn throttle_time(&self) -> Duration {
+        let until = self.throttled_until.get();
+        until.map_or(Duration::ZERO, |until| {
+            until.saturating_duration_since(Instant::now())
+        })
+    }
+
+    /// The `throttle_time_ms` of a response that is sent now.
+    pub(crate) fn throttle_time_ms(&self) -> i32 {
+        i32::try_from(self.throttle_time().as_millis()).unwrap_or(i32::MAX)
     }
 
     /// Whether nothing more is read or written.
@@ -170,7 +211,7 @@ impl Connection {
         if self.closed.replace(true) {
             return;
         }
-        debug!(connection = self.id, peer = %self.peer, reason, "connection closed");
+        debug!(connection = self.id, peer = %self.peer(), reason, "connection closed");
         if let Some(descriptor) = self.descriptor.get() {
             socket::shut_down(descriptor);
         }
@@ -319,7 +360,7 @@ impl Connection {
     pub(crate) fn end_slow_frame(&self, time_max: Duration) {
         let since = self.frame_since.get();
         if since.is_some_and(|since| since.elapsed() > time_max) && !self.is_closed() {
-            refusals::SLOW_REQUEST.reached(format_args!("client {}", self.peer));
+            refusals::SLOW_REQUEST.reached(format_args!("client {}", self.peer()));
             self.close("timeout reading a request while others wait for memory");
         }
     }

@@ -10,7 +10,6 @@
 //!                   3. the first frame that cannot be read, or is not a request, ends the
 //!                      connection.
 
-use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Instant;
@@ -20,14 +19,14 @@ use kafka_lite::api::ApiKey;
 use kafka_lite::frame::{FrameError, FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::{RequestHeader, Support};
 use monoio::buf::IoBufMut;
-use monoio::io::{AsyncReadRent, OwnedReadHalf, Splitable};
-use monoio::net::TcpStream;
 use node::shard::{ConnectionId, Shard};
 use runtime::frame_pool;
 use runtime::memory_budget::Reservation;
+use runtime::stream::{self, Stream};
 
 use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
-use super::{Connection, writer};
+use super::{Connection, login, writer};
+use crate::access::Session;
 use crate::kafka_server::handlers::{self, Reply, RequestContext};
 use crate::kafka_server::limits::{
     CLIENT_ID_TOLD_CHARS, READ_BUFFER_IDLE_BYTES, READ_BUFFER_SMALL_BYTES, SLOW_FRAME_TIME,
@@ -45,16 +44,23 @@ enum End {
 }
 
 /// Serves one connection until it ends.
-pub(crate) async fn serve(shard: Rc<Shard>, stream: TcpStream, id: ConnectionId) {
-    let Ok(peer) = stream.peer_addr() else {
-        // The client is gone already.
+pub(crate) async fn serve(
+    shard: Rc<Shard>,
+    mut stream: Stream,
+    session: Session,
+    id: ConnectionId,
+) {
+    // Boxed, so that its state takes no memory afterwards.
+    if session.listener.takes_passwords()
+        && !Box::pin(login::log_in(&shard, &mut stream, &session)).await
+    {
         return;
-    };
-    let connection = Connection::new(id, peer, stream.as_raw_fd());
+    }
+    let connection = Connection::of_session(id, session, stream.descriptor());
     shard
         .service::<KafkaService>()
         .add_connection(&shard, &connection);
-    let (read_half, write_half) = stream.into_split();
+    let (read_half, write_half) = stream.split();
     let writing = writer::run(Rc::clone(&shard), Rc::clone(&connection), write_half);
     let writer = monoio::spawn(writing);
     let mut reader = Reader::new(&shard, &connection, read_half);
@@ -84,7 +90,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: TcpStream, id: ConnectionId)
 struct Reader<'a> {
     shard: &'a Rc<Shard>,
     connection: &'a Rc<Connection>,
-    half: OwnedReadHalf<TcpStream>,
+    half: stream::Reader,
     splitter: FrameSplitter,
     buffer: BytesMut,
     /// How large the read buffer is made when it is empty.
@@ -94,11 +100,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(
-        shard: &'a Rc<Shard>,
-        connection: &'a Rc<Connection>,
-        half: OwnedReadHalf<TcpStream>,
-    ) -> Self {
+    fn new(shard: &'a Rc<Shard>, connection: &'a Rc<Connection>, half: stream::Reader) -> Self {
         let frame_bytes_max = shard.config().socket_request_max_bytes;
         Self {
             shard,
@@ -175,6 +177,9 @@ impl<'a> Reader<'a> {
 
     /// Waits until the request may be taken in: answers in flight, other shards, memory.
     async fn wait_for_room(&self, frame_bytes: usize) -> Result<Reservation, End> {
+        if self.connection.throttled_until.get().is_some() {
+            Box::pin(self.wait_while_throttled()).await;
+        }
         while !self.connection.has_room() && !self.connection.is_closed() {
             self.connection.room.wait().await;
         }
@@ -185,6 +190,17 @@ impl<'a> Reader<'a> {
             return Err(End::Close("closed"));
         }
         Ok(memory)
+    }
+
+    async fn wait_while_throttled(&self) {
+        let connection = self.connection;
+        while !connection.throttle_time().is_zero() && !connection.is_closed() {
+            connection
+                .room
+                .wait_at_most(Some(connection.throttle_time()))
+                .await;
+        }
+        connection.throttled_until.take();
     }
 
     /// Memory of the request whose frame begins in the buffer.
@@ -336,7 +352,7 @@ impl<'a> Reader<'a> {
         let request = RequestContext::new(connection, frame.clone(), key, &header, body.len());
         let long_list = self.wait_for_long_list(&request).await?;
         let sequence = self.connection.enqueue(key, memory, long_list);
-        handlers::handle_request(self.shard, &request, Reply::new(&request, sequence));
+        handlers::admit(self.shard, &request, Reply::new(&request, sequence));
         if self.connection.is_closed() {
             return Err(End::Close("closed"));
         }

@@ -105,7 +105,7 @@ impl Connection {
             return;
         }
         let seconds = (ANSWER_LOOK_INTERVAL * looks).as_secs();
-        let peer = self.peer;
+        let peer = self.peer();
         refusals::UNREAD_RESPONSES.reached(format_args!(
             "client {peer}, {left_bytes} bytes unread for {seconds} s"
         ));

@@ -10,14 +10,11 @@
 //!                      socket down and the write returns.
 
 use std::io::{self, IoSlice};
-use std::os::fd::RawFd;
 use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
-use monoio::io::{AsyncWriteRent, OwnedWriteHalf};
-use monoio::net::TcpStream;
 use node::shard::Shard;
-use runtime::sys::socket;
+use runtime::stream::Writer;
 
 use super::stall::Stall;
 use super::{Answer, AnswerSlot, Connection};
@@ -33,11 +30,7 @@ struct Outgoing {
 }
 
 /// Writes answers until the connection ends.
-pub(super) async fn run(
-    shard: Rc<Shard>,
-    connection: Rc<Connection>,
-    mut half: OwnedWriteHalf<TcpStream>,
-) {
+pub(super) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut half: Writer) {
     let mut outgoing = Outgoing::default();
     while !connection.is_closed() {
         outgoing.gather(&connection);
@@ -77,19 +70,17 @@ pub(super) async fn run(
 async fn send(
     shard: &Shard,
     connection: &Connection,
-    half: &mut OwnedWriteHalf<TcpStream>,
+    half: &mut Writer,
     outgoing: &mut Outgoing,
 ) -> io::Result<()> {
     // Sending records takes as long as reading the next ones. An operation of the runtime comes
     // first, since the reads that wait in the ring reach the disk only with one.
     let mut is_submission_due = outgoing.byte_count() >= READ_AHEAD_BYTES_MIN;
-    while let Some(descriptor) = connection.descriptor.get()
-        && !outgoing.is_sent()
-    {
+    while !outgoing.is_sent() {
         let count = if std::mem::take(&mut is_submission_due) {
             write(connection, half, outgoing.front()).await?
         } else {
-            match outgoing.try_send(descriptor) {
+            match outgoing.try_send(half) {
                 // Only a whole operation of the runtime tells the epoll driver that the socket is
                 // full.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -111,11 +102,7 @@ async fn send(
 }
 
 /// Writes through the runtime, which waits for the socket; returns the bytes that it took.
-async fn write(
-    connection: &Connection,
-    half: &mut OwnedWriteHalf<TcpStream>,
-    piece: Bytes,
-) -> io::Result<usize> {
+async fn write(connection: &Connection, half: &mut Writer, piece: Bytes) -> io::Result<usize> {
     connection.stall.set(Some(Stall::default()));
     let (result, _piece) = half.write(piece).await;
     connection.stall.set(None);
@@ -148,14 +135,14 @@ impl Outgoing {
         self.pieces.get(self.next).cloned().unwrap_or_default()
     }
 
-    fn try_send(&self, descriptor: RawFd) -> io::Result<usize> {
+    fn try_send(&self, half: &mut Writer) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); SEND_SLICES_MAX];
         let pieces = self.pieces.get(self.next..).unwrap_or_default();
         for (slice, piece) in slices.iter_mut().zip(pieces) {
             *slice = IoSlice::new(piece);
         }
         let used = pieces.len().min(SEND_SLICES_MAX);
-        socket::try_send(descriptor, slices.get(..used).unwrap_or_default())
+        half.try_send(slices.get(..used).unwrap_or_default())
     }
 
     /// Drops what was sent.

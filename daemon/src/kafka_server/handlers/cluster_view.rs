@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use config::HostPort;
 use kafka_lite::catalog::{PartitionAssignment, Topic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
@@ -16,6 +17,7 @@ use storage::disk::Clock;
 use tracing::debug;
 
 use super::Reply;
+use crate::kafka_server::connection::Connection;
 use crate::kafka_server::limits::{
     CATALOG_REFRESH_TIMEOUT, NEW_LEADER_INTERVAL, NEW_LEADER_TIMEOUT, SMALL_ANSWER_BYTES,
 };
@@ -93,9 +95,9 @@ impl PartitionView {
     }
 }
 
-/// The address of a node for clients. Every address in a response comes from here. This node's
-/// configuration counts more than its registration, which may not be committed yet.
-pub(super) fn broker(shard: &Shard, node_id: i32) -> Option<Broker> {
+/// The address of a node on the client's listener. Every address in a response comes from here.
+/// This node's configuration counts more than its registration, which may not be committed yet.
+pub(super) fn broker(shard: &Shard, client: &Connection, node_id: i32) -> Option<Broker> {
     let catalog = shard.catalog();
     let registered = catalog.nodes().get(&node_id);
     let advertised = &shard.process().advertised;
@@ -103,9 +105,17 @@ pub(super) fn broker(shard: &Shard, node_id: i32) -> Option<Broker> {
         true => (&advertised.host, advertised.port),
         false => registered.map(|node| (&node.kafka_host, node.kafka_port))?,
     };
+    let keyed = HostPort {
+        host: host.clone(),
+        port,
+    };
+    let HostPort { host, port } = client
+        .session()
+        .listener
+        .address_of(shard, node_id, keyed)?;
     Some(Broker {
         node_id,
-        host: host.clone(),
+        host,
         port: i32::from(port),
         rack: registered.and_then(|node| node.rack.clone()),
     })
@@ -129,14 +139,14 @@ pub(super) fn live_nodes(shard: &Shard) -> Vec<i32> {
 
 /// The brokers that are up, in the order of their ids. A node that sees no controller, or whose
 /// view `is_partial`, may be the one that is cut off, so it lists all brokers.
-pub(super) fn brokers(shard: &Shard, is_partial: bool) -> Vec<Broker> {
+pub(super) fn brokers(shard: &Shard, client: &Connection, is_partial: bool) -> Vec<Broker> {
     let nodes = match is_partial || route::controller(shard).is_none() {
         true => known_nodes(shard),
         false => live_nodes(shard),
     };
     nodes
         .into_iter()
-        .filter_map(|node| broker(shard, node))
+        .filter_map(|node| broker(shard, client, node))
         .collect()
 }
 

@@ -32,7 +32,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             ..DescribeClusterResponse::default()
         });
     }
-    let brokers = brokers(shard, false);
+    let brokers = brokers(shard, &request.connection, false);
     let operations = body
         .include_cluster_authorized_operations
         .then_some(CLUSTER_OPERATIONS);

@@ -18,6 +18,7 @@ use node::{controller, route};
 
 use super::cluster_view::{Broker, broker};
 use super::{Reply, RequestContext, measured};
+use crate::kafka_server::connection::Connection;
 use crate::kafka_server::limits::COORDINATOR_TIMEOUT;
 
 /// Key types of the request.
@@ -51,21 +52,25 @@ fn answer(shard: &Rc<Shard>, request: &RequestContext, reply: Reply, fault: Opti
     measured::answer(shard, request, reply, async move |shard, request| {
         let body: FindCoordinatorRequest<'_> = request.decode(shard)?;
         let keys: Vec<&str> = body.coordinator_keys.iter().map(AsRef::as_ref).collect();
-        let locate = |group_id: &str| fault.map_or_else(|| coordinator(shard, group_id), Err);
+        let locate = |group_id: &str| {
+            fault.map_or_else(|| coordinator(shard, &request.connection, group_id), Err)
+        };
         Ok(request.encode(&response(request.version, &body.key, &keys, locate)))
     });
 }
 
-fn coordinator(shard: &Shard, group_id: &str) -> Result<Broker, Fault> {
+fn coordinator(shard: &Shard, client: &Connection, group_id: &str) -> Result<Broker, Fault> {
     let catalog = shard.catalog();
     let leader = catalog.topic(OFFSETS_TOPIC).and_then(|topic| {
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         route::leader(shard, topic, partition_for(group_id, count))
     });
-    leader.and_then(|leader| broker(shard, leader.node)).ok_or((
-        ErrorCode::CoordinatorNotAvailable,
-        "The group's partition of __consumer_offsets has no leader; retry later.",
-    ))
+    leader
+        .and_then(|leader| broker(shard, client, leader.node))
+        .ok_or((
+            ErrorCode::CoordinatorNotAvailable,
+            "The group's partition of __consumer_offsets has no leader; retry later.",
+        ))
 }
 
 /// What cannot be served at all.

@@ -14,6 +14,7 @@ use node::shard::Shard;
 use super::cluster_view::{answer_bytes, brokers, make_room};
 use super::config_resource::ResourceType;
 use super::{Reply, RequestContext};
+use crate::kafka_server::connection::Connection;
 
 /// Answers ListConfigResources.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
@@ -36,11 +37,16 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         let bytes = answer_bytes(catalog.topics().map(|topic| topic.name.len()), 0);
         drop(catalog);
         make_room(&shard, &reply, bytes).await;
-        reply.send(&resources(&shard, &wanted));
+        let response = resources(&shard, reply.connection(), &wanted);
+        reply.send(&response);
     });
 }
 
-fn resources(shard: &Shard, wanted: &[ResourceType]) -> ListConfigResourcesResponse<'static> {
+fn resources(
+    shard: &Shard,
+    client: &Connection,
+    wanted: &[ResourceType],
+) -> ListConfigResourcesResponse<'static> {
     let resource = |name: String, kind: ResourceType| ConfigResource {
         resource_name: name.into(),
         resource_type: kind.id(),
@@ -53,7 +59,7 @@ fn resources(shard: &Shard, wanted: &[ResourceType]) -> ListConfigResourcesRespo
             .extend(topics.map(|topic| resource(topic.name.to_string(), ResourceType::Topic)));
     }
     if wanted.contains(&ResourceType::Broker) {
-        let brokers = brokers(shard, false).into_iter();
+        let brokers = brokers(shard, client, false).into_iter();
         config_resources
             .extend(brokers.map(|one| resource(one.node_id.to_string(), ResourceType::Broker)));
     }

@@ -201,7 +201,7 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
     if is_partial && partial_view.handle_response(shard.clock().now()) {
         reply.connection().stop_reading();
     }
-    let brokers = brokers(shard, is_partial);
+    let brokers = brokers(shard, reply.connection(), is_partial);
     let operations = question.cluster_operations.then_some(CLUSTER_OPERATIONS);
     reply.send(&MetadataResponse {
         brokers: brokers.iter().map(response_broker).collect(),

@@ -1,7 +1,7 @@
 //! Where decoded requests go: the seam between connections and the rooms behind the Kafka API.
 //!
-//! What it is        [`handle_request`] is called by the connection's reader, on the connection's
-//!                   shard, once per request and in the order in which the requests arrived on that
+//! What it is        [`handle_request`] is called by [`gate`], on the connection's shard, once per
+//!                   request that is allowed and in the order in which the requests arrived on that
 //!                   connection. It returns at once.
 //! What it is not    a place where anybody waits, or where a rule of the protocol is decided: those
 //!                   live in the cores.
@@ -39,7 +39,6 @@
 //!   is written ([`Reply::hold`]); for what holds no records `cluster_view::make_room` does both.
 //!   An answer whose size is not known before it is built goes through `measured`.
 
-mod acls;
 mod alter_configs;
 mod api_versions;
 mod cluster_view;
@@ -59,11 +58,13 @@ mod elect_leaders;
 mod fan_out;
 mod fetch;
 mod find_coordinator;
+mod gate;
 mod group;
 mod init_producer_id;
 mod list_config_resources;
 mod list_offsets;
 mod list_partition_reassignments;
+mod management;
 mod measured;
 mod metadata;
 mod offset_for_leader_epoch;
@@ -78,7 +79,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::api::{self, ApiKey, ListedResult, RequestMessage, ResponseMessage};
+use kafka_lite::api::{
+    self, ApiKey, ListedResult, Request, RequestMessage, Response, ResponseMessage,
+};
 use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::primitive::EncodedFrame;
 use node::shard::Shard;
@@ -90,6 +93,7 @@ use crate::kafka_server::refusals;
 
 pub(crate) use elect_leaders::serve_transfers;
 pub(crate) use fetch::ReadAhead;
+pub(super) use gate::admit;
 pub(crate) use partial_view::PartialView;
 pub(crate) use produce::{PendingProduces, expire_produces};
 
@@ -121,12 +125,13 @@ pub(super) struct Reply {
     connection: Rc<Connection>,
     sequence: u64,
     used: bool,
+    epilogue: Option<Box<gate::Epilogue>>,
 }
 
 /// Takes one request. Phase one happens before it returns; the answer may come later.
-pub(super) fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
+fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     match request.key {
-        ApiKey::ApiVersions => api_versions::handle(shard, request, reply),
+        ApiKey::ApiVersions => api_versions::handle(request, reply),
         ApiKey::Produce => produce::handle(shard, request, reply),
         ApiKey::Fetch => fetch::handle(shard, request, reply),
         ApiKey::JoinGroup => group::join_group(shard, request, reply),
@@ -166,9 +171,13 @@ pub(super) fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply:
         }
         ApiKey::SaslHandshake => sasl::handshake(shard, request, reply),
         ApiKey::SaslAuthenticate => sasl::authenticate(shard, request, reply),
-        ApiKey::DescribeAcls => acls::describe(shard, request, reply),
-        ApiKey::CreateAcls => acls::create(shard, request, reply),
-        ApiKey::DeleteAcls => acls::delete(shard, request, reply),
+        ApiKey::DescribeAcls
+        | ApiKey::DescribeUserScramCredentials
+        | ApiKey::DescribeClientQuotas => management::describe(shard, request, reply),
+        ApiKey::CreateAcls
+        | ApiKey::DeleteAcls
+        | ApiKey::AlterUserScramCredentials
+        | ApiKey::AlterClientQuotas => management::alter(shard, request, reply),
         ApiKey::ConsumerGroupHeartbeat => consumer_group_heartbeat::handle(shard, request, reply),
         ApiKey::ListTransactions => transactions::list(shard, request, reply),
         ApiKey::DescribeTransactions => transactions::describe(shard, request, reply),
@@ -212,6 +221,15 @@ impl RequestContext {
             .plan
             .request_elements_max(shard.shard_count());
         api::decode_body_within(self.version, self.body(), elements_max)
+    }
+
+    /// As [`RequestContext::decode`], for a request of any API.
+    fn decode_any(&self, shard: &Shard) -> Result<Request<'_>, DecodeError> {
+        let elements_max = shard
+            .budgets()
+            .plan
+            .request_elements_max(shard.shard_count());
+        Request::decode_within(self.key, self.version, self.body(), elements_max)
     }
 
     /// The frame of an answer to this request.
@@ -258,6 +276,7 @@ impl Reply {
             connection: Rc::clone(&request.connection),
             sequence,
             used: false,
+            epilogue: None,
         }
     }
 
@@ -276,6 +295,12 @@ impl Reply {
         self.send_encoded(frame);
     }
 
+    /// As [`Reply::send`], for a response of any API.
+    fn send_any(self, response: &Response<'_>) {
+        let frame = response.encode(self.correlation_id, self.version);
+        self.send_encoded(frame);
+    }
+
     fn send_encoded(self, frame: Encoded) {
         match frame {
             Ok(frame) => self.send_frame(frame),
@@ -291,8 +316,19 @@ impl Reply {
 
     /// Answers with a frame that is encoded already, length prefix and header included.
     pub(super) fn send_frame(mut self, frame: EncodedFrame) {
+        let frame = match self.epilogue.take() {
+            Some(mut epilogue) => epilogue.finish(frame, self.version),
+            None => Some(frame),
+        };
+        if frame.is_none() {
+            error!(
+                api = self.key.name(),
+                "failed to apply the ACLs to a response"
+            );
+            return self.close("failed to encode response");
+        }
         self.used = true;
-        self.connection.answer(self.sequence, Some(frame));
+        self.connection.answer(self.sequence, frame);
     }
 
     /// Keeps the memory of the answer reserved until it is written.

@@ -1,4 +1,4 @@
-//! SaslHandshake and SaslAuthenticate on a listener without authentication.
+//! SaslHandshake and SaslAuthenticate on a listener without SASL, or after the login.
 //!
 //! What it is        the refusal that clients understand at once: Kafka's PLAINTEXT listener
 //!                   answers so too. A client whose connection is closed instead takes that for a
@@ -38,7 +38,7 @@ pub(super) fn authenticate(shard: &Shard, request: &RequestContext, reply: Reply
     }
     reply.send(&SaslAuthenticateResponse {
         error_code: ErrorCode::IllegalSaslState,
-        error_message: Some("This listener has no authentication.".into()),
+        error_message: Some("This connection takes no SASL login.".into()),
         ..SaslAuthenticateResponse::default()
     });
 }

@@ -36,6 +36,7 @@ use super::retained::Admission;
 use super::sender::Sender;
 use super::turn::UnderWay;
 use super::{deliver, exact, now_ms, open, refusals, subscribe};
+use crate::access;
 use crate::limits::EOF_GRACE;
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::MQTT_READ_AHEAD_BYTES;
@@ -43,7 +44,8 @@ use crate::mqtt_server::limits::MQTT_READ_AHEAD_BYTES;
 /// One connection; its tasks and its unfinished publishes share it.
 pub(super) struct MqttConnection {
     id: ConnectionId,
-    peer: SocketAddr,
+    /// Who the client is and what it may do; not its MQTT session.
+    pub(super) session: access::Session,
     pub(super) core: RefCell<Connection>,
     pub(super) sender: Sender,
     /// The layer between the socket and MQTT, where there is one.
@@ -89,14 +91,14 @@ impl MqttConnection {
     pub(super) fn new(
         shard: &Shard,
         id: ConnectionId,
-        (peer, framing): (SocketAddr, Framing),
+        (session, framing): (access::Session, Framing),
         sender: Sender,
     ) -> Rc<Self> {
         let service = shard.service::<MqttService>();
         let (options, origins) = (service.options, service.origins.clone());
         Rc::new(Self {
             id,
-            peer,
+            session,
             core: RefCell::new(Connection::new(now_ms(shard), options)),
             sender,
             websocket: (framing == Framing::WebSocket)
@@ -143,13 +145,16 @@ impl MqttConnection {
         Arc::clone(&self.client_id.borrow())
     }
 
-    /// The user name that it connected with.
+    /// The user name that it proved, or else connected with.
     pub(super) fn user(&self) -> Option<Arc<str>> {
-        self.user.borrow().clone()
+        self.session
+            .user()
+            .cloned()
+            .or_else(|| self.user.borrow().clone())
     }
 
     pub(super) fn peer(&self) -> SocketAddr {
-        self.peer
+        self.session.peer
     }
 
     /// Time of the shard's clock in ms.
@@ -200,7 +205,7 @@ impl MqttConnection {
         let answer = websocket.poll_send();
         drop(websocket);
         if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
-            refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer));
+            refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer()));
         }
         self.sender.send(shard, answer) && taken.is_ok()
     }
@@ -227,7 +232,7 @@ impl MqttConnection {
         }
         self.is_busy.set(false);
         if let Some(fault) = self.core.borrow_mut().poll_fault() {
-            refusals::report(self.peer, &self.client_id.borrow(), &fault);
+            refusals::report(self.peer(), &self.client_id.borrow(), &fault);
         }
         self.flush(shard);
         self.room.notify();
@@ -478,7 +483,7 @@ impl MqttConnection {
     }
 
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
-        debug!(peer = %self.peer, client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
+        debug!(peer = %self.peer(), client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
         self.closing.set(Some(closing));
         self.closed.take();
         self.flush(shard);
@@ -568,7 +573,7 @@ impl MqttConnection {
             self.sender.start_writing(shard, bytes, tail);
         } else if !self.sender.send(shard, bytes) {
             if self.sender.is_behind() {
-                let (client_id, peer) = (self.client_id(), self.peer);
+                let (client_id, peer) = (self.client_id(), self.peer());
                 refusals::SEND_BACKLOG.reached(format_args!("client {client_id:?} at {peer}"));
             }
             self.core.borrow_mut().handle_lost();

@@ -33,7 +33,7 @@ impl MqttConnection {
         }
         self.core.borrow_mut().handle_timeout(now_ms);
         if self.is_packet_overdue(shard, now_ms) {
-            let (client_id, peer, bytes) = (self.client_id(), self.peer, self.needed_bytes.get());
+            let (client_id, peer, bytes) = (self.client_id(), self.peer(), self.needed_bytes.get());
             refusals::PACKET_TIMEOUT.reached(format_args!(
                 "client {client_id:?} at {peer}: packet of {bytes} bytes"
             ));

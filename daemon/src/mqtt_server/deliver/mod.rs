@@ -283,6 +283,9 @@ async fn deliver(
     if deliveries.ended.get() || deliveries.outbound.borrow().was_delivered(name, offset) {
         return;
     }
+    if !connection.may_receive(shard, topic) {
+        return;
+    }
     let mut delivery = Delivery {
         retain: found.keeps_retain && stored.message.retain,
         identifiers: found.identifiers,

@@ -81,6 +81,12 @@ oracle! {
     DescribeAcls DescribeAclsRequest DescribeAclsResponse;
     CreateAcls CreateAclsRequest CreateAclsResponse;
     DeleteAcls DeleteAclsRequest DeleteAclsResponse;
+    DescribeClientQuotas DescribeClientQuotasRequest DescribeClientQuotasResponse;
+    AlterClientQuotas AlterClientQuotasRequest AlterClientQuotasResponse;
+    DescribeUserScramCredentials DescribeUserScramCredentialsRequest
+        DescribeUserScramCredentialsResponse;
+    AlterUserScramCredentials AlterUserScramCredentialsRequest
+        AlterUserScramCredentialsResponse;
     SaslAuthenticate SaslAuthenticateRequest SaslAuthenticateResponse;
     ListPartitionReassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
     DescribeTransactions DescribeTransactionsRequest DescribeTransactionsResponse;

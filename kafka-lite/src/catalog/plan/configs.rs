@@ -9,6 +9,7 @@ use super::{CatalogLimit, Planner};
 use crate::catalog::command::Command;
 use crate::catalog::snapshot::Topic;
 use crate::catalog::state::{CatalogFault, config_bytes};
+use crate::catalog::topic_name::AUDIT_TOPIC;
 use crate::error_code::ErrorCode;
 use crate::limits;
 use crate::topic_config::{
@@ -150,6 +151,13 @@ fn config_command(topic: &Arc<Topic>, edits: Vec<ConfigEdit>) -> Result<Command,
     let breaks = |edit: &ConfigEdit| {
         edit.name == "cleanup.policy" && edit.value.as_deref() != Some("compact")
     };
+    if &*topic.name == AUDIT_TOPIC && !edits.iter().all(keeps_audit_trail) {
+        let message = format!(
+            "Of topic '{AUDIT_TOPIC}' only retention.bytes can be changed, to at least {}.",
+            limits::AUDIT_RETENTION_BYTES_MIN
+        );
+        return Err(CatalogFault::new(ErrorCode::InvalidConfig, message));
+    }
     if topic.is_internal() && edits.iter().any(breaks) {
         let message = format!(
             "Topic '{}' is internal and must stay compacted.",
@@ -161,4 +169,11 @@ fn config_command(topic: &Arc<Topic>, edits: Vec<ConfigEdit>) -> Result<Command,
         topic_id: topic.topic_id,
         edits,
     })
+}
+
+/// Whether an edit cannot be used to delete recent audit records.
+fn keeps_audit_trail(edit: &ConfigEdit) -> bool {
+    let bytes = edit.value.as_deref().and_then(|text| text.parse().ok());
+    edit.name == "retention.bytes"
+        && matches!(bytes, Some(-1 | limits::AUDIT_RETENTION_BYTES_MIN..))
 }

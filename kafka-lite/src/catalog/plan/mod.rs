@@ -21,8 +21,8 @@ use super::load::Load;
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::{Catalog, CatalogFault, config_bytes};
 use super::topic_name::{
-    METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC,
-    TRANSFORMS_TOPIC, check_topic_name, collision_key, is_internal,
+    AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
+    OFFSETS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key, is_internal,
 };
 use crate::error_code::ErrorCode;
 use crate::limits;
@@ -208,7 +208,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans a topic of the broker itself, compacted, by the `offsets.topic.*` configs:
-    /// `__consumer_offsets`, or one of the mirror's and MQTT's, which have one partition.
+    /// `__consumer_offsets`, or one of the mirror's and MQTT's, which have one partition. The
+    /// audit topic has one too, and keeps its newest records by size.
     ///
     /// # Errors
     /// [`CatalogFault`] when it exists, is not one of the broker's, or cannot be placed.
@@ -222,6 +223,7 @@ impl<'a> Planner<'a> {
         let count = match name {
             OFFSETS_TOPIC => number("offsets.topic.num.partitions"),
             MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | MQTT_RETAINED_TOPIC | TRANSFORMS_TOPIC => 1,
+            AUDIT_TOPIC => 1,
             _ => return Err(CatalogFault::unknown_topic()),
         };
         let count = usize::try_from(count).unwrap_or(1);
@@ -231,7 +233,19 @@ impl<'a> Planner<'a> {
             ("cleanup.policy", Some("compact")),
             ("segment.bytes", Some(&*segment_bytes)),
         ];
-        let edits = replace_topic_configs(&ConfigMap::new(), &configs, &self.layers)?;
+        let retention_bytes = limits::AUDIT_RETENTION_BYTES_MIN.to_string();
+        let of_audit = [
+            ("cleanup.policy", Some("delete")),
+            ("retention.bytes", Some(&*retention_bytes)),
+            ("retention.ms", Some("-1")),
+            ("segment.bytes", Some("4194304")),
+        ];
+        let configs: &[_] = if name == AUDIT_TOPIC {
+            &of_audit
+        } else {
+            &configs
+        };
+        let edits = replace_topic_configs(&ConfigMap::new(), configs, &self.layers)?;
         self.check_factor(factor)?;
         self.check_room(count)?;
         let partitions = self.place_many(count, factor)?;

@@ -178,7 +178,21 @@ pub(super) fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
     let all = [&config.mqtt_password_file].into_iter().chain(of_links);
     let all = all.chain(config.cluster.iter().map(|cluster| &cluster.secret_file));
     let modules = config.transforms.iter().map(|one| one.file.as_path());
-    all.filter_map(Option::as_deref).chain(modules)
+    let of_mirrors = config.mirrors.iter().flat_map(|mirror| {
+        [
+            &mirror.oauth.secret_file,
+            &mirror.oauth.authorities,
+            &mirror.proxy.password_file,
+        ]
+    });
+    let of_listeners = config
+        .listeners
+        .iter()
+        .flat_map(|listener| listener.files());
+    all.chain(of_mirrors)
+        .filter_map(Option::as_deref)
+        .chain(of_listeners)
+        .chain(modules)
 }
 
 #[cfg(test)]

@@ -210,9 +210,12 @@ fn write_archive(file: fs::File, entries: &[(&str, String)], seconds: u64) -> io
 impl Redactor {
     /// `None` if a password file exists and cannot be read.
     fn of(config: &Config) -> Option<Self> {
-        let mirrors = config.mirrors.iter().map(|one| &one.sasl_password_file);
-        let bridges = config.mqtt_bridges.iter().map(|one| &one.password_file);
-        let files = mirrors.chain(bridges).flatten();
+        let mirrors = config.mirrors.iter().flat_map(|one| one.password_files());
+        let bridges = config
+            .mqtt_bridges
+            .iter()
+            .flat_map(|one| &one.password_file);
+        let files = mirrors.chain(bridges);
         let mut passwords = Vec::new();
         for file in files {
             match file.try_exists() {

@@ -11,10 +11,12 @@ use kafka_lite::fetch_session::{FetchPartition, PartitionAnswer, TopicKey};
 use kafka_lite::primitive::{RecordData, Uuid};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
+use security::quota::Direction;
 
 use super::Fetch;
 use super::read::PartitionRead;
 use crate::kafka_server::KafkaService;
+use crate::kafka_server::connection::Connection;
 use crate::kafka_server::handlers::Reply;
 use crate::kafka_server::handlers::cluster_view::{broker, leader_hint};
 
@@ -46,6 +48,11 @@ pub(super) fn send(
     if let Some(reservation) = reservation {
         reply.hold(reservation);
     }
+    let bytes = answers.iter().map(|answer| answer.records_bytes).sum();
+    reply
+        .connection()
+        .charge(&fetch.shard, Direction::Fetch, bytes);
+    let throttle_time_ms = reply.connection().throttle_time_ms();
     let mut responses: Vec<FetchableTopicResponse<'_>> = Vec::new();
     let parts = fetch
         .context
@@ -61,9 +68,11 @@ pub(super) fn send(
                 .push(partition_data(fetch, partition.partition, read));
         }
     }
+    let node_endpoints = add_leader_hints(&fetch.shard, reply.connection(), &mut responses);
     reply.send(&FetchResponse {
+        throttle_time_ms,
         session_id: chosen.session_id,
-        node_endpoints: add_leader_hints(&fetch.shard, &mut responses),
+        node_endpoints,
         responses,
         ..FetchResponse::default()
     });
@@ -73,6 +82,7 @@ pub(super) fn send(
 /// (KIP-951).
 fn add_leader_hints(
     shard: &Shard,
+    client: &Connection,
     responses: &mut [FetchableTopicResponse<'_>],
 ) -> Vec<NodeEndpoint<'static>> {
     let mut nodes = BTreeSet::new();
@@ -92,7 +102,9 @@ fn add_leader_hints(
             }
         }
     }
-    let brokers = nodes.into_iter().filter_map(|node| broker(shard, node));
+    let brokers = nodes
+        .into_iter()
+        .filter_map(|node| broker(shard, client, node));
     let endpoints = brokers.map(|broker| NodeEndpoint {
         node_id: broker.node_id,
         host: broker.host.into(),

@@ -35,6 +35,7 @@ use kafka_lite::primitive::Uuid;
 use node::partition::ReadSignal;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::Reservation;
+use security::acl::Operation;
 use storage::disk::Clock;
 
 use self::read::{PartitionRead, ReadLimits, ReadOrder};
@@ -89,7 +90,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let orders = context
         .partitions
         .iter()
-        .map(|part| resolve(shard, part))
+        .map(|part| resolve(shard, &request.connection, part))
         .collect();
     let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
     let fetch = Fetch {
@@ -200,12 +201,23 @@ fn each_once(partitions: Vec<FetchPartition>) -> Vec<FetchPartition> {
     distinct
 }
 
-fn resolve(shard: &Rc<Shard>, wanted: &FetchPartition) -> Result<ReadOrder, ErrorCode> {
+fn resolve(
+    shard: &Rc<Shard>,
+    connection: &Connection,
+    wanted: &FetchPartition,
+) -> Result<ReadOrder, ErrorCode> {
     let catalog = shard.catalog();
-    let (topic, unknown) = match &wanted.topic {
-        TopicKey::Name(name) => (catalog.topic(name), ErrorCode::UnknownTopicOrPartition),
-        TopicKey::Id(id) => (catalog.topic_by_id(id), ErrorCode::UnknownTopicId),
+    let (topic, name, unknown) = match &wanted.topic {
+        TopicKey::Name(name) => (
+            catalog.topic(name),
+            Some(&**name),
+            ErrorCode::UnknownTopicOrPartition,
+        ),
+        TopicKey::Id(id) => (catalog.topic_by_id(id), None, ErrorCode::UnknownTopicId),
     };
+    connection
+        .session()
+        .check_topic(shard, Operation::Read, topic.map(|topic| &**topic), name)?;
     let topic = topic.ok_or(unknown)?;
     Ok(ReadOrder {
         shard: locate(shard, topic, wanted.partition)?.shard,

@@ -17,6 +17,7 @@ use kafka_lite::api::produce::ProduceRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use node::append::{Appends, Location};
+use security::acl::Operation;
 use storage::disk::Clock;
 
 use self::outcomes::Outcomes;
@@ -61,13 +62,7 @@ fn append_all(
     for (place, (topic, partition)) in partitions.enumerate() {
         let target = match fault {
             Some(code) => Err(code),
-            None => resolve(
-                shard,
-                request.version,
-                &topic.name,
-                topic.topic_id,
-                partition.index,
-            ),
+            None => resolve(shard, request, &topic.name, topic.topic_id, partition.index),
         };
         let batch = partition
             .records
@@ -103,17 +98,22 @@ fn request_fault(body: &ProduceRequest<'_>) -> Option<ErrorCode> {
 
 fn resolve(
     shard: &Rc<Shard>,
-    version: i16,
+    request: &RequestContext,
     name: &str,
     topic_id: Uuid,
     index: i32,
 ) -> Result<Location, ErrorCode> {
     let catalog = shard.catalog();
-    let (topic, unknown) = if version >= 13 {
+    let (topic, unknown) = if request.version >= 13 {
         (catalog.topic_by_id(&topic_id.0), ErrorCode::UnknownTopicId)
     } else {
         (catalog.topic(name), ErrorCode::UnknownTopicOrPartition)
     };
+    let (session, name) = (
+        request.connection.session(),
+        (request.version < 13).then_some(name),
+    );
+    session.check_topic(shard, Operation::Write, topic.map(|topic| &**topic), name)?;
     let topic = topic.ok_or(unknown)?;
     if topic.is_internal() {
         return Err(ErrorCode::InvalidTopicException);

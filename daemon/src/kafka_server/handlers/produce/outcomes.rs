@@ -16,6 +16,7 @@ use node::partition::{AppendObserver, AppendResult};
 use node::shard::Shard;
 
 use super::pending::Expire;
+use crate::kafka_server::connection::Connection;
 use crate::kafka_server::handlers::Reply;
 use crate::kafka_server::handlers::cluster_view::{broker, leader_hint};
 use crate::kafka_server::limits::PRODUCE_ANSWER_KEPT_PARTITIONS;
@@ -88,9 +89,10 @@ impl Outcomes {
             return;
         };
         let mut response = self.response.take();
+        response.throttle_time_ms = reply.connection().throttle_time_ms();
         if self.wants_answer.get() {
             if let Some(shard) = self.shard.take().upgrade() {
-                add_leader_hints(&shard, &mut response);
+                add_leader_hints(&shard, reply.connection(), &mut response);
             }
             reply.send(&response);
         } else if is_any_refused(&response) {
@@ -106,7 +108,7 @@ impl Outcomes {
 }
 
 /// Names the leaders of the partitions that this node does not lead (KIP-951).
-fn add_leader_hints(shard: &Shard, response: &mut ProduceResponse<'static>) {
+fn add_leader_hints(shard: &Shard, client: &Connection, response: &mut ProduceResponse<'static>) {
     let catalog = shard.catalog();
     let mut nodes = BTreeSet::new();
     for topic in &mut response.responses {
@@ -123,7 +125,9 @@ fn add_leader_hints(shard: &Shard, response: &mut ProduceResponse<'static>) {
             }
         }
     }
-    let brokers = nodes.into_iter().filter_map(|node| broker(shard, node));
+    let brokers = nodes
+        .into_iter()
+        .filter_map(|node| broker(shard, client, node));
     response
         .node_endpoints
         .extend(brokers.map(|broker| NodeEndpoint {

@@ -4,6 +4,7 @@
 //! passes them to functions that only judge.
 
 pub(super) mod disk;
+mod listeners;
 mod machine;
 mod ports;
 mod remote;
@@ -152,6 +153,7 @@ pub(super) fn examine(
         checks.extend(disk::examine(config));
         checks.push(permissions(config, target.config.is_none()));
         checks.extend(ports::examine(config, broker));
+        checks.extend(listeners::examine(config));
         checks.extend(remote::examine(config, broker));
     }
     checks
@@ -248,6 +250,9 @@ fn read_named_files(config: &Config) -> Result<(), String> {
     }
     if let Some(cluster) = &config.cluster {
         drop(cluster.read_secret()?);
+    }
+    for listener in &config.listeners {
+        drop(listener.load_tls()?);
     }
     for mirror in &config.mirrors {
         drop(Security::load(mirror)?);

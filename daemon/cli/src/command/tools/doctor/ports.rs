@@ -37,7 +37,13 @@ pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Check> 
             _ => probe(key, address),
         })
     };
-    listeners.into_iter().filter_map(check).collect()
+    let tables = config.listeners.iter();
+    let tables = tables.filter_map(|one| check((&one.listen_key(), Some(&one.listen))));
+    listeners
+        .into_iter()
+        .filter_map(check)
+        .chain(tables)
+        .collect()
 }
 
 fn probe(key: &str, address: &HostPort) -> Check {

@@ -13,7 +13,7 @@ use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, Create
 use kafka_lite::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
 };
-use kafka_lite::catalog::{METADATA_TOPIC, is_internal};
+use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use runtime::data_directory::stored_topics;
 
@@ -63,7 +63,7 @@ fn target_topics(mirror: &MirrorConfig, stored: &BTreeSet<String>) -> Vec<String
         .iter()
         .filter(|name| !name.contains(['*', '!']));
     let sources = named.chain(stored);
-    let selected = sources.filter(|name| !is_internal(name) && mirror.priority_of(name).is_some());
+    let selected = sources.filter(|name| mirror.priority_of(name).is_some());
     let site = mirror.site_name();
     let targets: BTreeSet<String> = selected.map(|name| mirror.target.of(&site, name)).collect();
     targets.into_iter().take(TOPICS_MAX).collect()

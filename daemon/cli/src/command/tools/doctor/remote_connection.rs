@@ -1,10 +1,9 @@
 //! A blocking connection to a broker with a mirror's TLS and SASL settings.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::time::Duration;
 
-use config::HostPort;
 use config::security::Security;
+use config::{HostPort, proxy};
 use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
@@ -13,13 +12,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::header::decode_response_header;
 use kafka_lite::sasl::{Exchange, SaltedPassword, nonce};
 use mirror::Login;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, StreamOwned};
-
-use crate::client::connection::dial;
-
-/// Longest silence of the remote broker; generous for a mobile link.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+use runtime::stream::blocking::BlockingStream;
 
 /// Largest response that is read. Doctor may run next to a broker on a very small board.
 const RESPONSE_BYTES_MAX: u32 = 4 << 20;
@@ -33,14 +26,10 @@ pub(super) struct Problem {
     pub(super) advice: String,
 }
 
-trait Stream: Read + Write {}
-
-impl<T: Read + Write> Stream for T {}
-
 /// An open and authenticated connection.
 pub(super) struct Connection {
     address: HostPort,
-    stream: Box<dyn Stream>,
+    stream: BlockingStream,
     versions: Vec<ApiVersion>,
 }
 
@@ -63,24 +52,13 @@ impl Connection {
         server_name: Option<&str>,
         security: &Security,
     ) -> Result<Self, Problem> {
-        let mut socket = dial((address.host.as_str(), address.port))
-            .and_then(|socket| socket.set_read_timeout(Some(READ_TIMEOUT)).map(|()| socket))
-            .map_err(|error| {
-                let detail = format!("cannot connect to {address}: {error}");
-                Problem::new(detail, "check the address, DNS, the uplink and firewalls")
-            })?;
-        let stream: Box<dyn Stream> = match security.tls.clone() {
-            None => Box::new(socket),
-            Some(tls) => {
-                let name = server_name.unwrap_or(&address.host).to_owned();
-                let session = ServerName::try_from(name)
-                    .map_err(io::Error::other)
-                    .and_then(|name| ClientConnection::new(tls, name).map_err(io::Error::other))
-                    .and_then(|mut session| session.complete_io(&mut socket).map(|_| session));
-                let session = session.map_err(|error| transport_problem(address, &error))?;
-                Box::new(StreamOwned::new(session, socket))
-            }
-        };
+        let socket = proxy::connect(address, security.proxy.as_ref()).map_err(|error| {
+            let detail = format!("cannot connect to {address}: {error}");
+            Problem::new(detail, "check the address, DNS, the uplink and firewalls")
+        })?;
+        let name = server_name.unwrap_or(&address.host);
+        let stream = BlockingStream::new(socket, security.tls.clone(), name);
+        let stream = stream.map_err(|error| transport_problem(address, &error))?;
         let mut connection = Self {
             address: address.clone(),
             stream,
@@ -89,7 +67,13 @@ impl Connection {
         let frame = connection.exchange(0, &ApiVersionsRequest::default())?;
         connection.versions = frame.decode::<ApiVersionsResponse<'_>>()?.api_keys;
         if let Some(login) = &security.login {
-            connection.authenticate(login)?;
+            let mut login = login.clone();
+            if let Some(tokens) = &security.tokens {
+                let advice = "check the keys sasl.oauthbearer.* of the mirror";
+                (login.credentials, _) =
+                    tokens.fetch().map_err(|line| Problem::new(line, advice))?;
+            }
+            connection.authenticate(&login)?;
         }
         Ok(connection)
     }

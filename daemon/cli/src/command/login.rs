@@ -1,0 +1,183 @@
+//! The flags for TLS and SASL, which every command with `--brokers` or `--admin` has.
+//!
+//! Invariants        1. flags override variables, and variables override the profile.
+//!                   2. no flag takes a password: other users can see a command line.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::{Arg, ArgMatches};
+use config::proxy::basic_authorization;
+use config::security::{client_tls, read_password};
+use config::tls_files::TlsFiles;
+use config::value::{boolean, one_of, path};
+use kafka_lite::sasl::{Credentials, Mechanism};
+
+use crate::client::login::Login;
+
+const PASSWORD_VARIABLE: &str = "SLUICE_PASSWORD";
+
+/// The flags that say where the broker is.
+const ADDRESS_FLAGS: [&str; 2] = ["brokers", "admin"];
+
+/// Name, form of the value and help of each flag. Its variable is its name in capitals.
+const FLAGS: [(&str, &str, &str); 8] = [
+    (
+        "profile",
+        "FILE",
+        "TOML file with values for these flags, --brokers and --admin",
+    ),
+    ("username", "NAME", "Log in as this user"),
+    (
+        "password-file",
+        "FILE",
+        "File with the password; or set the variable SLUICE_PASSWORD",
+    ),
+    (
+        "sasl-mechanism",
+        "NAME",
+        "SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN [default: SCRAM-SHA-256]",
+    ),
+    (
+        "tls",
+        "true|false",
+        "Use TLS; implied by the other --tls flags",
+    ),
+    (
+        "tls-ca",
+        "FILE",
+        "Trust this authority [default: those of the system]",
+    ),
+    ("tls-certificate", "FILE", "Client certificate"),
+    ("tls-key", "FILE", "Private key of the client certificate"),
+];
+
+/// The values of a profile, by flag.
+pub(super) type Profile = BTreeMap<String, String>;
+
+fn id(flag: &str) -> String {
+    format!("login-{flag}")
+}
+
+/// Adds the flags to every command that connects, with the profile's values as defaults.
+pub(super) fn add_flags(command: clap::Command, profile: &Profile) -> clap::Command {
+    let mut command = command.mut_subcommands(|inner| add_flags(inner, profile));
+    let has = |name: &&str| command.get_arguments().any(|one| one.get_id() == *name);
+    let addresses: Vec<&str> = ADDRESS_FLAGS.into_iter().filter(has).collect();
+    if addresses.is_empty() {
+        return command;
+    }
+    for (name, value_name, help) in FLAGS {
+        let variable = format!("SLUICE_{}", name.to_uppercase().replace('-', "_"));
+        let mut flag = Arg::new(id(name))
+            .long(name)
+            .value_name(value_name)
+            .help(help);
+        flag = flag.env(variable).help_heading("Security");
+        if name == "tls" {
+            flag = flag
+                .num_args(0..=1)
+                .require_equals(true)
+                .default_missing_value("true");
+        }
+        command = command.arg(flag.default_values(profile.get(name).cloned()));
+    }
+    for name in addresses {
+        if let Some(address) = profile.get(name) {
+            command = command.mut_arg(name, |flag| flag.default_value(address.clone()));
+        }
+    }
+    command
+}
+
+fn value<'a>(matches: &'a ArgMatches, flag: &str) -> Option<&'a str> {
+    if let Some((_, inner)) = matches.subcommand() {
+        return value(inner, flag);
+    }
+    let text = matches.try_get_one::<String>(&id(flag)).ok()??;
+    Some(text.as_str()).filter(|text| !text.is_empty())
+}
+
+fn file(matches: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, String> {
+    let parsed = value(matches, flag).map(path).transpose();
+    parsed.map_err(|reason| format!("--{flag}: {reason}"))
+}
+
+/// The profile that the call names. Relative paths in it start at its directory.
+pub(super) fn profile(matches: &ArgMatches) -> Result<Option<Profile>, String> {
+    let Some(file) = file(matches, "profile")? else {
+        return Ok(None);
+    };
+    let flags = FLAGS.iter().skip(1).map(|(name, ..)| *name);
+    let names: Vec<&str> = ADDRESS_FLAGS.into_iter().chain(flags).collect();
+    let mut profile = config::profile::load(&file, &names)?;
+    for (name, ..) in FLAGS.iter().filter(|(_, form, _)| *form == "FILE") {
+        if let (Some(text), Some(directory)) = (profile.get_mut(*name), file.parent()) {
+            let named = path(text).map_err(|reason| format!("{name} of the profile: {reason}"))?;
+            *text = directory.join(named).display().to_string();
+        }
+    }
+    Ok(Some(profile))
+}
+
+/// Reads the files that the call names.
+pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
+    let files = TlsFiles {
+        authorities: file(matches, "tls-ca")?,
+        certificate: file(matches, "tls-certificate")?,
+        key: file(matches, "tls-key")?,
+    };
+    if files.check().is_err() {
+        return Err("--tls-certificate and --tls-key are needed together".to_owned());
+    }
+    let chosen = value(matches, "tls").map(boolean).transpose();
+    let chosen = chosen.map_err(|reason| format!("--tls: {reason}"))?;
+    let mut login = Login::default();
+    if chosen.unwrap_or_else(|| files != TlsFiles::default()) {
+        let names = ["--tls-ca", "--tls-certificate", "--tls-key"];
+        login.tls = Some(Arc::new(client_tls(&files, names)?));
+    }
+    let Some(username) = value(matches, "username") else {
+        return match value(matches, "password-file") {
+            Some(_) => Err("--password-file needs --username".to_owned()),
+            None => Ok(login),
+        };
+    };
+    let known = [
+        Mechanism::ScramSha256,
+        Mechanism::ScramSha512,
+        Mechanism::Plain,
+    ];
+    let mechanism = value(matches, "sasl-mechanism").unwrap_or("SCRAM-SHA-256");
+    let mechanism = one_of(mechanism, &known.map(|one| (one.name(), one)));
+    let mechanism = mechanism.map_err(|reason| format!("--sasl-mechanism: {reason}"))?;
+    if mechanism == Mechanism::Plain && login.tls.is_none() {
+        return Err("PLAIN would send the password in clear text; add --tls".to_owned());
+    }
+    let password = password(matches)?;
+    login.credentials = Some(Credentials::new(mechanism, username, &password)?);
+    login.authorization = Some(basic_authorization(username, &password));
+    Ok(login)
+}
+
+fn password(matches: &ArgMatches) -> Result<String, String> {
+    let variable = std::env::var(PASSWORD_VARIABLE)
+        .ok()
+        .filter(|text| !text.is_empty());
+    let mut leaf = matches;
+    while let Some((_, inner)) = leaf.subcommand() {
+        leaf = inner;
+    }
+    let is_of_profile =
+        leaf.value_source(&id("password-file")) == Some(clap::parser::ValueSource::DefaultValue);
+    match (file(matches, "password-file")?, variable) {
+        (Some(_), Some(password)) if is_of_profile => Ok(password),
+        (Some(file), _) => read_password(&file)
+            .map_err(|reason| format!("--password-file {}: {reason}", file.display())),
+        (None, Some(password)) => Ok(password),
+        (None, None) => Err(format!(
+            "--username needs --password-file or {PASSWORD_VARIABLE}"
+        )),
+    }
+}

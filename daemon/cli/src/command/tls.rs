@@ -1,0 +1,286 @@
+//! `sluice tls init`: a certificate authority for a site, and certificates signed by it.
+//!
+//! Invariants        1. the authority is never replaced, and a certificate only with `--renew`.
+//!                   2. certificates are valid from 1970 on, because gateways and sensors without a
+//!                      battery start there.
+//!                   3. a key is never readable by other users, not even while it is written.
+
+use std::fs::{self, OpenOptions, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::{Args, Subcommand};
+use config::security::{certificates, private_key};
+use config::value::{KAFKA, number, url};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+};
+use security::certificate::common_name;
+use security::user::check_name;
+use serde_json::json;
+
+use super::client::CommandError;
+use super::{complain, show};
+use crate::client::ClientError;
+
+/// Starts the name of an authority that this command has made.
+const AUTHORITY_PREFIX: &str = "Sluice site authority ";
+
+/// Lifetime of an authority: longer than that of any gateway.
+const AUTHORITY_DAYS: u32 = 40 * 365;
+
+/// 2026-01-01. A clock before it is not set, and lifetimes count from here.
+const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
+
+/// The group of the packaged service, which has to read the gateway's key.
+const SERVICE_GROUP: &str = "sluice";
+
+const EXAMPLES: &str = "\
+Run it again with further --client names to add certificates. Keep ca.key secret: whoever has it can
+make a certificate for any user.
+
+Examples:
+  sudo sluice tls init /etc/sluice/tls --listeners /etc/sluice/conf.d/listeners.toml
+  sluice tls init site --host gateway-7 --host 10.0.0.7 --client boiler --client historian";
+
+/// The commands of `sluice tls`.
+#[derive(Debug, Subcommand)]
+pub enum TlsCommand {
+    /// Make a site authority and certificates for the gateway and its clients
+    #[command(after_help = EXAMPLES)]
+    Init(InitArguments),
+}
+
+/// Arguments of `sluice tls init`.
+#[derive(Debug, Args)]
+pub struct InitArguments {
+    /// Where the files go; created if it does not exist
+    #[arg(value_parser = super::path_parser())]
+    directory: PathBuf,
+    /// A name or address under which clients reach the gateway; this machine's name and localhost
+    /// are always included
+    #[arg(long = "host", value_name = "HOST", value_parser = host)]
+    hosts: Vec<String>,
+    /// Make a client certificate for this user
+    #[arg(long = "client", value_name = "USER", value_parser = client_name)]
+    clients: Vec<String>,
+    /// Lifetime of the gateway's and the clients' certificates
+    #[arg(long, value_name = "N", default_value_t = 3650,
+          value_parser = |text: &str| number(text, 1, AUTHORITY_DAYS))]
+    days: u32,
+    /// Replace the certificates of the gateway and of the named clients
+    #[arg(long)]
+    renew: bool,
+    /// Write a configuration with a Kafka and an MQTT listener to this new file
+    #[arg(long, value_name = "FILE", value_parser = super::path_parser())]
+    listeners: Option<PathBuf>,
+}
+
+fn host(text: &str) -> Result<String, String> {
+    let address = url(text, &[])?;
+    match address.port {
+        None => address.remote(KAFKA.port).map(|address| address.host),
+        Some(_) => Err("expected a name or an address without a port".to_owned()),
+    }
+}
+
+fn client_name(text: &str) -> Result<String, String> {
+    check_name(text).map_err(|reason| format!("the name {reason}"))?;
+    match text.contains('/') || text == "*" {
+        true => Err("the name cannot be * or contain /".to_owned()),
+        false => Ok(text.to_owned()),
+    }
+}
+
+impl TlsCommand {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let Self::Init(arguments) = self;
+        Ok(arguments.run().map_err(ClientError::Other)?)
+    }
+}
+
+impl InitArguments {
+    fn run(&self) -> Result<(), String> {
+        let directory = std::path::absolute(&self.directory).map_err(|error| error.to_string())?;
+        if now() == EARLIEST_NOW {
+            complain("the clock is not set; the certificates' lifetimes count from 2026-01-01");
+        }
+        let issuer = authority(&directory.join("ca"))?;
+        let (gateway, machine) = (directory.join("gateway"), config::machine_name());
+        let first = self.hosts.first().unwrap_or(&machine);
+        let mut hosts = self.hosts.clone();
+        hosts.extend([machine.as_str(), "localhost", "127.0.0.1", "::1"].map(str::to_owned));
+        let mut parameters = parameters(first, hosts, self.days)?;
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        if self.issue(&gateway, parameters, &issuer)? {
+            share_with_service(&file_of(&gateway, "key"));
+        } else if !self.hosts.is_empty() {
+            complain("the gateway's certificate was kept; to apply --host, add --renew");
+        }
+        for client in &self.clients {
+            let mut parameters = self::parameters(client, Vec::new(), self.days)?;
+            parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+            self.issue(&directory.join("clients").join(client), parameters, &issuer)?;
+        }
+        match &self.listeners {
+            Some(file) if file.exists() => show(format_args!("kept     {}\n", file.display())),
+            Some(file) => {
+                write(file, &listeners(&gateway, first), 0o644)?;
+                show("Restart the broker to open the listeners.\n");
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Makes a key and its certificate; false if there is one that is kept.
+    fn issue(
+        &self,
+        stem: &Path,
+        mut parameters: CertificateParams,
+        issuer: &Issuer<'_, KeyPair>,
+    ) -> Result<bool, String> {
+        let file = file_of(stem, "pem");
+        if file.exists() && !self.renew {
+            show(format_args!("kept     {}\n", file.display()));
+            return Ok(false);
+        }
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.use_authority_key_identifier_extension = true;
+        let key = new_key()?;
+        let certificate = parameters
+            .signed_by(&key, issuer)
+            .map_err(|error| error.to_string())?;
+        write(&file_of(stem, "key"), &key.serialize_pem(), 0o600)?;
+        write(&file, &certificate.pem(), 0o644).map(|()| true)
+    }
+}
+
+/// Reads the site's authority, or makes it.
+fn authority(stem: &Path) -> Result<Issuer<'static, KeyPair>, String> {
+    let (file, key_file) = (file_of(stem, "pem"), file_of(stem, "key"));
+    if !file.exists() {
+        if key_file.exists() {
+            return Err(format!(
+                "{} has no ca.pem; restore or remove it",
+                key_file.display()
+            ));
+        }
+        let name = format!(
+            "{AUTHORITY_PREFIX}{:08x}",
+            uuid::Uuid::new_v4().as_fields().0
+        );
+        let mut parameters = parameters(&name, Vec::new(), AUTHORITY_DAYS)?;
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = new_key()?;
+        let certificate = parameters
+            .self_signed(&key)
+            .map_err(|error| error.to_string())?;
+        write(&key_file, &key.serialize_pem(), 0o600)?;
+        write(&file, &certificate.pem(), 0o644)?;
+    }
+    let chain = certificates("the authority", &file)?;
+    let certificate: &[u8] = chain.first().map_or(&[], |one| one.as_ref());
+    let key = private_key("the authority's key", &key_file)?;
+    let is_its_key = |key: &KeyPair| {
+        let public = key.public_key_raw();
+        certificate.windows(public.len()).any(|part| part == public)
+    };
+    let key = KeyPair::try_from(key.secret_der()).ok().filter(is_its_key);
+    let name = common_name(certificate).filter(|name| name.starts_with(AUTHORITY_PREFIX));
+    let foreign = || {
+        format!(
+            "{} and its ca.key were not made by this command",
+            file.display()
+        )
+    };
+    let (name, key) = name.zip(key).ok_or_else(foreign)?;
+    Ok(Issuer::new(
+        parameters(name, Vec::new(), AUTHORITY_DAYS)?,
+        key,
+    ))
+}
+
+fn parameters(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams, String> {
+    let mut parameters =
+        CertificateParams::new(hosts).map_err(|error| format!("--host: {error}"))?;
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    parameters.not_after = parameters.not_before + now() + Duration::from_secs(86_400) * days;
+    Ok(parameters)
+}
+
+fn now() -> Duration {
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_1970.unwrap_or_default().max(EARLIEST_NOW)
+}
+
+/// P-256, which the TLS libraries of small devices have.
+fn new_key() -> Result<KeyPair, String> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())
+}
+
+fn file_of(stem: &Path, extension: &str) -> PathBuf {
+    let mut name = stem.as_os_str().to_owned();
+    name.push(format!(".{extension}"));
+    name.into()
+}
+
+/// Replaces a file in one step, so that a running broker never reads half of it.
+fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
+    let (directory, temporary) = (file.parent().unwrap_or(file), file_of(file, "new"));
+    let directory = Path::new(".").join(directory);
+    let written = fs::create_dir_all(&directory).and_then(|()| {
+        // It may be left over from a run that was interrupted.
+        drop(fs::remove_file(&temporary));
+        let mut opened = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&temporary)?;
+        opened.write_all(text.as_bytes())?;
+        opened.sync_all()?;
+        fs::rename(&temporary, file)?;
+        fs::File::open(&directory)?.sync_all()
+    });
+    written.map_err(|error| format!("{}: {error}", file.display()))?;
+    show(format_args!("created  {}\n", file.display()));
+    Ok(())
+}
+
+/// Lets the packaged service read a key, where it exists and this user may give files to it.
+fn share_with_service(key: &Path) {
+    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+    let id = groups.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        (fields.next()? == SERVICE_GROUP).then(|| fields.nth(1)?.parse::<u32>().ok())?
+    });
+    if id.is_some() && std::os::unix::fs::chown(key, None, id).is_ok() {
+        // If it fails, the start and `sluice doctor` name the file.
+        drop(fs::set_permissions(key, Permissions::from_mode(0o640)));
+    }
+}
+
+/// Listeners on the usual TLS ports, with passwords.
+fn listeners(gateway: &Path, host: &str) -> String {
+    // A JSON string is a TOML string.
+    let quoted = |extension| json!(file_of(gateway, extension).display().to_string());
+    let (certificate, key) = (quoted("pem"), quoted("key"));
+    let secured =
+        format!("authentication = \"sasl\"\ntls.certificate = {certificate}\ntls.key = {key}\n");
+    format!(
+        "[[listener]]\nname = \"kafka-tls\"\nprotocol = \"kafka\"\nlisten = \"0.0.0.0:9093\"\n\
+         advertise = \"{}\"\n{secured}\n\
+         [[listener]]\nname = \"mqtt-tls\"\nprotocol = \"mqtt\"\nlisten = \"0.0.0.0:8883\"\n{secured}",
+        config::HostPort {
+            host: host.to_owned(),
+            port: 9093
+        }
+    )
+}

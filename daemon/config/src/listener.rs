@@ -1,0 +1,422 @@
+//! The `[[listener]]` tables of the configuration files.
+//!
+//! What it is        keys and checks of one further listener, its TLS files, and the warnings about
+//!                   listeners that other machines can use without a login or in clear text.
+//! Invariants        1. `authentication` has no default: an open listener is a choice.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+
+use super::hint::{self, Hint};
+use super::keys::reachable;
+use super::limits::LISTENERS_MAX;
+use super::mirror::name;
+use super::security::{authorities, certificates, private_key};
+use super::tables::Table;
+use super::value::{self, listen_address, one_of, path};
+use super::{Config, HostPort};
+
+/// Every key of a listener.
+const KEYS: [&str; 8] = [
+    "name",
+    "protocol",
+    "listen",
+    "advertise",
+    "authentication",
+    "tls.certificate",
+    "tls.key",
+    "tls.client.ca",
+];
+
+/// Names in Kafka, Redpanda and Mosquitto, with our key for the same purpose.
+const FOREIGN_KEYS: [(&str, &str); 10] = [
+    ("address", "listen"),
+    ("port", "listen"),
+    ("authentication.method", "authentication"),
+    ("certfile", "tls.certificate"),
+    ("keyfile", "tls.key"),
+    ("cafile", "tls.client.ca"),
+    ("tls.ca", "tls.client.ca"),
+    ("ssl.certificate.location", "tls.certificate"),
+    ("ssl.key.location", "tls.key"),
+    ("ssl.ca.location", "tls.client.ca"),
+];
+
+/// What is spoken on a listener.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ListenerProtocol {
+    /// The Kafka API.
+    #[default]
+    Kafka,
+    /// MQTT.
+    Mqtt,
+    /// MQTT over WebSocket.
+    MqttWebSocket,
+    /// Admin HTTP.
+    Admin,
+}
+
+/// How the clients of a listener prove who they are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Authentication {
+    /// They do not, and have all rights.
+    None,
+    /// With a user name and a password.
+    Sasl,
+    /// With a certificate.
+    Mtls,
+}
+
+/// One listener.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListenerConfig {
+    /// `name`
+    pub name: String,
+    /// `protocol`
+    pub protocol: ListenerProtocol,
+    /// `listen`
+    pub listen: HostPort,
+    /// `advertise`; port 0 is that of `listen`.
+    pub advertise: Option<HostPort>,
+    /// `authentication`; `None` only while the table is read.
+    pub authentication: Option<Authentication>,
+    /// `tls.certificate`
+    pub certificate: Option<PathBuf>,
+    /// `tls.key`
+    pub key: Option<PathBuf>,
+    /// `tls.client.ca`
+    pub client_authorities: Option<PathBuf>,
+}
+
+impl ListenerProtocol {
+    const ALL: [Self; 4] = [Self::Kafka, Self::Mqtt, Self::MqttWebSocket, Self::Admin];
+
+    /// The value of the key.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Kafka => "kafka",
+            Self::Mqtt => "mqtt",
+            Self::MqttWebSocket => "mqtt-websocket",
+            Self::Admin => "admin",
+        }
+    }
+
+    /// Whether it is MQTT in either form.
+    pub const fn is_mqtt(self) -> bool {
+        matches!(self, Self::Mqtt | Self::MqttWebSocket)
+    }
+}
+
+impl Authentication {
+    const ALL: [Self; 3] = [Self::Sasl, Self::Mtls, Self::None];
+
+    /// The value of the key.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Sasl => "sasl",
+            Self::Mtls => "mtls",
+        }
+    }
+}
+
+impl Table for ListenerConfig {
+    const TABLE: &'static str = "listener";
+    const NOUN: &'static str = "listener";
+    const GUIDE: &'static str = "docs/security.md";
+    const COUNT_MAX: usize = LISTENERS_MAX;
+
+    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
+        let [value] = values else {
+            return Err(KEYS
+                .contains(&key)
+                .then(|| "expected a single value".to_owned()));
+        };
+        match key {
+            "name" => self.name = name(value)?,
+            "protocol" => {
+                self.protocol = one_of(value, &ListenerProtocol::ALL.map(|one| (one.name(), one)))?;
+            }
+            "listen" => {
+                let form = value::Protocol {
+                    schemes: &[],
+                    port: 0,
+                };
+                if value::url(value, form.schemes)?.port.is_none() {
+                    return Err(Some(value::expected("HOST:PORT", value)));
+                }
+                self.listen = listen_address(value, form)?;
+            }
+            "advertise" => {
+                let address = reachable(value, 1)?;
+                let port = value::url(value, value::KAFKA.schemes)?.port.unwrap_or(0);
+                self.advertise = Some(HostPort { port, ..address });
+            }
+            "authentication" => {
+                let words = Authentication::ALL.map(|one| (one.name(), one));
+                self.authentication = Some(one_of(value, &words)?);
+            }
+            "tls.certificate" => self.certificate = Some(path(value)?),
+            "tls.key" => self.key = Some(path(value)?),
+            "tls.client.ca" => self.client_authorities = Some(path(value)?),
+            _ => return Err(None),
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if self.name.is_empty() {
+            return Err("listener.name is missing".to_owned());
+        }
+        let is_mtls = self.authentication == Some(Authentication::Mtls);
+        let needs_tls = self.key.is_some() || self.client_authorities.is_some() || is_mtls;
+        let missing = [
+            ("listen", self.listen.host.is_empty()),
+            (
+                "authentication (sasl, mtls or none)",
+                self.authentication.is_none(),
+            ),
+            ("tls.certificate", needs_tls && !self.has_tls()),
+            ("tls.key", self.has_tls() && self.key.is_none()),
+            (
+                "tls.client.ca",
+                is_mtls && self.client_authorities.is_none(),
+            ),
+        ];
+        let name = &self.name;
+        if let Some((key, _)) = missing.iter().find(|(_, is_missing)| *is_missing) {
+            return Err(format!("listener.{key} of listener {name} is missing"));
+        }
+        if self.advertise.is_some() && self.protocol != ListenerProtocol::Kafka {
+            return Err(format!(
+                "listener.advertise of listener {name} is only for Kafka"
+            ));
+        }
+        Ok(())
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
+        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
+    }
+}
+
+impl ListenerConfig {
+    /// Whether its clients have to prove who they are, and ACLs apply to them.
+    pub fn authenticates(&self) -> bool {
+        self.authentication != Some(Authentication::None)
+    }
+
+    /// Whether it is encrypted.
+    pub fn has_tls(&self) -> bool {
+        self.certificate.is_some()
+    }
+
+    /// Its `listen` key as messages and `config show` name it.
+    pub fn listen_key(&self) -> String {
+        format!("listener[{}].listen", self.name)
+    }
+
+    /// Its TLS files.
+    pub fn files(&self) -> impl Iterator<Item = &Path> {
+        let files = [&self.certificate, &self.key, &self.client_authorities];
+        files.into_iter().filter_map(Option::as_deref)
+    }
+
+    /// Reads its TLS files; `None` without TLS.
+    ///
+    /// # Errors
+    /// One line that names the key and the file.
+    pub fn load_tls(&self) -> Result<Option<Arc<ServerConfig>>, String> {
+        let (Some(certificate), Some(key)) = (&self.certificate, &self.key) else {
+            return Ok(None);
+        };
+        let loaded = server_tls(certificate, key, self.client_authorities.as_deref());
+        let loaded = loaded.map_err(|reason| format!("listener.{reason} (listener {})", self.name));
+        loaded.map(|config| Some(Arc::new(config)))
+    }
+}
+
+fn server_tls(
+    certificate: &Path,
+    key: &Path,
+    clients: Option<&Path>,
+) -> Result<ServerConfig, String> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = match clients {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(file) => {
+            let roots = Arc::new(authorities("tls.client.ca", file)?);
+            let built = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
+            built
+                .build()
+                .map_err(|error| format!("tls.client.ca {}: {error}", file.display()))?
+        }
+    };
+    let chain = certificates("tls.certificate", certificate)?;
+    let private = private_key("tls.key", key)?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| {
+            builder
+                .with_client_cert_verifier(verifier)
+                .with_single_cert(chain, private)
+        })
+        .map_err(|error| {
+            format!(
+                "tls.key {}: it does not fit tls.certificate: {error}",
+                key.display()
+            )
+        })?;
+    // Without resumption, every connection is checked against the files that are in force.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// The addresses of the listeners that have keys of their own, with those keys.
+fn keyed_listeners(config: &Config) -> impl Iterator<Item = (&'static str, &HostPort)> {
+    let all = [
+        ("kafka.listen", Some(&config.kafka_listen)),
+        ("mqtt.listen", config.mqtt_listen.as_ref()),
+        (
+            "mqtt.websocket.listen",
+            config.mqtt_websocket_listen.as_ref(),
+        ),
+        ("admin.listen", config.admin_listen.as_ref()),
+    ];
+    all.into_iter()
+        .filter_map(|(key, address)| Some((key, address?)))
+}
+
+/// Whether the listeners fit each other.
+///
+/// Errors: the key whose value has to change.
+pub(super) fn check_listeners(config: &Config) -> Result<(), String> {
+    let rpc = config
+        .cluster
+        .iter()
+        .map(|cluster| ("rpc.listen", &cluster.listen));
+    let keyed = keyed_listeners(config).chain(rpc);
+    let mut taken: Vec<(String, &HostPort)> =
+        keyed.map(|(key, one)| (key.to_owned(), one)).collect();
+    for listener in &config.listeners {
+        let (key, listen) = (listener.listen_key(), &listener.listen);
+        let collides =
+            |other: &HostPort| other.is_reached_by(listen) || listen.is_reached_by(other);
+        if let Some((other, _)) = taken
+            .iter()
+            .find(|(_, one)| listen.port != 0 && collides(one))
+        {
+            return Err(format!(
+                "{key}: port {} is already used by {other}",
+                listen.port
+            ));
+        }
+        taken.push((key, listen));
+    }
+    Ok(())
+}
+
+/// One line for each listener that other machines can use without a login or in clear text.
+pub fn exposures(config: &Config) -> Vec<String> {
+    let open = |key: &str, address: &HostPort| {
+        format!("{key} {address} has no authentication: whoever reaches it has all rights")
+    };
+    let clear = |key: &str, address: &HostPort| {
+        format!("{key} {address} has no TLS: logins and data cross the network unencrypted")
+    };
+    let keyed = keyed_listeners(config).filter(|(_, address)| !address.is_loopback());
+    let keyed = keyed.map(|(key, address)| {
+        match key.starts_with("mqtt") && !config.allows_anonymous_mqtt() {
+            true => clear(key, address),
+            false => open(key, address),
+        }
+    });
+    let tables = config
+        .listeners
+        .iter()
+        .filter(|one| !one.listen.is_loopback());
+    let tables =
+        tables.filter_map(
+            |one| match one.authenticates() || one.client_authorities.is_some() {
+                true => (!one.has_tls()).then(|| clear(&one.listen_key(), &one.listen)),
+                false => Some(open(&one.listen_key(), &one.listen)),
+            },
+        );
+    keyed.chain(tables).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::{KEYS, exposures};
+    use crate::load::check_file;
+    use crate::test_directory::TestDirectory;
+    use crate::{Config, ConfigError};
+
+    fn loaded(keys: &str) -> Result<Config, ConfigError> {
+        let directory = TestDirectory::new("listener-config");
+        let file = directory.path().join("sluice.toml");
+        fs::write(&file, format!("[[listener]]\nname = 'a'\n{keys}")).unwrap();
+        check_file(&file)
+    }
+
+    #[test]
+    fn an_incomplete_listener_is_refused_with_the_key() {
+        for (keys, cause) in [
+            (
+                "listen = ':1'",
+                "authentication (sasl, mtls or none) of listener a is missing",
+            ),
+            ("authentication = 'sasl'", "listen of listener a is missing"),
+            ("listen = 'gateway'", "expected HOST:PORT"),
+            ("listen = ':1'\nauthentication = 'mtls'", "tls.certificate"),
+            (
+                "listen = ':1'\nauthentication = 'none'\ntls.certificate = 'c'",
+                "tls.key",
+            ),
+            (
+                "listen = ':9092'\nauthentication = 'sasl'",
+                "already used by kafka.listen",
+            ),
+            ("certfile = 'c'", "tls.certificate"),
+        ] {
+            let error = loaded(keys).unwrap_err().to_string();
+            assert!(error.contains(cause), "{keys}: {error}");
+        }
+    }
+
+    #[test]
+    fn only_what_other_machines_reach_unprotected_is_a_warning() {
+        let warnings = |keys: &str| exposures(&loaded(keys).unwrap()).concat();
+        let tls = "tls.certificate = 'c'\ntls.key = 'k'";
+        assert_eq!(
+            warnings("listen = '127.0.0.1:1'\nauthentication = 'none'"),
+            ""
+        );
+        assert_eq!(
+            warnings(&format!("listen = ':1'\nauthentication = 'sasl'\n{tls}")),
+            ""
+        );
+        assert!(warnings("listen = ':1'\nauthentication = 'sasl'").contains("no TLS"));
+        let open = warnings(&format!("listen = ':1'\nauthentication = 'none'\n{tls}"));
+        assert!(open.contains("no authentication"));
+    }
+
+    #[test]
+    fn the_guide_lists_every_key() {
+        let guide = include_str!("../../../docs/security.md");
+        assert!(
+            KEYS.iter()
+                .all(|key| guide.contains(&format!("| `{key}` |")))
+        );
+    }
+}

@@ -1,0 +1,71 @@
+//! From an accepted socket to a stream: the wait for a login slot, TLS, and client certificates.
+//!
+//! Invariants        1. a connection takes a slot only after its first byte, and nothing is read
+//!                      from it before it has one.
+//!                   2. a wait that is given up shuts the socket down, which ends its operation.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use config::listener::Authentication;
+use monoio::net::TcpStream;
+use node::shard::Shard;
+use runtime::stream::Stream;
+use runtime::sys::socket;
+use security::certificate::common_name;
+
+use super::limits::LOGIN_TIMEOUT;
+use super::{Client, Listener, Session};
+
+/// The mechanism of a login by certificate, in the audit trail.
+pub(crate) const MTLS: &str = "mTLS";
+
+/// Why a valid client certificate is refused.
+pub(crate) const NO_COMMON_NAME: &str = "the client certificate needs exactly one common name";
+
+/// Prepares a connection for its protocol; `None` if it is to be closed. On a listener with
+/// passwords the session still has to log in.
+pub(crate) async fn admit(
+    shard: &Rc<Shard>,
+    socket: TcpStream,
+    listener: Arc<Listener>,
+) -> Option<(Stream, Session)> {
+    let session = Session::new(Client::new(listener, socket.peer_addr().ok()?));
+    if !session.is_restricted() && !session.listener.config.has_tls() {
+        return Some((Stream::new(socket), session));
+    }
+    // Boxed, so that other connections do not carry its state.
+    let stream = Box::pin(secure(shard, socket, &session)).await?;
+    Some((stream, session))
+}
+
+async fn secure(shard: &Rc<Shard>, socket: TcpStream, session: &Session) -> Option<Stream> {
+    let timeout = LOGIN_TIMEOUT / shard.config().timeout_divisor();
+    let has_spoken = monoio::time::timeout(timeout, socket.readable(false))
+        .await
+        .is_ok();
+    let mut stream = Stream::new(socket);
+    if !has_spoken || !session.begin_login(shard).await {
+        socket::shut_down(stream.descriptor());
+        return None;
+    }
+    if let Some(config) = session.listener.tls()
+        && let Err(error) = stream.accept_tls(config, timeout).await
+    {
+        session.report_handshake(shard, &error);
+        return None;
+    }
+    match session.listener.config.authentication {
+        Some(Authentication::None) => session.end_login(),
+        Some(Authentication::Mtls) => {
+            let certificate = stream.peer_certificate();
+            let Some(user) = certificate.as_deref().and_then(common_name) else {
+                session.reject(shard, None, MTLS, NO_COMMON_NAME).await;
+                return None;
+            };
+            session.accept(shard, user, MTLS);
+        }
+        Some(Authentication::Sasl) | None => {}
+    }
+    Some(stream)
+}

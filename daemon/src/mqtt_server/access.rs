@@ -1,0 +1,113 @@
+//! What an MQTT client of an authenticated listener may publish and receive.
+//!
+//! Invariants        1. every publish, will and delivery is checked when it happens, so a changed
+//!                      rule applies to open connections and to resumed sessions.
+//!                   2. a message that a subscriber may not read is skipped and not audited: with a
+//!                      wide filter that is routine.
+
+use std::rc::Rc;
+
+use mqtt::filter::is_shared;
+use mqtt::packet::Connect;
+use mqtt::reason::ReasonCode;
+use node::shard::Shard;
+use security::acl::Operation;
+use security::quota::Direction;
+
+use super::connection::MqttConnection;
+use super::limits::MQTT_THROTTLE_STEP;
+use super::now_ms;
+
+impl MqttConnection {
+    /// Checks the CONNECT of a client of a `[[listener]]`.
+    pub(super) async fn log_in(
+        &self,
+        shard: &Rc<Shard>,
+        connect: &Connect,
+    ) -> Result<(), ReasonCode> {
+        if !self.session.listener.takes_passwords() {
+            return Ok(());
+        }
+        let Some(user) = &connect.user_name else {
+            self.session
+                .reject(shard, None, "password", "no user name")
+                .await;
+            return Err(ReasonCode::NotAuthorized);
+        };
+        let password = connect.password.as_deref().unwrap_or_default().to_vec();
+        match self.session.log_in(shard, user, password).await {
+            true => Ok(()),
+            false => Err(ReasonCode::BadUserNameOrPassword),
+        }
+    }
+
+    /// Whether the client may publish to a topic, in a PUBLISH or as its will.
+    pub(super) fn may_publish(
+        &self,
+        shard: &Rc<Shard>,
+        packet: &str,
+        client_id: &str,
+        topic: &str,
+    ) -> bool {
+        let is_allowed = self
+            .session
+            .access(shard)
+            .allows_mqtt(Operation::Write, client_id, topic);
+        self.report_unless(is_allowed, shard, (packet, Operation::Write), topic)
+    }
+
+    /// Whether the client may subscribe to a filter, or stay in a shared subscription.
+    pub(super) fn may_subscribe(&self, shard: &Rc<Shard>, filter: &str) -> bool {
+        let is_allowed = self
+            .session
+            .access(shard)
+            .allows_subscription(&self.client_id(), filter);
+        let packet = if is_shared(filter) {
+            "SUBSCRIBE shared"
+        } else {
+            "SUBSCRIBE"
+        };
+        self.report_unless(is_allowed, shard, (packet, Operation::Read), filter)
+    }
+
+    /// Whether the client may receive a message of this topic.
+    pub(super) fn may_receive(&self, shard: &Shard, topic: &str) -> bool {
+        !self.session.is_restricted()
+            || self
+                .session
+                .access(shard)
+                .allows_mqtt(Operation::Read, &self.client_id(), topic)
+    }
+
+    fn report_unless(
+        &self,
+        is_allowed: bool,
+        shard: &Rc<Shard>,
+        (packet, operation): (&str, Operation),
+        topic: &str,
+    ) -> bool {
+        if !is_allowed {
+            self.session
+                .report_denial(shard, packet, operation, format_args!("Mqtt:{topic}"));
+        }
+        is_allowed
+    }
+
+    /// Counts bytes from the client against its `producer_byte_rate`, and pauses above it.
+    pub(super) async fn throttle(&self, shard: &Shard, bytes: usize) {
+        // Before CONNACK it is not known who the client is.
+        if !self.core.borrow().is_open() {
+            return;
+        }
+        self.session
+            .select_quota(shard, Direction::Produce, &self.client_id());
+        let mut pause = self.session.charge(shard, Direction::Produce, bytes);
+        while !pause.is_zero() && !self.is_closed() {
+            let step = pause.min(MQTT_THROTTLE_STEP);
+            Box::pin(monoio::time::sleep(step)).await;
+            pause -= step;
+            // The silence is ours, so it does not count against the keep alive.
+            self.core.borrow_mut().handle_progress(now_ms(shard));
+        }
+    }
+}

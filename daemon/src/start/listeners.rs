@@ -1,0 +1,106 @@
+//! The `[[listener]]` tables at the start: binding, announcing and serving them.
+
+use std::net::{SocketAddr, TcpListener};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use config::Config;
+use config::listener::ListenerProtocol;
+use node::shard::Protocol;
+use runtime::sys::process::StopSignals;
+
+use super::not_started::{NotStarted, failure, no_answer, usage};
+use super::prepare::bind;
+use crate::access::{Listener, listener};
+use crate::admin::{self, Admin};
+use crate::{acceptor, process_info};
+
+/// A listener with its socket.
+pub(super) struct Bound {
+    socket: TcpListener,
+    address: SocketAddr,
+    pub(super) listener: Arc<Listener>,
+}
+
+/// Binds all of them and reads their TLS files.
+pub(super) fn bind_all(config: &Config, signals: &StopSignals) -> Result<Vec<Bound>, NotStarted> {
+    let mut all = Vec::new();
+    for table in &config.listeners {
+        let socket = bind(&table.listen_key(), &table.listen, signals)?;
+        let address = socket.local_addr().map_err(failure("listener.listen"))?;
+        process_info::set_effective(&table.listen_key(), address);
+        let listener = Listener::of_table(table, address).map_err(usage)?;
+        all.push(Bound {
+            socket,
+            address,
+            listener,
+        });
+    }
+    Ok(all)
+}
+
+impl Bound {
+    /// Its line in the announcement of the start.
+    pub(super) fn line(&self) -> String {
+        let config = &self.listener.config;
+        let authentication = config.authentication.map_or("", |one| one.name());
+        let tls = if config.has_tls() { "TLS" } else { "no TLS" };
+        let advertised = self.listener.advertised.iter();
+        let advertised = advertised.filter(|_| config.protocol == ListenerProtocol::Kafka);
+        let advertised: String = advertised
+            .map(|one| format!(", clients are sent to {one}"))
+            .collect();
+        format!(
+            "  Listen  {} on {}: {}, {tls}, authentication {authentication}{advertised}\n",
+            config.name,
+            self.address,
+            config.protocol.name(),
+        )
+    }
+}
+
+/// Accepts their connections from now on, and reloads their certificates.
+pub(super) async fn serve(
+    all: Vec<Bound>,
+    admin: &Arc<Admin>,
+    config: &Config,
+) -> Result<(), NotStarted> {
+    if config.cluster.is_some() {
+        let listeners = all.iter().map(|one| Arc::clone(&one.listener)).collect();
+        let published = admin.control.ask(0, |shard| {
+            drop(monoio::spawn(listener::publish_addresses(
+                Rc::clone(shard),
+                listeners,
+            )));
+        });
+        published.await.map_err(no_answer)?;
+    }
+    for Bound {
+        socket, listener, ..
+    } in all
+    {
+        if listener.config.has_tls() {
+            tokio::spawn(listener::watch_files(
+                Arc::clone(&listener),
+                config.timeout_divisor(),
+            ));
+        }
+        let protocol = match listener.config.protocol {
+            ListenerProtocol::Kafka => Protocol::Kafka,
+            ListenerProtocol::Mqtt => Protocol::Mqtt,
+            ListenerProtocol::MqttWebSocket => Protocol::MqttWebSocket,
+            ListenerProtocol::Admin => {
+                admin::start(socket, listener, admin).map_err(failure("listener.listen"))?;
+                continue;
+            }
+        };
+        let accepting = admin.control.ask(0, move |shard| {
+            acceptor::start(shard, socket, protocol, listener)
+        });
+        accepting
+            .await
+            .map_err(no_answer)?
+            .map_err(failure("listener.listen"))?;
+    }
+    Ok(())
+}

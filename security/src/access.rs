@@ -1,0 +1,441 @@
+//! Decides what one client may do.
+//!
+//! What it is        an index over all rules, and the questions that Kafka, MQTT and the admin
+//!                   listener ask of it. A decision costs a few binary searches.
+//! Invariants        1. a denial overrides every permission; without a permission it is a denial.
+//!                   2. rules for Kafka topics say nothing about MQTT, and the reverse.
+//! Source            Kafka's `StandardAuthorizer`; Mosquitto's `acl_file` for `%u` and `%c`.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use kafka_lite::catalog::CatalogSnapshot;
+use mqtt::filter::{matches, overlap, split_shared};
+
+use crate::acl::{
+    self, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
+    WILDCARD,
+};
+
+/// All rules, sorted.
+#[derive(Debug, Default)]
+pub struct AclIndex(Vec<Acl>);
+
+/// What an operation is applied to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resource<'a> {
+    /// Its type.
+    pub resource_type: ResourceType,
+    /// Its name.
+    pub name: &'a str,
+}
+
+/// The rights of one client under one state of the rules.
+#[derive(Clone, Debug)]
+pub enum Access {
+    /// A super user, or a client of a listener without authentication.
+    Everything,
+    /// The user has been deleted since the login.
+    Nothing,
+    /// The rules decide.
+    ByRules {
+        /// The rules.
+        index: Arc<AclIndex>,
+        /// The name that the client proved.
+        user: Arc<str>,
+        /// Where it connects from.
+        address: IpAddr,
+    },
+}
+
+impl<'a> Resource<'a> {
+    /// The cluster.
+    pub const CLUSTER: Self = Self::new(ResourceType::Cluster, CLUSTER_NAME);
+
+    /// A resource of any type.
+    #[must_use]
+    pub const fn new(resource_type: ResourceType, name: &'a str) -> Self {
+        Self {
+            resource_type,
+            name,
+        }
+    }
+
+    /// A Kafka topic.
+    #[must_use]
+    pub const fn topic(name: &'a str) -> Self {
+        Self::new(ResourceType::Topic, name)
+    }
+
+    /// A consumer group.
+    #[must_use]
+    pub const fn group(name: &'a str) -> Self {
+        Self::new(ResourceType::Group, name)
+    }
+}
+
+impl fmt::Display for Resource<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}:{}", self.resource_type.name(), self.name)
+    }
+}
+
+impl AclIndex {
+    /// Indexes the rules of the catalog.
+    #[must_use]
+    pub fn of(catalog: &CatalogSnapshot) -> Self {
+        let keys = catalog.entries(acl::SPACE).map(|(key, _)| key);
+        Self::new(keys.filter_map(Acl::from_key).collect())
+    }
+
+    pub(crate) fn new(mut rules: Vec<Acl>) -> Self {
+        rules.sort_unstable();
+        rules.shrink_to_fit();
+        Self(rules)
+    }
+
+    /// The rules of a user and those of all users, for one type of resource and of pattern.
+    fn rules(&self, user: &str, kind: (ResourceType, PatternType)) -> [&[Acl]; 2] {
+        [user, WILDCARD].map(|user| {
+            let order =
+                |acl: &Acl| (&*acl.user, (acl.resource_type, acl.pattern_type)).cmp(&(user, kind));
+            let rest = skip_while(&self.0, |acl| order(acl).is_lt());
+            take_while(rest, |acl| order(acl).is_eq())
+        })
+    }
+
+    /// Calls `visit` with every rule of the user whose pattern covers the resource.
+    fn visit(&self, user: &str, resource: Resource<'_>, mut visit: impl FnMut(&Acl)) {
+        for rules in self.rules(user, (resource.resource_type, PatternType::Literal)) {
+            for name in [resource.name, WILDCARD] {
+                let rest = skip_while(rules, |acl| &*acl.name < name);
+                let named = rest.iter().take_while(|acl| &*acl.name == name);
+                named.for_each(&mut visit);
+            }
+        }
+        for rules in self.rules(user, (resource.resource_type, PatternType::Prefixed)) {
+            // Walks down from the name. A rule that is no prefix bounds the length of the rest.
+            let mut wanted = resource.name.as_bytes();
+            let mut rest = take_while(rules, |acl| acl.name.as_bytes() <= wanted);
+            while let Some((last, earlier)) = rest.split_last() {
+                rest = earlier;
+                if wanted.starts_with(last.name.as_bytes()) {
+                    visit(last);
+                    continue;
+                }
+                let pairs = wanted.iter().zip(last.name.as_bytes());
+                let common = pairs.take_while(|(one, other)| one == other).count();
+                wanted = wanted.get(..common).unwrap_or_default();
+                rest = take_while(rest, |acl| acl.name.as_bytes() <= wanted);
+            }
+        }
+    }
+}
+
+fn skip_while(rules: &[Acl], is_before: impl Fn(&Acl) -> bool) -> &[Acl] {
+    rules.split_at(rules.partition_point(is_before)).1
+}
+
+fn take_while(rules: &[Acl], is_before: impl Fn(&Acl) -> bool) -> &[Acl] {
+    rules.split_at(rules.partition_point(is_before)).0
+}
+
+/// Whether a rule speaks about this operation from this address.
+fn applies(acl: &Acl, operation: Operation, address: IpAddr) -> bool {
+    use Operation::{All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
+    let is_implied = matches!(
+        (acl.operation, operation),
+        (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs)
+    );
+    let has_operation = [All, operation].contains(&acl.operation)
+        || (is_implied && acl.permission == Permission::Allow);
+    let is_address = |host: IpAddr| host.to_canonical() == address.to_canonical();
+    has_operation && (&*acl.host == WILDCARD || acl.host.parse().is_ok_and(is_address))
+}
+
+impl Access {
+    /// Whether the client may apply the operation to the resource.
+    #[must_use]
+    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let Self::ByRules {
+            index,
+            user,
+            address,
+        } = self
+        else {
+            return matches!(self, Self::Everything);
+        };
+        let (mut is_allowed, mut is_denied) = (false, false);
+        index.visit(user, resource, |acl| {
+            if applies(acl, operation, *address) && acl.mqtt_filter().is_none() {
+                is_allowed |= acl.permission == Permission::Allow;
+                is_denied |= acl.permission == Permission::Deny;
+            }
+        });
+        is_allowed && !is_denied
+    }
+
+    /// Whether there is any Kafka topic that the client may write to (KIP-679).
+    #[must_use]
+    pub fn may_write_some_topic(&self) -> bool {
+        let Self::ByRules { index, user, .. } = self else {
+            return matches!(self, Self::Everything);
+        };
+        let kinds = PatternType::VALUES.iter();
+        let mut rules = kinds
+            .flat_map(|pattern| index.rules(user, (ResourceType::Topic, *pattern)))
+            .flatten();
+        rules.any(|acl| match acl.pattern_type {
+            _ if acl.permission == Permission::Deny || acl.mqtt_filter().is_some() => false,
+            PatternType::Literal => self.allows(Operation::Write, Resource::topic(&acl.name)),
+            // A name that no rule has: only a denial of the whole prefix counts.
+            PatternType::Prefixed => self.allows(
+                Operation::Write,
+                Resource::topic(&format!("{}\0", acl.name)),
+            ),
+        })
+    }
+
+    /// Those of Kafka's `authorized_operations` bits that are allowed. "Not requested" stays.
+    #[must_use]
+    pub fn restrict(&self, operations: i32, resource: Resource<'_>) -> i32 {
+        if operations == i32::MIN {
+            return operations;
+        }
+        let allowed = Operation::VALUES
+            .iter()
+            .filter(|one| self.allows(**one, resource));
+        operations & allowed.fold(0, |bits, one| bits | 1 << one.code())
+    }
+
+    /// Whether an MQTT client may publish to a topic (`Write`) or receive from it (`Read`).
+    #[must_use]
+    pub fn allows_mqtt(&self, operation: Operation, client_id: &str, topic: &str) -> bool {
+        let is_match = |filter: &str| matches(filter, topic);
+        self.decide_mqtt(operation, client_id, is_match, is_match)
+    }
+
+    /// Whether an MQTT client may subscribe. An ordinary filter needs some readable topic, and each
+    /// delivery is checked. A shared one needs all its topics readable, because a message that goes
+    /// to this member goes to no other.
+    #[must_use]
+    pub fn allows_subscription(&self, client_id: &str, filter: &str) -> bool {
+        let Ok((group, wanted)) = split_shared(filter) else {
+            return false;
+        };
+        let all = |rule: &str| contains(rule, wanted);
+        let some = |rule: &str| overlap(rule, wanted);
+        match group {
+            Some(_) => self.decide_mqtt(Operation::Read, client_id, all, some),
+            None => self.decide_mqtt(Operation::Read, client_id, some, all),
+        }
+    }
+
+    fn decide_mqtt(
+        &self,
+        operation: Operation,
+        client_id: &str,
+        allows: impl Fn(&str) -> bool,
+        denies: impl Fn(&str) -> bool,
+    ) -> bool {
+        let Self::ByRules {
+            index,
+            user,
+            address,
+        } = self
+        else {
+            return matches!(self, Self::Everything);
+        };
+        let mut is_allowed = false;
+        for rules in index.rules(user, (ResourceType::Topic, PatternType::Literal)) {
+            let rest = skip_while(rules, |acl| &*acl.name < MQTT_PREFIX);
+            for (acl, pattern) in rest.iter().map_while(|acl| Some((acl, acl.mqtt_filter()?))) {
+                if !applies(acl, operation, *address) {
+                    continue;
+                }
+                let filter = substitute(pattern, user, client_id);
+                match acl.permission {
+                    Permission::Allow => is_allowed |= filter.is_some_and(|one| allows(&one)),
+                    Permission::Deny if filter.is_none_or(|one| denies(&one)) => return false,
+                    Permission::Deny => {}
+                }
+            }
+        }
+        is_allowed
+    }
+}
+
+/// Replaces `%u` and `%c`. `None` for a name that would change the shape of the filter.
+fn substitute<'a>(pattern: &'a str, user: &str, client_id: &str) -> Option<Cow<'a, str>> {
+    let mut parts = pattern.split('%');
+    let mut filter = Cow::Borrowed(parts.next()?);
+    for part in parts {
+        let (name, rest) = match part.split_at_checked(1) {
+            Some(("u", rest)) => (user, rest),
+            Some(("c", rest)) => (client_id, rest),
+            _ => ("%", part),
+        };
+        let is_reserved = filter.is_empty() && name.starts_with('$');
+        if name.is_empty() || name.contains(['/', '+', '#']) || is_reserved {
+            return None;
+        }
+        filter.to_mut().extend([name, rest]);
+    }
+    Some(filter)
+}
+
+/// Whether `outer` matches every topic that `inner` matches.
+fn contains(outer: &str, inner: &str) -> bool {
+    if inner.starts_with('$') && outer.starts_with(['+', '#']) {
+        return false;
+    }
+    let mut levels = inner.split('/');
+    for level in outer.split('/') {
+        match (level, levels.next()) {
+            ("#", _) => return true,
+            (_, None | Some("#")) => return false,
+            (_, Some(other)) if level != "+" && level != other => return false,
+            (_, Some(_)) => {}
+        }
+    }
+    levels.next().is_none()
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::Arc;
+
+    use super::{Access, AclIndex, Resource};
+    use crate::acl::Operation::{Describe, DescribeConfigs, Read, Write};
+    use crate::acl::tests::acl;
+
+    /// The rights of `ada` at 10.0.0.7, seen through an IPv6 socket.
+    pub(crate) fn ada(rules: &[&str]) -> Access {
+        Access::ByRules {
+            index: Arc::new(AclIndex::new(rules.iter().map(|text| acl(text)).collect())),
+            user: "ada".into(),
+            address: "::ffff:10.0.0.7".parse().unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_permission_is_needed_and_a_denial_wins() {
+        let reads = |rules: &[&str]| ada(rules).allows(Read, Resource::topic("ab"));
+        assert!(!reads(&[]));
+        for rule in [
+            "ada read topic ab",
+            "* all topic *",
+            "ada read topic a~ 10.0.0.7",
+        ] {
+            let (allow, deny) = (format!("allow {rule}"), format!("deny {rule}"));
+            assert!(reads(&[&allow]), "{rule}");
+            assert!(!reads(&["allow ada read topic ab", &deny]), "{rule}");
+        }
+        for rule in [
+            "bob read topic ab",
+            "ada write topic ab",
+            "ada read group ab",
+            "ada read topic a",
+            "ada read topic *~",
+            "ada read topic ab 10.0.0.8",
+        ] {
+            assert!(!reads(&[&format!("allow {rule}")]), "{rule}");
+        }
+    }
+
+    #[test]
+    fn only_permissions_imply_describe() {
+        let access = ada(&[
+            "allow ada write topic a",
+            "deny ada read topic a",
+            "allow ada alter-configs topic a",
+        ]);
+        let topic = Resource::topic("a");
+        assert!(access.allows(Describe, topic) && access.allows(DescribeConfigs, topic));
+        assert_eq!(access.restrict(0b1_0001_1000, topic), 0b1_0001_0000);
+    }
+
+    #[test]
+    fn the_index_finds_the_prefixes_that_a_scan_finds() {
+        let word = |number: u32| format!("{number:b}").split_off(1);
+        for seed in 1..200_u32 {
+            let is_chosen = |n: &u32| (n * seed).wrapping_mul(2_654_435_761) >> 29 == 0;
+            let prefixes: Vec<String> = (2..64).filter(is_chosen).map(word).collect();
+            let rules = prefixes
+                .iter()
+                .map(|p| acl(&format!("allow u read topic {p}~")));
+            let index = AclIndex::new(rules.collect());
+            for name in (2..128).map(word) {
+                let mut found = 0;
+                index.visit("u", Resource::topic(&name), |_| found += 1);
+                let expected = prefixes.iter().filter(|one| name.starts_with(*one)).count();
+                assert_eq!(found, expected, "{name} in {prefixes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn some_topic_is_writable_unless_every_permission_is_overridden() {
+        let writes = |rules: &[&str]| ada(rules).may_write_some_topic();
+        assert!(writes(&[
+            "allow ada write topic a~",
+            "deny ada write topic a"
+        ]));
+        assert!(writes(&["allow * all topic *", "deny ada write topic a~"]));
+        assert!(!writes(&[
+            "allow ada write topic ab~",
+            "deny ada write topic a~"
+        ]));
+        assert!(!writes(&[
+            "allow ada write topic mqtt:#",
+            "allow ada read topic a"
+        ]));
+    }
+
+    #[test]
+    fn a_name_in_an_mqtt_rule_is_one_literal_level() {
+        let access = ada(&[
+            "allow * write topic mqtt:u/%u/#",
+            "allow * write topic mqtt:%c/1%",
+        ]);
+        assert!(
+            access.allows_mqtt(Write, "c", "u/ada/x") && access.allows_mqtt(Write, "c", "c/1%")
+        );
+        assert!(!access.allows_mqtt(Write, "c", "u/bob/x"));
+        assert!(!access.allows_mqtt(Read, "c", "u/ada/x"));
+        for (client_id, topic) in [
+            ("+", "d/1%"),
+            ("#", "d/1%"),
+            ("a/b", "a/b/1%"),
+            ("$a", "$a/1%"),
+        ] {
+            assert!(!access.allows_mqtt(Write, client_id, topic), "{client_id}");
+        }
+        let denied = ada(&["allow * all topic mqtt:#", "deny * all topic mqtt:%c/x"]);
+        assert!(denied.allows_mqtt(Write, "c", "y") && !denied.allows_mqtt(Write, "+", "y"));
+        assert!(!ada(&["allow * all topic *"]).allows_mqtt(Write, "c", "y"));
+    }
+
+    #[test]
+    fn a_shared_subscription_needs_every_topic_and_another_needs_one() {
+        let access = ada(&[
+            "allow ada read topic mqtt:a/#",
+            "deny ada read topic mqtt:a/b/#",
+        ]);
+        for (filter, alone, shared) in [
+            ("a/c/+", true, true),
+            ("a", true, true),
+            ("#", true, false),
+            ("a/+/c", true, false),
+            ("a/b/c", false, false),
+            ("b/#", false, false),
+            ("$SYS/#", false, false),
+        ] {
+            assert_eq!(access.allows_subscription("c", filter), alone, "{filter}");
+            let filter = format!("$share/g/{filter}");
+            assert_eq!(access.allows_subscription("c", &filter), shared, "{filter}");
+        }
+    }
+}

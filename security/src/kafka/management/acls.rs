@@ -1,0 +1,200 @@
+//! DescribeAcls, CreateAcls and DeleteAcls.
+
+use std::collections::BTreeSet;
+
+use kafka_lite::api::Response;
+use kafka_lite::api::create_acls::{
+    AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse,
+};
+use kafka_lite::api::delete_acls::{
+    DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest,
+    DeleteAclsResponse,
+};
+use kafka_lite::api::describe_acls::{
+    AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
+};
+use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::error_code::ErrorCode;
+
+use super::{Edits, invalid, outcome};
+use crate::acl::{Acl, AclFields, SPACE};
+
+/// Kafka's own words: scripts look for them.
+const NO_AUTHORIZER: &str = "No Authorizer is configured on the broker";
+
+pub(in crate::kafka) fn creation<'a>(one: &'a AclCreation<'_>) -> AclFields<'a> {
+    AclFields {
+        resource_type: one.resource_type,
+        name: Some(&one.resource_name),
+        pattern_type: one.resource_pattern_type,
+        principal: Some(&one.principal),
+        host: Some(&one.host),
+        operation: one.operation,
+        permission: one.permission_type,
+    }
+}
+
+pub(in crate::kafka) fn deletion<'a>(one: &'a DeleteAclsFilter<'_>) -> AclFields<'a> {
+    AclFields {
+        resource_type: one.resource_type_filter,
+        name: one.resource_name_filter.as_deref(),
+        pattern_type: one.pattern_type_filter,
+        principal: one.principal_filter.as_deref(),
+        host: one.host_filter.as_deref(),
+        operation: one.operation,
+        permission: one.permission_type,
+    }
+}
+
+pub(in crate::kafka) fn deleted<'a>(one: &'a DeleteAclsMatchingAcl<'_>) -> AclFields<'a> {
+    AclFields {
+        resource_type: one.resource_type,
+        name: Some(&one.resource_name),
+        pattern_type: one.pattern_type,
+        principal: Some(&one.principal),
+        host: Some(&one.host),
+        operation: one.operation,
+        permission: one.permission_type,
+    }
+}
+
+/// All rules. Those of one resource follow each other.
+fn stored(catalog: &CatalogSnapshot) -> impl Iterator<Item = Acl> {
+    catalog
+        .entries(SPACE)
+        .filter_map(|(key, _)| Acl::from_key(key))
+}
+
+pub(super) fn describe(
+    body: &DescribeAclsRequest<'_>,
+    catalog: &CatalogSnapshot,
+) -> Response<'static> {
+    let filter = AclFields {
+        resource_type: body.resource_type_filter,
+        name: body.resource_name_filter.as_deref(),
+        pattern_type: body.pattern_type_filter,
+        principal: body.principal_filter.as_deref(),
+        host: body.host_filter.as_deref(),
+        operation: body.operation,
+        permission: body.permission_type,
+    };
+    if !filter.is_valid_filter() {
+        return refuse_description(ErrorCode::InvalidRequest);
+    }
+    let mut resources: Vec<DescribeAclsResource<'static>> = Vec::new();
+    for acl in stored(catalog).filter(|acl| filter.matches(acl)) {
+        let description = AclDescription {
+            principal: acl.principal().into(),
+            host: acl.host.to_string().into(),
+            operation: acl.operation.code(),
+            permission_type: acl.permission.code(),
+        };
+        let kind = (acl.resource_type.code(), acl.pattern_type.code());
+        match resources.last_mut() {
+            Some(last)
+                if (last.resource_type, last.pattern_type) == kind
+                    && last.resource_name == *acl.name =>
+            {
+                last.acls.push(description);
+            }
+            Some(_) | None => resources.push(DescribeAclsResource {
+                resource_type: kind.0,
+                resource_name: acl.name.to_string().into(),
+                pattern_type: kind.1,
+                acls: vec![description],
+            }),
+        }
+    }
+    Response::DescribeAcls(DescribeAclsResponse {
+        resources,
+        ..DescribeAclsResponse::default()
+    })
+}
+
+pub(super) fn create(body: &CreateAclsRequest<'_>, edits: &mut Edits<'_, '_>) -> Response<'static> {
+    let results = body.creations.iter().map(|one| {
+        let acl = Acl::from_fields(&creation(one)).map_err(invalid);
+        let (error_code, error_message) =
+            outcome(acl.and_then(|acl| edits.set(SPACE, &acl.key(), Some(Vec::new()))));
+        AclCreationResult {
+            error_code,
+            error_message,
+        }
+    });
+    Response::CreateAcls(CreateAclsResponse {
+        throttle_time_ms: 0,
+        results: results.collect(),
+    })
+}
+
+/// A rule that several filters match is reported for the first, which bounds the response.
+pub(super) fn delete(body: &DeleteAclsRequest<'_>, edits: &mut Edits<'_, '_>) -> Response<'static> {
+    let mut remaining: BTreeSet<Acl> = stored(edits.catalog).collect();
+    let results = body.filters.iter().map(deletion).map(|filter| {
+        let mut result = DeleteAclsFilterResult::default();
+        if !filter.is_valid_filter() {
+            (result.error_code, result.error_message) = outcome(Err(invalid("Invalid filter")));
+            return result;
+        }
+        remaining.retain(|acl| {
+            if !filter.matches(acl) {
+                return true;
+            }
+            let (error_code, error_message) = outcome(edits.set(SPACE, &acl.key(), None));
+            result.matching_acls.push(DeleteAclsMatchingAcl {
+                error_code,
+                error_message,
+                resource_type: acl.resource_type.code(),
+                resource_name: acl.name.to_string().into(),
+                pattern_type: acl.pattern_type.code(),
+                principal: acl.principal().into(),
+                host: acl.host.to_string().into(),
+                operation: acl.operation.code(),
+                permission_type: acl.permission.code(),
+            });
+            false
+        });
+        result
+    });
+    Response::DeleteAcls(DeleteAclsResponse {
+        throttle_time_ms: 0,
+        filter_results: results.collect(),
+    })
+}
+
+pub(super) fn refuse_description(error_code: ErrorCode) -> Response<'static> {
+    Response::DescribeAcls(DescribeAclsResponse {
+        error_code,
+        error_message: (error_code == ErrorCode::SecurityDisabled).then(|| NO_AUTHORIZER.into()),
+        ..DescribeAclsResponse::default()
+    })
+}
+
+/// The results have no text, so that the response is never larger than its request.
+pub(super) fn refuse_creations(
+    body: &CreateAclsRequest<'_>,
+    error_code: ErrorCode,
+) -> Response<'static> {
+    let result = AclCreationResult {
+        error_code,
+        error_message: None,
+    };
+    Response::CreateAcls(CreateAclsResponse {
+        throttle_time_ms: 0,
+        results: vec![result; body.creations.len()],
+    })
+}
+
+pub(super) fn refuse_deletions(
+    body: &DeleteAclsRequest<'_>,
+    error_code: ErrorCode,
+) -> Response<'static> {
+    let result = DeleteAclsFilterResult {
+        error_code,
+        ..DeleteAclsFilterResult::default()
+    };
+    Response::DeleteAcls(DeleteAclsResponse {
+        throttle_time_ms: 0,
+        filter_results: vec![result; body.filters.len()],
+    })
+}

@@ -1,0 +1,110 @@
+//! The Kafka APIs that describe and change ACLs, users and quotas.
+//!
+//! What it is        from a request and the catalog to a response, and to the commands that the
+//!                   controller has to commit before that response is sent.
+//! Source            Kafka 4.x `AclControlManager`, `ScramControlManager` and
+//!                   `ClientQuotaControlManager`.
+
+pub(super) mod acls;
+pub(super) mod quotas;
+mod users;
+
+use kafka_lite::api::{Request, Response};
+use kafka_lite::catalog::{CatalogSnapshot, Command, Planner};
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Text;
+
+/// Why one item of a request is refused.
+type Fault = (ErrorCode, String);
+
+/// The commands of one request.
+struct Edits<'a, 'b> {
+    catalog: &'a CatalogSnapshot,
+    planner: &'a mut Planner<'b>,
+    commands: Vec<Command>,
+}
+
+impl Edits<'_, '_> {
+    /// Sets or removes an entry, unless it is as wanted already.
+    fn set(&mut self, space: &str, key: &str, value: Option<Vec<u8>>) -> Result<(), Fault> {
+        if self.catalog.entry(space, key) != value.as_deref() {
+            let command = self.planner.set_entry(space, key, value);
+            self.commands
+                .push(command.map_err(|fault| (fault.error_code, fault.message))?);
+        }
+        Ok(())
+    }
+}
+
+/// Answers a request and plans its changes; `None` for a request of another API. `random` is used
+/// once in the life of a cluster, as the key of the decoy credentials.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "only these APIs are routed here"
+)]
+pub fn plan(
+    request: &Request<'_>,
+    catalog: &CatalogSnapshot,
+    planner: &mut Planner<'_>,
+    random: &[u8],
+) -> Option<(Vec<Command>, Response<'static>)> {
+    let commands = Vec::new();
+    let mut edits = Edits {
+        catalog,
+        planner,
+        commands,
+    };
+    let response = match request {
+        Request::CreateAcls(body) => acls::create(body, &mut edits),
+        Request::DeleteAcls(body) => acls::delete(body, &mut edits),
+        Request::AlterUserScramCredentials(body) => users::alter(body, &mut edits, random),
+        Request::AlterClientQuotas(body) => quotas::alter(body, &mut edits),
+        _ => return None,
+    };
+    Some((edits.commands, response))
+}
+
+/// Answers a request that changes nothing; `None` for a request of another API.
+#[must_use]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "only these APIs are routed here"
+)]
+pub fn describe(request: &Request<'_>, catalog: &CatalogSnapshot) -> Option<Response<'static>> {
+    match request {
+        Request::DescribeAcls(body) => Some(acls::describe(body, catalog)),
+        Request::DescribeUserScramCredentials(body) => Some(users::describe(body, catalog)),
+        Request::DescribeClientQuotas(body) => Some(quotas::describe(body, catalog)),
+        _ => None,
+    }
+}
+
+/// The response that refuses a whole request of one of these APIs.
+#[must_use]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "only these APIs are routed here"
+)]
+pub fn refuse(request: &Request<'_>, code: ErrorCode) -> Response<'static> {
+    match request {
+        Request::CreateAcls(body) => acls::refuse_creations(body, code),
+        Request::DeleteAcls(body) => acls::refuse_deletions(body, code),
+        Request::AlterUserScramCredentials(body) => users::refuse_changes(body, code),
+        Request::DescribeUserScramCredentials(body) => users::refuse_description(body, code),
+        Request::AlterClientQuotas(body) => quotas::refuse_changes(body, code),
+        Request::DescribeClientQuotas(_) => quotas::refuse_description(code, None),
+        _ => acls::refuse_description(code),
+    }
+}
+
+/// The error code and message of a result.
+fn outcome(result: Result<(), Fault>) -> (ErrorCode, Option<Text<'static>>) {
+    result.map_or_else(
+        |(code, text)| (code, Some(text.into())),
+        |()| (ErrorCode::None, None),
+    )
+}
+
+fn invalid(message: impl Into<String>) -> Fault {
+    (ErrorCode::InvalidRequest, message.into())
+}

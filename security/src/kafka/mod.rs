@@ -1,0 +1,10 @@
+//! The rules applied to the Kafka API.
+//!
+//! Reading order     [`login`] (before the first request), [`gate`] (before every handler),
+//!                   [`changes`] (what is audited), [`management`] (the APIs for ACLs, users and
+//!                   quotas).
+
+pub mod changes;
+pub mod gate;
+pub mod login;
+pub mod management;

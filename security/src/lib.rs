@@ -1,0 +1,24 @@
+//! Who a client is, what it may do, how fast, and what is recorded about it.
+//!
+//! What it is        the rules of logins ([`user`], [`sasl`], [`penalty`]), of access ([`acl`],
+//!                   [`access`]), of [`quota`]s and of the [`audit`] trail, and their application
+//!                   to the Kafka API ([`kafka`]).
+//! What it is not    TLS, sockets, threads or storage. Users, ACLs and quotas are entries of the
+//!                   catalog, which replicates them.
+//! Invariants        1. whatever is not allowed is denied.
+//!                   2. no password, key or salt is in a `Debug` output, an error or a record.
+//! Source            docs/security.md, docs/formats/security.md.
+
+#![forbid(unsafe_code)]
+
+pub mod access;
+pub mod acl;
+pub mod audit;
+pub mod certificate;
+pub mod kafka;
+pub mod limits;
+pub mod mosquitto;
+pub mod penalty;
+pub mod quota;
+pub mod sasl;
+pub mod user;

@@ -1,0 +1,247 @@
+//! Limits on bytes per second, by user and client id.
+//!
+//! What it is        which quota applies to a client, and how long a client that exceeds it has to
+//!                   pause. Each node counts for itself, as in Kafka.
+//! Source            KIP-13, KIP-55 (precedence), KIP-219 (respond first, then pause).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kafka_lite::catalog::CatalogSnapshot;
+
+use crate::limits::{NAME_BYTES_MAX, QUOTA_BURST, QUOTA_CLIENTS_MAX};
+
+/// The space of the catalog in which each key is one [`Direction`] of one [`Entity`].
+pub const SPACE: &str = "quotas";
+
+/// Which bytes are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    /// What a client writes.
+    Produce,
+    /// What a client reads.
+    Fetch,
+}
+
+/// The user or the client id of an [`Entity`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part<'a> {
+    /// Not a part of it: all share the quota.
+    Absent,
+    /// Each one that has no quota under its name.
+    Default,
+    /// This one.
+    Named(&'a str),
+}
+
+/// Whom a quota is set for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entity<'a> {
+    /// The user.
+    pub user: Part<'a>,
+    /// The client id.
+    pub client_id: Part<'a>,
+}
+
+/// The quota that applies to a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Quota {
+    bytes_per_second: u64,
+    /// Clients with the same account share the quota.
+    account: String,
+}
+
+/// For each account, the time at which all that it has sent is paid for.
+#[derive(Debug, Default)]
+pub struct Usage {
+    paid_until: BTreeMap<String, Duration>,
+    /// The same for all accounts that did not fit.
+    overflow: Duration,
+    next_sweep: Duration,
+}
+
+impl Direction {
+    /// Both.
+    pub const ALL: [Self; 2] = [Self::Produce, Self::Fetch];
+
+    /// Kafka's name of the quota.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Produce => "producer_byte_rate",
+            Self::Fetch => "consumer_byte_rate",
+        }
+    }
+
+    /// The direction of a quota's name.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|one| one.name() == name)
+    }
+}
+
+impl<'a> Part<'a> {
+    fn encode(self) -> [&'a str; 2] {
+        match self {
+            Self::Absent => ["", ""],
+            Self::Default => ["*", ""],
+            Self::Named(name) => ["=", name],
+        }
+    }
+
+    fn decode(text: &'a str) -> Option<Self> {
+        match text {
+            "" => Some(Self::Absent),
+            "*" => Some(Self::Default),
+            _ => text.strip_prefix('=').map(Self::Named),
+        }
+    }
+}
+
+impl<'a> Entity<'a> {
+    /// The key of its entry in the catalog.
+    #[must_use]
+    pub fn key(&self, direction: Direction) -> String {
+        let (user, client_id) = (
+            self.user.encode().concat(),
+            self.client_id.encode().concat(),
+        );
+        format!("{user}\t{client_id}\t{}", direction.name())
+    }
+
+    /// Every quota of the catalog, in bytes per second. Those of one entity follow each other.
+    pub fn all(catalog: &'a CatalogSnapshot) -> impl Iterator<Item = (Self, Direction, u64)> {
+        catalog.entries(SPACE).filter_map(|(key, value)| {
+            let mut fields = key.split('\t');
+            let entity = Self {
+                user: Part::decode(fields.next()?)?,
+                client_id: Part::decode(fields.next()?)?,
+            };
+            Some((
+                entity,
+                Direction::from_name(fields.next()?)?,
+                rate_of(value)?,
+            ))
+        })
+    }
+}
+
+/// The start of a client id by which quotas tell clients apart; it bounds their memory.
+#[must_use]
+pub fn significant(client_id: &str) -> &str {
+    let mut ends = (0..=NAME_BYTES_MAX.min(client_id.len())).rev();
+    ends.find_map(|end| client_id.get(..end))
+        .unwrap_or_default()
+}
+
+fn rate_of(stored: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(stored.try_into().ok()?))
+}
+
+impl Quota {
+    /// The most specific quota for a client, if there is any.
+    #[must_use]
+    pub fn find(
+        catalog: &CatalogSnapshot,
+        direction: Direction,
+        user: &str,
+        client_id: &str,
+    ) -> Option<Self> {
+        let own = Entity {
+            user: Part::Named(user),
+            client_id: Part::Named(significant(client_id)),
+        };
+        let mut candidates = [own.user, Part::Default, Part::Absent]
+            .into_iter()
+            .flat_map(|user| {
+                [own.client_id, Part::Default, Part::Absent]
+                    .map(|client_id| Entity { user, client_id })
+            });
+        candidates.find_map(|entity| {
+            let bytes_per_second = rate_of(catalog.entry(SPACE, &entity.key(direction))?)?;
+            let account = Entity {
+                user: if entity.user == Part::Absent {
+                    Part::Absent
+                } else {
+                    own.user
+                },
+                client_id: if entity.client_id == Part::Absent {
+                    Part::Absent
+                } else {
+                    own.client_id
+                },
+            };
+            // With the rate in it, a quota that is raised takes effect at once.
+            let account = format!("{bytes_per_second}\t{}", account.key(direction));
+            Some(Self {
+                bytes_per_second,
+                account,
+            })
+        })
+    }
+}
+
+impl Usage {
+    /// Counts bytes against a quota and returns how long the client has to pause.
+    pub fn handle_bytes(&mut self, now: Duration, quota: &Quota, bytes: u64) -> Duration {
+        if !self.paid_until.contains_key(&quota.account) {
+            if now >= self.next_sweep {
+                self.next_sweep = now + QUOTA_BURST;
+                self.paid_until.retain(|_, until| *until > now);
+            }
+            if self.paid_until.len() < QUOTA_CLIENTS_MAX {
+                self.paid_until.insert(quota.account.clone(), now);
+            }
+        }
+        let until = self
+            .paid_until
+            .get_mut(&quota.account)
+            .unwrap_or(&mut self.overflow);
+        let cost_ns = bytes
+            .saturating_mul(1_000_000_000)
+            .div_ceil(quota.bytes_per_second.max(1));
+        *until = now
+            .max(*until)
+            .saturating_add(Duration::from_nanos(cost_ns));
+        until.saturating_sub(now + QUOTA_BURST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{QUOTA_CLIENTS_MAX, Quota, Usage};
+
+    fn quota(account: impl ToString) -> Quota {
+        Quota {
+            bytes_per_second: 1000,
+            account: account.to_string(),
+        }
+    }
+
+    #[test]
+    fn a_client_that_obeys_the_pauses_gets_its_rate_and_one_second_more() {
+        let (mut usage, mut now) = (Usage::default(), Duration::from_secs(100));
+        for _ in 0..100 {
+            now += usage.handle_bytes(now, &quota("a"), 300);
+        }
+        assert_eq!(now, Duration::from_secs(129));
+        assert_eq!(usage.handle_bytes(now, &quota("b"), 1000), Duration::ZERO);
+        // An hour of silence earns no more than the burst.
+        let later = now + Duration::from_secs(3600);
+        assert_eq!(
+            usage.handle_bytes(later, &quota("a"), 3000),
+            Duration::from_secs(2)
+        );
+    }
+
+    #[test]
+    fn ever_new_client_ids_share_one_allowance() {
+        let mut usage = Usage::default();
+        let send = |number| usage.handle_bytes(Duration::ZERO, &quota(number), 1000);
+        let pauses: Duration = (0..QUOTA_CLIENTS_MAX + 3).map(send).sum();
+        assert_eq!(pauses, Duration::from_secs(3));
+        assert_eq!(usage.paid_until.len(), QUOTA_CLIENTS_MAX);
+    }
+}
