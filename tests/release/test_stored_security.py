@@ -1,0 +1,52 @@
+"""Stored users, ACLs and quotas keep their meaning in every later release.
+
+`record` made the archive. It is not run again: the point is that the bytes are old.
+"""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+import stored
+
+from support.kafka import Connection, checked
+from support.secure import PASSWORD, SecureConnection, SecureMqtt, Site
+
+ARCHIVE = Path(__file__).parent / "security.tar.xz"
+TOPIC_AUTHORIZATION_FAILED, NOT_AUTHORIZED = 29, 0x87
+
+
+def record(directory):
+    with Site(directory, stored.KEEP_FOREVER) as site:
+        site.add_user("ada")
+        site.cli("topic", "create", "plant.open", "plant.secret")
+        site.allow("ada", "read", "--topic", "plant.", "--prefixed", "--mqtt", "plant/%u/#")
+        site.cli("acl", "create", "--user", "*", "--deny", "all", "--topic", "plant.secret")
+        entity = [{"entity_type": "user", "entity_name": "ada"}]
+        ops = [{"key": "producer_byte_rate", "value": 1000.0, "remove": False}]
+        with Connection(site.bootstrap) as operator:
+            entries = [{"entity": entity, "ops": ops}]
+            checked(operator.ask("AlterClientQuotas", 1, entries=entries).entries[0])
+    with tarfile.open(ARCHIVE, "w:xz") as archive:
+        archive.add(site.data_dir, "data")
+
+
+@pytest.mark.default
+def test_users_rules_and_quotas_are_in_force(tmp_path):
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
+        archive.extractall(tmp_path)
+    with Site(tmp_path, stored.KEEP_FOREVER) as site:
+        for mechanism in ("SCRAM-SHA-256", "SCRAM-SHA-512"):
+            with SecureConnection(site.address("scram")) as ada:
+                assert ada.scram("ada", PASSWORD, mechanism) == 0
+                for name, code in (("plant.open", 0), ("plant.secret", TOPIC_AUTHORIZATION_FAILED)):
+                    assert (
+                        ada.ask("Metadata", 4, topics=[{"name": name}]).topics[0].error_code == code
+                    )
+        sensor = SecureMqtt(site, "ada")
+        assert sensor.subscribe(1, ("plant/ada/a", 0), ("plant/bob/a", 0)) == [0, NOT_AUTHORIZED]
+        with Connection(site.bootstrap) as operator:
+            (quota,) = operator.ask("DescribeClientQuotas", 1, components=[], strict=False).entries
+        assert (quota.entity[0].entity_name, quota.values[0].value) == ("ada", 1000)
+        assert site.audited(event="change", resource="User:ada")

@@ -1,0 +1,123 @@
+"""ACLs on every path by which an MQTT message enters or leaves."""
+
+import pytest
+
+from mqtt_client import PUBACK, PUBREC, Client
+from support import wait_until
+from support.kafka import Connection
+from support.secure import SecureMqtt
+
+pytestmark = pytest.mark.default
+
+NOT_AUTHORIZED, BAD_PASSWORD = 0x87, 0x86
+
+
+def publish(site, *topics, retain=False):
+    """As the operator, in this order."""
+    operator = Client(site.mqtt_port)
+    for topic in topics:
+        operator.publish(topic, "x", qos=1, packet_id=1, retain=retain)
+        operator.expect(PUBACK, 1)
+    operator.disconnect()
+
+
+def stored(site):
+    with Connection(site.bootstrap) as operator:
+        return [record.key.decode() for record in operator.read("mqtt")]
+
+
+def test_a_sensor_writes_only_its_own_topics(site):
+    site.allow("*", "write", "--mqtt", "plant/%u/#", "--mqtt", "status/%c")
+    assert SecureMqtt(site, "ada", password="wrong").code == BAD_PASSWORD
+    assert SecureMqtt(site, None).code == NOT_AUTHORIZED
+    for certified in (False, True):
+        ada = SecureMqtt(site, "ada", "boiler", certified=certified)
+        ada.publish("plant/bob/t", "x", retain=True)
+        for topic, code in [
+            ("plant/ada/t", 0),
+            ("plant/bob/t", NOT_AUTHORIZED),
+            ("status/boiler", 0),
+        ]:
+            ada.publish(topic, "x", qos=1, packet_id=1)
+            assert ada.acknowledged(PUBACK, 1) == code, topic
+        ada.publish("status/pump", "x", qos=2, packet_id=2)
+        assert ada.acknowledged(PUBREC, 2) == NOT_AUTHORIZED
+        ada.disconnect()
+    assert stored(site) == ["plant/ada/t", "status/boiler"] * 2
+    site.audited(event="denied", user="ada", request="PUBLISH", resource="Mqtt:plant/bob/t")
+
+
+def test_a_will_is_checked_at_the_connect_and_when_it_is_due(site):
+    site.allow("ada", "write", "--mqtt", "will/a", "--mqtt", "will/b")
+    assert SecureMqtt(site, "ada", will=("will/c", "x", 1, {})).code == NOT_AUTHORIZED
+    kept, revoked = (SecureMqtt(site, "ada", will=(f"will/{name}", "x", 1, {})) for name in "ab")
+    site.cli("acl", "delete", "--mqtt", "will/b")
+    revoked.socket.close()
+    site.audited(event="denied", request="will", resource="Mqtt:will/b")
+    publish(site, "first")
+    kept.socket.close()
+    wait_until(lambda: stored(site) == ["first", "will/a"], "only the allowed will")
+
+
+def test_a_wide_filter_gets_only_readable_messages(site):
+    site.allow("ada", "read", "--mqtt", "a/#", "--mqtt", "$SYS/broker/version")
+    site.cli("acl", "create", "--user", "ada", "--deny", "read", "--mqtt", "a/hidden")
+    publish(site, "a/hidden", "a/retained", "0", retain=True)
+    ada = SecureMqtt(site, "ada")
+    assert ada.subscribe(1, ("b/#", 1), ("a/hidden", 1), ("#", 1)) == [NOT_AUTHORIZED] * 2 + [1]
+    publish(site, "b", "a/hidden", "a/live")
+    assert [ada.message().topic for _ in range(2)] == ["a/retained", "a/live"]
+    assert ada.subscribe(2, ("$SYS/#", 0)) == [0]
+    assert ada.message().topic == "$SYS/broker/version"
+    assert ada.is_quiet()
+
+
+def test_a_session_gives_its_next_user_no_rights(site):
+    site.allow("ada", "read", "--mqtt", "open")
+    session = {"clean": False, "session_expiry": 600}
+    root = SecureMqtt(site, "root", "same", certified=True, **session)
+    assert root.subscribe(1, ("#", 1), ("$share/g/secret", 1)) == [1, 1]
+    root.disconnect()
+    publish(site, "secret", "open")
+    ada = SecureMqtt(site, "ada", "same", **session)
+    assert ada.message().topic == "open"
+    assert ada.is_quiet()
+
+
+def test_a_shared_subscription_swallows_no_message(site):
+    site.allow("ada", "read", "--mqtt", "jobs/+")
+    ada = SecureMqtt(site, "ada")
+    assert ada.subscribe(1, ("$share/g/#", 1), ("$share/g/jobs/+", 1)) == [NOT_AUTHORIZED, 1]
+    root = SecureMqtt(site, "root", certified=True)
+    assert root.subscribe(1, ("$share/g/jobs/+", 1)) == [1]
+    site.cli("acl", "delete", "--user", "ada")
+    topics = [f"jobs/{number}" for number in range(4)]
+    publish(site, *topics)
+    assert sorted(root.message().topic for _ in topics) == topics
+    assert ada.ends_with(60) == NOT_AUTHORIZED
+
+
+def test_an_acl_file_of_mosquitto_is_imported(site, tmp_path):
+    file = tmp_path / "acl"
+    file.write_text("topic read #\nuser ada\ntopic write a/#\ntopic deny a/b\npattern write u/%u\n")
+    assert "line 1 is skipped" in site.cli("acl", "import", file).stderr
+    ada = SecureMqtt(site, "ada")
+    for topic, code in [
+        ("a/a", 0),
+        ("a/b", NOT_AUTHORIZED),
+        ("u/ada", 0),
+        ("u/bob", NOT_AUTHORIZED),
+    ]:
+        ada.publish(topic, "x", qos=1, packet_id=1)
+        assert ada.acknowledged(PUBACK, 1) == code, topic
+    assert ada.subscribe(1, ("#", 0)) == [NOT_AUTHORIZED]
+
+
+def test_large_messages_reach_a_slow_subscriber_through_tls(site):
+    payload = bytes(range(256)) * 12_000
+    reader, writer = (SecureMqtt(site, "root", certified=True) for _ in range(2))
+    assert reader.subscribe(1, ("large", 1)) == [1]
+    for number in range(3):
+        writer.publish("large", payload[number:], qos=1, packet_id=1)
+        assert writer.acknowledged(PUBACK, 1) == 0
+    assert all(reader.message().payload == payload[number:] for number in range(3))
