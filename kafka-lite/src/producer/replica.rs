@@ -1,5 +1,6 @@
 //! What a replicated log needs from its [`ProducerTable`]: truncation and copies between nodes.
 
+use super::Watermark;
 use super::table::{Entry, ProducerTable};
 
 impl ProducerTable {
@@ -7,13 +8,19 @@ impl ProducerTable {
     /// the log may hold earlier batches of theirs. The owner finds those in the log.
     #[must_use]
     pub fn lost_by_truncation(&self, log_end_offset: i64) -> Vec<i64> {
-        let is_lost = |entry: &Entry| {
+        let is_lost = |producer_id: i64, entry: &Entry| {
             entry.batches().first().is_some_and(|oldest| {
-                let is_first = entry.epoch == 0 && oldest.last_sequence == oldest.last_offset_delta;
+                // A watermark is no sequence: any batch may seem to begin at 0.
+                let is_first = entry.epoch == 0
+                    && oldest.last_sequence == oldest.last_offset_delta
+                    && !Watermark::is_producer(producer_id);
                 oldest.base_offset >= log_end_offset && !is_first
             })
         };
-        let lost = self.entries.iter().filter(|(_, entry)| is_lost(entry));
+        let lost = self
+            .entries
+            .iter()
+            .filter(|(id, entry)| is_lost(**id, entry));
         lost.map(|(producer_id, _)| *producer_id).collect()
     }
 

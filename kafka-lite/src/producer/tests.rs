@@ -362,3 +362,12 @@ fn watermarks_jump_and_survive_a_snapshot_and_a_cut() {
     assert_eq!(table.handle_truncated(15), Truncation::Done);
     assert_eq!(table.watermark(id).unwrap().input_offset, 1 << 40);
 }
+
+#[test]
+fn only_a_producer_that_may_have_earlier_batches_is_lost_by_a_truncation() {
+    let (mut table, watermark) = (table(), Watermark::producer_id(1));
+    for (base_offset, (id, base_sequence)) in (0..).zip([(1, 9), (2, 0), (3, 9), (watermark, 0)]) {
+        append(&mut table, &batch(id, 0, base_sequence, 1), base_offset);
+    }
+    assert_eq!(table.lost_by_truncation(1), [3, watermark]);
+}
