@@ -314,13 +314,8 @@ fn build_log<D: Disk, C: Clock>(
     state.switch_end = replayed.compacted_end.filter(|_| damage.is_some());
     cut_side_entries(&mut state);
     follow_last_term(&mut state);
-    shared.add_buffered(
-        state
-            .buffer
-            .iter()
-            .map(|batch| counted_bytes(&batch.bytes))
-            .sum(),
-    );
+    let batches = state.buffer.iter();
+    shared.add_buffered(batches.map(|batch| counted_bytes(&batch.bytes)).sum());
     shared.update_dirty(slot, &mut state);
     resume_at_end(&mut state);
     match &damage {

@@ -205,24 +205,26 @@ impl Manifest {
     /// # Errors
     /// [`ManifestError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
-        let malformed = ManifestError::Malformed;
-        let (covered, crc) = bytes.split_last_chunk().ok_or(malformed("length"))?;
+        let (covered, crc) = bytes
+            .split_last_chunk()
+            .ok_or(ManifestError::Malformed("length"))?;
         let mut reader = Reader::new(covered);
         if reader.array() != Some(MAGIC) {
-            return Err(malformed("magic number"));
+            return Err(ManifestError::Malformed("magic number"));
         }
         if crc32c::crc32c(covered) != u32::from_le_bytes(*crc) {
-            return Err(malformed("CRC"));
+            return Err(ManifestError::Malformed("CRC"));
         }
         let (mut log, mut producers) = (None, Vec::new());
         while !reader.rest().is_empty() {
-            match next_section(&mut reader).ok_or(malformed("section length"))? {
+            match next_section(&mut reader).ok_or(ManifestError::Malformed("section length"))? {
                 (LOG_SECTION, SECTION_VERSION, body) => log = postcard::from_bytes(body).ok(),
                 (PRODUCERS_SECTION, SECTION_VERSION, body) => producers = body.to_vec(),
                 (kind, version, _) => return Err(ManifestError::Unsupported { kind, version }),
             }
         }
-        let (log_start_offset, end_offset, side) = log.ok_or(malformed("log section"))?;
+        let (log_start_offset, end_offset, side) =
+            log.ok_or(ManifestError::Malformed("log section"))?;
         let manifest = Self {
             log_start_offset,
             end_offset,
@@ -230,7 +232,7 @@ impl Manifest {
             producers,
         };
         if !manifest.is_consistent() {
-            return Err(malformed("offsets or side entries"));
+            return Err(ManifestError::Malformed("offsets or side entries"));
         }
         manifest.producers(ProducerTableOptions::default(), 0)?;
         Ok(manifest)
