@@ -17,7 +17,12 @@ SINGLE_NODE_CASES = {
         "test_cluster_has_an_id_a_controller_and_this_node",
     ],
     "kcat": ["test_metadata_lists_brokers_topics_and_partitions"],
-    "kafka-python": ["test_cluster_log_dirs_producers_and_leaders_are_described"],
+    "kafka-python": [
+        "test_cluster_log_dirs_producers_and_leaders_are_described",
+        # Its admin client lists groups at the brokers that it knew before the kill.
+        "test_group_offsets_are_altered_listed_and_deleted",
+        "test_group_with_members_is_described_and_not_deleted",
+    ],
     "aiokafka": [],
     "old": [],
     "java": [

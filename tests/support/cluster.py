@@ -80,6 +80,9 @@ class Node(Broker):
     def pause(self) -> None:
         """SIGSTOP: the node falls silent and its connections stay open."""
         self._signal(signal.SIGSTOP)
+        assert self.process is not None
+        # Its threads run on until one of them has taken the signal.
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         self.is_paused = True
 
     def resume(self) -> None:
