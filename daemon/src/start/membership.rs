@@ -280,7 +280,7 @@ impl Visitor<'_> {
             let spawned = thread::Builder::new().spawn(move || {
                 let response = endpoint.visit(&address, &request, timeout);
                 let response = response
-                    .map_err(|error| error.to_string())
+                    .map_err(|error| describe(&error))
                     .and_then(|bytes| {
                         VisitResponse::decode(&bytes).ok_or_else(|| "unknown response".to_owned())
                     });
@@ -335,6 +335,14 @@ impl Visitor<'_> {
         let directory = self.config.data_dir.display();
         usage(format!("data directory {directory}: {reason}"))
     }
+}
+
+/// Why a seed gave no response, for the log.
+fn describe(error: &std::io::Error) -> String {
+    if error.kind() == ErrorKind::UnexpectedEof {
+        return "it closed the connection, as it does while it starts".to_owned();
+    }
+    error.to_string()
 }
 
 /// Responds to every visit with this node's status until it is dropped.

@@ -14,7 +14,6 @@ use kafka_lite::error_code::ErrorCode;
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
 
-use super::cluster_view::wait_for_leaders;
 use super::deadline::within;
 use super::{Reply, RequestContext, each_name_once};
 
@@ -38,10 +37,8 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let created = controller::change(shard, move |catalog, context| {
         plan(catalog, context, &wanted, validate_only)
     });
-    let shard = Rc::clone(shard);
     request.connection.spawn(async move {
         let faults = within(timeout_ms, created).await;
-        wait_for_leaders(&shard, &names).await;
         let results = each_name_once(&names).map(|(place, name)| {
             let (error_code, message) = match &faults {
                 Err(code) => (*code, controller::explain(*code)),

@@ -16,7 +16,7 @@ use kafka_lite::topic_config::{ConfigLayers, ConfigMap, DescribedConfig};
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
 
-use super::cluster_view::{make_room, wait_for_leaders};
+use super::cluster_view::make_room;
 use super::config_resource::CONFIGS_ANSWER_BYTES;
 use super::deadline::within;
 use super::{Reply, RequestContext, each_name_once};
@@ -57,7 +57,6 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let shard = Rc::clone(shard);
     request.connection.spawn(async move {
         let outcomes = within(timeout_ms, created).await;
-        wait_for_leaders(&shard, &names).await;
         let created = outcomes.iter().flatten().flatten().count();
         let bytes = created.saturating_mul(CONFIGS_ANSWER_BYTES);
         make_room(&shard, &reply, bytes).await;
