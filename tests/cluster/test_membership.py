@@ -171,3 +171,20 @@ def test_a_node_starts_without_a_quorum_and_changes_nothing(make_cluster):
     assert create(alone, "during").error_code == 0
     cluster.start()
     cluster.wait_until_in_sync("during")
+
+
+def test_a_follower_that_has_lost_acknowledged_records_catches_up_again(make_cluster, tmp_path):
+    cluster = make_cluster()
+    cluster.create_topic("events")
+    follower = cluster.others(cluster.leader("events"))[0]
+    follower.pause()
+    shutil.copytree(follower.data_dir, tmp_path / "snapshot")
+    follower.resume()
+    for _ in range(20):
+        cluster.produce("events", 0, batch([RECORD]))
+    cluster.wait_until_in_sync("events")
+    follower.kill()
+    shutil.rmtree(follower.data_dir)
+    shutil.copytree(tmp_path / "snapshot", follower.data_dir)
+    cluster.start(follower)
+    cluster.assert_replicas_identical("events")

@@ -8,7 +8,7 @@
 //! Source            Raft §5.3; flow control as in etcd-io/raft (probe, replicate, snapshot).
 
 use super::{Leading, NEVER, Raft, State};
-use crate::progress::ProgressState;
+use crate::progress::{Progress, ProgressState};
 use crate::voters::VotersHistory;
 use crate::{
     AppendRequest, AppendResult, EntryId, EntryRuns, Envelope, InstallRequest, LogIndex, LogView,
@@ -33,6 +33,17 @@ impl Raft {
             && let Some(peer) = leading.peers.iter_mut().find(|peer| peer.node == to)
         {
             peer.probe_from(peer.match_index.next());
+        }
+    }
+
+    /// Forgets how far `peer` was, and probes it as a new leader would. After a restart it may have
+    /// less than it acknowledged: an operator may have restored it from a snapshot.
+    pub fn handle_peer_returned(&mut self, peer: NodeId) {
+        let next_index = self.log.last_index().next();
+        if let State::Leader(leading) = &mut self.state
+            && let Some(known) = leading.peers.iter_mut().find(|one| one.node == peer)
+        {
+            *known = Progress::new(peer, next_index);
         }
     }
 

@@ -82,6 +82,7 @@ impl<H: Host> Replica<H> {
             // After a restart its log may work again, or have space.
             self.with_follower(node, |one| (one.has_failed, one.is_full) = (false, false));
             if !planted!(SleepsThroughPeerReturn) {
+                self.raft.borrow_mut().handle_peer_returned(node);
                 self.wake();
             }
         } else if self.leader().is_none() {
