@@ -264,8 +264,10 @@ impl<H: Host> Replica<H> {
         (self.in_sync_count() < required).then_some(Outcome::TooFewCopies)
     }
 
+    /// Replicas that are still being copied count as assigned, as in a Kafka reassignment.
     fn required(&self, copies: usize) -> usize {
-        copies.min(self.raft.borrow().voters().set.voters().len())
+        let voters = self.raft.borrow().voters().set.voters().len();
+        copies.min(self.wanted.borrow().voters.len().max(voters))
     }
 
     /// On how many replicas the entry at `index` is flushed.
