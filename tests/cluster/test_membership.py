@@ -188,3 +188,24 @@ def test_a_follower_that_has_lost_acknowledged_records_catches_up_again(make_clu
     shutil.copytree(tmp_path / "snapshot", follower.data_dir)
     cluster.start(follower)
     cluster.assert_replicas_identical("events")
+
+
+def test_a_copy_from_before_the_growth_is_refused_when_the_others_return(make_cluster, tmp_path):
+    cluster = make_cluster(start=False)
+    first, seeds = cluster.nodes[0], cluster.nodes[0].seeds
+    first.seeds = []
+    cluster.start(first)
+    cluster.create_topic("events")
+    first.stop()
+    shutil.copytree(first.data_dir, tmp_path / "single")
+    first.seeds = seeds
+    cluster.start()
+    cluster.wait_for_partitions("events", lambda one: len(one.in_sync) == 3, "three replicas")
+    for node in cluster.nodes:
+        node.stop()
+    shutil.rmtree(first.data_dir)
+    shutil.copytree(tmp_path / "single", first.data_dir)
+    cluster.start(first)
+    cluster.start(*cluster.others(first))
+    wait_until(lambda: "belongs to another data directory" in first.log(), "the refusal")
+    assert cluster.brokers(cluster.nodes[1]) == {2, 3}

@@ -184,7 +184,11 @@ impl Visitor<'_> {
             cluster_id,
             "converting the data directory to format 2, for a cluster"
         );
-        Ok(identity.clone().into_founder(&machine_name()))
+        Ok(Identity {
+            // So that a copy from before the conversion can never pass for this member.
+            incarnation: Uuid::new_v4(),
+            ..identity.clone().into_founder(&machine_name())
+        })
     }
 
     /// Waits until an empty directory may found a cluster or is admitted to one.

@@ -109,6 +109,7 @@ fn own_card(node: i32) -> NodeCard {
         process_id: u64::MAX - 5,
         host: "gateway".to_owned(),
         port: 33145,
+        incarnation: [3; 16],
     }
 }
 

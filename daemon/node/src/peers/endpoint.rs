@@ -62,6 +62,7 @@ impl Endpoint {
             process_id: self.process_id,
             host: self.advertised.host.clone(),
             port: self.advertised.port,
+            incarnation: shard.process().identity.incarnation.into_bytes(),
         }
     }
 

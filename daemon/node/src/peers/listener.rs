@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use cluster::control::{Claim, MembershipRefusal, check_claim};
 use cluster::link::{
     FrameLimits, Greeting, GreetingResponse, Lane, NodeCard, PREAMBLE_BYTES, Preamble, Refusal,
     WireError,
@@ -210,9 +211,18 @@ async fn admit(
 ) -> Result<Option<Rc<Session>>, Refusal> {
     let card = &greeting.card;
     own.negotiate(card)?;
+    // The check at its start needed one of the others to be up.
+    let claim = Claim {
+        cluster_id: card.cluster_id.clone(),
+        node_id: card.node,
+        incarnation: card.incarnation,
+        starts: None,
+    };
     let catalog = shard.state().try_catalog();
-    if catalog.is_some_and(|catalog| catalog.is_removed(card.node)) {
-        return Err(Refusal::Removed);
+    match catalog.map(|catalog| check_claim(&catalog, &claim)) {
+        Some(Err(MembershipRefusal::Removed(_))) => return Err(Refusal::Removed),
+        Some(Err(_)) => return Err(Refusal::OtherDirectory),
+        Some(Ok(())) | None => {}
     }
     let peers = shard.peers();
     if greeting.lane == Lane::Beats {

@@ -62,7 +62,7 @@ pub(super) fn report_refusal(
     let limit = match refusal {
         Refusal::ForeignCluster => &FOREIGN_CLUSTER,
         Refusal::Version => &VERSION,
-        Refusal::DuplicateNode | Refusal::Removed => &NODE_ID,
+        Refusal::DuplicateNode | Refusal::Removed | Refusal::OtherDirectory => &NODE_ID,
         Refusal::Down => return,
     };
     limit.reached(format_args!(

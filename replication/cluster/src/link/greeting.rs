@@ -34,6 +34,8 @@ pub struct NodeCard {
     pub host: String,
     /// Port of that address.
     pub port: u16,
+    /// Identity of its data directory.
+    pub incarnation: [u8; 16],
 }
 
 /// The first frame of the node that connects.
@@ -74,6 +76,9 @@ pub enum Refusal {
     /// The receiver has no recent beat of the sender. Trying again helps.
     #[error("the node is considered down")]
     Down,
+    /// The catalog has another data directory under the sender's node id.
+    #[error("the node id belongs to another data directory, of which this may be an older copy")]
+    OtherDirectory,
 }
 
 impl NodeCard {
@@ -125,6 +130,7 @@ mod tests {
             process_id: 7,
             host: "h".to_owned(),
             port: 9,
+            incarnation: [3; 16],
         }
     }
 
