@@ -170,7 +170,8 @@ def test_the_downlink_brings_every_command_once_when_each_node_is_killed(make_cl
         workload.judge(tmp_path)
     for partition in range(PARTITIONS):
         sent = [one.value for one in centre.read("commands", partition)]
-        wait_until(lambda at=partition, n=len(sent): site.end_offset("commands", at) >= n, "all")
+        count = len(sent)
+        wait_until(lambda at=partition, end=count: site.end_offset("commands", at) >= end, "all")
         assert [one.value for one in site.read("commands", partition)] == sent
 
 
