@@ -374,14 +374,18 @@ fn replay_producers<D: Disk, C: Clock>(
     let now_ms = shared.producers.now_ms(shared.clock.now());
     let snapshot = &replayed.checkpoint.producers;
     let started = ProducerReplay::new(snapshot, replayed.lowest_cut(), options, now_ms);
-    started.map_err(|error| {
+    let mut replay = started.map_err(|error| {
         OpenError::Damaged(Corrupt {
             file: checkpoint_path(&shared.options.journal_directory()),
             position: 0,
             expected: format!("a valid producer snapshot for {}", replayed.checkpoint.name),
             got: error.to_string(),
         })
-    })
+    })?;
+    if replayed.checkpoint.replica.is_some() {
+        replay.forget_at_gaps(options);
+    }
+    Ok(replay)
 }
 
 /// Takes the journal's batches that continue the segments without gap; returns the others.

@@ -60,6 +60,17 @@ pub(crate) async fn recover_segments<D: Disk>(
     let mut tails = Tails::new(store, directory, (replayed, compacted_end), producers);
     if !replayed.asks_files() {
         tails.open_untouched();
+        // A replica must not vote or lead with records that it no longer has.
+        let has_files =
+            !replayed.checkpoint.closed.is_empty() || replayed.checkpoint.active.is_some();
+        if has_files && replayed.checkpoint.replica.is_some() {
+            let entries = store.disk().list(&tails.directory).await?;
+            let logs = entries.iter().filter_map(|entry| {
+                let (base_offset, kind) = parse_file_name(&entry.name)?;
+                (kind == FileKind::Log).then_some((base_offset, entry.length_bytes))
+            });
+            tails.check_known_files(&logs.collect::<Vec<_>>());
+        }
         return Ok(tails.found);
     }
     let scanned = match finished {

@@ -121,6 +121,8 @@ pub(crate) struct ProducerReplay {
     now_ms: i64,
     /// Producers that truncations removed and that may have earlier batches.
     lost: Vec<i64>,
+    /// What the table starts again with when batches are missing; `None` keeps it.
+    after_gap: Option<ProducerTableOptions>,
 }
 
 impl ProducerReplay {
@@ -140,6 +142,7 @@ impl ProducerReplay {
             next_offset: 0,
             now_ms,
             lost: Vec::new(),
+            after_gap: None,
         };
         if !snapshot.is_empty() {
             let known = ProducerSnapshot::decode(snapshot, options)?;
@@ -152,9 +155,22 @@ impl ProducerReplay {
         Ok(replay)
     }
 
+    /// Forgets the producers when batches after the snapshot are gone: on a full disk the log start
+    /// moves without a checkpoint. A stale sequence would refuse a producer's next batch for good.
+    pub(crate) fn forget_at_gaps(&mut self, options: ProducerTableOptions) {
+        self.after_gap = Some(options);
+    }
+
+    fn skip_to(&mut self, offset: i64) {
+        if let Some(options) = self.after_gap.filter(|_| offset > self.next_offset) {
+            self.table = ProducerTable::new(options);
+        }
+    }
+
     /// Takes a batch of the log; batches come in offset order, some of them known already.
     pub(crate) fn handle_batch(&mut self, header: &BatchHeader) {
         if header.base_offset >= self.next_offset {
+            self.skip_to(header.base_offset);
             self.table.record_stored(header, self.now_ms);
             self.next_offset = header.next_offset();
         }
@@ -168,6 +184,7 @@ impl ProducerReplay {
 
     /// The table of a log that ends at `log_end_offset`, and the producers to rebuild from it.
     pub(crate) fn finish(mut self, log_end_offset: i64) -> (ProducerTable, Vec<i64>) {
+        self.skip_to(log_end_offset);
         self.truncate(log_end_offset);
         self.table.expire(self.now_ms);
         self.lost.retain(|id| !self.table.contains(*id));

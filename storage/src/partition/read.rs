@@ -7,6 +7,8 @@
 //!                   removed. 2. an offset below the log's end gives a record or an error.
 //! Source            Kafka Fetch.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 
 use crate::disk::{Clock, Disk, DiskError};
@@ -333,8 +335,32 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
         match made {
             Err(SegmentError::Replaced) => Ok(None),
+            Err(SegmentError::Disk(DiskError::NotFound { path, .. })) if self.is_lost(readable) => {
+                let missing = SegmentError::Corrupt(Corrupt {
+                    file: path,
+                    position: 0,
+                    expected: "a segment".to_owned(),
+                    got: "no file".to_owned(),
+                });
+                self.checked(seen, Err(missing))
+            }
             other => self.checked(seen, other).map(Some),
         }
+    }
+
+    /// Whether a replica has lost records if this segment has no file: it halts then, so that
+    /// another one leads. Retention, compaction and deletion remove files too.
+    fn is_lost(&self, readable: &Readable<D>) -> bool {
+        let state = self.log.state.borrow();
+        let is_listed = match readable {
+            Readable::Closed(closed) => state.segments.closed.contains(closed),
+            Readable::Active(segment) => {
+                let active = state.segments.active.as_ref();
+                active.is_some_and(|active| Rc::ptr_eq(active, segment))
+            }
+        };
+        let is_kept = readable.next_offset() > state.log_start_offset;
+        is_listed && is_kept && state.failure.is_none() && state.is_replicated()
     }
 
     /// Turns a segment's error into the caller's; damage halts the log, unless the log was

@@ -8,11 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 
+use crate::disk::Disk;
 use crate::engine::tests::producers::{check, duplicate_of, produced};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all, start_term};
-use crate::testing::{MemoryDisk, Random};
-use crate::{Entry, SideEntry, SideKind, SideTable};
+use crate::testing::{MemoryDisk, Random, block_on};
+use crate::{AppendError, Entry, SideEntry, SideKind, SideTable};
 
 pub(super) fn append_side(log: &TestLog, kind: SideKind, payload: &[u8]) {
     let entry = Entry::Side {
@@ -382,4 +383,41 @@ fn a_log_start_inside_an_unflushed_batch_never_becomes_the_log_end() {
     harness.run(log.set_log_start_offset(7)).unwrap();
     let (_, log) = restart(&disk);
     assert_eq!((log.log_start_offset(), log.log_end_offset()), (7, 12));
+}
+
+#[test]
+fn a_replica_whose_segment_is_missing_halts_at_the_start_or_at_a_read() {
+    for is_open in [false, true] {
+        let disk = MemoryDisk::new();
+        let mut harness = Harness::open(&disk, small_ring());
+        log_with_a_full_window(&mut harness, 40_000);
+        let engine = harness.engine.clone();
+        harness.run(engine.shutdown()).unwrap();
+        let opened = is_open.then(|| restart(&disk).0);
+        block_on(disk.remove("logs/topic1-0~01010101/00000000000000000000.log")).unwrap();
+        let mut harness = opened.unwrap_or_else(|| Harness::open(&disk, small_ring()));
+        let log = harness.engine.log(key(1)).unwrap();
+        if is_open {
+            assert!(harness.run(log.read(0, 1, 1, true)).is_err());
+        }
+        assert!(
+            matches!(log.failure(), Some(AppendError::Halted(_))),
+            "{is_open}"
+        );
+    }
+}
+
+#[test]
+fn producers_are_not_stale_when_the_log_start_moved_without_a_checkpoint() {
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::open(&disk, small_ring());
+    let log = log_with_a_full_window(&mut harness, 10);
+    save_checkpoint(&mut harness);
+    append_window(&log, 10);
+    harness.settle();
+    disk.refuse("rename", 0);
+    harness.run(log.set_log_start_offset(614)).unwrap();
+    assert!(!disk.will_refuse());
+    let (_, log) = restart(&disk);
+    assert_eq!(check(&log, &produced(7, 14, 1)), ProducerCheck::Append);
 }
