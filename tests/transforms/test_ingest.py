@@ -149,3 +149,35 @@ def test_a_bridge_goes_on_after_a_refused_message(tmp_path):
             assert not is_stored(broker, "secret")
     finally:
         remote.stop()
+
+
+def test_a_filter_forgets_a_retry_that_was_not_stored_again(broker):
+    deploy(broker, "deadband", "deadband", "-i raw --on ingest")
+    with Connection(broker.bootstrap) as connection:
+        for sequence, value in [(0, 5), (1, 9), (0, 5), (2, 5.1)]:
+            records = records_of([json.dumps({"value": value})])
+            connection.produce("raw", 0, batch(records, producer=(7, 0, sequence)))
+    assert [json.loads(one.value)["value"] for one in read(broker, "raw")] == [5, 9, 5.1]
+
+
+def test_a_message_that_waits_while_its_transform_is_deleted_is_retained_transformed(broker):
+    deploy(broker, "probe", "probe", "-i mqtt --on ingest --var SUFFIX=!")
+    sensor = Client5(broker.mqtt_port, "sensor")
+    sensor.publish("a", "loop", 1, 1)
+    sensor.publish("b", "original", 1, 2, retain=True)
+    busy = "sluice_transform_busy_microseconds_total"
+    wait_until(lambda: broker.metrics().total(busy) > 500_000, "the loop")
+    broker.cli("transform", "delete", "probe")
+    assert [sensor.acknowledged(PUBACK, number) for number in (1, 2)] == [REFUSED, 0]
+    assert [one.value for one in read(broker, "__mqtt_retained")] == [b"original!"]
+
+
+def test_a_message_does_not_pass_around_its_transform_into_the_catch_all(tmp_path):
+    with Broker(tmp_path, {"mqtt.rules": "people/# -> people_raw"}) as broker:
+        # The names collide, so the rule's topic cannot be created.
+        broker.cli("topic", "create", "people.raw")
+        deploy(broker, "redact", "redact", "-i people_raw --on ingest")
+        sensor = Client5(broker.mqtt_port, "sensor")
+        sensor.publish("people/a", person("secret"), 1, 1)
+        assert sensor.acknowledged(PUBACK, 1) >= 0x80
+        assert not is_stored(broker, "secret")

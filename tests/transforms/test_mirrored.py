@@ -124,3 +124,16 @@ def test_a_failing_record_and_a_paused_transform_send_nothing_untransformed(tmp_
         gateway.cli("transform", "delete", "thin")
         produce(gateway, "raw", ["c"])
         assert read_until(centre, "raw", "c") == ["a!", "b!", "c"]
+
+
+def test_a_renamed_mirror_holds_the_topic_back_until_the_transform_follows(tmp_path):
+    with mirrored(tmp_path) as (gateway, _, centre):
+        deploy(gateway, "thin", "probe", f"{ON_MIRROR} --var SUFFIX=!")
+        gateway.stop()
+        gateway.tables = gateway.tables.replace('"hq"', '"central"')
+        gateway.start()
+        produce(gateway, "raw", ["a"])
+        wait_until(lambda: "not configured" in gateway.cli("mirror", "status").stdout, "the fault")
+        assert "not configured" in gateway.cli("transform", "list").stdout
+        deploy(gateway, "thin", "probe", "-i raw --on mirror --mirror central --var SUFFIX=!")
+        assert read_until(centre, "raw", "a!") == ["a!"]

@@ -209,3 +209,12 @@ def test_the_shard_serves_other_topics_while_a_module_loops(tmp_path):
         broker.cli("transform", "delete", "t")
         used = "sluice_transform_memory_used_bytes"
         wait_until(lambda: broker.metrics().total(used) == 0, "the loop to end", seconds=30)
+
+
+def test_a_dead_letter_that_its_topic_refuses_is_replaced_by_a_small_one(broker):
+    broker.cli("topic", "create", "t.dead-letter", "-c", "max.message.bytes=2000")
+    deploy(broker, "t", "redact", "-i raw -o out")
+    produce(broker, "raw", ["a", "x" * 5000, "b", "{}"])
+    assert read_until(broker, "out", "{}") == ["{}"]
+    letters = [(letter.key, letter.value) for letter in read(broker, "t.dead-letter")]
+    assert letters == [(None, b"a"), (b"raw/0/1", b""), (None, b"b")]

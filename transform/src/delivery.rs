@@ -233,16 +233,40 @@ impl<'a> Delivery<'a> {
     /// The topic refused the records of the last offer. Once that was a single input, returns its
     /// dead letters, which must be committed before the next offer.
     pub fn handle_refused(&mut self, source: &Source<'_>, error: &str) -> Option<Output> {
+        let mut letters = Output::default();
+        for record in self.take_refused()? {
+            source.add_letter(&mut letters, &record, error);
+        }
+        Some(letters)
+    }
+
+    /// The dead-letter topic refused the last offer. Once that was a single input, returns a letter
+    /// to commit in its place: it has `_source` as its key, an empty value and the added headers.
+    pub fn handle_refused_letter(&mut self) -> Option<Output> {
+        let letter = *self.take_refused()?.first()?;
+        let added = letter
+            .headers
+            .skip(letter.headers.count_left().saturating_sub(3));
+        let source = added.clone().find(|header| header.key == SOURCE_HEADER);
+        let record = Record {
+            key: source.and_then(|header| header.value),
+            value: Some(&[]),
+            ..letter
+        };
+        let mut stub = Output::default();
+        stub.push_record(0, &record, added);
+        Some(stub)
+    }
+
+    /// Halves the next offer; gives up the records of the last one if it had a single input.
+    fn take_refused(&mut self) -> Option<Vec<Record<'a>>> {
         let (inputs, end_offset) = self.offered;
         self.inputs_max = (inputs >> 1).max(1);
         if inputs > 1 {
             return None;
         }
-        let mut letters = Output::default();
-        for record in self.undelivered().take_while(|one| one.offset < end_offset) {
-            source.add_letter(&mut letters, &record, error);
-        }
+        let refused = self.undelivered().take_while(|one| one.offset < end_offset);
         self.next_offset = end_offset;
-        Some(letters)
+        Some(refused.collect())
     }
 }

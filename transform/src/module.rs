@@ -164,6 +164,8 @@ fn engine() -> Engine {
         // Nor could a start function.
         .allow_start_fn(false)
         .wasm_multi_memory(false)
+        // A branch copies every result of its block, so a few bytes could compile to kilobytes.
+        .wasm_multi_value(false)
         .ignore_custom_sections(true)
         .set_max_recursion_depth(CALL_DEPTH_MAX)
         .set_max_stack_height(STACK_BYTES_MAX)

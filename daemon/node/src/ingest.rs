@@ -15,12 +15,17 @@ use crate::shard::Shard;
 /// The base offset in the result of a batch of which nothing was stored.
 pub const DISCARDED_OFFSET: i64 = -1;
 
-/// Whether a service transforms what clients write to a topic.
+/// Whether what a client writes to a topic, or has just written, may be stored in another form.
 pub fn is_transformed(shard: &Rc<Shard>, topic_id: Uuid) -> bool {
     let catalog = shard.catalog();
-    let mut services = shard.services();
     let topic = catalog.topic_by_id(&topic_id.0);
-    topic.is_some_and(|topic| services.any(|one| one.transforms_ingest(shard, &topic.name)))
+    topic.is_some_and(|topic| is_name_transformed(shard, &topic.name))
+}
+
+/// As [`is_transformed`], for a topic that need not exist.
+pub fn is_name_transformed(shard: &Rc<Shard>, topic: &str) -> bool {
+    let mut services = shard.services();
+    services.any(|one| one.may_transform_ingest(shard, topic))
 }
 
 /// A batch on the leader of its partition. Each method that takes `self` gives it its one result.

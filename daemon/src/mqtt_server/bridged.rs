@@ -177,6 +177,10 @@ async fn append_one(
     let Some(message) = messages.get(*number).filter(|_| is_too_large) else {
         return told(shard, &target.topic, &result);
     };
+    if is_transformed(shard, place.topic_id) {
+        // In the catch-all it would be stored untransformed. The partition has counted it.
+        return Ok(());
+    }
     let other = target.clone().fall_back();
     let find = || topics::find(shard, &other.topic, other.key.as_bytes());
     if find() == Found::Missing {

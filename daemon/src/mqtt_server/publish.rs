@@ -301,6 +301,10 @@ fn find_place(
     let mut target = mapping.target(&message.topic, client_id);
     let mut found = topics::find(shard, &target.topic, target.key.as_bytes());
     if found == Found::Refused || connection.falls_back.replace(false) {
+        // In the catch-all the message would be stored without its topic's transform.
+        if node::ingest::is_name_transformed(shard, &target.topic) {
+            return (Found::Refused, target);
+        }
         target = target.fall_back();
         found = topics::find(shard, &target.topic, target.key.as_bytes());
     }
@@ -422,6 +426,9 @@ pub(super) async fn place_of(
                 Err(code) => refused = code,
             },
             Found::Refused => {}
+        }
+        if node::ingest::is_name_transformed(shard, &target.topic) {
+            break;
         }
         if !is_last {
             target = target.fall_back();

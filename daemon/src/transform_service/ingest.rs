@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::DecompressLimits;
+use kafka_lite::producer::ProducerCheck;
+use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
 use node::ingest::Incoming;
 use node::partition::{AppendFault, Author};
 use node::shard::Shard;
@@ -132,6 +133,12 @@ fn conclude(running: Rc<Running>, incoming: Incoming, verdict: Result<Verdict, A
         Err(fault) => incoming.refuse(fault),
         Ok(Verdict::Dropped) => incoming.discard(),
         Ok(Verdict::Append(batch)) => {
+            // A retry is acknowledged without being stored, so the module must not remember it.
+            let log = incoming.partition.log();
+            let check = BatchHeader::decode(&batch).map(|header| log.check_producer(&header));
+            if check != Ok(ProducerCheck::Append) {
+                running.forget();
+            }
             incoming.append_instead(batch.into(), move || running.forget());
         }
         Ok(Verdict::Refused {

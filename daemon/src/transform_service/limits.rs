@@ -32,3 +32,7 @@ pub(super) const UNUSED_RECORD_AGE: Duration = Duration::from_secs(600);
 
 /// Partitions of one transform that a shard lists in its status; those with a fault come first.
 pub(super) const STATUS_PARTITIONS_MAX: usize = 100;
+
+/// Time after the deletion of a transform on ingest for which MQTT still retains what the log holds
+/// instead of what was published. A batch is under way for much less.
+pub(super) const UNDER_WAY_MAX: Duration = Duration::from_secs(600);

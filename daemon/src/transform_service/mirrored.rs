@@ -19,6 +19,18 @@ use super::limits::BACKOFF;
 use super::running::Running;
 use super::writer;
 
+/// Says so if the mirror that a transform names is not configured.
+pub(super) fn missing_mirror(shard: &Shard, running: &Running) -> Option<String> {
+    let (name, mirror) = (running.name(), running.definition().mirror.as_ref()?);
+    let mut configured = shard.config().mirrors.iter();
+    configured.all(|one| one.name != *mirror).then(|| {
+        format!(
+            "transform {name} is for the mirror {mirror}, which is not configured; deploy it again \
+             or delete it"
+        )
+    })
+}
+
 pub(super) fn read(shard: &Rc<Shard>, running: &Rc<Running>, read: &MirrorRead<'_>) -> Reading {
     let (shard, running) = (Rc::clone(shard), Rc::clone(running));
     let (partition, range, bytes_max) = (

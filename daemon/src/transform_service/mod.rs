@@ -24,6 +24,7 @@ mod writer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use config::transform::TransformConfig;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
@@ -33,11 +34,13 @@ use node::partition::{Leadership, Partition};
 use node::shard::Shard;
 use node::shard::service::{Loading, MirrorRead, Reading, Service};
 use runtime::notify::Notify;
+use storage::disk::Clock;
 use tracing::error;
 use transform::{Deployment, ModuleHash, Place};
 
 use self::ingest::IngestQueues;
 use self::lane::Lane;
+use self::limits::UNDER_WAY_MAX;
 use self::modules::Modules;
 use self::running::Running;
 use self::store::Store;
@@ -59,7 +62,9 @@ pub(crate) struct TransformService {
     transforms: RefCell<BTreeMap<String, Rc<Running>>>,
     /// Those on ingest, by topic.
     on_ingest: RefCell<BTreeMap<String, Rc<Running>>>,
-    /// Whether those two show the shard's catalog.
+    /// Topics whose transform on ingest was deleted, and until when its batches may be under way.
+    formerly_on_ingest: RefCell<BTreeMap<String, Duration>>,
+    /// Whether these show the shard's catalog.
     is_current: Cell<bool>,
     /// Version of the catalog at the last change of a transform that they show.
     version: Cell<u64>,
@@ -135,6 +140,11 @@ impl Service for TransformService {
         self.on_ingest.borrow().contains_key(topic) || self.queues.has(topic)
     }
 
+    fn may_transform_ingest(&self, shard: &Rc<Shard>, topic: &str) -> bool {
+        let until = || self.formerly_on_ingest.borrow().get(topic).copied();
+        self.transforms_ingest(shard, topic) || until().is_some_and(|at| shard.clock().now() < at)
+    }
+
     fn handle_ingest(&self, shard: &Rc<Shard>, incoming: Incoming) {
         let topic = &**incoming.partition.topic();
         let running = self.on_ingest.borrow().get(topic).cloned();
@@ -144,12 +154,18 @@ impl Service for TransformService {
     fn read_for_mirror(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
         self.refresh(shard);
         let transforms = self.transforms.borrow();
-        let running = transforms.values().find(|running| {
-            let definition = running.definition();
-            definition.mirror.as_deref() == Some(read.mirror)
-                && *definition.input_topic == **read.partition.topic()
-        })?;
-        Some(mirrored::read(shard, running, read))
+        let topic: &str = read.partition.topic();
+        let of_topic = || {
+            let all = transforms.values();
+            all.filter(|one| one.definition().input_topic == topic)
+        };
+        let is_own = |one: &&Rc<Running>| one.definition().mirror.as_deref() == Some(read.mirror);
+        if let Some(running) = of_topic().find(is_own) {
+            return Some(mirrored::read(shard, running, read));
+        }
+        // The transform may be meant for this mirror, which has been renamed.
+        let reason = of_topic().find_map(|one| mirrored::missing_mirror(shard, one))?;
+        Some(Box::pin(std::future::ready(Err(reason))))
     }
 }
 
@@ -175,9 +191,16 @@ impl TransformService {
             }
             transforms.insert(name, running);
         }
+        let (now, mut former) = (shard.clock().now(), self.formerly_on_ingest.take());
+        former.retain(|_, until| now < *until);
         for retired in previous.values() {
             retired.is_retired.set(true);
+            let definition = retired.definition();
+            if definition.on == Place::Ingest {
+                former.insert(definition.input_topic.clone(), now + UNDER_WAY_MAX);
+            }
         }
+        self.formerly_on_ingest.replace(former);
         let versions = [DEPLOYMENTS, PAUSED].map(|space| catalog.entries_changed_at(space));
         self.version.set(versions.into_iter().max().unwrap_or(0));
         self.transforms.replace(transforms);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use transform::{Deployment, LogLine};
 
 use super::limits::{CALL_TIMEOUT, STATUS_PARTITIONS_MAX};
+use super::mirrored::missing_mirror;
 use super::running::Running;
 use super::{PAUSED, TransformService, deployments, is_declared};
 
@@ -99,7 +100,9 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
     TransformStatus {
         name: running.name().to_owned(),
         is_loaded: running.is_loaded(),
-        fault: running.fault.borrow().clone().or_else(of_lane),
+        fault: missing_mirror(shard, running)
+            .or_else(|| running.fault.borrow().clone())
+            .or_else(of_lane),
         lag_records,
         counters: [
             counters.read_records,

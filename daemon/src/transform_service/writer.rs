@@ -103,8 +103,15 @@ pub(super) async fn send_letters(
         created.map_err(|code| format!("failed to create topic {name}: {}", code.name()))?;
     }
     let (topic, mut delivery) = (find(shard, &name)?, Delivery::new(letters, 0, producer_id));
-    if let Some(reason) = send(shard, (&topic, 0), &mut delivery).await? {
-        return Err(format!("failed to write a dead letter: {reason}"));
+    while send(shard, (&topic, 0), &mut delivery).await?.is_some() {
+        // An operator has created the topic, with a size limit or with compaction.
+        let Some(stub) = delivery.handle_refused_letter() else {
+            continue;
+        };
+        let mut instead = Delivery::new(&stub, 0, producer_id);
+        if let Some(reason) = send(shard, (&topic, 0), &mut instead).await? {
+            return Err(format!("failed to write a dead letter: {reason}"));
+        }
     }
     let count = u64::try_from(letters.len()).unwrap_or(0);
     running.dead_letters.update(|before| before + count);

@@ -27,6 +27,10 @@ fn a_file_that_is_no_transform_is_refused_with_the_cause() {
             changed(wasi_close, r#""redpanda_schema_registry" "x""#),
             "no schema registry",
         ),
+        (
+            changed("(param i32) (result i32)", "(result i32 i32)"),
+            "multi",
+        ),
         (changed("\"_start\"", "\"run\""), "`_start`"),
         (changed("(export \"memory\")", ""), "`memory`"),
         (

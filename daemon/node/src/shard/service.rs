@@ -72,6 +72,12 @@ pub trait Service: 'static {
         false
     }
 
+    /// Whether a batch for this topic that is under way may be, or have been, transformed. This
+    /// stays true for a while after a transform is deleted.
+    fn may_transform_ingest(&self, _shard: &Rc<Shard>, _topic: &str) -> bool {
+        false
+    }
+
     /// Takes a client's batch. Batches of one partition must be passed on in their order.
     fn handle_ingest(&self, _shard: &Rc<Shard>, incoming: Incoming) {
         incoming.append();
