@@ -1,5 +1,6 @@
 """Retention, DeleteRecords, compaction and catch-up by copy on three nodes."""
 
+import shutil
 import time
 
 import pytest
@@ -171,3 +172,21 @@ def test_a_compacted_single_node_is_copied_with_its_holes(make_cluster):
     cluster.wait_for_partitions(TOPIC, lambda one: len(one.in_sync) == 3, "three replicas")
     lead_with(cluster, cluster.nodes[2])
     assert numbers(cluster) == latest
+
+
+def test_a_replica_whose_segments_were_deleted_halts_and_does_not_lead(make_cluster):
+    cluster = make_cluster()
+    cluster.create_topic(TOPIC, configs=SMALL_SEGMENTS)
+    produce(cluster, map(record, range(10)))
+    cluster.wait_until_in_sync(TOPIC)
+    damaged = cluster.leader(TOPIC)
+    damaged.stop()
+    for name in directories(damaged):
+        shutil.rmtree(damaged.data_dir / "logs" / name)
+    damaged.spawn()
+    assert damaged.wait_until_serving() is None
+    assert "log is corrupt; partition halted" in damaged.log()
+    healthy = sorted(node.node_id for node in cluster.others(damaged))
+    produce(cluster, [record(10)])
+    cluster.wait_for_partitions(TOPIC, lambda one: one.in_sync == healthy, "two replicas in sync")
+    assert numbers(cluster) == [(number, number) for number in range(11)]
