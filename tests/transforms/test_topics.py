@@ -218,3 +218,11 @@ def test_a_dead_letter_that_its_topic_refuses_is_replaced_by_a_small_one(broker)
     assert read_until(broker, "out", "{}") == ["{}"]
     letters = [(letter.key, letter.value) for letter in read(broker, "t.dead-letter")]
     assert letters == [(None, b"a"), (b"raw/0/1", b""), (None, b"b")]
+
+
+def test_a_created_output_topic_takes_records_as_large_as_its_input(broker):
+    broker.cli("topic", "create", "images", "-c", "max.message.bytes=2000000")
+    deploy(broker, "t", "identity", "-i images -o out")
+    values = ["x" * 1_500_000, "end"]
+    produce(broker, "images", values)
+    assert list(map(len, read_until(broker, "out", "end"))) == [1_500_000, 3]

@@ -20,6 +20,8 @@ use transform::delivery::{Admission, Delivery, admit, is_about_records};
 use super::calls::{self, Request, Response};
 use super::running::Running;
 
+const SIZE_LIMIT: &str = "max.message.bytes";
+
 /// The writers whose offer is being appended on this shard, with topic id and partition. Such a
 /// batch may be waiting for disk space, and its watermark is not in the log yet.
 #[derive(Default)]
@@ -118,7 +120,7 @@ pub(super) async fn send_letters(
     Ok(())
 }
 
-/// An output topic. A missing one is created with as many partitions as the input has.
+/// An output topic. A missing one is created with the input's partition count and size limit.
 pub(super) async fn output_topic(
     shard: &Rc<Shard>,
     input_topic: &str,
@@ -127,20 +129,23 @@ pub(super) async fn output_topic(
     if let Ok(topic) = find(shard, name) {
         return Ok(topic);
     }
-    let count = find(shard, input_topic).map(|input| input.partitions.len());
-    let count = count.ok().and_then(|count| i32::try_from(count).ok());
+    let input = find(shard, input_topic).ok();
+    let count = input.as_ref().map(|input| input.partitions.len());
+    let count = count.and_then(|count| i32::try_from(count).ok());
+    let size_limit = input.and_then(|input| input.configs.get(SIZE_LIMIT).cloned());
     let (wanted, topic_id) = (name.to_owned(), uuid::Uuid::new_v4().into_bytes());
     let created = controller::change(shard, move |catalog, context| {
         let view = catalog.view();
         if view.topic(&wanted).is_some() {
             return (Vec::new(), Ok(()));
         }
+        let config = size_limit.as_deref().map(|bytes| (SIZE_LIMIT, Some(bytes)));
         let topic = NewTopic {
             name: &wanted,
             partitions_count: count.unwrap_or(-1),
             replication_factor: -1,
             assignments: &[],
-            configs: &[],
+            configs: config.as_slice(),
         };
         let layers = view.layers(context.node_id, &context.static_configs);
         match context
