@@ -424,8 +424,8 @@ impl Mirror {
         self.drive(now);
     }
 
-    /// News of the other shards of a cluster. `limits` are the rate and the monthly cap of the whole
-    /// cluster; the options hold this shard's part until the first call.
+    /// News of the other shards of a cluster. `limits` are the rate and the monthly cap of the
+    /// whole cluster; the options hold this shard's part until the first call.
     pub fn handle_share(&mut self, now: &Now, limits: (Option<u64>, Option<u64>), share: Share) {
         let was_spent = self.schedule.is_month_spent(now);
         self.schedule.share(now, limits, share);

@@ -5,7 +5,7 @@
 //! What it is not    a rule of the mirror: those are in the crate `mirror`.
 //! Invariants        1. a partition is forwarded only by its leader, after it has claimed it.
 //!                   2. without `[[mirror]]` nothing is created and nothing runs.
-//! Reading order     [`MirrorService::run`], then [`forward`], [`runner`], [`connection`], [`state`].
+//! Reading order     [`MirrorService::run`], then [`forward`], [`runner`], [`state`].
 
 mod connection;
 pub(crate) mod control;

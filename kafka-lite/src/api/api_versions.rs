@@ -80,7 +80,8 @@ pub fn respond(
         return Ok(encode_unsupported_version(correlation_id));
     }
     let request: ApiVersionsRequest<'_> = decode_body(version, body)?;
-    let (name, software_version) = (&request.client_software_name, &request.client_software_version);
+    let name = &request.client_software_name;
+    let software_version = &request.client_software_version;
     let mut response = ApiVersionsResponse::default();
     match check_client_software(name, software_version) {
         Err(error_code) if version >= 3 => response.error_code = error_code,

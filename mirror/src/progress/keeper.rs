@@ -3,8 +3,8 @@
 //!
 //! A node that gains a source partition first *claims* it. The claim refuses older epochs from the
 //! moment it is accepted, and its response waits for its commit, so it includes every write that
-//! was accepted before. A deposed leader can then commit no intent, and can only resend batches that
-//! the centre recognises.
+//! was accepted before. A deposed leader can then commit no intent, and can only resend batches
+//! that the centre recognises.
 //!
 //! A write whose response was lost may still be on its way when its successor is sent. So each
 //! request names the keeper's term and carries a sequence number, and one that was overtaken is

@@ -6,9 +6,9 @@
 //! What it is not    on the way of any request.
 //! Invariants        1. an idle broker wakes every ten seconds and writes no file. 2. the log of
 //!                   the controller never loses a record. 3. nothing goes by time while the wall
-//!                   clock was never set. 4. in a cluster only a leader moves the log start, because
-//!                   only it knows the retention holds; rolling, compaction and the scrub run on
-//!                   every replica.
+//!                   clock was never set. 4. in a cluster only a leader moves the log start,
+//!                   because only it knows the retention holds; rolling, compaction and the scrub
+//!                   run on every replica.
 //! Source            Kafka 4.3 `LogManager`.
 
 mod compaction;

@@ -137,7 +137,7 @@ pub async fn call<C: Call>(
     Ok((decode(body).map_err(|_| CallError::Unknown)?, payload))
 }
 
-/// Calls all other members at once, and returns the outcome for each node id. None on a single node.
+/// Calls all other members at once, and returns the outcome for each node id.
 pub async fn call_others<C: Call + Clone>(
     shard: &Rc<Shard>,
     request: C,
