@@ -423,7 +423,8 @@ mod tests {
     #[test]
     fn a_silent_peer_costs_the_deadline_and_no_more() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut stream = super::BlockingStream::new(socket, None, "localhost").unwrap();
         let start = Instant::now();
         let deadline = start + Duration::from_millis(50);
         read_exact(&mut stream, &mut [0; 4], deadline).unwrap_err();
