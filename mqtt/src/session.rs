@@ -52,9 +52,12 @@ pub struct Session {
     /// as well.
     #[serde(skip)]
     pub begins: Vec<Begin>,
-    /// The state of deliveries with QoS 2. It is the last field of the record.
+    /// The state of deliveries with QoS 2. Behind the other fields as well.
     #[serde(skip)]
     pub exact: ExactDeliveries,
+    /// The user that it belongs to, if its client logged in. It is the last field of the record.
+    #[serde(skip)]
+    pub user: Option<String>,
 }
 
 /// What a session needs beside its messages in flight to deliver exactly once.
@@ -338,7 +341,10 @@ impl Session {
         let retained = self.retained.iter().map(|(filter, from)| (filter, from));
         let (filters, topics): (Vec<_>, Vec<_>) = retained.unzip();
         let later = (self.catalog_version, &self.begins, topics);
-        encode(&(self, filters, later, &self.exact))
+        match &self.user {
+            Some(user) => encode(&(self, filters, later, &self.exact, user)),
+            None => encode(&(self, filters, later, &self.exact)),
+        }
     }
 
     /// Reads a value.
@@ -363,6 +369,8 @@ impl Session {
         session.catalog_version = catalog_version;
         session.begins = begins;
         session.exact = exact;
+        let whole = decode::<(Self, Vec<String>, Later, ExactDeliveries, String)>(bytes);
+        session.user = whole.ok().map(|(.., user)| user);
         Ok(session)
     }
 }
@@ -468,6 +476,7 @@ mod tests {
                     offset: 79,
                 }],
             },
+            user: None,
         }
     }
 
@@ -479,6 +488,11 @@ mod tests {
             delivery: [1; 16],
         };
         assert_eq!(Session::decode(&session().encode()), Ok(session()));
+        let owned = Session {
+            user: Some("ada".to_owned()),
+            ..session()
+        };
+        assert_eq!(Session::decode(&owned.encode()).as_ref(), Ok(&owned));
         assert_eq!(Intent::decode(&intent.encode()), Ok(intent));
         let group = Group {
             cursors: session().cursors,

@@ -26,8 +26,10 @@ pub enum Kind {
     LoginFailed,
     /// An operation was not allowed.
     Denied,
-    /// An administrative change was made or attempted.
+    /// A change that needs a right on the cluster was made or attempted.
     Change,
+    /// A change of a topic or a group, which ordinary clients may be allowed.
+    TopicChange,
 }
 
 /// One event.
@@ -51,7 +53,7 @@ pub struct AuditLog {
     node_id: i32,
     /// Oldest first. An `omitted` record has no kind.
     queue: VecDeque<(Option<Kind>, String)>,
-    budgets: [Budget; 4],
+    budgets: [Budget; 5],
     /// Digests of the failures and denials recorded in this interval; the budgets bound them.
     recent: BTreeSet<Vec<u8>>,
     interval_end: Duration,
@@ -68,9 +70,15 @@ struct Budget {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 4] = [Self::Login, Self::LoginFailed, Self::Denied, Self::Change];
+    pub const ALL: [Self; 5] = [
+        Self::Login,
+        Self::LoginFailed,
+        Self::Denied,
+        Self::Change,
+        Self::TopicChange,
+    ];
 
-    /// The value of the field `event`.
+    /// Its name in an `omitted` record, and the field `event` except for a change of a topic.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -78,13 +86,14 @@ impl Kind {
             Self::LoginFailed => "login_failed",
             Self::Denied => "denied",
             Self::Change => "change",
+            Self::TopicChange => "topic_change",
         }
     }
 
     const fn burst_bytes(self) -> u64 {
         match self {
             Self::Login | Self::LoginFailed | Self::Denied => AUDIT_BURST_BYTES,
-            Self::Change => AUDIT_CHANGE_BURST_BYTES,
+            Self::Change | Self::TopicChange => AUDIT_CHANGE_BURST_BYTES,
         }
     }
 }
@@ -106,7 +115,9 @@ impl AuditLog {
     pub fn handle_event(&mut self, now: Duration, time_ms: i64, event: &Event<'_>) {
         self.handle_timeout(now, time_ms);
         let mut record = Map::new();
-        let head = [("event", event.kind.name()), ("listener", event.listener)];
+        let is_change = matches!(event.kind, Kind::Change | Kind::TopicChange);
+        let shown = if is_change { Kind::Change } else { event.kind };
+        let head = [("event", shown.name()), ("listener", event.listener)];
         let user = event.user.map(|user| ("user", user));
         for (name, text) in head.iter().chain(&user).chain(event.fields) {
             record.insert((*name).to_owned(), shorten(text).into());
@@ -116,8 +127,7 @@ impl AuditLog {
             event.peer.ip().to_canonical().to_string().into(),
         );
         let mut record = Value::Object(record);
-        let digest = (event.kind != Kind::Change)
-            .then(|| Hash::Sha256.digest(record.to_string().as_bytes()));
+        let digest = (!is_change).then(|| Hash::Sha256.digest(record.to_string().as_bytes()));
         if digest
             .as_ref()
             .is_some_and(|digest| self.recent.contains(digest))
@@ -210,12 +220,13 @@ impl AuditLog {
     }
 
     const fn budget(&mut self, kind: Kind) -> &mut Budget {
-        let [login, login_failed, denied, change] = &mut self.budgets;
+        let [login, login_failed, denied, change, topic_change] = &mut self.budgets;
         match kind {
             Kind::Login => login,
             Kind::LoginFailed => login_failed,
             Kind::Denied => denied,
             Kind::Change => change,
+            Kind::TopicChange => topic_change,
         }
     }
 }

@@ -227,6 +227,15 @@ pub(crate) fn encode(credentials: &[Credential]) -> Vec<u8> {
     bytes
 }
 
+/// Whether the stored value of a user still has one of the credentials of an earlier value.
+#[must_use]
+pub fn keeps_credential(earlier: &[u8], stored: &[u8]) -> bool {
+    earlier == stored
+        || decode(earlier)
+            .iter()
+            .any(|one| decode(stored).contains(one))
+}
+
 /// The credentials of a stored user, as far as this release can read them.
 pub(crate) fn decode(stored: &[u8]) -> Vec<Credential> {
     let mut rest = stored.strip_prefix(&[FORMAT]).unwrap_or_default();

@@ -84,6 +84,20 @@ def test_a_flood_of_denials_is_bounded_and_counted(site):
     assert any(one.get("resource") == "Topic:after" for one in records)
 
 
+def test_a_flood_of_topic_changes_hides_no_change_of_users(site):
+    site.allow("ada", "create,write", "--topic", "*")
+    with site.kafka("ada") as ada:
+        for request in range(60):
+            names = [{"name": f"{request} {number}".ljust(1000, "x")} for number in range(60)]
+            ada.ask("Metadata", 4, topics=names, allow_auto_topic_creation=True)
+    site.add_user("phantom")
+    site.stop()
+    site.start()
+    records = site.audit()
+    assert any(one["dropped"]["topic_change"] for one in records if one["event"] == "omitted")
+    assert sum(one.get("resource") == "User:phantom" for one in records) == 2
+
+
 def test_a_mirror_forwards_the_trail_only_if_it_names_it(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         mirrors = "".join(

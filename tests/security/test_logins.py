@@ -103,6 +103,25 @@ def test_a_deleted_user_loses_its_open_connections(site):
     assert json.loads(site.cli("user", "list", "--output", "json").stdout) == []
 
 
+@pytest.mark.default
+def test_a_new_password_ends_the_rights_of_the_old_one(site):
+    site.allow("ada", "all", "--topic", "*")
+    site.cli("topic", "create", "t")
+    records = batch([Record(None, b"v", 1_700_000_000_000)])
+    with site.kafka("ada") as ada:
+        ada.produce("t", 0, records)
+        site.add_user("ada", "new")
+        assert ada.try_produce("t", 0, records).error_code == 29
+
+
+def test_silent_connections_do_not_lock_out_the_operator(tmp_path):
+    with Site(tmp_path, {"max.connections": 100}) as site, contextlib.ExitStack() as stack:
+        for _ in range(150):
+            stack.enter_context(socket.create_connection((site.host, site.ports["sasl"])))
+        wait_until(lambda: "too many logins" in site.log(), "the refusals")
+        site.cli("topic", "create", "t")
+
+
 def test_new_certificates_apply_without_dropping_connections(tmp_path):
     def presented():
         with SecureConnection(site.address("sasl"), site.context()) as client:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from mqtt_client import PUBACK, PUBREC, Client
+from mqtt5_client import Client5
+from mqtt_client import DISCONNECT, PUBACK, PUBREC, Client
 from support import wait_until
 from support.kafka import Connection
 from support.secure import SecureMqtt
@@ -75,13 +76,32 @@ def test_a_wide_filter_gets_only_readable_messages(site):
 def test_a_session_gives_its_next_user_no_rights(site):
     site.allow("ada", "read", "--mqtt", "open")
     session = {"clean": False, "session_expiry": 600}
-    root = SecureMqtt(site, "root", "same", certified=True, **session)
-    assert root.subscribe(1, ("#", 1), ("$share/g/secret", 1)) == [1, 1]
-    root.disconnect()
+    local = Client5(site.mqtt_port, "same", **session)
+    assert local.subscribe(1, ("#", 1), ("$share/g/secret", 1)) == [1, 1]
+    assert SecureMqtt(site, "ada", "same").code == NOT_AUTHORIZED
+    local.disconnect()
     publish(site, "secret", "open")
     ada = SecureMqtt(site, "ada", "same", **session)
     assert ada.message().topic == "open"
     assert ada.is_quiet()
+
+
+def test_a_session_is_kept_from_other_users_and_over_a_change_of_password(site):
+    site.allow("ada", "read", "--mqtt", "#")
+    site.add_user("eve")
+    session = {"clean": False, "session_expiry": 600}
+    ada = SecureMqtt(site, "ada", "history", **session)
+    assert ada.subscribe(1, ("#", 1)) == [1]
+    assert SecureMqtt(site, "eve", "history").code == NOT_AUTHORIZED
+    site.add_user("ada", "new")
+    publish(site, "kept")
+    assert ada.receive()[0] == DISCONNECT
+    site.stop()
+    site.start()
+    for options in ({}, session):
+        assert SecureMqtt(site, "eve", "history", **options).code == NOT_AUTHORIZED
+    site.audited(event="denied", user="eve", resource="MqttSession:history")
+    assert SecureMqtt(site, "ada", "history", password="new", **session).message().topic == "kept"
 
 
 def test_a_shared_subscription_swallows_no_message(site):

@@ -1,6 +1,6 @@
 //! Who is at the other end of a connection, what it may do, and its entries in the audit trail.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -21,13 +21,22 @@ use super::{AccessService, Listener, audit};
 const ANONYMOUS: &str = "ANONYMOUS";
 
 /// A client. It can be sent between threads; its methods run on a shard.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Client {
     /// Where it connected.
     pub(crate) listener: Arc<Listener>,
     /// From where.
     pub(crate) peer: SocketAddr,
     user: OnceLock<Arc<str>>,
+    /// The stored credentials of its user when its login began.
+    pub(super) credentials: OnceLock<Vec<u8>>,
+}
+
+/// Leaves the credentials out.
+impl fmt::Debug for Client {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?} at {}", self.name(), self.peer)
+    }
 }
 
 impl Client {
@@ -38,6 +47,7 @@ impl Client {
             listener,
             peer,
             user,
+            credentials: OnceLock::new(),
         }
     }
 
@@ -56,16 +66,23 @@ impl Client {
         self.user.get().map_or(ANONYMOUS, |user| user)
     }
 
+    /// Whether the password that it logged in with has been changed or deleted since.
+    pub(crate) fn is_revoked(&self, shard: &Shard) -> bool {
+        let Some(name) = self.user().filter(|_| self.listener.takes_passwords()) else {
+            return false;
+        };
+        let catalog = shard.catalog();
+        let both = self.credentials.get().zip(catalog.entry(user::SPACE, name));
+        !both.is_some_and(|(earlier, stored)| user::keeps_credential(earlier, stored))
+    }
+
     /// Its rights now. The result must not be kept.
     pub(crate) fn access(&self, shard: &Shard) -> Access {
         if !self.is_restricted() {
             return Access::Everything;
         }
         let catalog = shard.catalog();
-        let exists = |name: &&Arc<str>| {
-            !self.listener.takes_passwords() || catalog.entry(user::SPACE, name).is_some()
-        };
-        let Some(user) = self.user().filter(exists) else {
+        let Some(user) = self.user().filter(|_| !self.is_revoked(shard)) else {
             return Access::Nothing;
         };
         if shard
@@ -166,7 +183,13 @@ impl Client {
             ("detail", detail),
             ("result", result),
         ];
-        self.record(shard, Kind::Change, Some(self.name()), &fields);
+        let is_of_topic = resource.starts_with("Topic:") || resource.starts_with("Group:");
+        let kind = if is_of_topic {
+            Kind::TopicChange
+        } else {
+            Kind::Change
+        };
+        self.record(shard, kind, Some(self.name()), &fields);
     }
 
     /// Adds an event of this client to the audit trail.

@@ -12,6 +12,10 @@ pub(crate) const LOGINS_MAX: u64 = 128;
 /// guesses a second. Further connections wait.
 pub(crate) const LOGINS_PER_ORIGIN_MAX: u64 = 32;
 
+/// Connections from one address that may wait for their login, however low the limit on all
+/// connections is: a client opens several at once. Further ones are closed.
+pub(crate) const WAITING_PER_ORIGIN_MIN: u64 = 16;
+
 /// Time for a new connection to send its first byte, then for its TLS handshake, then for its SASL
 /// exchange. After it the connection is closed.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);

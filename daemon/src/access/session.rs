@@ -3,16 +3,17 @@
 use std::cell::RefCell;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::{LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use kafka_lite::catalog::{Topic, TopicId};
+use kafka_lite::catalog::{CatalogSnapshot, Topic, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use node::shard::Shard;
 use security::access::Resource;
 use security::acl::Operation;
 use security::penalty::Penalties;
 use security::quota::{self, Direction, Quota, Usage};
+use security::user;
 use storage::disk::Clock;
 
 use super::limits::{LOGIN_QUEUE, LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED_TOPICS_MAX};
@@ -29,6 +30,8 @@ pub(crate) struct Session {
     client: Client,
     /// Held from the first byte until the login has succeeded, or has failed and been delayed.
     slot: RefCell<Option<Box<LoginSlot>>>,
+    /// The catalog when the login began: a password that is changed during it must not count.
+    login_catalog: RefCell<Option<Arc<CatalogSnapshot>>>,
     /// A version of the catalog, and what was allowed under it.
     allowed: RefCell<(u64, Vec<(TopicId, Operation)>)>,
     /// The quota for each direction that has been used.
@@ -58,6 +61,7 @@ impl Session {
         Self {
             client,
             slot: RefCell::default(),
+            login_catalog: RefCell::default(),
             allowed: RefCell::default(),
             quotas: RefCell::default(),
         }
@@ -74,16 +78,27 @@ impl Session {
             return false;
         };
         self.slot.replace(Some(Box::new(slot)));
+        self.login_catalog.replace(Some(shard.catalog()));
         true
     }
 
     /// Lets the next client log in.
     pub(super) fn end_login(&self) {
         self.slot.take();
+        self.login_catalog.take();
     }
 
     /// The client has proved to be this user.
     pub(crate) fn accept(&self, shard: &Rc<Shard>, user: &str, mechanism: &str) {
+        let mut catalogs = self
+            .login_catalog
+            .take()
+            .into_iter()
+            .chain([shard.catalog()]);
+        let stored = catalogs.find_map(|one| one.entry(user::SPACE, user).map(<[u8]>::to_vec));
+        self.client
+            .credentials
+            .get_or_init(|| stored.unwrap_or_default());
         self.client.handle_login(shard, user, mechanism);
         self.end_login();
     }

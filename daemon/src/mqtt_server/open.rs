@@ -15,6 +15,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Resumed;
 use node::shard::Shard;
+use security::acl::Operation;
 use tracing::debug;
 
 use super::connection::MqttConnection;
@@ -90,6 +91,15 @@ async fn open(
     };
     let will = connect.will.as_ref().map(|will| &will.message.topic);
     if will.is_some_and(|topic| !connection.may_publish(shard, "CONNECT will", &client_id, topic)) {
+        return Err(ReasonCode::NotAuthorized);
+    }
+    if let Some(user) = connection.session.user().filter(|_| !is_assigned)
+        && registry::is_foreign(shard, &client_id, user).await
+    {
+        let resource = format!("MqttSession:{client_id}");
+        connection
+            .session
+            .report_denial(shard, "CONNECT", Operation::Read, resource);
         return Err(ReasonCode::NotAuthorized);
     }
     acquire(shard, connection, &client_id).await?;
@@ -193,6 +203,7 @@ async fn save(
         expiry_seconds: connection.expiry_seconds.get(),
         ended_at_ms,
         catalog_version: shard.catalog().version(),
+        user: connection.session.user().map(|user| String::from(&**user)),
         ..Session::default()
     };
     if let Some(deliveries) = connection.deliveries_if_any() {

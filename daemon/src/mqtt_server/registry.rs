@@ -1,12 +1,14 @@
 //! Session take-over: [`mqtt::store::Registry`] on the shard that owns the client identifier.
 
+use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use mqtt::reason::ReasonCode;
 use mqtt::store::Granted;
 use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
 
+use super::sessions;
 use crate::mqtt_server::MqttService;
 
 /// A connection, wherever it lives.
@@ -14,6 +16,40 @@ use crate::mqtt_server::MqttService;
 pub(super) struct Holder {
     pub(super) shard: ShardId,
     pub(super) connection: ConnectionId,
+    /// The [`user_key`] of its user, if it has logged in.
+    pub(super) user: Option<u64>,
+}
+
+/// Stands for a user in a [`Holder`]. The hash has a secret key, so no name can be chosen to match.
+pub(super) fn user_key(user: &str) -> u64 {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(user)
+}
+
+/// Whether somebody other than this user is connected with the identifier, or has stored a session
+/// under it. A stored session without a user is free, so that a client can move to a secured
+/// listener.
+pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &Arc<str>) -> bool {
+    let (owner, has_sessions) = (owner_of(shard, client_id), sessions::exist(shard));
+    let (client_id, user) = (Arc::clone(client_id), Arc::clone(user));
+    let checked = shard.call_with(owner, move |there, answer| {
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            let stored = match has_sessions {
+                true => sessions::user_of(&there, &client_id).await,
+                false => None,
+            };
+            let holder = there
+                .service::<MqttService>()
+                .registry
+                .borrow()
+                .holder(&client_id);
+            let is_foreign = stored.is_some_and(|stored| *stored != *user)
+                || holder.is_some_and(|holder| holder.user != Some(user_key(&user)));
+            answer.send(&there, is_foreign);
+        }));
+    });
+    checked.await
 }
 
 /// The shard that owns a client identifier.

@@ -57,6 +57,16 @@ pub(super) fn exist(shard: &Shard) -> bool {
     place(shard).is_some()
 }
 
+/// The user to whom a stored session belongs, on its owner. The topic must [`exist`].
+pub(super) async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String> {
+    let Sessions { store, loaded, .. } = sessions(shard);
+    loaded.taken().await;
+    let store = store.borrow();
+    store
+        .user_of(client_id, shard.wall_clock_ms())
+        .map(str::to_owned)
+}
+
 /// Creates an internal topic of MQTT unless it exists.
 pub(super) async fn ensure_topic(shard: &Rc<Shard>, name: &'static str) -> Result<(), ErrorCode> {
     if shard.catalog().topic(name).is_some() {

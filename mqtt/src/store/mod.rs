@@ -208,6 +208,16 @@ impl SessionStore {
         Ok((resumed, change))
     }
 
+    /// The user to whom the session of this client belongs, unless it has expired.
+    #[must_use]
+    pub fn user_of(&self, client_id: &str, now_ms: i64) -> Option<&str> {
+        let session = self.clients.get(client_id)?.session.as_ref()?;
+        session
+            .user
+            .as_deref()
+            .filter(|_| !session.is_expired(now_ms))
+    }
+
     /// Stores a session, or deletes it if its expiry is 0.
     pub fn save(&mut self, client_id: &str, session: Session) -> Change {
         if session.expiry_seconds == 0 {

@@ -38,6 +38,12 @@ impl<H, W> Default for Registry<H, W> {
 }
 
 impl<H: Copy + Eq, W> Registry<H, W> {
+    /// The connection that holds an identifier.
+    #[must_use]
+    pub fn holder(&self, client_id: &str) -> Option<H> {
+        self.clients.get(client_id).map(|client| client.holder)
+    }
+
     /// A connection asks for an identifier.
     pub fn acquire(&mut self, client_id: Arc<str>, holder: H, waker: W) -> Granted<H, W> {
         let (wake, evict) = if let Some(client) = self.clients.get_mut(&client_id) {

@@ -31,7 +31,7 @@ use super::deliver::Deliveries;
 use super::messages::Tail;
 use super::publish::{PublishBatch, Taken};
 use super::reader::Framing;
-use super::registry::Holder;
+use super::registry::{Holder, user_key};
 use super::retained::Admission;
 use super::sender::Sender;
 use super::turn::UnderWay;
@@ -138,6 +138,7 @@ impl MqttConnection {
         Holder {
             shard: shard.id(),
             connection: self.id,
+            user: self.session.user().map(|user| user_key(user)),
         }
     }
 

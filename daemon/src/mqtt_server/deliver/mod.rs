@@ -283,6 +283,11 @@ async fn deliver(
     if deliveries.ended.get() || deliveries.outbound.borrow().was_delivered(name, offset) {
         return;
     }
+    if connection.session.is_revoked(shard) {
+        // The message stays in the session until its user is back with the new password.
+        deliveries.end();
+        return connection.end(shard, ReasonCode::NotAuthorized);
+    }
     if !connection.may_receive(shard, topic) {
         return;
     }
