@@ -37,7 +37,7 @@ pub struct Resource<'a> {
 pub enum Access {
     /// A super user, or a client of a listener without authentication.
     Everything,
-    /// The user has been deleted since the login.
+    /// The password of the login has been changed or deleted.
     Nothing,
     /// The rules decide.
     ByRules {
@@ -167,10 +167,17 @@ impl Access {
         else {
             return matches!(self, Self::Everything);
         };
+        // These hold MQTT messages, modules and the audit trail, which `*` is not meant to reveal.
+        let needs_name = operation == Operation::Read
+            && resource.resource_type == ResourceType::Topic
+            && ["__mqtt_", "__sluice_"]
+                .iter()
+                .any(|prefix| resource.name.starts_with(prefix));
         let (mut is_allowed, mut is_denied) = (false, false);
         index.visit(user, resource, |acl| {
             if applies(acl, operation, *address) && acl.mqtt_filter().is_none() {
-                is_allowed |= acl.permission == Permission::Allow;
+                let is_specific = !needs_name || &*acl.name != WILDCARD;
+                is_allowed |= acl.permission == Permission::Allow && is_specific;
                 is_denied |= acl.permission == Permission::Deny;
             }
         });

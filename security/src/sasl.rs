@@ -183,7 +183,7 @@ mod tests {
         }
         assert_eq!(parse_plain(b"ada\0ada\0pw"), Some(("ada", &b"pw"[..])));
         assert_eq!(
-            parse_plain(b"root\0ada\0pw").or(parse_plain(b"ada\0pw")),
+            parse_plain(b"root\0ada\0pw").or_else(|| parse_plain(b"ada\0pw")),
             None
         );
     }

@@ -22,6 +22,10 @@ def record(directory):
         site.cli("topic", "create", "plant.open", "plant.secret")
         site.allow("ada", "read", "--topic", "plant.", "--prefixed", "--mqtt", "plant/%u/#")
         site.cli("acl", "create", "--user", "*", "--deny", "all", "--topic", "plant.secret")
+        owned = SecureMqtt(
+            site, "root", "owned", certified=True, clean=False, session_expiry=2**32 - 1
+        )
+        owned.disconnect()
         entity = [{"entity_type": "user", "entity_name": "ada"}]
         ops = [{"key": "producer_byte_rate", "value": 1000.0, "remove": False}]
         with Connection(site.bootstrap) as operator:
@@ -44,6 +48,7 @@ def test_users_rules_and_quotas_are_in_force(tmp_path):
                     assert (
                         ada.ask("Metadata", 4, topics=[{"name": name}]).topics[0].error_code == code
                     )
+        assert SecureMqtt(site, "ada", "owned").code == NOT_AUTHORIZED
         sensor = SecureMqtt(site, "ada")
         assert sensor.subscribe(1, ("plant/ada/a", 0), ("plant/bob/a", 0)) == [0, NOT_AUTHORIZED]
         with Connection(site.bootstrap) as operator:

@@ -68,6 +68,17 @@ def test_not_even_the_operator_writes_deletes_or_trims_the_trail(site):
     site.audited(request="DeleteTopics", result="INVALID_TOPIC_EXCEPTION")
 
 
+def test_reading_the_trail_needs_a_rule_that_names_it(site):
+    site.audited(event="change")
+    site.allow("ada", "all", "--topic", "*")
+    partitions = [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000}]
+    fetch = {"replica_id": -1, "topics": [{"topic": AUDIT, "partitions": partitions}]}
+    with site.kafka("ada") as ada:
+        assert ada.ask("Fetch", 12, **fetch).responses[0].partitions[0].error_code == 29
+        site.allow("ada", "read", "--topic", AUDIT)
+        assert ada.read(AUDIT)
+
+
 def test_a_flood_of_denials_is_bounded_and_counted(site):
     with site.kafka("ada") as ada:
         for request in range(120):

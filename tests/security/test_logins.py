@@ -114,6 +114,13 @@ def test_a_new_password_ends_the_rights_of_the_old_one(site):
         assert ada.try_produce("t", 0, records).error_code == 29
 
 
+def test_no_password_goes_to_a_remote_admin_listener_in_clear_text(site):
+    # The wildcard address is not loopback, and a connection to it stays on this machine.
+    flags = ["--admin", f"0.0.0.0:{site.ports['admin']}", "--username", "ada"]
+    flags += ["--password-file", site.password_file]
+    assert "clear text" in run_sluice("mqtt", "status", *flags, check=False).stderr
+
+
 def test_silent_connections_do_not_lock_out_the_operator(tmp_path):
     with Site(tmp_path, {"max.connections": 100}) as site, contextlib.ExitStack() as stack:
         for _ in range(150):

@@ -343,13 +343,10 @@ pub fn exposures(config: &Config) -> Vec<String> {
         .listeners
         .iter()
         .filter(|one| !one.listen.is_loopback());
-    let tables =
-        tables.filter_map(
-            |one| match one.authenticates() || one.client_authorities.is_some() {
-                true => (!one.has_tls()).then(|| clear(&one.listen_key(), &one.listen)),
-                false => Some(open(&one.listen_key(), &one.listen)),
-            },
-        );
+    let tables = tables.filter_map(|one| match one.authenticates() {
+        true => (!one.has_tls()).then(|| clear(&one.listen_key(), &one.listen)),
+        false => Some(open(&one.listen_key(), &one.listen)),
+    });
     keyed.chain(tables).collect()
 }
 

@@ -146,11 +146,10 @@ impl AclCommand {
             "HOST",
         ]);
         for rule in &rules {
-            let (kind, name) = rule
-                .mqtt_filter()
-                .map_or((rule.resource_type.name(), &*rule.name), |filter| {
-                    ("Mqtt", filter)
-                });
+            let (kind, name) = rule.mqtt_filter().map_or_else(
+                || (rule.resource_type.name(), &*rule.name),
+                |filter| ("Mqtt", filter),
+            );
             let (permission, operation) = (rule.permission.name(), rule.operation.name());
             let cells = [
                 &*rule.user,

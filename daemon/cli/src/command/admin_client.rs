@@ -80,9 +80,11 @@ fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, 
         "{method} {path} HTTP/1.0\r\nHost: {address}\r\n{login}Content-Length: {length}\r\n\r\n"
     );
     let request = [request.as_bytes(), body].concat();
-    let host = remote_address(address, ADMIN)
-        .map_err(CommandError::Usage)?
-        .host;
+    let remote = remote_address(address, ADMIN).map_err(CommandError::Usage)?;
+    if !login.is_empty() && Login::current().tls.is_none() && !remote.is_loopback() {
+        let line = format!("the password would go to {address} in clear text; add --tls");
+        return Err(CommandError::Usage(line));
+    }
     let failed = |error: io::Error| {
         let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
         let hint = if is_reset {
@@ -95,7 +97,7 @@ fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, 
             "cannot reach the admin listener {address}: {reason}; {hint}"
         ))
     };
-    let response = exchange(address, &host, &request).map_err(failed)?;
+    let response = exchange(address, &remote.host, &request).map_err(failed)?;
     Ok(body_of(address, &response).map_err(ClientError::Other)?)
 }
 
