@@ -99,6 +99,10 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
                 connection::serve(shard, stream, session, id).await;
                 drop(ticket);
             })),
+            Some(framing) if shard.is_clustered() => drop(monoio::spawn(async move {
+                mqtt_server::relay::serve(shard, stream, session, id, framing).await;
+                drop(ticket);
+            })),
             Some(framing) => drop(monoio::spawn(async move {
                 mqtt_server::serve(shard, stream, session, id, framing).await;
                 drop(ticket);
@@ -144,7 +148,8 @@ fn place(
     protocol: Protocol,
     listener: Arc<Listener>,
 ) {
-    let ticket = match ConnectionTicket::issue(shard.process(), address, protocol) {
+    let target = shard.process().least_connected_shard(protocol);
+    let ticket = match ConnectionTicket::issue(shard.process(), address, protocol, target) {
         Ok(ticket) => ticket,
         Err((limit, value)) => {
             limit.reached(format_args!("client {address}, limit {value}"));
@@ -177,20 +182,33 @@ fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
 }
 
 impl ConnectionTicket {
-    /// Counts a connection to the least loaded shard, or returns the limit that refuses it, with
-    /// its value.
+    /// Counts an MQTT client that another node relays to this shard; `None` at a limit.
+    pub(crate) fn for_relayed(shard: &Shard, address: IpAddr) -> Option<Self> {
+        let issued = Self::issue(shard.process(), address, Protocol::Mqtt, shard.id());
+        let reported = issued.inspect_err(|(limit, value)| {
+            limit.reached(format_args!("relayed client {address}, limit {value}"));
+            shard.metrics().count_connection_refused();
+        });
+        reported.ok()
+    }
+
+    /// Counts a connection to a shard, or returns the limit that refuses it, with its value.
     fn issue(
         process: &Arc<Process>,
         address: IpAddr,
         protocol: Protocol,
+        shard: ShardId,
     ) -> Result<Self, (&'static Limit, u64)> {
         let (limit, total_max) = total_limit(process, protocol);
         if process.connection_count(protocol) >= total_max {
             return Err((limit, total_max));
         }
         // The other half of the descriptors is for the logs.
-        let all = [Protocol::Kafka, Protocol::Mqtt].map(|one| process.connection_count(one));
-        if all.iter().sum::<u64>() >= process.open_files >> 1 {
+        let [kafka, mqtt] =
+            [Protocol::Kafka, Protocol::Mqtt].map(|one| process.connection_count(one));
+        // In a cluster an MQTT client may need a second socket, to the home node.
+        let relayed = mqtt * u64::from(process.endpoint.is_some());
+        if kafka + mqtt + relayed >= process.open_files >> 1 {
             return Err((&OPEN_FILES, process.open_files));
         }
         let per_address_max = process.config.max_connections_per_ip;
@@ -203,7 +221,6 @@ impl ConnectionTicket {
             }
             *count += 1;
         }
-        let shard = process.least_connected_shard(protocol);
         let counts = process.connections_of(protocol);
         if let Some(count) = counts.get(usize::from(shard)) {
             count.fetch_add(1, Ordering::Relaxed);

@@ -95,7 +95,6 @@ def test_a_minority_is_not_ready_and_says_why(make_cluster):
     cluster.create_topic("t", 3)
     wait_until_healthy(cluster)
     first, second, third = cluster.nodes
-    assert "MQTT listener is off" in first.log()
     assert first.metrics().total("sluice_cluster_peers_up") == 2
 
     third.kill()

@@ -138,24 +138,6 @@ pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Resu
     };
     cluster.node_id = is_set("node.id").then_some(config.node_id);
     cluster.check_addresses()?;
-    if let Some(listener) = config.listeners.iter().find(|one| one.protocol.is_mqtt()) {
-        return Err(Fault {
-            key: "cluster.seeds",
-            reason: format!(
-                "a cluster does not serve MQTT; remove the listener {}",
-                listener.name
-            ),
-        });
-    }
-    if !config.mqtt_bridges.is_empty() {
-        return Err(Fault {
-            key: "cluster.seeds",
-            reason: "a cluster cannot run a [[mqtt.bridge]]; remove it, or run a single node"
-                .to_owned(),
-        });
-    }
-    config.mqtt_listen = None;
-    config.mqtt_websocket_listen = None;
     // With a Kafka listener of their own for clients, kafka.listen is the operator's way in.
     let is_kafka = |one: &ListenerConfig| one.protocol == ListenerProtocol::Kafka;
     if cluster.is_local() || config.listeners.iter().any(is_kafka) {
@@ -209,7 +191,7 @@ mod tests {
         assert_eq!(loaded("").unwrap().cluster, None);
         let config = loaded(REMOTE).unwrap();
         assert_eq!(config.kafka_listen.to_string(), "0.0.0.0:9092");
-        assert!(!config.serves_mqtt());
+        assert!(config.serves_mqtt());
         let cluster = config.cluster.unwrap();
         assert_eq!(cluster.listen.to_string(), "0.0.0.0:33145");
         assert_eq!((cluster.seeds.len(), cluster.node_id), (2, None));

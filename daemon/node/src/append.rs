@@ -146,6 +146,7 @@ pub fn own_request(shard: &Shard, author: Author, batch: impl Into<Bytes>) -> Ap
         // As in Kafka, committed offsets and the like are as safe as the safest records.
         acks_all: true,
         has_gaps: false,
+        fence: None,
     }
 }
 
@@ -228,7 +229,7 @@ fn append_on_owner(shard: &Rc<Shard>, append: Append, observer: Rc<dyn AppendObs
 }
 
 /// A closure as the observer of one batch.
-struct Callback<F>(Cell<Option<F>>);
+pub(crate) struct Callback<F>(pub(crate) Cell<Option<F>>);
 
 impl<F: FnOnce(AppendResult)> AppendObserver for Callback<F> {
     fn handle_append(&self, _number: usize, result: AppendResult) {

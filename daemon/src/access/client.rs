@@ -51,6 +51,16 @@ impl Client {
         }
     }
 
+    /// A client that has proved to another node to be this user.
+    pub(crate) fn logged_in(listener: Arc<Listener>, peer: SocketAddr, user: &str) -> Self {
+        Self {
+            listener,
+            peer,
+            user: OnceLock::from(Arc::<str>::from(user)),
+            credentials: OnceLock::new(),
+        }
+    }
+
     /// Whether ACLs apply to it.
     pub(crate) fn is_restricted(&self) -> bool {
         self.listener.config.authenticates()

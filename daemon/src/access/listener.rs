@@ -44,6 +44,17 @@ impl Listener {
         Arc::new(Self::new(config, None))
     }
 
+    /// A `[[listener]]` of another node, as far as the checks of its clients need it.
+    pub(crate) fn of_other_node(name: &str, authentication: Authentication) -> Arc<Self> {
+        let config = ListenerConfig {
+            name: name.to_owned(),
+            authentication: Some(authentication),
+            ..ListenerConfig::default()
+        };
+        let address = config.listen.clone();
+        Arc::new(Self::new(config, Some(address)))
+    }
+
     /// A `[[listener]]` that is bound to this address.
     ///
     /// Errors: what is wrong with its TLS files.

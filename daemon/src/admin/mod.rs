@@ -34,6 +34,7 @@ use runtime::sys::memory::ResidentMemory;
 use tracing::{error, warn};
 
 use self::listener::{AdminListener, Peer};
+pub(crate) use self::mqtt::serve_mqtt_status;
 use crate::access::Listener;
 use crate::mqtt_bridge::BridgeTask;
 use crate::process_info;

@@ -1,55 +1,104 @@
 //! MQTT over admin HTTP: who is connected, and what the rules did.
 //!
-//! What it is        `GET /mqtt`; JSON.
+//! What it is        `GET /mqtt`; JSON. In a cluster the home node supplies it.
 //! Invariants        1. an answer shows a bounded number of clients and of groups that share a
 //!                      subscription, and says how many others there are.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use node::shard::ShardId;
-use node::shard::control::{Control, NoAnswer};
+use bytes::Bytes;
+use node::peers::{self, Call};
+use node::shard::control::NoAnswer;
+use node::shard::{Shard, ShardId};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Admin;
 use super::mirrors::{axum_json, failed};
 use crate::limits::{MQTT_STATUS_CLIENTS_MAX, MQTT_STATUS_SHARES_MAX};
-use crate::mqtt_bridge::BridgeStatus;
-use crate::mqtt_server::MqttService;
+use crate::mqtt_bridge::{BridgeStatus, BridgeTask};
+use crate::mqtt_server::limits::MQTT_STATUS_TIMEOUT;
 use crate::mqtt_server::metrics::Totals;
 use crate::mqtt_server::shares::ShareStatus;
 use crate::mqtt_server::status::{ClientStatus, MqttStatus};
+use crate::mqtt_server::{MqttService, home};
+
+/// Asks the home node for its status; the payload of the response is the JSON.
+#[derive(Serialize, Deserialize)]
+struct HomeStatus;
+
+impl Call for HomeStatus {
+    const ID: u16 = 66;
+    type Response = ();
+}
 
 /// Everything about the listener.
 pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
-    match collect(&admin.control).await {
-        Ok(parts) => axum_json(&status_json(parts, &admin)),
+    let bridges = admin.bridges.clone();
+    let asked = admin.control.ask_async(0, |shard| async move {
+        match ask_home(&shard).await {
+            Some(status) => status,
+            None => own_status(&shard, &bridges).await,
+        }
+    });
+    match asked.await {
+        Ok(status) => axum_json(&status),
         Err(no_answer) => failed(&no_answer),
     }
 }
 
-async fn collect(control: &Control) -> Result<Vec<(ShardId, MqttStatus)>, NoAnswer> {
+/// Lets the other nodes of a cluster ask for this one's status.
+pub(crate) async fn serve_mqtt_status(admin: &Admin) -> Result<(), NoAnswer> {
+    for id in admin.control.shards() {
+        let bridges = admin.bridges.clone();
+        let registered = admin.control.ask(id, move |shard| {
+            peers::serve(shard, move |shard, _from, _: HomeStatus, _payload| {
+                let bridges = bridges.clone();
+                async move {
+                    let status = own_status(&shard, &bridges).await;
+                    ((), Bytes::from(status.to_string()))
+                }
+            });
+        });
+        registered.await?;
+    }
+    Ok(())
+}
+
+/// `None` unless another node is the home and responds.
+async fn ask_home(shard: &Rc<Shard>) -> Option<Value> {
+    let node = home::node(shard).filter(|node| *node != shard.node_id())?;
+    let called = peers::call(shard, node, HomeStatus, Bytes::new(), MQTT_STATUS_TIMEOUT);
+    serde_json::from_slice(&called.await.ok()?.1).ok()
+}
+
+async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
     let mut parts = Vec::new();
     let mut clients = MQTT_STATUS_CLIENTS_MAX;
     let mut shares = MQTT_STATUS_SHARES_MAX;
-    for shard in control.shards() {
-        let part = control
-            .ask(shard, move |shard| {
-                shard
-                    .service::<MqttService>()
-                    .status(shard, clients, shares)
-            })
-            .await?;
+    for id in 0..shard.shard_count() {
+        let part = shard.call(id, move |there| {
+            let service = there.service::<MqttService>();
+            service.status(there, clients, shares)
+        });
+        let part = part.await;
         clients -= part.clients.len().min(clients);
         shares -= part.shares.len().min(shares);
-        parts.push((shard, part));
+        parts.push((id, part));
     }
-    Ok(parts)
+    let mut status = status_json(parts, bridges);
+    if let Some(fields) = status.as_object_mut().filter(|_| shard.is_clustered()) {
+        let home_node = home::is_here(shard).then(|| shard.node_id());
+        fields.insert("home_node".to_owned(), json!(home_node));
+    }
+    status
 }
 
-fn status_json(parts: Vec<(ShardId, MqttStatus)>, admin: &Admin) -> Value {
+fn status_json(parts: Vec<(ShardId, MqttStatus)>, bridges: &[Arc<BridgeTask>]) -> Value {
     let all = || parts.iter().map(|(_, part)| part);
     let total = |of: fn(&Totals) -> u64| -> u64 { all().map(|part| of(&part.totals)).sum() };
     let sum = |of: fn(&MqttStatus) -> usize| -> usize { all().map(of).sum() };
@@ -76,7 +125,7 @@ fn status_json(parts: Vec<(ShardId, MqttStatus)>, admin: &Admin) -> Value {
     let shares = all().flat_map(|part| part.shares.iter().map(share_json));
     let shares: Vec<Value> = shares.collect();
     let shares_left_out = sum(|part| part.share_count).saturating_sub(shares.len());
-    let bridges = admin.bridges.iter();
+    let bridges = bridges.iter();
     let bridges: Vec<Value> = bridges.map(|one| bridge_json(&one.status())).collect();
     json!({
         "connections": connections,

@@ -5,6 +5,7 @@
 //! What it is not    the mapping: that is the listener's (`mqtt_server::bridged`).
 //! Invariants        1. every connection has a client of its own: an acknowledgement cannot reach
 //!                      another connection than the one on which its message came.
+//!                   2. in a cluster only the MQTT home dials.
 //! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
 //! Reading order     [`start`], [`BridgeTask::run`], [`client`].
 
@@ -29,7 +30,8 @@ use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 use self::client::{Client, Dialler, Received};
-use crate::mqtt_server::{MqttService, bridged};
+use crate::mqtt_server::limits::MQTT_BRIDGE_HOME_INTERVAL;
+use crate::mqtt_server::{MqttService, bridged, home};
 
 /// Why a bridge to this gateway itself is given up.
 const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT listener: what it \
@@ -96,10 +98,14 @@ fn read_dialler(
 }
 
 /// Starts the bridges; they end when what is returned is dropped.
-pub(crate) fn start(bridges: &[Arc<BridgeTask>], control: &Arc<Control>) -> JoinSet<()> {
+pub(crate) fn start(
+    bridges: &[Arc<BridgeTask>],
+    control: &Arc<Control>,
+    is_clustered: bool,
+) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for bridge in bridges {
-        tasks.spawn(Arc::clone(bridge).run(Arc::clone(control)));
+        tasks.spawn(Arc::clone(bridge).run(Arc::clone(control), is_clustered));
     }
     tasks
 }
@@ -132,12 +138,42 @@ impl BridgeTask {
         }
     }
 
+    /// Runs the bridge whenever this node is the home.
+    async fn run(self: Arc<Self>, control: Arc<Control>, is_clustered: bool) {
+        if !is_clustered {
+            return self.keep_connected(&control).await;
+        }
+        loop {
+            self.wait_for_role(&control, true).await;
+            tokio::select! {
+                () = self.keep_connected(&control) => {}
+                () = self.wait_for_role(&control, false) => {}
+            }
+            let now_ms = self.now_ms();
+            let reason = "this node is no longer the MQTT home".to_owned();
+            self.core().handle_lost(now_ms, reason);
+        }
+    }
+
+    async fn wait_for_role(&self, control: &Control, is_home: bool) {
+        loop {
+            let role = control.ask_async(self.shard, |shard| async move {
+                home::establish(&shard).await;
+                home::is_here(&shard)
+            });
+            if role.await == Ok(is_home) {
+                return;
+            }
+            tokio::time::sleep(MQTT_BRIDGE_HOME_INTERVAL).await;
+        }
+    }
+
     /// Dials, serves the connection until it is lost, and dials again, for ever.
-    async fn run(self: Arc<Self>, control: Arc<Control>) {
+    async fn keep_connected(self: &Arc<Self>, control: &Arc<Control>) {
         loop {
             self.wait_until_due().await;
             self.core().handle_dialling();
-            let reason = self.serve(&control).await;
+            let reason = self.serve(control).await;
             let is_new = self.core().error() != Some(&reason);
             let (bridge, address) = (&self.config.name, &self.config.address);
             if is_new {

@@ -17,16 +17,17 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::filter::is_topic_name;
 use mqtt::mapping::Target;
 use mqtt::message::Message;
-use node::append::{Location, append};
+use node::append::Location;
 use node::health;
 use node::ingest::is_transformed;
-use node::partition::{AppendFault, AppendResult, Author};
+use node::partition::{AppendFault, AppendResult};
+use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::promise::promise;
 
 use super::publish::{OwnRecord, place_of};
-use super::refusals;
 use super::topics::{self, Found};
+use super::{home, refusals};
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 
@@ -80,10 +81,11 @@ pub(crate) async fn append_all(
             }
         }
     }
+    let sequence = Sequence::default();
     // All are on their way before one is waited for.
     let started: Vec<_> = groups
         .iter()
-        .map(|group| start(shard, group.place, &group.members))
+        .map(|group| start(shard, group.place, &sequence, &group.members))
         .collect();
     for (group, result) in groups.iter().zip(started) {
         let result = result.await;
@@ -107,6 +109,7 @@ fn add(groups: &mut Vec<Group>, place: Location, member: Member, is_alone: bool)
 fn start(
     shard: &Rc<Shard>,
     place: Location,
+    sequence: &Sequence,
     members: &[Member],
 ) -> impl Future<Output = Result<AppendResult, String>> + use<> {
     let (told, result) = promise();
@@ -117,15 +120,9 @@ fn start(
         built = built.and_then(|()| record.append_to(&mut builder, now_ms));
     }
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => append(
-            shard,
-            place,
-            Author::MqttClient,
-            Bytes::from(batch),
-            move |result| {
-                told.fulfil(Ok(result));
-            },
-        ),
+        Ok(batch) => home::append(shard, place, sequence, Bytes::from(batch), move |result| {
+            told.fulfil(Ok(result));
+        }),
         Err(error) => told.fulfil(Err(error.to_string())),
     }
     result
@@ -172,7 +169,8 @@ async fn append_one(
     member: &Member,
 ) -> Result<(), String> {
     let (number, target, _) = member;
-    let result = start(shard, place, slice::from_ref(member)).await;
+    let sequence = Sequence::default();
+    let result = start(shard, place, &sequence, slice::from_ref(member)).await;
     let is_too_large = matches!(&result, Ok(Err(fault)) if is_too_large(fault.error));
     let Some(message) = messages.get(*number).filter(|_| is_too_large) else {
         return told(shard, &target.topic, &result);
@@ -195,7 +193,7 @@ async fn append_one(
     }
     let record = OwnRecord::new(shard, place, message, &other, client_id);
     let member = (*number, other, record);
-    let result = start(shard, place, slice::from_ref(&member)).await;
+    let result = start(shard, place, &sequence, slice::from_ref(&member)).await;
     told(shard, &member.1.topic, &result)
 }
 

@@ -21,9 +21,9 @@ use node::shard::Shard;
 use super::connection::MqttConnection;
 use super::fetch::end_offset;
 use super::publish::{Ready, append_alone, outcome_of, report};
-use super::retained;
 use super::sessions::{self, name_of};
 use super::turn::Turn;
+use super::{home, retained};
 
 /// Appends the message exactly once; the connection hears of it.
 pub(super) fn start(
@@ -72,7 +72,7 @@ async fn run(
         memory,
     } = ready;
     let Ok(offset) = end_offset(shard, place).await else {
-        return ReasonCode::ImplementationSpecific;
+        return fail(shard, connection, ReasonCode::ImplementationSpecific);
     };
     let intent = Intent {
         name: name_of(place),
@@ -92,11 +92,12 @@ async fn run(
     // After a failure too, so that the next message does not overtake the previous one.
     turn.come().await;
     if !is_intended {
+        let reason = fail(shard, connection, ReasonCode::QuotaExceeded);
         settle(Outcome::Absent).await;
-        return ReasonCode::QuotaExceeded;
+        return reason;
     }
     record.put_header(DELIVERY, &intent.delivery);
-    let appended = append_alone(shard, place, &record);
+    let appended = append_alone(shard, place, &connection.sequence, &record);
     drop((turn, record));
     let (outcome, reason) = match appended.await {
         Ok(appended) => {
@@ -116,6 +117,15 @@ async fn run(
         Outcome::Unknown => ReasonCode::ServerUnavailable,
         Outcome::Stored | Outcome::Absent => reason,
     }
+}
+
+/// The reason for a message that is not appended. In a cluster its client will send it again, so
+/// no later one may be appended.
+fn fail(shard: &Shard, connection: &MqttConnection, on_single_node: ReasonCode) -> ReasonCode {
+    if shard.is_clustered() {
+        connection.sequence.abort();
+    }
+    home::failure_reason(shard, on_single_node)
 }
 
 /// Frees a packet identifier, durably; false when that could not be stored.

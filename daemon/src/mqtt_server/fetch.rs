@@ -1,4 +1,5 @@
-//! Records of a partition, on whatever shard of this node it lives.
+//! Records of a partition, on whatever shard of this node it lives, or from its leader in a
+//! cluster.
 
 use std::rc::Rc;
 
@@ -14,6 +15,7 @@ use storage::{LogRead, ReadError, join_parts};
 use tracing::{error, warn};
 
 use crate::mqtt_server::MqttService;
+use crate::mqtt_server::leader_reads::{self, Query};
 use crate::mqtt_server::limits::{MQTT_COMMIT_WAIT, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 
 /// What a partition gave.
@@ -38,6 +40,10 @@ pub(super) async fn fetch(
     offset: i64,
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
+    if shard.is_clustered() {
+        let query = Query::Records { offset, bytes_max };
+        return leader_reads::ask(shard, place, query).await;
+    }
     if place.shard == shard.id() {
         return fetch_here(shard, place, offset, bytes_max).await;
     }
@@ -80,6 +86,10 @@ pub(super) async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64
 /// Where a new subscription starts: after everything that is appended now. That is committed first,
 /// because a stored cursor above the high watermark would skip new messages after a crash.
 pub(super) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+    if shard.is_clustered() {
+        let start = leader_reads::ask(shard, place, Query::Start).await?;
+        return Ok(start.high_watermark);
+    }
     let start = shard.call_with(place.shard, move |there, answer| {
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
@@ -92,6 +102,12 @@ pub(super) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i
 async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     let partition = shard.state().partitions().get(place.topic_id, place.index);
     let partition = partition.ok_or(Unreadable)?;
+    wait_for_commit(&partition).await;
+    end_offset(shard, place).await
+}
+
+/// Waits briefly until what is appended now is committed.
+pub(super) async fn wait_for_commit(partition: &Partition) {
     let end = partition.log().log_end_offset();
     let committed = async {
         while partition.high_watermark() < end
@@ -106,7 +122,6 @@ async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Un
     if partition.high_watermark() < end {
         let _late: Result<(), _> = monoio::time::timeout(MQTT_COMMIT_WAIT, committed).await;
     }
-    end_offset(shard, place).await
 }
 
 /// Waits until there is something to read at `offset`, or the partition is gone, or for
@@ -117,6 +132,12 @@ pub(super) async fn wait_for_more(
     offset: i64,
     end: impl Future<Output = ()>,
 ) -> bool {
+    if shard.is_clustered() {
+        return monoio::select! {
+            () = leader_reads::wait_for_more(shard, place, offset) => true,
+            () = end => false,
+        };
+    }
     if place.shard == shard.id() {
         let signal = ReadSignal::new();
         watch(shard, place, offset, &signal);
@@ -178,7 +199,8 @@ async fn fetch_here(
     read(shard, &partition, offset, bytes_max).await
 }
 
-async fn read(
+/// Reads what is committed in a partition of this shard.
+pub(super) async fn read(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
     offset: i64,

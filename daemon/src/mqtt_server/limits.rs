@@ -102,3 +102,39 @@ pub(crate) const MQTT_GROUPS_MAX: usize = 1_000;
 /// Time in seconds for a bridged MQTT broker to accept a connection, TLS and CONNACK included, and
 /// to take what is sent. Then the bridge dials again later.
 pub(crate) const MQTT_BRIDGE_CONNECT_SECONDS: u64 = 15;
+
+/// How long a new MQTT connection waits for the cluster to have a home node: one failover after a
+/// silent node, and the loading. Then it is closed, and the client tries again.
+pub(crate) const MQTT_HOME_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a node that is still loading holds a relayed connection. It saves the other node a TLS
+/// handshake for each attempt.
+pub(crate) const MQTT_LOADING_WAIT: Duration = Duration::from_secs(1);
+
+/// Pause before a new home node tries again to load sessions and retained messages.
+pub(crate) const MQTT_HOME_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Connections of one shard that look for the home node at once; the others wait their turn. When
+/// all clients reconnect, the home's RPC port must keep handshakes free for links.
+pub(crate) const MQTT_RELAY_OPENINGS_MAX: u64 = 16;
+
+/// Time between checks whether the home has closed a connection whose client reads nothing.
+pub(crate) const MQTT_RELAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a read waits for its partition to have a leader: one failover after a silent node.
+pub(crate) const MQTT_LEADER_WAIT: Duration = Duration::from_secs(5);
+
+/// Time between checks for a leader or a home node; short beside a failover.
+pub(crate) const MQTT_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Longest time that a leader holds a wait for new records, so that unused waits end.
+pub(crate) const MQTT_WATCH_WAIT: Duration = Duration::from_secs(20);
+
+/// Time for another node to respond to a read; above [`MQTT_WATCH_WAIT`].
+pub(crate) const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time for the home node to send its status; below the admin API's own timeout.
+pub(crate) const MQTT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time between a bridge's checks whether its node is the home. It delays a move by that much.
+pub(crate) const MQTT_BRIDGE_HOME_INTERVAL: Duration = Duration::from_millis(250);

@@ -134,6 +134,13 @@ pub(super) async fn join(
         }));
     });
     let joined = joined.await;
+    if joined == Err(ReasonCode::ServerUnavailable) {
+        // Still a member: the end of the connection says whether its session stays one.
+        connection.give_up(shard);
+        if !deliveries.has_ended() {
+            return Ok(());
+        }
+    }
     if deliveries.has_ended() {
         // Whoever ends the connection may have come before.
         leave(shard, &membership, true).await;

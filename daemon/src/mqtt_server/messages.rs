@@ -15,19 +15,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
-use kafka_lite::primitive::Uuid;
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
 use node::append::Location;
-use node::controller;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 
 use super::fetch::{Unreadable, fetch, for_each_record};
-use super::refusals;
 use super::sessions::name_of;
+use super::{home, refusals};
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
@@ -322,11 +320,7 @@ pub(super) fn places<'a>(
     }
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let place = |index| {
-        let place = Location {
-            shard: controller::place(shard, topic, index)?,
-            topic_id: Uuid(topic.topic_id),
-            index,
-        };
+        let place = home::locate(shard, topic, index)?;
         Some((place, name_of(place)))
     };
     (0..count).filter_map(place).collect()

@@ -10,7 +10,8 @@
 //!                      the one before is closed.
 //! Source            docs/decisions/2026-11-24-mqtt.md, docs/mqtt.md.
 //! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
-//!                   [`subscribe`], [`deliver`], [`shares`], [`bridged`].
+//!                   [`subscribe`], [`deliver`], [`shares`], [`bridged`]; for a cluster [`home`],
+//!                   [`relay`], [`leader_reads`].
 
 mod access;
 pub(crate) mod bridged;
@@ -18,6 +19,8 @@ mod connection;
 mod deliver;
 mod exact;
 mod fetch;
+pub(crate) mod home;
+mod leader_reads;
 pub(crate) mod limits;
 mod login;
 mod member;
@@ -29,6 +32,7 @@ mod publish;
 mod reader;
 pub(crate) mod refusals;
 mod registry;
+pub(crate) mod relay;
 mod retained;
 mod sender;
 mod sessions;
@@ -55,10 +59,13 @@ use mqtt::store::{DelayedWills, Registry};
 use node::partition::{Leadership, Partition, RemoteWaits};
 use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
+use runtime::memory_budget::MemoryBudget;
 use storage::disk::Clock as _;
 
 use self::connection::MqttConnection;
 use self::deliver::Deliveries;
+use self::home::Home;
+use self::leader_reads::Watches;
 use self::login::Login;
 use self::messages::SharedReads;
 use self::metrics::MqttMetrics;
@@ -69,7 +76,8 @@ use self::shares::Shares;
 use self::timers::Timers;
 use self::turn::UnderWay;
 use crate::mqtt_server::limits::{
-    MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX,
+    MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_RELAY_OPENINGS_MAX,
+    MQTT_SUBSCRIPTIONS_MAX,
 };
 
 pub(crate) use self::reader::{Framing, serve};
@@ -96,6 +104,10 @@ pub(crate) struct MqttService {
     delayed_wills: RefCell<DelayedWills>,
     /// Delayed wills that are being published. A client that returns must not overtake its own.
     due_wills: UnderWay,
+    home: Home,
+    watches: Watches,
+    /// Counts connections that look for the home node, not bytes.
+    relay_turns: Rc<MemoryBudget>,
     timers: Timers,
     metrics: MqttMetrics,
     stopping: Cell<bool>,
@@ -127,6 +139,9 @@ impl MqttService {
             next_wait: Cell::new(0),
             delayed_wills: RefCell::default(),
             due_wills: UnderWay::default(),
+            home: Home::default(),
+            watches: Watches::default(),
+            relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
             timers: Timers::default(),
             metrics: MqttMetrics::new(config.mqtt_rules.rules().len()),
             stopping: Cell::new(false),
@@ -214,7 +229,11 @@ impl MqttService {
 impl Service for MqttService {
     /// Starts what runs for all connections.
     fn start(&self, shard: &Rc<Shard>) {
-        if !shard.config().serves_mqtt() {
+        if shard.is_clustered() {
+            // Without a listener of its own a node may still lead partitions, or be the home.
+            leader_reads::register(shard);
+            relay::register(shard);
+        } else if !shard.config().serves_mqtt() {
             return;
         }
         refusals::register();
@@ -229,9 +248,13 @@ impl Service for MqttService {
         &self,
         shard: &Rc<Shard>,
         partition: &Rc<Partition>,
-        _leadership: Leadership,
+        leadership: Leadership,
     ) -> Option<Loading> {
         match &**partition.topic() {
+            MQTT_SESSIONS_TOPIC if shard.is_clustered() => {
+                home::take_over(shard, partition, leadership);
+                None
+            }
             MQTT_SESSIONS_TOPIC => {
                 drop(monoio::spawn(sessions::load(
                     Rc::clone(shard),
@@ -239,11 +262,17 @@ impl Service for MqttService {
                 )));
                 None
             }
-            MQTT_RETAINED_TOPIC => Some(Box::pin(retained::load(
+            MQTT_RETAINED_TOPIC if !shard.is_clustered() => Some(Box::pin(retained::load(
                 Rc::clone(shard),
                 Rc::clone(partition),
             ))),
             _ => None,
+        }
+    }
+
+    fn handle_leadership_lost(&self, shard: &Rc<Shard>, partition: &Partition) {
+        if shard.is_clustered() && &**partition.topic() == MQTT_SESSIONS_TOPIC {
+            home::resign(shard);
         }
     }
 

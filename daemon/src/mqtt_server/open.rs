@@ -22,7 +22,7 @@ use super::connection::MqttConnection;
 use super::publish::publish_alone;
 use super::registry::{self, owner_of};
 use super::sessions;
-use super::{member, refusals};
+use super::{home, member, refusals};
 use crate::mqtt_server::MqttService;
 
 /// A session that was opened.
@@ -242,7 +242,9 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         let is_saved = save(shard, connection, Some(now_ms)).await;
         debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
-    let will = connection.take_will().filter(|_| !shard.is_stopping());
+    let will = connection
+        .take_will()
+        .filter(|_| !shard.is_stopping() && home::is_loaded(shard));
     let is_allowed =
         |will: &Will| connection.may_publish(shard, "will", &client_id, &will.message.topic);
     if let Some(will) = will.filter(is_allowed) {

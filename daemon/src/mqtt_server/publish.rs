@@ -22,9 +22,10 @@ use mqtt::message::Message;
 use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
 use mqtt::store::Outcome;
-use node::append::{Location, append};
+use node::append::Location;
 use node::ingest::is_transformed;
-use node::partition::{AppendFault, AppendResult, Author};
+use node::partition::{AppendFault, AppendResult};
+use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::promise::{Promise, promise};
@@ -33,9 +34,9 @@ use tracing::warn;
 
 use super::connection::MqttConnection;
 use super::exact;
-use super::refusals;
 use super::retained::{self, Admission, Retaining};
 use super::topics::{self, Found};
+use super::{home, refusals};
 use crate::limits::READ_BUFFER_BYTES;
 use crate::mqtt_server::MqttService;
 use crate::mqtt_server::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES};
@@ -321,15 +322,16 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
         ..
     } = group;
     connection.appends.begin();
-    let (home, connection) = (Rc::clone(shard), Rc::clone(connection));
+    let sequence = connection.sequence.clone();
+    let (own, connection) = (Rc::clone(shard), Rc::clone(connection));
     let finish = move |outcome: ReasonCode| {
         drop(memory);
         connection.appends.end();
         if outcome.is_error() {
-            home.service::<MqttService>().metrics.count_refused();
+            own.service::<MqttService>().metrics.count_refused();
         }
-        if !tokens.is_empty() {
-            connection.handle_published(&home, &tokens, outcome);
+        if !tokens.is_empty() || connection.sequence.is_aborted() {
+            connection.handle_published(&own, &tokens, outcome);
         }
     };
     let batch = match builder.finish() {
@@ -339,16 +341,15 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
             return finish(ReasonCode::ImplementationSpecific);
         }
     };
-    let home = Rc::clone(shard);
-    append(shard, place, Author::MqttClient, batch, move |result| {
+    let own = Rc::clone(shard);
+    home::append(shard, place, &sequence, batch, move |result| {
         if retained.is_empty() {
-            return finish(result.map_or_else(
-                |fault| report(&home, place, &fault),
-                |_| ReasonCode::Success,
-            ));
+            return finish(
+                result.map_or_else(|fault| report(&own, place, &fault), |_| ReasonCode::Success),
+            );
         }
         drop(monoio::spawn(async move {
-            finish(retain_all(&home, place, result, retained).await);
+            finish(retain_all(&own, place, result, retained).await);
         }));
     });
 }
@@ -369,7 +370,7 @@ async fn retain_all(
     }
     match retained::retain(shard, place, messages).await {
         Ok(()) => ReasonCode::Success,
-        Err(_logged) => ReasonCode::QuotaExceeded,
+        Err(_logged) => home::failure_reason(shard, ReasonCode::QuotaExceeded),
     }
 }
 
@@ -390,7 +391,7 @@ pub(super) async fn publish_alone(
         false => Admission::Unneeded,
     };
     let retained = retaining(shard, admission, message, client_id);
-    let result = append_alone(shard, place, &record).await;
+    let result = append_alone(shard, place, &Sequence::default(), &record).await;
     retain_all(
         shard,
         place,
@@ -423,6 +424,7 @@ pub(super) async fn place_of(
             }
             Found::Missing => match topics::make(shard, target.topic.clone()).await {
                 Ok(()) => continue,
+                Err(code) if is_without_controller(shard, code) => return Err(code),
                 Err(code) => refused = code,
             },
             Found::Refused => {}
@@ -459,13 +461,14 @@ fn retaining(
 pub(super) fn append_alone(
     shard: &Rc<Shard>,
     place: Location,
+    sequence: &Sequence,
     record: &OwnRecord,
 ) -> Promise<AppendResult> {
     let (fulfil, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let built = record.append_to(&mut builder, shard.wall_clock_ms());
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => append(shard, place, Author::MqttClient, batch, |result| {
+        Ok(batch) => home::append(shard, place, sequence, batch, |result| {
             fulfil.fulfil(result)
         }),
         Err(_too_large) => fulfil.fulfil(Err(AppendFault::code(ErrorCode::RecordListTooLarge))),
@@ -526,6 +529,11 @@ pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
     }
 }
 
+/// Whether a topic was not created only because a cluster has no controller for the moment.
+fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
+    shard.is_clustered() && matches!(code, ErrorCode::NotController | ErrorCode::RequestTimedOut)
+}
+
 /// Makes a topic and goes on; what cannot be made goes to the catch-all.
 fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) {
     connection.wait();
@@ -533,6 +541,9 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
     drop(monoio::spawn(async move {
         if let Err(code) = topics::make(&shard, name.clone()).await {
             refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
+            if is_without_controller(&shard, code) {
+                return connection.give_up(&shard);
+            }
             connection.falls_back.set(true);
             if name == mqtt::mapping::CATCH_ALL_TOPIC {
                 connection.end(&shard, ReasonCode::QuotaExceeded);

@@ -88,7 +88,7 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
 }
 
 /// A busy connection gets a larger buffer, a quiet one a small one.
-fn resize(buffer: &mut Vec<u8>, is_full: bool, count: usize) {
+pub(super) fn resize(buffer: &mut Vec<u8>, is_full: bool, count: usize) {
     if is_full && buffer.capacity() < MQTT_READ_AHEAD_BYTES {
         buffer.reserve_exact((buffer.capacity() * 4).min(MQTT_READ_AHEAD_BYTES));
     } else if count < MQTT_READ_BUFFER_IDLE_BYTES && buffer.capacity() > MQTT_READ_BUFFER_IDLE_BYTES

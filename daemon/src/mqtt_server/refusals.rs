@@ -40,6 +40,11 @@ limits! {
         "fix the client, or check mqtt.websocket.origins";
     LOGIN = "mqtt_login", "refusing an MQTT login",
         "check the client's credentials, mqtt.password.file and mqtt.anonymous";
+    NO_HOME = "mqtt_no_home", "no node of the cluster can serve MQTT",
+        "check `sluice cluster health`";
+    RELAYED_LOGIN = "mqtt_relayed_login",
+        "refusing an MQTT client of a node whose login settings differ from this one's",
+        "give all nodes the same mqtt.password.file and mqtt.anonymous";
     APPEND = "mqtt_append", "failed to append MQTT messages",
         "check the disk and storage.bytes.max";
     BACKPRESSURE = "mqtt_backpressure", "dropping a QoS 0 message under backpressure",

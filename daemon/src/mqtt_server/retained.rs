@@ -3,7 +3,8 @@
 //! The index lives on the shard that owns `__mqtt_retained`. A publisher gets an [`Admitted`] from
 //! there before its first append, and passes it to [`retain`] with the offset of that commit.
 //! Admission alone locks the index from other shards: a round trip for each message would hold up
-//! its connection and leave one message in each batch.
+//! its connection and leave one message in each batch. In a cluster it lives on shard 0 of the
+//! home node, wherever the partition is led.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
@@ -17,19 +18,20 @@ use mqtt::message::Message;
 use mqtt::record::{Headers, RETAIN, StoredMessage};
 use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket};
 use mqtt::session::PartitionName;
-use node::append::{Location, append};
+use node::append::Location;
 use node::ingest::{DISCARDED_OFFSET, is_transformed};
-use node::partition::{Author, Partition};
+use node::partition::Partition;
+use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::notify::{Notify, Step};
 use runtime::promise::{Promise, promise};
 use tracing::error;
 
-use super::fetch::{Unreadable, scan};
+use super::fetch::{Unreadable, fetch, scan};
 use super::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_LOAD_WAIT};
 use super::messages::{self, Deliverable};
 use super::sessions::{ensure_topic, name_of};
-use super::{MqttService, refusals};
+use super::{MqttService, home, leader_reads, refusals};
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
 pub(super) struct RetainedIndex {
@@ -56,6 +58,8 @@ pub(super) struct Admitted {
     shard: Rc<Shard>,
     place: Location,
     ticket: Ticket,
+    /// The home's term; the index of another one does not know the ticket.
+    term: Option<u32>,
 }
 
 /// An admitted message on its way into the partition of its topic.
@@ -100,9 +104,11 @@ fn lock(core: &Mutex<Retained>) -> MutexGuard<'_, Retained> {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let ticket = self.ticket;
+        let (ticket, term) = (self.ticket, self.term);
         self.shard.send(self.place.shard, move |there| {
-            index(there).core().finish(ticket);
+            if home::term(there) == term {
+                index(there).core().finish(ticket);
+            }
             index(there).finished.notify();
         });
     }
@@ -113,39 +119,66 @@ fn index(shard: &Shard) -> &RetainedIndex {
 }
 
 fn place(shard: &Shard) -> Option<Location> {
-    Location::find(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
+    home::locate(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
 }
 
 /// Builds the index from the log, on the partition's shard.
 pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
-    let (index, now_ms) = (index(&shard), shard.wall_clock_ms());
     let start = partition.log().log_start_offset();
-    let mut scanned = Ok(());
-    if start < partition.high_watermark() {
-        let loading = scan(&shard, Location::of(&shard, &partition), start, |record| {
-            let Some(topic) = record.key.and_then(|key| std::str::from_utf8(key).ok()) else {
-                return false;
-            };
-            let message = record.value.and_then(|_| StoredMessage::read(record));
-            let mut core = index.core();
-            let reason = match core.load(topic, message.as_ref(), record.offset, now_ms) {
-                Err(IndexFull) => "the index is full",
-                Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
-                Ok(()) => return false,
-            };
-            refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: {reason}"));
-            false
-        });
-        scanned = loading.await;
-    }
-    if scanned.is_err() {
+    let place = Location::of(&shard, &partition);
+    if start < partition.high_watermark() && load_from(&shard, place, start).await.is_err() {
         error!(
             ?partition,
             "failed to read retained messages; later ones are not loaded"
         );
     }
-    index.is_loaded.set(true);
-    index.loaded.take();
+    finish_loading(&shard);
+}
+
+/// Builds the index of a new home, after the last write of earlier ones; false if that failed.
+pub(super) async fn load_as_home(shard: Rc<Shard>, term: u32) -> bool {
+    let Some(place) = place(&shard) else {
+        return false;
+    };
+    let loading = async {
+        leader_reads::fence(&shard, place, term).await?;
+        let start = fetch(&shard, place, i64::MAX, 0).await?.log_start_offset;
+        load_from(&shard, place, start).await
+    };
+    loading.await.map(|()| finish_loading(&shard)).is_ok()
+}
+
+async fn load_from(shard: &Rc<Shard>, place: Location, start: i64) -> Result<(), Unreadable> {
+    let (index, now_ms) = (index(shard), shard.wall_clock_ms());
+    let loading = scan(shard, place, start, |record| {
+        let Some(topic) = record.key.and_then(|key| std::str::from_utf8(key).ok()) else {
+            return false;
+        };
+        let message = record.value.and_then(|_| StoredMessage::read(record));
+        let mut core = index.core();
+        let reason = match core.load(topic, message.as_ref(), record.offset, now_ms) {
+            Err(IndexFull) => "the index is full",
+            Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
+            Ok(()) => return false,
+        };
+        refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: {reason}"));
+        false
+    });
+    loading.await
+}
+
+fn finish_loading(shard: &Shard) {
+    index(shard).is_loaded.set(true);
+    index(shard).loaded.take();
+}
+
+/// Empties the index, and leaves what is stored.
+pub(super) fn unload(shard: &Shard) {
+    let limits = RetainedLimits::of_process(shard.process().memory_bytes);
+    let index = index(shard);
+    *index.core() = Retained::new(limits);
+    index.is_loaded.set(false);
+    index.finished.notify();
 }
 
 /// Admits a retained publish if that needs no waiting.
@@ -154,6 +187,9 @@ pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admissio
     let Some(place) = place(shard) else {
         return clears.then_some(Admission::Unneeded);
     };
+    if !home::is_loaded(shard) {
+        return Some(Admission::Refused);
+    }
     let (mut core, topic) = (lock(index(shard).owners.get()?), &message.topic);
     let Ok(ticket) = core.admit(topic, clears, shard.wall_clock_ms()) else {
         let (count, limit) = (core.count(), core.limits().index_bytes);
@@ -163,9 +199,9 @@ pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admissio
         ));
         return Some(Admission::Refused);
     };
-    let shard = Rc::clone(shard);
     Some(Admission::Admitted(Admitted {
-        shard,
+        term: home::term(shard),
+        shard: Rc::clone(shard),
         place,
         ticket,
     }))
@@ -214,10 +250,13 @@ pub(super) async fn retain(
         committed.push((admitted.ticket, offset, message));
         tickets.push(admitted);
     }
-    let Some(place) = tickets.first().map(|admitted| admitted.place) else {
+    let Some((place, term)) = tickets.first().map(|one| (one.place, one.term)) else {
         return Ok(());
     };
     let written = shard.call_with(place.shard, move |there, answer| {
+        if home::term(there) != term {
+            return answer.send(there, Err(ErrorCode::NotLeaderOrFollower));
+        }
         let writes = write_all(there, place, name_of(partition), committed);
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
@@ -294,10 +333,10 @@ fn write(
         fulfil.fulfil(Err(ErrorCode::RecordListTooLarge));
         return result;
     };
-    let home = Rc::clone(shard);
-    append(shard, place, Author::MqttClient, batch, move |result| {
-        if let Ok(appended) = &result {
-            let mut core = index(&home).core();
+    let (own, term) = (Rc::clone(shard), home::term(shard));
+    home::append(shard, place, &Sequence::default(), batch, move |result| {
+        if let Some(appended) = result.as_ref().ok().filter(|_| home::term(&own) == term) {
+            let mut core = index(&own).core();
             for (offset, stored) in (appended.base_offset..).zip(&messages) {
                 core.handle_written(stored, offset);
             }
@@ -376,7 +415,9 @@ pub(super) async fn end_for(shard: &Rc<Shard>, filter: Arc<str>) -> Option<i64> 
         let (there, barrier) = (Rc::clone(there), index(there).core().barrier());
         drop(monoio::spawn(async move {
             let index = index(&there);
-            let is_settled = || index.core().is_settled(&filter, barrier);
+            let term = home::term(&there);
+            let is_over = || !home::is_loaded(&there) || home::term(&there) != term;
+            let is_settled = || is_over() || index.core().is_settled(&filter, barrier);
             while !is_settled() {
                 index.finished.wait().await;
             }

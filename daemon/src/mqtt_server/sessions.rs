@@ -19,9 +19,9 @@ use mqtt::limits::SESSIONS_MAX;
 use mqtt::record::{DELIVERY, StoredMessage};
 use mqtt::session::{Intent, PartitionName, SessionKey};
 use mqtt::store::{Change, Outcome, Resumed, SessionStore, TooManySessions};
-use node::append::{Location, append};
+use node::append::Location;
 use node::controller;
-use node::partition::{Author, Partition};
+use node::partition::Partition;
 use node::shard::{Shard, ShardId};
 use runtime::notify::Step;
 use runtime::promise::{Promise, promise};
@@ -30,7 +30,7 @@ use tracing::{info, warn};
 use super::fetch::{Unreadable, scan};
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
-use super::{MqttService, refusals, retained, shares};
+use super::{MqttService, home, leader_reads, refusals, retained, shares};
 
 /// A key with its value; `None` is a tombstone.
 type Pair = (SessionKey, Option<Vec<u8>>);
@@ -86,8 +86,9 @@ pub(super) async fn ensure_topic(shard: &Rc<Shard>, name: &'static str) -> Resul
     .await?
 }
 
-/// Sends the records of `__mqtt_sessions` to their owners, on the partition's shard.
-pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
+/// Sends the records of `__mqtt_sessions` to their owners, on the partition's shard. False if not
+/// all could be read.
+pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) -> bool {
     let mut by_owner: BTreeMap<ShardId, Vec<Pair>> = BTreeMap::new();
     let send = |by_owner: BTreeMap<ShardId, Vec<Pair>>| {
         for (owner, pairs) in by_owner {
@@ -95,6 +96,7 @@ pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
         }
     };
     let (mut count, mut bytes) = (0_usize, 0);
+    let mut is_complete = true;
     let start = partition.log().log_start_offset();
     if start < partition.high_watermark() {
         let scanned = scan(&shard, Location::of(&shard, &partition), start, |record| {
@@ -111,6 +113,10 @@ pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
             false
         });
         if scanned.await.is_err() {
+            if shard.is_clustered() {
+                return false;
+            }
+            is_complete = false;
             warn!(
                 ?partition,
                 "failed to read MQTT sessions; later records are not loaded"
@@ -124,6 +130,13 @@ pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
     for owner in 0..shard.shard_count() {
         shard.send(owner, finish_loading);
     }
+    is_complete
+}
+
+/// Forgets the sessions of this shard, and leaves what is stored of them.
+pub(super) fn unload(shard: &Shard) {
+    sessions(shard).is_loaded.set(false);
+    sessions(shard).store.take();
 }
 
 fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
@@ -169,16 +182,23 @@ pub(super) async fn open(
 ) -> Result<Resumed, ErrorCode> {
     let Sessions { store, loaded, .. } = sessions(shard);
     loaded.taken().await;
+    let term = home::term(shard);
+    let check_term = || match home::is_loaded(shard) && home::term(shard) == term {
+        true => Ok(()),
+        false => Err(ErrorCode::NotLeaderOrFollower),
+    };
     if !clean_start {
         let unsettled = store.borrow().unsettled(client_id);
         for (packet_id, intent) in unsettled {
             let outcome = recover(shard, &intent).await?;
+            check_term()?;
             let change = store
                 .borrow_mut()
                 .settle(client_id, (packet_id, intent), outcome);
             commit(shard, change).await?;
         }
     }
+    check_term()?;
     let now_ms = shard.wall_clock_ms();
     let opened = store
         .borrow_mut()
@@ -196,10 +216,11 @@ pub(super) async fn open(
 async fn recover(shard: &Rc<Shard>, intent: &Intent) -> Result<Outcome, ErrorCode> {
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&intent.name.topic_id);
-    let Some(place) = topic.and_then(|one| Location::find(shard, one, intent.name.partition))
-    else {
+    let Some(place) = topic.and_then(|one| home::locate(shard, one, intent.name.partition)) else {
         return Ok(Outcome::Absent);
     };
+    let fenced = leader_reads::fence_if_clustered(shard, place).await;
+    fenced.map_err(|Unreadable| ErrorCode::LeaderNotAvailable)?;
     let mut found = None;
     let scanned = scan(shard, place, intent.offset, |record| {
         let mut headers = record.headers;
@@ -229,6 +250,9 @@ pub(super) fn change(
     make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
 ) -> Promise<bool> {
     shard.call_with(owner_of(shard, &client_id), move |there, answer| {
+        if !home::is_loaded(there) {
+            return answer.send(there, false);
+        }
         let change = make(&mut sessions(there).store.borrow_mut(), &client_id);
         let (committed, there) = (commit(there, change), Rc::clone(there));
         drop(monoio::spawn(async move {
@@ -272,10 +296,11 @@ pub(super) async fn expire(shard: &Rc<Shard>) {
 /// Appends to `__mqtt_sessions` at once; resolves at the commit.
 pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), ErrorCode>> {
     let (fulfil, result) = promise();
-    let Some(place) = place(shard).filter(|_| !pairs.is_empty()) else {
+    let place = place(shard);
+    if pairs.is_empty() || (place.is_none() && !shard.is_clustered()) {
         fulfil.fulfil(Ok(()));
         return result;
-    };
+    }
     let (mut builder, now_ms) = (
         BatchBuilder::new(BatchOptions::default()),
         shard.wall_clock_ms(),
@@ -283,10 +308,12 @@ pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), Err
     let built = pairs.iter().try_for_each(|(key, value)| {
         builder.append(now_ms, Some(&key.encode()), value.as_deref(), &[])
     });
+    let is_home = home::is_loaded(shard);
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => append(shard, place, Author::Broker, batch, move |result| {
+        Ok(batch) => home::append_sessions(shard, place, batch, move |result| {
             let result = result.map(drop).map_err(|fault| fault.error);
-            if let Err(code) = result {
+            // A node that is no longer the home has said so.
+            if let Some(code) = result.err().filter(|_| is_home) {
                 let detail = format!("topic {MQTT_SESSIONS_TOPIC}: {}", code.name());
                 refusals::APPEND.reached(detail);
             }

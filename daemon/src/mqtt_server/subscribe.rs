@@ -19,7 +19,7 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
-use super::{member, open, owed, refusals, sys};
+use super::{home, member, open, owed, refusals, sys};
 use crate::mqtt_server::MqttService;
 
 /// Takes the filters of a SUBSCRIBE; SUBACK leaves, then what is retained.
@@ -74,7 +74,7 @@ pub(super) async fn subscribe(
         reasons.push(reason);
     }
     deliver::open_sources(shard, connection, &deliveries).await;
-    if deliveries.has_ended() {
+    if deliveries.has_ended() || connection.sequence.is_aborted() {
         return;
     }
     // Looked up before SUBACK leaves: what is published behind it comes once, and not as retained.
@@ -83,7 +83,10 @@ pub(super) async fn subscribe(
     }
     // What is owed is stored with the subscription: a crash behind SUBACK must not forget it.
     if !open::save_now(shard, connection).await {
-        return connection.end(shard, ReasonCode::QuotaExceeded);
+        return connection.end(
+            shard,
+            home::failure_reason(shard, ReasonCode::QuotaExceeded),
+        );
     }
     connection
         .core

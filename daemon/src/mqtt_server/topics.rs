@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use crate::mqtt_server::limits::{
     MQTT_BATCH_BYTES_MAX, MQTT_READY_TOPICS_MAX, MQTT_RECORD_OVERHEAD_BYTES,
 };
-use crate::mqtt_server::{MqttService, refusals};
+use crate::mqtt_server::{MqttService, home, refusals};
 
 /// The topic config that must allow the largest packet.
 const SIZE_LIMIT: &str = "max.message.bytes";
@@ -53,17 +53,14 @@ pub(super) fn find(shard: &Rc<Shard>, name: &str, key: &[u8]) -> Found {
         .ready_topics
         .borrow()
         .contains(&topic.topic_id);
-    if !is_ready && !topic.is_internal() {
+    // In a cluster the append waits for a leader instead.
+    if !is_ready && !topic.is_internal() && !shard.is_clustered() {
         return Found::Missing;
     }
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let index = partition_of(key, count);
-    match controller::place(shard, topic, index) {
-        Some(owner) if !topic.is_internal() => Found::Place(Location {
-            shard: owner,
-            topic_id: Uuid(topic.topic_id),
-            index,
-        }),
+    match home::locate(shard, topic, index) {
+        Some(place) if !topic.is_internal() => Found::Place(place),
         _ => Found::Refused,
     }
 }

@@ -97,10 +97,8 @@ fn cluster_lines(process: &Process) -> String {
     let Some(endpoint) = &process.endpoint else {
         return String::new();
     };
-    info!("the MQTT listener is off: a cluster does not serve MQTT");
     format!(
-        "  MQTT    off: a cluster does not serve MQTT\n  \
-         Cluster {}, node {}; other nodes connect to {}\n",
+        "  Cluster {}, node {}; other nodes connect to {}\n",
         process.identity.cluster_id,
         process.identity.node_id,
         endpoint.advertised(),

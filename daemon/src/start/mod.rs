@@ -326,7 +326,9 @@ async fn serve(
     let (control, admin) = (Arc::clone(&admin.control), Arc::new(admin));
     accept(&control, kafka, listeners).await?;
     listeners::serve(tables, &admin, &process.config).await?;
-    let bridges = mqtt_bridge::start(&admin.bridges, &control);
+    let bridges = mqtt_bridge::start(&admin.bridges, &control, process.endpoint.is_some());
+    let serving = admin::serve_mqtt_status(&admin).await;
+    serving.map_err(no_answer)?;
     if let Some(listener) = admin_listener {
         admin::start(listener, Listener::keyed("admin.listen"), &admin)
             .map_err(failure("admin.listen"))?;

@@ -28,6 +28,11 @@ impl DelayedWills {
         id
     }
 
+    /// Drops all wills. Their timeouts find nothing.
+    pub fn cancel_all(&mut self) {
+        self.wills.clear();
+    }
+
     /// The delay has passed. Returns the message to publish, unless the will is gone.
     pub fn handle_timeout(&mut self, client_id: &str, id: WillId) -> Option<Message> {
         self.wills

@@ -109,6 +109,8 @@ pub struct CopyId {
 pub(crate) enum Note {
     /// Records below this offset are deleted.
     LogStart(i64),
+    /// Batches that carry a lower fence are refused from here on.
+    Fence(u64),
 }
 
 /// Content of a side entry of the kind `VoterSet`.

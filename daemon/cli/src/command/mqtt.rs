@@ -84,6 +84,9 @@ impl StatusArguments {
     fn run(&self) -> Result<(), CommandError> {
         let status = self.admin.ask_json("/mqtt")?;
         let mut report = Report::default();
+        if let Some(node) = status.get("home_node") {
+            report = report.field("HOME-NODE", node.clone());
+        }
         for (title, name) in FIELDS {
             let value = status.get(name).cloned().unwrap_or(Value::Null);
             report = report.field(title, value);

@@ -5,6 +5,7 @@
 //!                   batch only when the log has room for it, so that both always agree on the next
 //!                   index.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
@@ -14,11 +15,13 @@ use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
     check_produced, recompress,
 };
+use runtime::promise::promise;
 use storage::AppendError;
 
 use super::Partition;
-use super::observe::{AppendFault, AppendObserver, CommitWaiter};
+use super::observe::{AppendFault, AppendObserver, AppendResult, CommitWaiter};
 use super::queue::QueuedAppend;
+use crate::append::Callback;
 use crate::refusals;
 
 /// A batch to append.
@@ -38,6 +41,8 @@ pub struct AppendRequest {
     pub acks_all: bool,
     /// A transform has dropped records of the batch; a client's own batch must have all.
     pub has_gaps: bool,
+    /// Refuse the batch if the log has a higher fence: see [`Partition::raise_fence`].
+    pub fence: Option<u64>,
 }
 
 /// Who wrote a batch: that says how long it waits for room.
@@ -103,6 +108,29 @@ impl Partition {
         }
     }
 
+    /// Refuses all batches that carry a lower fence, under later leaders too. When this returns,
+    /// those that were accepted before are committed.
+    ///
+    /// # Errors
+    /// This replica does not lead, or stopped leading before the fence was committed.
+    pub async fn raise_fence(&self, fence: u64) -> Result<(), AppendFault> {
+        let raised = self.replica.raise_fence(fence);
+        let index = raised.map_err(|refusal| AppendFault::of_refusal(&refusal))?;
+        let (fulfil, committed) = promise();
+        let then = move |result: AppendResult| fulfil.fulfil(result.map(drop));
+        let waiter = CommitWaiter {
+            appended: AppendedBatch {
+                base_offset: self.log().log_end_offset(),
+                log_append_time_ms: None,
+                log_start_offset: self.log().log_start_offset(),
+            },
+            observer: Rc::new(Callback(Cell::new(Some(then)))),
+            place: 0,
+        };
+        self.replica.wait(index, 1, waiter);
+        committed.await
+    }
+
     /// Whether a batch that finds no room is not to wait for some.
     fn is_refused(&self, request: &AppendRequest) -> bool {
         let is_message = request.author == Author::MqttClient;
@@ -137,6 +165,9 @@ impl Partition {
     }
 
     fn check(&self, request: &AppendRequest) -> Result<Checked, AppendFault> {
+        if request.fence.is_some_and(|one| self.replica.is_fenced(one)) {
+            return Err(AppendFault::code(ErrorCode::NotLeaderOrFollower));
+        }
         let rules = self.rules(request);
         let summary =
             check_produced(&request.batch, &rules).map_err(|fault| self.refuse_batch(&fault))?;

@@ -92,7 +92,7 @@ async fn greet(
     Ok((link, response))
 }
 
-async fn connect(shard: &Shard, address: &HostPort) -> io::Result<TcpStream> {
+pub(super) async fn connect(shard: &Shard, address: &HostPort) -> io::Result<TcpStream> {
     let mut failure = io::ErrorKind::AddrNotAvailable.into();
     for resolved in resolve(shard, address).await? {
         match within(CONNECT_TIMEOUT, TcpStream::connect_addr(resolved)).await {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cluster::leaders::LeaderTable;
@@ -20,6 +21,8 @@ pub struct Endpoint {
     process_id: u64,
     pub(super) tls: Tls,
     leaders: Mutex<LeaderTable>,
+    /// Of fenced appends; the lower half of their fence.
+    pub(super) unknown_outcomes: AtomicU32,
 }
 
 impl Endpoint {
@@ -35,6 +38,7 @@ impl Endpoint {
             process_id: uuid::Uuid::new_v4().as_u64_pair().1,
             tls: Tls::from_secret(secret).map_err(io::Error::other)?,
             leaders: Mutex::default(),
+            unknown_outcomes: AtomicU32::new(0),
         })
     }
 

@@ -13,17 +13,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
-use runtime::promise::{Fulfil, Promise, promise};
+use runtime::promise::{Promise, promise};
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
 
+use super::fence::{FencedWriter, count_unknown_outcome, current_fence};
 use super::limits::{
     FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, LEADER_RETRY_PAUSE, LEADER_WAIT, WRITE_BYTES_MAX,
 };
 use super::{Call, CallError, call, serve};
-use crate::append::{Location, append};
-use crate::partition::{AppendFault, AppendResult, AppendedBatch, Author};
+use crate::append::{Location, append_request, own_request};
+use crate::partition::{AppendFault, AppendRequest, AppendResult, AppendedBatch, Author};
 use crate::route::{Route, route};
 use crate::shard::Shard;
 
@@ -36,15 +37,45 @@ struct Waiting {
     batch: Bytes,
     /// Until when it waits for a leader.
     deadline: Duration,
-    result: Fulfil<AppendResult>,
+    writer: Option<FencedWriter>,
+    then: Box<dyn FnOnce(AppendResult)>,
 }
+
+impl Waiting {
+    fn is_aborted(&self) -> bool {
+        (self.writer.as_ref()).is_some_and(|writer| writer.sequence.is_aborted())
+    }
+
+    fn origin(&self, shard: &Shard) -> Origin {
+        let writer = self.writer.as_ref();
+        (
+            self.author,
+            writer.map(|one| current_fence(shard, one.term)),
+        )
+    }
+
+    fn finish(self, shard: &Shard, result: AppendResult) {
+        if let (Some(writer), Err(fault)) = (&self.writer, &result) {
+            if fault.is_unknown {
+                count_unknown_outcome(shard);
+            }
+            if fault.is_unknown || fault.error == ErrorCode::NotLeaderOrFollower {
+                writer.sequence.abort();
+            }
+        }
+        (self.then)(result);
+    }
+}
+
+/// The author of a batch, and its fence if it has one.
+type Origin = (Author, Option<u64>);
 
 /// Batches for one partition; the payload holds them one after the other.
 #[derive(Serialize, Deserialize)]
 struct ForwardedAppend {
     key: LogKey,
-    /// Author and size of each.
-    batches: Vec<(Author, usize)>,
+    /// Author, fence and size of each.
+    batches: Vec<(Origin, usize)>,
 }
 
 impl Call for ForwardedAppend {
@@ -81,7 +112,7 @@ pub fn append_to_leader(
         return append_here(
             shard,
             Location::find(shard, topic, index),
-            author,
+            (author, None),
             batch.into(),
         );
     }
@@ -90,29 +121,62 @@ pub fn append_to_leader(
         topic_id: topic.topic_id,
         partition: index,
     };
+    let waiting = Waiting {
+        author,
+        batch: batch.into(),
+        deadline: shard.clock().now() + LEADER_WAIT,
+        writer: None,
+        then: Box::new(|one| result.fulfil(one)),
+    };
+    enqueue(shard, key, waiting);
+    awaited
+}
+
+/// Like [`append_to_leader`], for MQTT messages in a cluster. The results of one partition arrive
+/// in the order of its log.
+pub fn append_fenced(
+    shard: &Rc<Shard>,
+    location: Location,
+    writer: FencedWriter,
+    batch: Bytes,
+    then: impl FnOnce(AppendResult) + 'static,
+) {
+    let key = LogKey {
+        topic_id: location.topic_id.0,
+        partition: location.index,
+    };
+    let waiting = Waiting {
+        author: Author::MqttClient,
+        batch,
+        deadline: shard.clock().now() + LEADER_WAIT,
+        writer: Some(writer),
+        then: Box::new(then),
+    };
+    enqueue(shard, key, waiting);
+}
+
+fn enqueue(shard: &Rc<Shard>, key: LogKey, waiting: Waiting) {
     let mut queues = shard.peers().forwards.0.borrow_mut();
     let queue = queues.entry(key).or_insert_with(|| {
         drop(monoio::spawn(forward_all(Rc::clone(shard), key)));
         VecDeque::new()
     });
-    queue.push_back(Waiting {
-        author,
-        batch: batch.into(),
-        deadline: shard.clock().now() + LEADER_WAIT,
-        result,
-    });
-    awaited
+    queue.push_back(waiting);
 }
 
 fn append_here(
     shard: &Rc<Shard>,
     location: Option<Location>,
-    author: Author,
+    (author, fence): Origin,
     batch: Bytes,
 ) -> Promise<AppendResult> {
     let (result, awaited) = promise();
+    let request = AppendRequest {
+        fence,
+        ..own_request(shard, author, batch)
+    };
     match location {
-        Some(location) => append(shard, location, author, batch, |one| result.fulfil(one)),
+        Some(location) => append_request(shard, location, request, |one| result.fulfil(one)),
         None => result.fulfil(Err(AppendFault::code(ErrorCode::NotLeaderOrFollower))),
     }
     awaited
@@ -139,6 +203,15 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey) {
             queues.borrow_mut().remove(&key);
             return;
         }
+        let aborted: Vec<Waiting>;
+        (aborted, turn) = turn.into_iter().partition(Waiting::is_aborted);
+        for waiting in aborted {
+            let fault = AppendFault::code(ErrorCode::NotLeaderOrFollower);
+            waiting.finish(&shard, Err(fault));
+        }
+        if turn.is_empty() {
+            continue;
+        }
         let results = attempt(&shard, key, &turn).await;
         let now = shard.clock().now();
         // Only the end of a turn can be sent again without overtaking.
@@ -152,7 +225,7 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey) {
             if Some(number) > settled && now < waiting.deadline && !shard.is_stopping() {
                 turn.push(waiting);
             } else {
-                waiting.result.fulfil(result);
+                waiting.finish(&shard, result);
             }
         }
     }
@@ -173,12 +246,14 @@ async fn attempt(shard: &Rc<Shard>, key: LogKey, turn: &[Waiting]) -> Vec<Append
         Route::Absent => return fail_all(ErrorCode::UnknownTopicOrPartition, false),
         Route::NoLeader => return fail_all(ErrorCode::NotLeaderOrFollower, false),
         Route::Here(_) => {
-            let batches = turn.iter().map(|one| (one.author, one.batch.clone()));
+            let batches = turn
+                .iter()
+                .map(|one| (one.origin(shard), one.batch.clone()));
             return append_all(shard, key, batches).await;
         }
         Route::At(node) => node,
     };
-    let batches = turn.iter().map(|one| (one.author, one.batch.len()));
+    let batches = turn.iter().map(|one| (one.origin(shard), one.batch.len()));
     let request = ForwardedAppend {
         key,
         batches: batches.collect(),
@@ -205,12 +280,12 @@ async fn attempt(shard: &Rc<Shard>, key: LogKey, turn: &[Waiting]) -> Vec<Append
 async fn append_all(
     shard: &Rc<Shard>,
     key: LogKey,
-    batches: impl Iterator<Item = (Author, Bytes)>,
+    batches: impl Iterator<Item = (Origin, Bytes)>,
 ) -> Vec<AppendResult> {
     let location = shard.state().try_catalog().and_then(|catalog| {
         Location::find(shard, catalog.topic_by_id(&key.topic_id)?, key.partition)
     });
-    let started = batches.map(|(author, batch)| append_here(shard, location, author, batch));
+    let started = batches.map(|(origin, batch)| append_here(shard, location, origin, batch));
     let started: Vec<_> = started.collect();
     let mut results = Vec::with_capacity(started.len());
     for result in started {
@@ -226,7 +301,7 @@ pub(super) fn register(shard: &Shard) {
         |shard, _from, request: ForwardedAppend, mut payload: Bytes| async move {
             let batches = request.batches.into_iter();
             let batches =
-                batches.map(|(author, size)| (author, payload.split_to(size.min(payload.len()))));
+                batches.map(|(origin, size)| (origin, payload.split_to(size.min(payload.len()))));
             let results = append_all(&shard, request.key, batches).await;
             (results.into_iter().map(Outcome::of).collect(), Bytes::new())
         },

@@ -27,7 +27,7 @@ use super::limits::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, LINK_SETUP_WAIT, REDIAL_P
 use super::link::Link;
 use super::rejections::{self, invalid};
 use super::session::Session;
-use super::{Endpoint, beats, inbound, poll_until, within};
+use super::{Endpoint, beats, inbound, poll_until, tunnel, within};
 use crate::shard::Shard;
 
 /// Counts a connection that has not been accepted as a link yet.
@@ -109,7 +109,7 @@ async fn identify(
     socket.set_nodelay(true)?;
     let descriptor = socket.as_raw_fd();
     let preamble = or_shut_down(descriptor, read_preamble(&mut socket)).await?;
-    let Preamble::Link { shard: sender } = preamble else {
+    let (Preamble::Link { shard: sender } | Preamble::Tunnel { shard: sender }) = preamble else {
         return answer_visit(&shard, secure(&shard, &endpoint, socket).await?).await;
     };
     drop(handshake);
@@ -117,7 +117,12 @@ async fn identify(
     let target = sender.checked_rem(shard.shard_count()).unwrap_or(0);
     shard.send(target, move |there| {
         spawn_connection(there, other, move |handshake| async move {
-            serve_link(handshake, &endpoint, TcpStream::from_std(socket)?, other).await
+            let socket = TcpStream::from_std(socket)?;
+            if matches!(preamble, Preamble::Tunnel { .. }) {
+                let stream = accept_tls(&endpoint, socket).await?;
+                return tunnel::receive(&handshake.0, stream).await;
+            }
+            serve_link(handshake, &endpoint, socket, other).await
         });
     });
     Ok(())
@@ -151,10 +156,15 @@ async fn read_preamble(socket: &mut TcpStream) -> io::Result<Preamble> {
 }
 
 async fn secure(shard: &Shard, endpoint: &Endpoint, socket: TcpStream) -> io::Result<Link> {
+    let stream = accept_tls(endpoint, socket).await?;
+    Ok(Link::new(stream, &shard.peers().traffic))
+}
+
+async fn accept_tls(endpoint: &Endpoint, socket: TcpStream) -> io::Result<Stream> {
     let mut stream = Stream::new(socket);
     let config = Arc::clone(&endpoint.tls.server);
     stream.accept_tls(config, HANDSHAKE_TIMEOUT).await?;
-    Ok(Link::new(stream, &shard.peers().traffic))
+    Ok(stream)
 }
 
 /// Without a handler the connection is closed, and the visitor tries again.

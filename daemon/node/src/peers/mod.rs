@@ -11,6 +11,7 @@ mod beats;
 mod calls;
 mod dial;
 mod endpoint;
+mod fence;
 mod forward;
 mod inbound;
 mod leaders;
@@ -23,6 +24,7 @@ mod rejections;
 mod session;
 pub mod status;
 mod tls;
+mod tunnel;
 mod visit;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -42,8 +44,9 @@ use self::beats::Watch;
 use self::calls::Calls;
 pub use self::calls::{Call, CallError, call, call_others, serve, serve_visits};
 pub use self::endpoint::Endpoint;
+pub use self::fence::{FencedWriter, Sequence, current_fence};
 use self::forward::Forwards;
-pub use self::forward::append_to_leader;
+pub use self::forward::{append_fenced, append_to_leader};
 use self::inbound::ReceiveBudget;
 use self::leaders::Claims;
 pub(crate) use self::leaders::announce;
@@ -51,6 +54,8 @@ use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
 use self::outbound::Outbound;
 use self::session::Session;
+use self::tunnel::TunnelHandler;
+pub use self::tunnel::{Tunnel, TunnelGuard, open_tunnel, serve_tunnels};
 use crate::shard::Shard;
 
 /// The state of the links on one shard.
@@ -63,6 +68,7 @@ pub(crate) struct Peers {
     calls: Calls,
     claims: Claims,
     forwards: Forwards,
+    tunnel_handler: TunnelHandler,
     received: ReceiveBudget,
     traffic: Rc<Traffic>,
     handshakes: Cell<usize>,

@@ -5,7 +5,8 @@
 //! sides learn that frames may have been lost, even if only one of them saw the other down.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::os::fd::RawFd;
 use std::rc::Rc;
 
 use cluster::link::{Lane, NodeCard};
@@ -13,6 +14,7 @@ use config::HostPort;
 use kafka_lite::catalog::CatalogSnapshot;
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
+use runtime::sys::socket;
 
 use super::link::Encoded;
 use super::outbound::{self, Outbound};
@@ -30,6 +32,8 @@ pub(super) struct Session {
     pub(super) inbound: RefCell<BTreeMap<(Lane, u16), Rc<Step>>>,
     /// Each holds the memory of its request until it is written.
     pub(super) responses: Queue<(Encoded, Reservation)>,
+    /// The sockets of the tunnels to and from the node.
+    pub(super) tunnels: RefCell<BTreeSet<RawFd>>,
 }
 
 /// The advertised RPC address in a card.
@@ -65,6 +69,7 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
         outbound: RefCell::default(),
         inbound: RefCell::default(),
         responses: Queue::default(),
+        tunnels: RefCell::default(),
     });
     let sessions = &shard.peers().sessions;
     sessions.borrow_mut().insert(node, Rc::clone(&session));
@@ -93,6 +98,8 @@ pub(super) fn close(shard: &Shard, node: i32) {
     };
     session.closed.take();
     session.responses.items.take();
+    let tunnels = session.tunnels.take();
+    tunnels.into_iter().for_each(socket::shut_down);
     session.disconnect(shard);
 }
 

@@ -20,6 +20,7 @@ use mqtt::packet::{Connect, Will};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::websocket::{WebSocket, WebSocketError};
+use node::peers::Sequence;
 use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
@@ -35,7 +36,7 @@ use super::registry::{Holder, user_key};
 use super::retained::Admission;
 use super::sender::Sender;
 use super::turn::UnderWay;
-use super::{deliver, exact, now_ms, open, refusals, subscribe};
+use super::{deliver, exact, home, now_ms, open, refusals, subscribe};
 use crate::access;
 use crate::limits::EOF_GRACE;
 use crate::mqtt_server::MqttService;
@@ -63,6 +64,8 @@ pub(super) struct MqttConnection {
     pub(super) last_exact: RefCell<Option<Promise<()>>>,
     /// Batches of other publishes whose outcome is not known yet.
     pub(super) appends: UnderWay,
+    /// In a cluster, keeps its messages from overtaking one whose outcome is unknown.
+    pub(super) sequence: Sequence,
     /// Bytes that were read and not taken yet.
     pending: RefCell<Vec<u8>>,
     /// Length of the packet that is being read, if it is not complete.
@@ -112,6 +115,7 @@ impl MqttConnection {
             exact: UnderWay::default(),
             last_exact: RefCell::default(),
             appends: UnderWay::default(),
+            sequence: Sequence::default(),
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),
@@ -366,7 +370,10 @@ impl MqttConnection {
                 this.core.borrow_mut().handle_released(packet_id);
                 this.resume(&shard);
             } else {
-                this.end(&shard, ReasonCode::QuotaExceeded);
+                this.end(
+                    &shard,
+                    home::failure_reason(&shard, ReasonCode::QuotaExceeded),
+                );
             }
             this.exact.end();
         }));
@@ -459,7 +466,9 @@ impl MqttConnection {
                 core.handle_published(*token, outcome);
             }
         }
-        if shard.service::<MqttService>().stopping.get() {
+        if outcome == ReasonCode::ServerUnavailable && shard.is_clustered() {
+            self.give_up(shard);
+        } else if shard.service::<MqttService>().stopping.get() {
             self.end_when_idle(shard);
         } else {
             self.resume(shard);
@@ -521,6 +530,13 @@ impl MqttConnection {
         self.core.borrow_mut().handle_end(reason);
         self.held.take();
         self.go_on(shard);
+    }
+
+    /// Ends the connection after a failure in a cluster, so that the client reconnects and sends
+    /// again what is not acknowledged.
+    pub(super) fn give_up(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.sequence.abort();
+        self.end(shard, ReasonCode::ServerUnavailable);
     }
 
     /// Ends the connection when nothing waits for a commit.

@@ -94,6 +94,10 @@ pub(in crate::mqtt_server) async fn open_sources(
                 // Where the client is in it must not be forgotten.
                 (Some(next), Err(Unreadable)) => (next, i64::MAX),
                 (None, Ok(end)) => (end, end),
+                // The partition may get a leader again, and must not be missed then.
+                (None, Err(Unreadable)) if shard.is_clustered() => {
+                    return connection.give_up(shard);
+                }
                 (None, Err(Unreadable)) => continue,
             };
             add_source(shard, connection, deliveries, place, range);

@@ -60,6 +60,16 @@ pub(in crate::mqtt_server) fn settle_loaded(shard: &Rc<Shard>, members: &[(Arc<s
     }
 }
 
+/// Ends all groups of this shard, and leaves what is stored of them.
+pub(in crate::mqtt_server) fn unload(shard: &Rc<Shard>) {
+    let shares = &shard.service::<MqttService>().shares;
+    shares.settled_shards.set(0);
+    for group in shares.all() {
+        group.is_kept.set(false);
+        end(shard, &group);
+    }
+}
+
 /// Deletes groups that lost their last member in a crash.
 pub(in crate::mqtt_server) async fn sweep(shard: &Rc<Shard>) {
     let service = Rc::clone(shard.service::<MqttService>());

@@ -28,15 +28,15 @@ use mqtt::share::ShareGroup;
 
 use crate::mqtt_server::MqttService;
 
-pub(super) use self::kept::{forget, receive, settle_loaded, sweep};
+pub(super) use self::kept::{forget, receive, settle_loaded, sweep, unload};
 use node::shard::{CallAnswer, Shard};
 use runtime::notify::Notify;
 
 use self::reading::Source;
 use super::messages::Deliverable;
-use super::refusals;
 use super::registry::Holder;
 use super::sessions;
+use super::{home, refusals};
 use crate::mqtt_server::limits::MQTT_GROUPS_MAX;
 
 /// The groups of one owner shard, by filter.
@@ -265,10 +265,12 @@ pub(super) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), Reas
     };
     let client_id = Arc::clone(&joining.client_id);
     group.members.borrow_mut().insert(client_id, member);
-    reading::open(shard, &group, was_idle).await;
+    if !reading::open(shard, &group, was_idle).await {
+        return Err(ReasonCode::ServerUnavailable);
+    }
     if joining.is_kept && !group.is_stored.get() && !kept::save(shard, &group).await {
         leave(shard, &joining, true).await;
-        return Err(ReasonCode::QuotaExceeded);
+        return Err(home::failure_reason(shard, ReasonCode::QuotaExceeded));
     }
     Ok(())
 }

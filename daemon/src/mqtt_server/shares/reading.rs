@@ -31,8 +31,9 @@ pub(super) struct Source {
 }
 
 /// Reads the partitions that may hold messages of the group: from its cursors where it has some,
-/// from its beginning what was made while the group was there, else from the end.
-pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) {
+/// from its beginning what was made while the group was there, else from the end. False if in a
+/// cluster one of them has no leader.
+pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -> bool {
     let topics: Vec<Arc<Topic>> = shard.catalog().topics().cloned().collect();
     for topic in topics {
         let is_made = topic.partitions_made_at > group.made_behind.get();
@@ -41,6 +42,9 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) {
                 let _next: i64 = group.rules.borrow_mut().handle_opened(name, 0);
             }
             let Ok(end) = start_offset(shard, place).await else {
+                if shard.is_clustered() {
+                    return false;
+                }
                 continue;
             };
             let known = group.sources.borrow().get(&name).cloned();
@@ -52,6 +56,7 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) {
         }
     }
     group.made_behind.set(u64::MAX);
+    true
 }
 
 /// Reads a topic that was made.

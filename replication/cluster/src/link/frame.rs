@@ -52,6 +52,11 @@ pub enum Preamble {
     },
     /// One request and one response, for a node that need not be a member.
     Visit,
+    /// The bytes of one client, between members.
+    Tunnel {
+        /// The sender's shard.
+        shard: u16,
+    },
 }
 
 impl Preamble {
@@ -60,6 +65,7 @@ impl Preamble {
         let (kind, shard) = match self {
             Self::Link { shard } => (0, shard),
             Self::Visit => (1, 0),
+            Self::Tunnel { shard } => (2, shard),
         };
         let ([first, second, third, fourth], [high, low]) = (MAGIC, shard.to_be_bytes());
         [
@@ -85,6 +91,9 @@ impl Preamble {
                 shard: u16::from_be_bytes([high, low]),
             }),
             (MAGIC, TRANSPORT_VERSION, 1) => Ok(Self::Visit),
+            (MAGIC, TRANSPORT_VERSION, 2) => Ok(Self::Tunnel {
+                shard: u16::from_be_bytes([high, low]),
+            }),
             (MAGIC, version, _) if version != TRANSPORT_VERSION => {
                 Err(WireError::Transport(version))
             }
@@ -228,7 +237,7 @@ mod tests {
     fn a_preamble_has_the_documented_bytes_and_other_protocols_are_named() {
         let link = Preamble::Link { shard: 258 };
         assert_eq!(&link.encode(), b"SLNK\x01\x00\x01\x02");
-        for preamble in [link, Preamble::Visit] {
+        for preamble in [link, Preamble::Visit, Preamble::Tunnel { shard: 258 }] {
             assert_eq!(Preamble::decode(preamble.encode()), Ok(preamble));
         }
         let later = Preamble::decode(*b"SLNK\x02\x00\x00\x00");

@@ -160,6 +160,36 @@ impl<H: Host> Replica<H> {
         })
     }
 
+    /// Whether a batch that carries `fence` must be refused.
+    pub fn is_fenced(&self, fence: u64) -> bool {
+        self.last_fence().is_some_and(|(_, last)| fence < last)
+    }
+
+    /// Fences all batches below `fence`. Returns the index to wait for: once it is committed, each
+    /// of them is committed too, or never will be.
+    ///
+    /// # Errors
+    /// Nothing was stored or sent.
+    pub fn raise_fence(&self, fence: u64) -> Result<u64, Refusal> {
+        self.check_leadership(None)?;
+        match self.last_fence() {
+            Some((index, last)) if last >= fence => Ok(index),
+            Some(_) | None => Ok(self.append_note(Note::Fence(fence))?.last_index),
+        }
+    }
+
+    /// The index and the value of the newest fence, committed or not.
+    fn last_fence(&self) -> Option<(u64, u64)> {
+        self.log.with_side_table(|table| {
+            let newest_first = table.entries().iter().rev();
+            let mut notes = newest_first.filter(|side| side.kind == SideKind::Note);
+            notes.find_map(|side| match postcard::from_bytes(&side.payload) {
+                Ok(Note::Fence(fence)) => Some((side.index, fence)),
+                Ok(Note::LogStart(_)) | Err(_) => None,
+            })
+        })
+    }
+
     pub(super) fn append_note(&self, note: Note) -> Result<AppendedEntry, Refusal> {
         self.propose(NonZeroU32::MIN, |proposed| Entry::Side {
             index: proposed.first_index.0,

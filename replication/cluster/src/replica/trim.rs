@@ -225,7 +225,10 @@ impl<H: Host> Replica<H> {
                 .filter(|side| side.kind == SideKind::Note && side.index <= last)
                 .filter_map(|side| postcard::from_bytes(&side.payload).ok());
             notes
-                .map(|Note::LogStart(offset)| offset)
+                .filter_map(|note| match note {
+                    Note::LogStart(offset) => Some(offset),
+                    Note::Fence(_) => None,
+                })
                 .max()
                 .unwrap_or(0)
         })

@@ -79,6 +79,7 @@ fn append_all(
                     term: None,
                     acks_all: body.acks == -1,
                     has_gaps: false,
+                    fence: None,
                 };
                 appends.add(place, location, append);
             }

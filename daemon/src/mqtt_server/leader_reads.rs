@@ -1,0 +1,241 @@
+//! Reads of a partition in a cluster: they go to its leader, on this node or another.
+//!
+//! Invariant         a shard has at most one wait for new records at each partition's leader,
+//!                   however many subscribers it has.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use kafka_lite::primitive::Uuid;
+use node::append::Location;
+use node::partition::ReadSignal;
+use node::peers::{self, Call};
+use node::route::{Route, route};
+use node::shard::Shard;
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+use storage::disk::Clock as _;
+
+use super::fetch::{self, Fetched, Unreadable};
+use super::limits::{
+    MQTT_CALL_TIMEOUT, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT, MQTT_UNREADABLE_PAUSE,
+    MQTT_WATCH_WAIT,
+};
+use super::{MqttService, home};
+
+/// What a leader is asked for.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Query {
+    /// Committed batches from an offset on.
+    Records { offset: i64, bytes_max: usize },
+    /// The high watermark, once what is appended now is committed.
+    Start,
+    /// The high watermark, once it is above this offset or some time has passed.
+    Above(i64),
+    /// The high watermark, once this fence is committed.
+    Fence(u64),
+}
+
+/// The payload of the response holds the batches.
+#[derive(Serialize, Deserialize)]
+struct LeaderRead {
+    key: LogKey,
+    query: Query,
+}
+
+impl Call for LeaderRead {
+    const ID: u16 = 65;
+    /// High watermark and log start offset.
+    type Response = Result<(i64, i64), Failure>;
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Failure {
+    NotLeader,
+    Unreadable,
+}
+
+/// The partitions for which readers of one shard wait.
+#[derive(Default)]
+pub(super) struct Watches(RefCell<BTreeMap<LogKey, Rc<Watch>>>);
+
+#[derive(Default)]
+struct Watch {
+    high_watermark: Cell<i64>,
+    is_deleted: Cell<bool>,
+    readers: RefCell<Vec<Weak<ReadSignal>>>,
+}
+
+fn key_of(place: Location) -> LogKey {
+    LogKey {
+        topic_id: place.topic_id.0,
+        partition: place.index,
+    }
+}
+
+/// Serves the reads of other nodes.
+pub(super) fn register(shard: &Shard) {
+    peers::serve(
+        shard,
+        |shard, _from, request: LeaderRead, _payload| async move {
+            match ask_own_replica(&shard, request.key, request.query).await {
+                Ok(fetched) => (
+                    Ok((fetched.high_watermark, fetched.log_start_offset)),
+                    Bytes::from(fetched.pieces.concat()),
+                ),
+                Err(failure) => (Err(failure), Bytes::new()),
+            }
+        },
+    );
+}
+
+/// Asks the leader of a partition, and waits a few seconds for one.
+pub(super) async fn ask(
+    shard: &Rc<Shard>,
+    place: Location,
+    query: Query,
+) -> Result<Fetched, Unreadable> {
+    let deadline = shard.clock().now() + MQTT_LEADER_WAIT;
+    loop {
+        match Box::pin(attempt(shard, key_of(place), query)).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(Failure::NotLeader) if shard.clock().now() < deadline && !shard.is_stopping() => {}
+            Err(Failure::NotLeader | Failure::Unreadable) => return Err(Unreadable),
+        }
+        monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns when every batch that an earlier home has sent to a partition, and every batch of this
+/// one whose outcome is unknown, is either committed there or never will be.
+pub(super) async fn fence(shard: &Rc<Shard>, place: Location, term: u32) -> Result<(), Unreadable> {
+    let query = Query::Fence(peers::current_fence(shard, term));
+    ask(shard, place, query).await.map(drop)
+}
+
+async fn attempt(shard: &Rc<Shard>, key: LogKey, query: Query) -> Result<Fetched, Failure> {
+    let leader = (shard.catalog().topic_by_id(&key.topic_id))
+        .map_or(Route::Absent, |topic| route(shard, topic, key.partition));
+    let node = match leader {
+        Route::Absent => return Err(Failure::Unreadable),
+        Route::NoLeader => return Err(Failure::NotLeader),
+        Route::Here(_) => return ask_own_replica(shard, key, query).await,
+        Route::At(node) => node,
+    };
+    let request = LeaderRead { key, query };
+    let called = peers::call(shard, node, request, Bytes::new(), MQTT_CALL_TIMEOUT).await;
+    let (response, batches) = called.map_err(|_lost| Failure::NotLeader)?;
+    let (high_watermark, log_start_offset) = response?;
+    Ok(Fetched {
+        pieces: Vec::from_iter(Some(batches).filter(|batches| !batches.is_empty())),
+        high_watermark,
+        log_start_offset,
+    })
+}
+
+async fn ask_own_replica(shard: &Rc<Shard>, key: LogKey, query: Query) -> Result<Fetched, Failure> {
+    let place = (shard.catalog().topic_by_id(&key.topic_id))
+        .and_then(|topic| Location::find(shard, topic, key.partition));
+    let owner = place.ok_or(Failure::NotLeader)?.shard;
+    let answered = shard.call_async(owner, move |there| answer(there, key, query));
+    answered.await
+}
+
+async fn answer(shard: Rc<Shard>, key: LogKey, query: Query) -> Result<Fetched, Failure> {
+    let partitions = shard.state().partitions();
+    let partition = partitions.get(Uuid(key.topic_id), key.partition);
+    let partition = partition.filter(|one| one.is_ready());
+    let partition = partition.ok_or(Failure::NotLeader)?;
+    let (mut from, mut wanted_bytes) = (i64::MAX, 0);
+    match query {
+        Query::Records { offset, bytes_max } => (from, wanted_bytes) = (offset, bytes_max),
+        Query::Start => fetch::wait_for_commit(&partition).await,
+        Query::Above(offset) if offset < partition.high_watermark() => {}
+        Query::Above(_) => {
+            let signal = ReadSignal::new();
+            partition.watch(&signal);
+            let _idle: Result<(), _> =
+                monoio::time::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
+        }
+        Query::Fence(fence) => {
+            let raised = partition.raise_fence(fence).await;
+            raised.map_err(|_| Failure::NotLeader)?;
+        }
+    }
+    if !partition.is_ready() {
+        return Err(Failure::NotLeader);
+    }
+    let read = fetch::read(&shard, &partition, from, wanted_bytes).await;
+    read.map_err(|Unreadable| Failure::Unreadable)
+}
+
+/// Waits until a partition has a committed record at `offset` or above, or is deleted.
+pub(super) async fn wait_for_more(shard: &Rc<Shard>, place: Location, offset: i64) {
+    let watch = watch_of(shard, place);
+    while offset >= watch.high_watermark.get() && !watch.is_deleted.get() {
+        let signal = ReadSignal::new();
+        watch.add(&signal);
+        signal.raised().await;
+    }
+}
+
+fn watch_of(shard: &Rc<Shard>, place: Location) -> Rc<Watch> {
+    let mut watches = shard.service::<MqttService>().watches.0.borrow_mut();
+    let watch = watches.entry(key_of(place)).or_insert_with(|| {
+        let watch = Rc::new(Watch::default());
+        let following = follow(Rc::clone(shard), place, Rc::clone(&watch));
+        drop(monoio::spawn(following));
+        watch
+    });
+    Rc::clone(watch)
+}
+
+/// Follows the high watermark of a partition for as long as readers wait for it.
+async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
+    loop {
+        let known = watch.high_watermark.get();
+        match ask(&shard, place, Query::Above(known)).await {
+            Ok(fetched) => watch.high_watermark.set(known.max(fetched.high_watermark)),
+            Err(Unreadable) if shard.catalog().topic_by_id(&place.topic_id.0).is_none() => {
+                watch.is_deleted.set(true);
+            }
+            Err(Unreadable) if shard.is_stopping() => {
+                monoio::time::sleep(MQTT_UNREADABLE_PAUSE).await;
+            }
+            Err(Unreadable) => monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await,
+        }
+        let readers: Vec<_> = watch.readers.take();
+        let readers: Vec<_> = readers.iter().filter_map(Weak::upgrade).collect();
+        readers.iter().for_each(|reader| reader.signal());
+        // The map and this task hold it; any other holder is a reader.
+        if Rc::strong_count(&watch) <= 2 || watch.is_deleted.get() {
+            let watches = &shard.service::<MqttService>().watches;
+            watches.0.borrow_mut().remove(&key_of(place));
+            return;
+        }
+    }
+}
+
+impl Watch {
+    fn add(&self, signal: &Rc<ReadSignal>) {
+        let mut readers = self.readers.borrow_mut();
+        if readers.len() == readers.capacity() {
+            readers.retain(|reader| reader.strong_count() > 0);
+        }
+        readers.push(Rc::downgrade(signal));
+    }
+}
+
+/// Fences a partition for the current home, if this is a cluster.
+pub(super) async fn fence_if_clustered(
+    shard: &Rc<Shard>,
+    place: Location,
+) -> Result<(), Unreadable> {
+    match home::term(shard) {
+        Some(term) => fence(shard, place, term).await,
+        None if shard.is_clustered() => Err(Unreadable),
+        None => Ok(()),
+    }
+}
