@@ -76,15 +76,16 @@ def test_produce_and_consume_continue_through_failovers_without_duplicates(make_
 
 
 def test_the_demo_shows_a_failover_and_leaves_nothing_behind(tmp_path):
-    arguments = ("demo", "--nodes", 3, "--seconds", 9, "--output", "json")
+    arguments = ("demo", "--nodes", 3, "--seconds", 14, "--output", "json")
     output = run_sluice(*arguments, variables={"TMPDIR": str(tmp_path)}).stdout
     *lines, verdict = map(json.loads, output.splitlines())
-    killed, back = (line["event"] for line in lines if "event" in line)
+    events = [line["event"] for line in lines if "event" in line]
     rows = [line for line in lines if "event" not in line]
-    assert f"node {rows[0]['leader']}, the leader, is killed" in killed and "is back" in back
+    assert events[::2] == [f"node {node} is killed with SIGKILL" for node in (1, 2, 3)]
+    assert events[1::2] == [f"node {node} is back and catches up" for node in (1, 2, 3)]
     outage = [row for row in rows if row["nodes_up"] == 2]
-    assert outage[-1]["leader"] not in (None, rows[0]["leader"])
-    assert outage[-1]["acknowledged"] > outage[0]["acknowledged"]
+    assert len({row["leader"] for row in outage} - {None}) > 1
+    assert outage[-1]["acknowledged"] > outage[-1]["by_mqtt"] > outage[0]["by_mqtt"]
     assert verdict["kept"] and rows[-1]["consumed"] == rows[-1]["acknowledged"]
     assert list(tmp_path.iterdir()) == []
     assert "expected 1, 3 or 5" in run_sluice("demo", "--nodes", 2, check=False).stderr

@@ -84,13 +84,16 @@ impl Broker {
             .arg(directory.join(name))
             .args(["--kafka-listen", "127.0.0.1:0"])
             .args(["--admin-listen", "127.0.0.1:0"])
-            .args(["--mqtt-listen", "off", "--shards", "1", "--memory", "130M"])
+            .args(["--shards", "1", "--memory", "130M"])
             .args(flags)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(File::create(&log)?)
             // Ctrl-C is for the demonstration, which then stops its brokers.
             .process_group(0);
+        if !flags.contains(&"--mqtt-listen") {
+            command.args(["--mqtt-listen", "off"]);
+        }
         let variables = std::env::vars_os().map(|(variable, _)| variable);
         for variable in variables.filter(|name| name.to_string_lossy().starts_with("SLUICE_")) {
             command.env_remove(variable);

@@ -1,12 +1,13 @@
-//! `sluice demo --nodes 3`: a cluster on this machine whose partition leader is killed under load.
+//! `sluice demo --nodes 3`: a cluster on this machine whose nodes are killed in turn under load.
 //!
-//! The sensors write with acks=all and a consumer checks every record. During each outage the
-//! leader of partition 0 is down, after a SIGKILL; then it restarts and catches up. The exit code
-//! is 0 only if no acknowledged record was missing, duplicated or out of order.
+//! Half of the sensors write with acks=all and half publish with MQTT QoS 2. The cluster mirrors to
+//! a centre, where a consumer checks every record. During each outage one node is down, after a
+//! SIGKILL; then it restarts and catches up. The exit code is 0 only if no acknowledged record was
+//! missing, duplicated or out of order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::path::Path;
 use std::thread;
@@ -29,7 +30,7 @@ use crate::command::client::CommandError;
 use crate::command::interrupt::Interrupt;
 use crate::command::output::Format;
 
-/// RPC ports are taken from here. They lie below the ephemeral range, so that no outgoing
+/// RPC and MQTT ports are taken from here. They lie below the ephemeral range, so that no outgoing
 /// connection takes the port of a node that is down.
 const RPC_PORTS: Range<u16> = 10_000..12_000;
 
@@ -37,12 +38,13 @@ const RPC_PORTS: Range<u16> = 10_000..12_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Titles of the columns; in JSON they are lower case, with underscores.
-const COLUMNS: [&str; 8] = [
+const COLUMNS: [&str; 9] = [
     "SECONDS",
     "NODES-UP",
     "LEADER",
     "IN-SYNC",
     "ACKNOWLEDGED",
+    "BY-MQTT",
     "CONSUMED",
     "DUPLICATES",
     "LONGEST-WAIT-MS",
@@ -50,16 +52,33 @@ const COLUMNS: [&str; 8] = [
 
 /// The parts, in the order in which they end.
 struct Demo {
-    sensors: Sensors,
-    consumer: Consumer<Tally>,
+    /// Those of Kafka, then those of MQTT.
+    sensors: [Sensors; 2],
+    consumer: Consumer<Tallies>,
     client: Cluster,
     /// By node id; a node that is down is missing.
     nodes: BTreeMap<i32, Broker>,
+    centre: Broker,
     killed: Option<i32>,
-    seeds: Vec<String>,
+    kill_count: usize,
+    site: Site,
     directory: TemporaryDirectory,
     format: Format,
     started: Instant,
+}
+
+/// The addresses of the nodes, in the order of their ids, and the centre's.
+struct Site {
+    seeds: Vec<String>,
+    mqtt: Vec<String>,
+    centre: SocketAddr,
+}
+
+/// What the consumer has seen of each kind of sensors.
+#[derive(Debug, Default)]
+struct Tallies {
+    kafka: Tally,
+    mqtt: Tally,
 }
 
 /// What the consumer has seen of the records, which the sensors number from 0.
@@ -84,12 +103,12 @@ struct Counts {
 pub(super) fn run(arguments: &DemoArguments, interrupt: &Interrupt) -> Result<(), CommandError> {
     let mut demo = Demo::start(arguments).map_err(setup_error)?;
     let played = demo.play(arguments, interrupt);
-    let stopped = demo.sensors.stop();
+    let stopped = demo.sensors.each_mut().map(Sensors::stop);
     played?;
-    stopped?;
+    stopped.into_iter().collect::<Result<(), _>>()?;
     demo.drain(interrupt)?;
-    let counts = demo.consumer.findings(|tally| tally.counts);
-    let verdict = judge(demo.sensors.acknowledged(), counts, !interrupt.is_raised());
+    let counts = demo.consumer.findings(Tallies::counts);
+    let verdict = judge(demo.acknowledged(), counts, !interrupt.is_raised());
     demo.print_row()?;
     match (&verdict, demo.format) {
         (Ok(line), Format::Text) => put(&format!("{line}\n"))?,
@@ -107,10 +126,16 @@ pub(super) fn run(arguments: &DemoArguments, interrupt: &Interrupt) -> Result<()
 impl Demo {
     fn start(arguments: &DemoArguments) -> Result<Self, CommandError> {
         let directory = TemporaryDirectory::make()?;
-        let seeds = free_addresses(arguments.nodes)?;
+        let centre = Broker::start(&directory.0, "centre", "", &[])?;
+        let mut seeds = free_addresses(2 * arguments.nodes)?;
+        let site = Site {
+            mqtt: seeds.split_off(arguments.nodes),
+            seeds,
+            centre: centre.kafka,
+        };
         let starting = (1..)
-            .zip(&seeds)
-            .map(|(id, _)| spawn_node(&directory.0, id, &seeds).map(|node| (id, node)));
+            .zip(&site.seeds)
+            .map(|(id, _)| spawn_node(&directory.0, id, &site).map(|node| (id, node)));
         let mut nodes = BTreeMap::new();
         for (id, node) in starting.collect::<io::Result<Vec<_>>>()? {
             nodes.insert(id, node.wait()?);
@@ -119,14 +144,21 @@ impl Demo {
         let mut client = Cluster::connect(&addresses)?;
         wait_for_brokers(&mut client, nodes.len())?;
         client.topic(TOPIC, true)?;
-        let consumer = Consumer::start(Cluster::connect(&addresses)?, Tally::take)?;
+        let at_centre = Cluster::connect(&[address(centre.kafka)])?;
+        let consumer = Consumer::start(at_centre, Tallies::take)?;
+        let mqtt_rate = arguments.rate.div_euclid(2);
         Ok(Self {
-            sensors: Sensors::start(addresses, arguments.rate)?,
+            sensors: [
+                Sensors::start(addresses, arguments.rate - mqtt_rate)?,
+                Sensors::start_mqtt(site.mqtt.clone(), mqtt_rate)?,
+            ],
             consumer,
             client,
             nodes,
+            centre,
             killed: None,
-            seeds,
+            kill_count: 0,
+            site,
             directory,
             format: arguments.output,
             started: Instant::now(),
@@ -145,17 +177,24 @@ impl Demo {
                 .collect();
             let (nodes, heading) = (nodes.join(", "), COLUMNS.join("  "));
             put(&format!(
-                "sensors -> nodes {nodes} -> consumer\n\
+                "Kafka and MQTT sensors -> nodes {nodes} -> mirror -> centre -> consumer\n\
                  LEADER and IN-SYNC are those of partition 0 of the topic {TOPIC}\n{heading}\n"
             ))?;
         }
         let mut next_row = Duration::ZERO;
-        while !interrupt.is_raised() && !arguments.is_over(self.started.elapsed()) {
+        let mut next_change = arguments.phase();
+        while !interrupt.is_raised() {
             let elapsed = self.started.elapsed();
-            match (arguments.is_outage(elapsed), self.killed) {
-                (true, None) => self.kill_leader()?,
-                (false, Some(id)) => self.restart(id)?,
-                (true, Some(_)) | (false, None) => {}
+            if elapsed >= next_change {
+                // A phase starts when its node is down or back, so a busy machine skips none.
+                let is_over =
+                    arguments.is_over(elapsed) && self.kill_count >= self.site.seeds.len();
+                match self.killed {
+                    Some(id) => self.restart(id)?,
+                    None if is_over => break,
+                    None => self.kill_next()?,
+                }
+                next_change = self.started.elapsed() + arguments.phase();
             }
             if elapsed >= next_row {
                 next_row = elapsed + ROW_PAUSE;
@@ -170,7 +209,7 @@ impl Demo {
     /// Waits until the consumer has every acknowledged record.
     fn drain(&mut self, interrupt: &Interrupt) -> Result<(), CommandError> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        while self.consumer.findings(|tally| tally.complete_below) < self.sensors.acknowledged()
+        while self.consumer.findings(Tallies::complete_count) < self.acknowledged()
             && !interrupt.is_raised()
             && Instant::now() < deadline
         {
@@ -180,18 +219,23 @@ impl Demo {
         Ok(())
     }
 
-    fn kill_leader(&mut self) -> Result<(), CommandError> {
-        let leader = self.first_partition()?.and_then(|one| one.leader);
-        if let Some((id, node)) = leader.and_then(|id| self.nodes.remove_entry(&id)) {
+    fn acknowledged(&self) -> u64 {
+        self.sensors.iter().map(Sensors::acknowledged).sum()
+    }
+
+    fn kill_next(&mut self) -> Result<(), CommandError> {
+        let next = self.nodes.keys().cycle().nth(self.kill_count).copied();
+        self.kill_count += 1;
+        if let Some((id, node)) = next.and_then(|id| self.nodes.remove_entry(&id)) {
             node.kill().map_err(|error| other(&error))?;
             self.killed = Some(id);
-            self.print_event(&format!("node {id}, the leader, is killed with SIGKILL"))?;
+            self.print_event(&format!("node {id} is killed with SIGKILL"))?;
         }
         Ok(())
     }
 
     fn restart(&mut self, id: i32) -> Result<(), CommandError> {
-        let node = spawn_node(&self.directory.0, id, &self.seeds).and_then(Starting::wait);
+        let node = spawn_node(&self.directory.0, id, &self.site).and_then(Starting::wait);
         self.nodes.insert(id, node.map_err(|error| other(&error))?);
         self.killed = None;
         Ok(self.print_event(&format!("node {id} is back and catches up"))?)
@@ -199,8 +243,11 @@ impl Demo {
 
     /// Fails if a part has ended by itself.
     fn check(&mut self) -> Result<(), ClientError> {
-        if self.sensors.have_failed() {
-            self.sensors.stop()?;
+        for sensors in self.sensors.iter_mut().filter(|one| one.have_failed()) {
+            sensors.stop()?;
+        }
+        if let Some(fault) = self.centre.fault() {
+            return Err(ClientError::Other(format!("the centre exited: {fault}")));
         }
         for (id, node) in &mut self.nodes {
             if let Some(fault) = node.fault() {
@@ -220,16 +267,22 @@ impl Demo {
 
     fn print_row(&mut self) -> Result<(), CommandError> {
         let partition = self.first_partition()?;
-        let counts = self.consumer.findings(|tally| tally.counts);
+        let counts = self.consumer.findings(Tallies::counts);
+        let [kafka, mqtt] = &self.sensors;
         let cells = [
             json!(self.started.elapsed().as_secs()),
             json!(self.nodes.len()),
             json!(partition.as_ref().and_then(|one| one.leader)),
             json!(partition.map_or(0, |one| one.in_sync_replicas.len())),
-            json!(self.sensors.acknowledged()),
+            json!(self.acknowledged()),
+            json!(mqtt.acknowledged()),
             json!(counts.consumed),
             json!(counts.duplicates),
-            json!(self.sensors.take_longest_wait_ms()),
+            json!(
+                kafka
+                    .take_longest_wait_ms()
+                    .max(mqtt.take_longest_wait_ms())
+            ),
         ];
         let columns = COLUMNS.into_iter().zip(cells);
         let line = match self.format {
@@ -256,6 +309,33 @@ impl Demo {
         match self.format {
             Format::Text => put(&format!("{seconds:>5} s  {what}\n")),
             Format::Json => put(&format!("{}\n", json!({"seconds": seconds, "event": what}))),
+        }
+    }
+}
+
+impl Tallies {
+    fn take(&mut self, record: &Record<'_>) {
+        // The key of an MQTT message is its topic.
+        match record
+            .key
+            .is_some_and(|key| key.starts_with(TOPIC.as_bytes()))
+        {
+            true => self.mqtt.take(record),
+            false => self.kafka.take(record),
+        }
+    }
+
+    fn complete_count(&self) -> u64 {
+        self.kafka.complete_below + self.mqtt.complete_below
+    }
+
+    fn counts(&self) -> Counts {
+        let (kafka, mqtt) = (self.kafka.counts, self.mqtt.counts);
+        Counts {
+            consumed: kafka.consumed + mqtt.consumed,
+            duplicates: kafka.duplicates + mqtt.duplicates,
+            out_of_order: kafka.out_of_order + mqtt.out_of_order,
+            corrupt: kafka.corrupt + mqtt.corrupt,
         }
     }
 }
@@ -307,17 +387,31 @@ fn judge(acknowledged: u64, counts: Counts, is_drained: bool) -> Result<String, 
     })
 }
 
-fn spawn_node(directory: &Path, id: i32, seeds: &[String]) -> io::Result<Starting> {
-    let own = (1..).zip(seeds).find(|(number, _)| *number == id);
-    let own = own.map_or("", |(_, address)| address.as_str());
-    let (node_id, seeds) = (id.to_string(), seeds.join(","));
+fn spawn_node(directory: &Path, id: i32, site: &Site) -> io::Result<Starting> {
+    let own = |addresses: &[String]| {
+        let found = (1..).zip(addresses).find(|(number, _)| *number == id);
+        found.map_or_else(String::new, |(_, address)| address.clone())
+    };
+    let (rpc, mqtt) = (own(&site.seeds), own(&site.mqtt));
+    let (node_id, seeds, centre) = (id.to_string(), site.seeds.join(","), site.centre);
     let flags = [
         ["--node-id", &node_id],
-        ["--rpc-listen", own],
+        ["--rpc-listen", &rpc],
+        ["--mqtt-listen", &mqtt],
         ["--seeds", &seeds],
         ["--num-partitions", "3"],
     ];
-    Broker::spawn(directory, &format!("node-{id}"), "", flags.as_flattened())
+    let config = format!(
+        "mqtt.rules = \"{TOPIC}/# -> {TOPIC}\"\n\
+         [[mirror]]\nname = \"centre\"\nsite = \"site\"\nbootstrap = [\"{centre}\"]\n\
+         topics = [\"{TOPIC}\"]\nlinger.ms = 200\n"
+    );
+    Broker::spawn(
+        directory,
+        &format!("node-{id}"),
+        &config,
+        flags.as_flattened(),
+    )
 }
 
 /// Loopback addresses that nothing listens on. Two demos start at different ports.

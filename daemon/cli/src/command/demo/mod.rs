@@ -14,6 +14,7 @@ mod broker;
 mod consumer;
 mod failover;
 mod judge;
+mod mqtt_sensors;
 mod relay;
 mod sensors;
 mod table;
@@ -70,8 +71,8 @@ pub struct DemoArguments {
     #[arg(long, value_name = "N",
           value_parser = |text: &str| duration(text, TimeUnit::Seconds, 3, 86_400))]
     seconds: Option<u64>,
-    /// With 3 or 5: run a cluster of this size instead of a mirror, and kill a partition leader
-    /// instead of cutting the link
+    /// With 3 or 5: run a cluster of this size with Kafka and MQTT sensors, and kill each node in
+    /// turn instead of cutting the link
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = node_count)]
     nodes: usize,
     /// Records per second of all sensors
@@ -151,10 +152,16 @@ impl DemoArguments {
             .is_some_and(|seconds| elapsed.as_secs() >= seconds)
     }
 
-    /// Whether the link is to be cut, or a node to be down, at this time.
-    fn is_outage(&self, elapsed: Duration) -> bool {
+    /// How long an outage lasts, and the time between two. There is one for each gateway.
+    fn phase(&self) -> Duration {
+        let phases = u32::try_from(2 * self.nodes + 1).unwrap_or(u32::MAX);
         let length = self.seconds.map(Duration::from_secs);
-        let phase = length.map_or(PHASE, |length| length.div_f64(3.0));
+        length.map_or(PHASE, |length| length / phases)
+    }
+
+    /// Whether the link is to be cut at this time.
+    fn is_outage(&self, elapsed: Duration) -> bool {
+        let phase = self.phase();
         let turn = elapsed.as_millis().checked_div(phase.as_millis());
         turn.is_some_and(|turn| turn.rem_euclid(2) == 1)
     }

@@ -9,6 +9,7 @@ use kafka_lite::partitioner::partition_of;
 use kafka_lite::record_batch::Compression;
 
 use super::TOPIC;
+use super::mqtt_sensors::{Publisher, WINDOW};
 use crate::client::limits::BATCH_BYTES_MAX;
 use crate::client::produce::{ProduceOptions, Producer};
 use crate::client::{Address, ClientError, Cluster};
@@ -40,12 +41,23 @@ struct Counters {
 impl Sensors {
     /// Starts them: so many records per second to the gateway.
     pub(super) fn start(brokers: Vec<Address>, per_second: u32) -> std::io::Result<Self> {
+        Self::spawn(move |counters, is_over| report(&brokers, per_second, counters, is_over))
+    }
+
+    /// Starts sensors that publish to these MQTT listeners.
+    pub(super) fn start_mqtt(addresses: Vec<String>, per_second: u32) -> std::io::Result<Self> {
+        Self::spawn(move |counters, is_over| publish(addresses, per_second, counters, is_over))
+    }
+
+    fn spawn(
+        run: impl FnOnce(&Counters, &AtomicBool) -> Result<(), ClientError> + Send + 'static,
+    ) -> std::io::Result<Self> {
         let counters = Arc::new(Counters::default());
         let is_over = Arc::new(AtomicBool::new(false));
         let (count, over) = (Arc::clone(&counters), Arc::clone(&is_over));
         let thread = thread::Builder::new()
             .name("sensors".to_owned())
-            .spawn(move || report(&brokers, per_second, &count, &over))?;
+            .spawn(move || run(&count, &over))?;
         Ok(Self {
             counters,
             is_over,
@@ -99,12 +111,9 @@ fn report(
     let started = Instant::now();
     let mut sent = 0_u64;
     while !is_over.load(Ordering::SeqCst) {
-        let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let due = elapsed_ms
-            .saturating_mul(u64::from(per_second))
-            .div_euclid(1000);
+        let due = due_count(started, per_second);
         let first = sent;
-        while sent < due.max(1) {
+        while sent < due {
             let machine = sent.rem_euclid(MACHINES);
             let key = format!("machine-{machine}");
             let value = reading(machine, sent);
@@ -119,21 +128,51 @@ fn report(
         if sent > first {
             let sending = Instant::now();
             producer.send(&mut cluster)?;
-            let wait_ms = u64::try_from(sending.elapsed().as_millis()).unwrap_or(u64::MAX);
-            counters
-                .longest_wait_ms
-                .fetch_max(wait_ms, Ordering::SeqCst);
-            counters
-                .acknowledged
-                .fetch_add(sent - first, Ordering::SeqCst);
+            counters.count(sent - first, sending.elapsed());
         }
         thread::sleep(ROUND);
     }
     Ok(())
 }
 
+fn publish(
+    addresses: Vec<String>,
+    per_second: u32,
+    counters: &Counters,
+    is_over: &AtomicBool,
+) -> Result<(), ClientError> {
+    let (mut publisher, started) = (Publisher::new(addresses), Instant::now());
+    let mut sent = 0_u64;
+    while !is_over.load(Ordering::SeqCst) {
+        let end = due_count(started, per_second).min(sent + WINDOW);
+        let sending = Instant::now();
+        publisher.publish(sent..end)?;
+        counters.count(end - sent, sending.elapsed());
+        if end < sent + WINDOW {
+            thread::sleep(ROUND);
+        }
+        sent = end;
+    }
+    Ok(())
+}
+
+impl Counters {
+    fn count(&self, acknowledged: u64, wait: Duration) {
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        self.longest_wait_ms.fetch_max(wait_ms, Ordering::SeqCst);
+        self.acknowledged.fetch_add(acknowledged, Ordering::SeqCst);
+    }
+}
+
+/// How many readings there have been; the first one is due at once.
+fn due_count(started: Instant, per_second: u32) -> u64 {
+    let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let thousandths = elapsed_ms.saturating_mul(u64::from(per_second));
+    thousandths.div_euclid(1000).max(1)
+}
+
 /// What a machine reports: a temperature that wanders.
-fn reading(machine: u64, number: u64) -> String {
+pub(super) fn reading(machine: u64, number: u64) -> String {
     let wander = (number.wrapping_mul(2_654_435_761) >> 8).rem_euclid(100);
     let tenths = 200 + 10 * machine + wander;
     let (degrees, tenth) = (tenths.div_euclid(10), tenths.rem_euclid(10));
