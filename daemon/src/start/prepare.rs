@@ -76,13 +76,16 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
     check_named_files(&config).map_err(usage)?;
-    for line in warnings(&config).into_iter().chain(exposures(&config)) {
+    for line in warnings(&config) {
         warn!("{line}");
     }
     wait_while_read_only(&config, signals)?;
     let kafka = bind("kafka.listen", &config.kafka_listen, signals)?;
     let kafka_address = kafka.local_addr().map_err(failure("kafka.listen"))?;
     let listeners = Listeners::bind(&config, signals)?;
+    for line in exposures(&config) {
+        warn!("{line}");
+    }
     let endpoint = open_endpoint(&mut config, kafka_address, signals)?;
     let disk_bytes = disk_bytes(&config.data_dir)?;
     if config.memory_lock {

@@ -48,6 +48,9 @@ pub(super) static KEYS: &[Key] = &[
         value: "USERS|none",
         help: "Users to whom no ACL applies, as in User:ada;User:bob",
         apply: |config, text| {
+            if list(text).next().is_none() {
+                return Err("expected user names, as in User:ada;User:bob, or none".to_owned());
+            }
             let names = list(text).filter(|_| !is_word(text, "none"));
             let names = names.map(|name| name.strip_prefix("User:").unwrap_or(name).to_owned());
             set(&mut config.super_users, Ok(names.collect()))
