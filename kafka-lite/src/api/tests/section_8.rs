@@ -90,6 +90,10 @@ fn section_8_01_only_implemented_ranges_are_advertised() {
         (44, 0, 1),
         (46, 0, 0),
         (47, 0, 0),
+        (48, 0, 1),
+        (49, 0, 1),
+        (50, 0, 0),
+        (51, 0, 0),
         (60, 0, 2),
         (61, 0, 0),
         (65, 0, 0),
@@ -372,10 +376,7 @@ fn section_8_25_what_is_not_served_is_said_and_not_advertised() {
     let said = [
         // 65 and 66 are advertised and tell that there is none.
         ("transactions", vec![24, 25, 26, 28]),
-        // 17, 36, 29 to 31 and 68 are advertised for the refusal that clients understand.
-        ("SASL", vec![50, 51]),
-        ("ACLs", vec![]),
-        ("quotas", vec![48, 49]),
+        // 68 is advertised for the refusal that clients understand.
         ("KIP-848", vec![69]),
     ];
     let not_served = readme.split("Not served:").nth(1).unwrap();

@@ -159,7 +159,8 @@ mod tests {
         };
         let mut bytes = Vec::new();
         encode_frame(&mut bytes, &greeting, 0).unwrap();
-        assert_eq!(bytes[8..], [1, 2, 1, b'a', 6, 7, 1, b'h', 9, 2, 5]);
+        let card = [1, 2, 1, b'a', 6, 7, 1, b'h', 9];
+        assert_eq!(bytes[8..], [&card[..], &[3; 16], &[2, 5]].concat());
         bytes.push(42);
         assert_eq!(decode(&bytes[8..]), Ok(greeting));
     }
