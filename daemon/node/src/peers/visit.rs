@@ -135,6 +135,11 @@ impl Write for Timed {
         self.socket.write(bytes)
     }
 
+    /// After a failed handshake rustls writes only once, and its alert is not the first slice.
+    fn write_vectored(&mut self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        self.socket.write_vectored(slices)
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
