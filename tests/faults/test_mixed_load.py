@@ -26,7 +26,7 @@ def produce_request(topic, partitions, value_bytes):
 
 
 @pytest.mark.parametrize("shards, megabytes, topics", [
-    (1, 80, 5), pytest.param(2, 130, 10, marks=pytest.mark.default), (4, 130, 8)])
+    (1, 80, 5), (2, 130, 10), (4, 130, 8)])
 def test_producers_consumers_and_metadata_of_thousands_of_partitions(
         start_broker, shards, megabytes, topics):
     broker = start_broker(flags=("--memory", f"{megabytes}M", "--shards", str(shards)))
