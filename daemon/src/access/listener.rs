@@ -1,4 +1,4 @@
-//! A listener while the broker runs: its certificates, and the addresses that its clients are told.
+//! A listener while the broker runs: its certificates, and its advertised addresses.
 //!
 //! Invariants        1. files that cannot be loaded leave the earlier certificates in force.
 //!                   2. a reload affects only later connections.

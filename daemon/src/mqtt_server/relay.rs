@@ -1,6 +1,6 @@
 //! MQTT connections in a cluster: a node that is not the home passes their bytes to it.
 //!
-//! The node that accepts a client ends its TLS and checks its certificate. The home is told who the
+//! The node that accepts a client ends its TLS and checks its certificate. The home learns who the
 //! client is, and does the rest: passwords, ACLs, WebSocket and MQTT.
 //!
 //! Invariants        1. a relay holds one read in each direction, and reads again when that is
@@ -31,7 +31,7 @@ use super::{MqttService, home, refusals};
 use crate::acceptor::ConnectionTicket;
 use crate::access::{Client, Listener, Session};
 
-/// What the home is told of a client. Layout: docs/formats/cluster-links.md.
+/// What the home receives about a client. Layout: docs/formats/cluster-links.md.
 #[derive(Serialize, Deserialize)]
 struct RelayedClient {
     /// Its address, as text.

@@ -55,7 +55,7 @@ impl AppendFault {
         }
     }
 
-    /// What a client is told when the replica takes no append.
+    /// The error for a client when the replica takes no append.
     pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
         match refusal {
             Refusal::NotLeader => Self::code(ErrorCode::NotLeaderOrFollower),

@@ -26,7 +26,7 @@ use crate::command::time::now_ms;
 pub struct TrialArguments {
     #[command(flatten)]
     module: ModuleOptions,
-    /// The name that the module is told for its input topic
+    /// The input topic name that the module sees
     #[arg(short, long, value_name = "TOPIC", default_value = "input", value_parser = topic_name)]
     input_topic: String,
     /// Format of the input, as for `sluice produce`: a pattern with %k %v %h, or json
