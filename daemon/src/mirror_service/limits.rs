@@ -65,3 +65,7 @@ pub(crate) const MIRROR_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Pause before a bearer token is requested again after a failure.
 pub(crate) const MIRROR_TOKEN_RETRY: Duration = Duration::from_secs(2);
+
+/// Time that the operator's request waits for a mirror that is still loading its state; it is then
+/// refused. Below the admin API's own timeout.
+pub(crate) const MIRROR_LOADING_TIMEOUT: Duration = Duration::from_secs(4);

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::MirrorService;
 use super::connection::Host;
 use super::control::Retry;
+use super::limits::{MIRROR_LOADING_TIMEOUT, MIRROR_STATE_RETRY, MIRROR_WATCH_PAUSE};
 use super::runner::Runner;
 use super::sources::Source;
 use super::state::write_state;
@@ -54,9 +55,12 @@ impl MirrorService {
     ///
     /// Errors: why not, for the operator.
     pub(super) async fn retry(&self, shard: &Rc<Shard>, retry: &Retry) -> Result<Retried, String> {
-        let runners = self.runners.borrow().clone();
-        let runner = runners.iter().find(|one| one.config().name == retry.mirror);
-        let runner = runner.ok_or("the mirror has not started yet")?;
+        let runner = wait_for_loading(|| {
+            let runners = self.runners.borrow();
+            let runner = runners.iter().find(|one| one.config().name == retry.mirror);
+            runner.cloned()
+        });
+        let runner = runner.await.ok_or("the mirror has not started yet")?;
         let mut retried = Retried::default();
         for partition in shard.state().partitions().all() {
             let letters: &str = partition.topic();
@@ -67,10 +71,12 @@ impl MirrorService {
             if !partition.is_ready() || retry.topic.as_ref().is_some_and(is_other) {
                 continue;
             }
-            let (topic_id, end) = (partition.topic_id(), partition.high_watermark());
-            let retries = runner.retries.borrow().get(&topic_id).cloned();
+            let topic_id = partition.topic_id();
+            let retries =
+                wait_for_loading(|| runner.retries.borrow().get(&topic_id).cloned()).await;
             let retries =
                 retries.ok_or_else(|| format!("{letters} is not loaded yet; try again"))?;
+            let end = partition.high_watermark();
             let before = retries.end.get().unwrap_or(0);
             let count = end - before.max(partition.log().log_start_offset());
             if count <= 0 {
@@ -162,10 +168,25 @@ impl Runner {
             // Lanes may become free, and the log start may move, without a new request.
             let is_pending = |end| self.hold_from(key).is_none_or(|cursor| cursor < end);
             let again = retries.end.get().is_some_and(is_pending);
-            let again = again.then_some(super::limits::MIRROR_STATE_RETRY);
+            let again = again.then_some(MIRROR_STATE_RETRY);
             retries.raised.wait_at_most(again).await;
         }
     }
+}
+
+/// Waits for state that a shard loads in the background after a start or a new leadership.
+async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Option<T> {
+    let polling = async {
+        loop {
+            match loaded() {
+                Some(state) => return state,
+                None => monoio::time::sleep(MIRROR_WATCH_PAUSE).await,
+            }
+        }
+    };
+    monoio::time::timeout(MIRROR_LOADING_TIMEOUT, polling)
+        .await
+        .ok()
 }
 
 /// The forwarded topic whose dead letters a partition holds, and its priority.
