@@ -1,0 +1,226 @@
+"""Fatal faults for one node at a time of a cluster with namespaces and disks, and their healing."""
+
+import collections
+import contextlib
+import errno
+import os
+import random
+import shutil
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from faults.wall_clock import WallClock
+
+from .cluster import BATCH_PREFIX, Cluster, Node
+from .waiting import wait_until
+
+DAY_SECONDS = 86_400
+# A replacement copies everything that a node held.
+HEALING_SECONDS = 300
+
+
+class PunishedNode(Node):
+    """Always starts with the same configuration, which has no node id, and with its own clock."""
+
+    def __init__(
+        self, directory: Path, index: int, settings: Mapping[str, object], host: str
+    ) -> None:
+        super().__init__(directory, index, settings, host)
+        self.clock = WallClock(directory)
+
+    def __repr__(self) -> str:
+        return f"node at {self.host}"
+
+    def spawn(self, *flags: str, variables: Mapping[str, str] | None = None) -> None:
+        known, self.node_id = self.node_id, None
+        super().spawn(*flags, variables={**self.clock.environment, **(variables or {})})
+        self.node_id = known
+
+
+class PunishedCluster(Cluster):
+    """A cluster of `PunishedNode`."""
+
+    def make_node(self, directory: Path, index: int, settings: dict[str, Any], host: str) -> Node:
+        return PunishedNode(directory, index, settings, host)
+
+
+def _flip_bit(path: Path, position: int, bit: int) -> Callable[[], bool]:
+    """Returns a check of whether the file still has the wrong bit."""
+    with path.open("r+b") as file:
+        wrong = bytes([os.pread(file.fileno(), 1, position)[0] ^ (1 << bit)])
+        os.pwrite(file.fileno(), wrong, position)
+        os.fsync(file.fileno())
+
+    def is_wrong() -> bool:
+        with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+            return os.pread(file.fileno(), 1, position) == wrong
+        return False
+
+    return is_wrong
+
+
+def _batch_bytes(segment: Path) -> int:
+    """The length of the batches in a segment, without its last, which may be incomplete."""
+    stored, position, last = segment.read_bytes(), 0, 0
+    while position + BATCH_PREFIX.size <= len(stored):
+        _, length = BATCH_PREFIX.unpack_from(stored, position)
+        if length <= 0:
+            break
+        last, position = position, position + BATCH_PREFIX.size + length
+    return last
+
+
+class Punisher:
+    """`strike` injects one fault; `heal` ends it and waits until the cluster is whole again."""
+
+    def __init__(self, cluster: Cluster, chance: random.Random, names: list[str]) -> None:
+        self.counts: collections.Counter[str] = collections.Counter()
+        self.peak_resident_bytes = 0
+        self._cluster, self._chance = cluster, chance
+        faults = {
+            "kill": self._kill,
+            "pause": self._pause,
+            "wipe": self._wipe,
+            "flip-records": self._flip_records,
+            "flip-metadata": self._flip_metadata,
+            "full-disk": self._fill_disk,
+            "partition": self._partition,
+            "clock-jump": self._jump_clock,
+            "power-cut": self._cut_power,
+        }
+        self._faults = {name: faults[name] for name in names or faults}
+        self._pending: list[str] = []
+        self._is_corrupt: Callable[[], bool] = lambda: False
+
+    def strike(self, node: Node) -> None:
+        """Each kind of fault occurs once, in random order, before any occurs again."""
+        self.watch_memory()
+        self._pending = self._pending or self._chance.sample(list(self._faults), len(self._faults))
+        name = self._pending.pop()
+        print(f"{time.strftime('%T', time.gmtime())} {name}: {node}", flush=True)
+        self._faults[name](node)
+        self.counts[name] += 1
+
+    def heal(self) -> None:
+        """Does only what a site does by itself: nobody runs a command."""
+        self.watch_memory()
+        assert self._cluster.network
+        self._cluster.network.heal()
+        for node in self._cluster.nodes:
+            node.clock.set(0)
+            self._ballast(node).unlink(missing_ok=True)
+            if node.is_running() and node.is_paused:
+                node.resume()
+        problems: list[str] = []
+
+        def is_whole() -> bool:
+            time.sleep(0.2)
+            problems[:] = ["a flipped bit is still stored"] if self._is_corrupt() else []
+            problems.extend(one for node in self._cluster.nodes for one in self._problems(node))
+            return not problems
+
+        try:
+            wait_until(is_whole, "the cluster to be whole", HEALING_SECONDS)
+        except TimeoutError as error:
+            raise TimeoutError(f"{error}: {problems}") from None
+        self._is_corrupt = lambda: False
+        ids = {broker.host: broker.node_id for broker in self._cluster.metadata().brokers}
+        for node in self._cluster.nodes:
+            node.node_id = ids.get(node.host, node.node_id)
+
+    def watch_memory(self) -> None:
+        """Records the highest resident size that any process has had."""
+        for node in self._cluster.live():
+            # The process may have ended since.
+            with contextlib.suppress(IndexError, OSError):
+                self.peak_resident_bytes = max(self.peak_resident_bytes, node.peak_resident_bytes())
+
+    def _problems(self, node: Node) -> list[str]:
+        if not node.is_running():
+            # As systemd does.
+            if node.process is not None and node.process.returncode >= 0:
+                self.counts[f"exit code {node.process.returncode}"] += 1
+            node.spawn()
+        try:
+            if not node.is_ready():
+                return [f"{node} is not ready"]
+            return [f"{node}: {one}" for one in node.admin_json("/cluster")["health"]["problems"]]
+        except (OSError, AssertionError) as error:
+            return [f"{node}: {error}"]
+
+    def _ballast(self, node: Node) -> Path:
+        return self._cluster.disks[node.index].mount / "ballast"
+
+    def _kill(self, node: Node) -> None:
+        node.kill()
+
+    def _pause(self, node: Node) -> None:
+        node.pause()
+
+    def _cut_power(self, node: Node) -> None:
+        """Of one node, or of the whole site."""
+        self._cluster.cut_power(*self._chance.choice([[node], self._cluster.nodes]))
+
+    def _wipe(self, node: Node) -> None:
+        node.kill()
+        shutil.rmtree(node.data_dir)
+
+    def _flip_records(self, node: Node) -> None:
+        """Any bit of any stored batch, under a node that runs or is about to start."""
+        is_killed = self._chance.random() < 0.5
+        node.kill() if is_killed else node.pause()
+        segments = sorted(node.data_dir.glob("logs/*/*.log"))
+        lengths = {path: length for path in segments if (length := _batch_bytes(path))}
+        if lengths:
+            path = self._chance.choice(list(lengths))
+            position, bit = self._chance.randrange(lengths[path]), self._chance.randrange(8)
+            print(f"  bit {bit} of byte {position} of {path.relative_to(node.data_dir)}")
+            self._is_corrupt = _flip_bit(path, position, bit)
+            self.counts["bits flipped in segments"] += 1
+        if not is_killed:
+            node.resume()
+
+    def _flip_metadata(self, node: Node) -> None:
+        """A bit in one of the engine's other files: journal, checkpoint, index or snapshot."""
+        node.kill()
+        by_kind = collections.defaultdict(list)
+        for path in sorted([*node.data_dir.glob("journal/**/*"), *node.data_dir.glob("logs/*/*")]):
+            if path.is_file() and path.suffix != ".log":
+                by_kind[path.suffix or path.name.rstrip("0123456789")].append(path)
+        for paths in self._chance.sample(list(by_kind.values()), len(by_kind)):
+            path = self._chance.choice(paths)
+            if length := len(path.read_bytes().rstrip(b"\0")):
+                position, bit = self._chance.randrange(length), self._chance.randrange(8)
+                print(f"  bit {bit} of byte {position} of {path.relative_to(node.data_dir)}")
+                _flip_bit(path, position, bit)
+                self.counts["bits flipped in other files"] += 1
+                return
+
+    def _fill_disk(self, node: Node) -> None:
+        with self._ballast(node).open("wb") as ballast:
+            size, step = 0, 1 << 26
+            while step >= 1024:
+                try:
+                    os.posix_fallocate(ballast.fileno(), size, step)
+                    size += step
+                except OSError as error:
+                    if error.errno != errno.ENOSPC:
+                        raise
+                    step //= 2
+
+    def _partition(self, node: Node) -> None:
+        cluster, others = self._cluster, self._cluster.others(node)
+        kinds = [
+            lambda: cluster.isolate(node),
+            lambda: cluster.isolate(node, from_clients=True),
+            lambda: cluster.drop([node], others),
+            lambda: cluster.drop(others, [node]),
+        ]
+        self._chance.choice(kinds)()
+
+    def _jump_clock(self, node: Node) -> None:
+        """To 1970, or by an hour or a day in either direction."""
+        shifts = [60 - time.time(), 3600, -3600, DAY_SECONDS, -DAY_SECONDS]
+        node.clock.set(self._chance.choice(shifts))
