@@ -5,6 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Mutex, PoisonError};
 
 use crate::faults::{Faults, Operation, When};
+use crate::speed::Speed;
 
 /// Serves until somebody says `stop`.
 pub(crate) fn serve(listener: &UnixListener, faults: &Mutex<Faults>) -> io::Result<()> {
@@ -45,6 +46,13 @@ fn obey(words: &[&str], faults: &mut Faults) -> String {
         }
         ["hold", "write", "once", path] => {
             faults.arm(Operation::Hold, When::Once, (*path).to_owned());
+            "ok".to_owned()
+        }
+        ["slow", flush, random_write, bandwidth] => {
+            let Some(speed) = Speed::parse(flush, random_write, bandwidth) else {
+                return "error: slow takes three whole numbers".to_owned();
+            };
+            faults.speed = speed;
             "ok".to_owned()
         }
         ["release"] => {

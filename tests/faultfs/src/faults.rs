@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt;
 use fuser::ReplyWrite;
 use rustix::io::Errno;
 
+use crate::speed::Speed;
+
 /// What can be told to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -46,6 +48,7 @@ pub(crate) struct Faults {
     orders: Vec<Order>,
     held: Vec<HeldWrite>,
     pub(crate) figures: Figures,
+    pub(crate) speed: Speed,
 }
 
 /// Counters since the mount.

@@ -14,12 +14,15 @@
 //!                   The backing directory itself is never flushed, and directories never fail.
 //! Control           one command per line on the socket, one line back: `fail fsync|write
 //!                   once|always [PART-OF-THE-PATH]`, `heal`, `stats`, `stop`. Unmounts at `stop`.
+//!                   `slow FLUSH-MICROSECONDS RANDOM-WRITE-MICROSECONDS BYTES-PER-SECOND` makes it
+//!                   a slow disk that serves one request at a time; `slow 0 0 0` ends that.
 //! Source            issue "Faults"; man 2 fsync; fuse.h of Linux.
 
 mod control;
 mod faults;
 mod files;
 mod passthrough;
+mod speed;
 
 use std::io::{self, Write};
 use std::os::unix::net::UnixListener;

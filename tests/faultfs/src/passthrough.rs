@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fuser::{
     FileAttr, FileType, Filesystem, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
@@ -20,6 +20,7 @@ use rustix::io::Errno;
 
 use crate::faults::{Faults, HeldWrite, Operation};
 use crate::files::Files;
+use crate::speed::Speed;
 
 /// Nothing is cached.
 const TTL: Duration = Duration::ZERO;
@@ -43,6 +44,13 @@ impl Passthrough {
     fn strikes(&self, operation: Operation, number: u64) -> bool {
         let path = self.files.relative(number).unwrap_or_default();
         self.faults().strikes(operation, &path.to_string_lossy())
+    }
+
+    /// Blocks the only thread, and so every other request, until a slow disk would have finished
+    /// an operation that began at `started`.
+    fn delay(&self, started: Instant, duration: impl FnOnce(&mut Speed) -> Duration) {
+        let duration = duration(&mut self.faults().speed);
+        std::thread::sleep(duration.saturating_sub(started.elapsed()));
     }
 
     fn child(&self, parent: u64, name: &OsStr) -> io::Result<PathBuf> {
@@ -87,6 +95,7 @@ impl Passthrough {
     }
 
     fn write_through(&mut self, handle: u64, offset: u64, data: &[u8]) -> io::Result<u64> {
+        let started = Instant::now();
         let open = self.files.handle(handle)?;
         let (number, file) = (open.number, open.file.try_clone()?);
         if self.strikes(Operation::Write, number) {
@@ -95,6 +104,7 @@ impl Passthrough {
         let length = u64::try_from(data.len()).unwrap_or(u64::MAX);
         self.files.note_change(number, &file, offset, length)?;
         file.write_all_at(data, offset)?;
+        self.delay(started, |speed| speed.write(number, offset, length));
         Ok(number)
     }
 
@@ -126,7 +136,9 @@ impl Passthrough {
 
     fn flush_number(&mut self, number: u64, handle: u64) -> io::Result<()> {
         if !self.strikes(Operation::Flush, number) {
+            let started = Instant::now();
             self.files.note_flushed(number);
+            self.delay(started, Speed::flush);
             return Ok(());
         }
         let file = self.files.handle(handle)?.file.try_clone()?;
@@ -323,6 +335,7 @@ impl Filesystem for Passthrough {
         _owner: Option<u64>,
         reply: ReplyData,
     ) {
+        self.delay(Instant::now(), |speed| speed.transfer(u64::from(size)));
         let mut buffer = vec![0; usize::try_from(size).unwrap_or(0)];
         let read = self
             .files
