@@ -1,0 +1,189 @@
+"""The cells of the card benchmark. Each yields its measurements as soon as it has them."""
+
+import os
+import statistics
+import tempfile
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from unittest import mock
+
+from disk import BLOCK_BYTES, Timing, bare_file, durable_write_seconds, mounted_card
+from systems import PARTITIONS, TOPIC, Figures, System, broker, kafka, nats
+
+# A record batch with one payload of 200 B.
+BATCH_BYTES = 270
+# The number of producers at which systems are compared.
+HEADLINE = 200
+# More than the journal's ring at 130 MB of memory.
+FILL_MEGABYTES = 40
+SHARD_COUNTS = (1, 16, 64)
+
+# The name of a series, its number of producers, and what was measured.
+Measurements = Iterator[tuple[str, int, Figures]]
+Results = dict[str, dict[int, Figures]]
+
+
+@dataclass
+class Plan:
+    """What the command line chose, and the results so far."""
+
+    timing: Timing
+    producers: list[int]
+    intervals: list[int]
+    scale: float
+    results: Results
+
+
+def closed_loop(
+    name: str, system: System, plan: Plan, counts: list[int], **flags: float
+) -> Measurements:
+    system.slow_down(plan.timing)
+    for count in counts:
+        # Many producers fill the append buffers, and the window must span several write-backs.
+        seconds = 6 if count >= HEADLINE else 2
+        yield name, count, system.load(count, seconds * plan.scale, warm_up=0.5, **flags)
+
+
+def limit(plan: Plan) -> Measurements:
+    """One durable write for a record of each producer, and the second copy in 4 MiB writes."""
+    with (
+        tempfile.TemporaryDirectory() as name,
+        mounted_card(Path(name)) as card,
+        bare_file(card, plan.timing) as file,
+    ):
+        yield "flush", 1, {"p50": durable_write_seconds(file, BLOCK_BYTES, 0.5) * 1000}
+        byte_seconds = durable_write_seconds(file, 4 << 20, 1) / (4 << 20)
+        for count in plan.producers:
+            commit = durable_write_seconds(file, count * BATCH_BYTES, 0.5)
+            yield "once", count, {"rate": count / commit}
+            yield "twice", count, {"rate": count / (commit + count * BATCH_BYTES * byte_seconds)}
+
+
+def auto(plan: Plan) -> Measurements:
+    with broker() as system:
+        system.fill(FILL_MEGABYTES)
+        yield from closed_loop("auto", system, plan, plan.producers)
+
+
+def fixed(plan: Plan) -> Measurements:
+    for interval in plan.intervals:
+        with broker({"storage.commit.interval.ms": interval}) as system:
+            system.fill(FILL_MEGABYTES)
+            yield from closed_loop(f"fixed {interval}", system, plan, plan.producers)
+
+
+def telemetry(plan: Plan) -> Measurements:
+    with broker() as system:
+        system.fill(FILL_MEGABYTES)
+        counts = [count for count in plan.producers if count >= HEADLINE]
+        yield from closed_loop("json", system, plan, counts, json=1)
+
+
+def mqtt(plan: Plan) -> Measurements:
+    for name, nodes in (("mqtt", 1), ("mqtt cluster", 3)):
+        with broker({"mqtt.rules": f"# -> {TOPIC}"}, nodes=nodes, protocol="mqtt") as system:
+            system.fill(FILL_MEGABYTES)
+            yield from closed_loop(name, system, plan, [1, HEADLINE])
+
+
+def cluster(plan: Plan) -> Measurements:
+    with broker(nodes=3) as system:
+        system.fill(FILL_MEGABYTES)
+        yield from closed_loop("cluster", system, plan, [1, HEADLINE])
+
+
+def open_loop(system: System, plan: Plan, rate: float, seconds: float) -> Figures:
+    system.slow_down(plan.timing)
+    return system.load(HEADLINE, seconds, rate=rate, warm_up=1) | {"offered": rate}
+
+
+def top_rate(plan: Plan, series: str) -> float:
+    if HEADLINE not in plan.results.get(series, {}):
+        raise RuntimeError(f"this needs the cell {series} with {HEADLINE} producers")
+    return plan.results[series][HEADLINE]["rate"]
+
+
+def tail(plan: Plan) -> Measurements:
+    """Half the top rate, to a compacted topic with a closed segment in each partition."""
+    rate, keys = top_rate(plan, "auto") / 2, 100
+    with broker(configs={"cleanup.policy": "compact", "segment.bytes": 1 << 20}) as system:
+        assert system.cluster
+        node = system.cluster.nodes[0]
+        system.fill(PARTITIONS * 3 // 2, keys=keys)
+        system.slow_down(plan.timing)
+        before = node.log().count(" compacted")
+        # Not scaled: compaction first runs 15 s after the start.
+        figures = system.load(HEADLINE, 24, rate=rate, warm_up=1, keys=keys)
+        compactions = node.log().count(" compacted") - before
+        if compactions == 0:
+            raise RuntimeError("no compaction finished during the measurement")
+        yield "tail", HEADLINE, figures | {"offered": rate, "compactions": compactions}
+
+
+def kafka_with_flush(plan: Plan) -> Measurements:
+    """Also Kafka and Sluice at three quarters of Kafka's top rate."""
+    with kafka() as system:
+        # For the JIT compiler, while the disk is still fast.
+        system.load(HEADLINE, 10 * plan.scale)
+        yield from closed_loop("kafka", system, plan, plan.producers)
+        rate, seconds = top_rate(plan, "kafka") * 0.75, 12 * plan.scale
+        yield "kafka paced", HEADLINE, open_loop(system, plan, rate, seconds)
+    with broker() as system:
+        system.fill(FILL_MEGABYTES)
+        yield "paced", HEADLINE, open_loop(system, plan, rate, seconds)
+
+
+def jetstream(plan: Plan) -> Measurements:
+    with nats() as system:
+        system.load(PARTITIONS, 1)
+        yield from closed_loop("nats", system, plan, plan.producers)
+
+
+def fast(plan: Plan) -> Measurements:
+    """This binary and the baseline take turns on the work directory's own disk."""
+    binaries = {"fast": os.environ["SLUICE"]}
+    if "BASELINE" in os.environ:
+        binaries["fast baseline"] = os.environ["BASELINE"]
+    rounds: dict[str, list[Figures]] = {name: [] for name in binaries}
+    for _ in range(3):
+        for name, binary in binaries.items():
+            with (
+                mock.patch.dict(os.environ, SLUICE=binary),
+                broker(on_card=False, partitions=8) as system,
+            ):
+                lone = system.load(1, plan.scale, size=1024, warm_up=0.3)
+                bulk = system.load(16, plan.scale, size=1024, batch=512, warm_up=0.3)
+            rounds[name].append({"p50": lone["p50"], "MB/s": bulk["rate"] * 1024 / 1e6})
+    for name, measured in rounds.items():
+        figures = {}
+        for figure in ("p50", "MB/s"):
+            values = [one[figure] for one in measured]
+            figures[figure] = statistics.median(values)
+            figures |= {f"{figure} min": min(values), f"{figure} max": max(values)}
+        yield name, 1, figures
+
+
+def shards(plan: Plan) -> Measurements:
+    for count in SHARD_COUNTS:
+        with broker({"shards": count, "memory": "2G"}, on_card=False, partitions=64) as system:
+            system.load(64, 1, size=1024, batch=128)
+            before = system.cpu_seconds()
+            figures = system.load(64, 3 * plan.scale, size=1024, batch=128)
+            figures["cpu"] = (system.cpu_seconds() - before) / figures["records"] * 1e6
+            yield f"shards {count}", 64, figures
+
+
+CELLS: dict[str, Callable[[Plan], Measurements]] = {
+    "limit": limit,
+    "auto": auto,
+    "fixed": fixed,
+    "json": telemetry,
+    "tail": tail,
+    "cluster": cluster,
+    "mqtt": mqtt,
+    "kafka": kafka_with_flush,
+    "nats": jetstream,
+    "fast": fast,
+    "shards": shards,
+}

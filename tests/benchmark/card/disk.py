@@ -1,0 +1,120 @@
+"""A disk with the timing of an SD card, and the bare writer that shows its limits.
+
+The card is ext4 on a loop device whose image lies on tests/faultfs, which delays each request. So
+every broker meets a real file system, with its page cache, direct I/O and journal.
+"""
+
+import contextlib
+import mmap
+import os
+import socket
+import statistics
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from support.waiting import PATIENCE_SECONDS, wait_until
+
+IMAGE_BYTES = 2 << 30
+BLOCK_BYTES = 4096
+SECTOR_BYTES = 512
+BARE_FILE_BYTES = 8 << 20
+
+
+class Timing(NamedTuple):
+    """The arguments of the `slow` command of faultfs."""
+
+    flush_us: int
+    random_write_us: int
+    bytes_per_second: int
+
+
+UNLIMITED = Timing(0, 0, 0)
+
+
+def run(*command: str | Path) -> str:
+    return subprocess.check_output(command, text=True, timeout=PATIENCE_SECONDS).strip()
+
+
+class Card:
+    """A mounted card. It is fast until `set_timing`, so that preparing a cell takes no time."""
+
+    def __init__(self, mount: Path, device: str, control: socket.socket) -> None:
+        self.mount = mount
+        self._statistics = Path("/sys/block", Path(device).name, "stat")
+        self._control = control
+
+    def set_timing(self, timing: Timing) -> None:
+        self._control.sendall(f"slow {' '.join(map(str, timing))}\n".encode())
+        if (answer := self._control.recv(200)) != b"ok\n":
+            raise RuntimeError(f"faultfs cannot be slow: {answer!r}")
+
+    def slow_down(self, timing: Timing) -> None:
+        """Writes out the page cache first."""
+        run("sync", "--file-system", self.mount)
+        self.set_timing(timing)
+
+    def written_bytes(self) -> int:
+        return int(self._statistics.read_text().split()[6]) * SECTOR_BYTES
+
+
+@contextlib.contextmanager
+def mounted_card(directory: Path) -> Iterator[Card]:
+    backing, fuse, mount = directory / "backing", directory / "fuse", directory / "card"
+    for one in (backing, fuse, mount):
+        one.mkdir(parents=True)
+    with (backing / "image").open("wb") as image:
+        image.truncate(IMAGE_BYTES)
+    eager = "lazy_itable_init=0,lazy_journal_init=0"
+    run("mkfs.ext4", "-q", "-F", "-b", str(BLOCK_BYTES), "-E", eager, backing / "image")
+    with contextlib.ExitStack() as stack:
+        # A disk does not wait for a CPU, and Ctrl-C must not end it before it is unmounted. The
+        # socket's path is relative because it may have only 107 bytes.
+        command = ["nice", "-n", "-20", os.environ["FAULTFS"], "backing", "fuse", "control"]
+        process = subprocess.Popen(command, cwd=directory, start_new_session=True)
+        # faultfs cannot unmount itself while the kernel is still detaching the loop device.
+        stack.callback(subprocess.run, ["umount", "--lazy", fuse], capture_output=True)
+        stack.callback(process.wait, PATIENCE_SECONDS)
+        wait_until(lambda: fuse.is_mount() or process.poll() is not None, "faultfs to mount")
+        control = stack.enter_context(socket.socket(socket.AF_UNIX))
+        with contextlib.chdir(directory):
+            control.connect("control")
+        stack.callback(control.sendall, b"stop\n")
+        device = run("losetup", "--find", "--show", "--direct-io=on", fuse / "image")
+        try:
+            run("mount", "-o", "noatime", device, mount)
+            stack.callback(run, "umount", "--lazy", mount)
+        finally:
+            # A device in use is detached when it is unmounted.
+            run("losetup", "--detach", device)
+        card = Card(mount, device, control)
+        stack.callback(card.set_timing, UNLIMITED)
+        yield card
+
+
+@contextlib.contextmanager
+def bare_file(card: Card, timing: Timing) -> Iterator[int]:
+    """A file on the slow card whose writes are durable and change no metadata."""
+    path = card.mount / "bare"
+    path.write_bytes(bytes(BARE_FILE_BYTES))
+    card.slow_down(timing)
+    descriptor = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def durable_write_seconds(descriptor: int, length: int, seconds: float) -> float:
+    """The median time of sequential writes of `length` bytes, rounded up to whole sectors."""
+    length += -length % SECTOR_BYTES
+    times: list[float] = []
+    with mmap.mmap(-1, length) as aligned:
+        while sum(times) < seconds or len(times) < 3:
+            offset = len(times) % (BARE_FILE_BYTES // length) * length
+            started = time.perf_counter()
+            os.pwrite(descriptor, aligned, offset)
+            times.append(time.perf_counter() - started)
+    return statistics.median(times)

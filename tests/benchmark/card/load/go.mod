@@ -1,0 +1,3 @@
+module sluice.tests/load
+
+go 1.26.0

@@ -1,0 +1,196 @@
+"""The Markdown tables of the card benchmark, and its targets."""
+
+import math
+import operator
+from collections.abc import Iterable, Iterator, Sequence
+
+from cells import HEADLINE, SHARD_COUNTS, Results
+
+TITLES = {
+    "once": "Limit: bare writer, each batch once",
+    "twice": "Limit: bare writer, each batch twice",
+    "auto": "Sluice",
+    "json": "Sluice, JSON telemetry",
+    "mqtt": "Sluice, MQTT",
+    "cluster": "Sluice, three nodes",
+    "mqtt cluster": "Sluice, three nodes, MQTT",
+    "kafka": "Apache Kafka, `flush.messages=1`",
+    "nats": "NATS JetStream, `sync_interval: always`",
+}
+PACED_TITLES = {
+    "tail": "Sluice at half its top rate, with compaction",
+    "paced": "Sluice at 3/4 of Kafka's top rate",
+    "kafka paced": "Kafka with flush at the same rate",
+}
+FAST_TITLES = {"fast": "Sluice", "fast baseline": "The baseline binary"}
+COMPARISONS = {"≥": operator.ge, ">": operator.gt, "≤": operator.le}
+# The share of the offered rate that counts as sustaining it.
+SUSTAINED = 0.9
+
+
+def figure(results: Results, series: str, name: str, producers: int = HEADLINE) -> float:
+    """NaN if it was not measured, and so is every ratio with it."""
+    return results.get(series, {}).get(producers, {}).get(name, math.nan)
+
+
+def number(value: float) -> str:
+    """Three significant digits."""
+    if math.isnan(value):
+        return ""
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Without the rows that have no figure; empty if none is left."""
+    lines = [f"| {' | '.join(row)} |" for row in rows if any(row[1:])]
+    head = [f"| {' | '.join(header)} |", "|" + "---|" * len(header)]
+    return "\n".join(head + lines) if lines else ""
+
+
+def fixed_series(results: Results) -> list[str]:
+    names = (name for name in results if name.startswith("fixed "))
+    return sorted(names, key=lambda name: int(name.split()[1]))
+
+
+def producer_counts(results: Results) -> list[int]:
+    return sorted(
+        {count for name in [*TITLES, *fixed_series(results)] for count in results.get(name, {})}
+    )
+
+
+def ratio(one: float, other: float) -> float:
+    return one / other if other else math.nan
+
+
+def targets(results: Results) -> Iterator[tuple[str, float, str, float]]:
+    """What is compared, the measured ratio, and the bound that it should keep."""
+
+    def between(one: str, other: str, name: str, producers: int = HEADLINE) -> float:
+        return ratio(figure(results, one, name, producers), figure(results, other, name, producers))
+
+    for count in sorted(results.get("auto", {})):
+        rates = [
+            results[name][count]["rate"] for name in fixed_series(results) if count in results[name]
+        ]
+        measured = ratio(figure(results, "auto", "rate", count), max(rates, default=math.nan))
+        yield f"Default / best fixed interval, producers: {count:,}", measured, "≥", 0.9
+    yield "Default / limit for writing twice", between("auto", "twice", "rate"), "≥", 0.8
+    yield "Default / Kafka with flush", between("auto", "kafka", "rate"), "≥", 200
+    for count in sorted(results.get("json", [HEADLINE])):
+        measured = between("json", "twice", "rate", count)
+        yield f"JSON / limit for writing twice, producers: {count:,}", measured, ">", 1
+    measured = ratio(figure(results, "tail", "p99.9"), figure(results, "flush", "p50", 1))
+    yield "p99.9 at half the top rate, with compaction / one flush", measured, "≤", 4
+    kept = ratio(figure(results, "kafka paced", "rate"), figure(results, "kafka paced", "offered"))
+    measured = between("kafka paced", "paced", "p99.9") if kept >= SUSTAINED else math.nan
+    yield "Kafka's p99.9 / Sluice's, at a rate that Kafka sustains", measured, "≥", 34
+    yield "Three nodes / one node", between("cluster", "auto", "rate"), "≥", 0.7
+    yield (
+        "Fast disk, a lone producer's p50 / baseline",
+        between("fast", "fast baseline", "p50", 1),
+        "≤",
+        1,
+    )
+    yield (
+        "Fast disk, bulk throughput / baseline",
+        between("fast", "fast baseline", "MB/s", 1),
+        "≥",
+        1,
+    )
+    for count, bound in ((16, 1.2), (64, 2)):
+        measured = between(f"shards {count}", "shards 1", "cpu", 64)
+        yield f"CPU per record, {count} shards / one shard", measured, "≤", bound
+
+
+def target_rows(results: Results) -> Iterator[list[str]]:
+    for what, measured, comparison, bound in targets(results):
+        verdict = "met" if COMPARISONS[comparison](measured, bound) else "missed"
+        verdict = "not measured" if math.isnan(measured) else verdict
+        yield [what, f"{comparison} {bound:g}", number(measured), verdict]
+
+
+def tables(results: Results) -> str:
+    titles = list(TITLES.items())
+    titles[3:3] = [
+        (name, f"Sluice, fixed interval of {name.split()[1]} ms") for name in fixed_series(results)
+    ]
+    counts = producer_counts(results)
+
+    def by_producers(corner: str, *names: str) -> str:
+        def cell(series: str, count: int) -> str:
+            texts = [number(figure(results, series, name, count)) for name in names]
+            return " / ".join(texts) if all(texts) else ""
+
+        header = [f"{corner}, by producers", *(f"{count:,}" for count in counts)]
+        return table(header, ([title, *(cell(name, n) for n in counts)] for name, title in titles))
+
+    def spread(series: str, name: str) -> str:
+        median, low, high = (
+            number(figure(results, series, name + end, 1)) for end in ("", " min", " max")
+        )
+        return median and f"{median} ({low}–{high})"
+
+    paced = ("offered", "rate", "samples", "p50", "p99", "p99.9")
+    flush = number(figure(results, "flush", "p50", 1))
+    parts = [
+        flush and f"One flush, a durable 4 KiB write by the bare writer, took {flush} ms.",
+        by_producers("Records/s", "rate"),
+        by_producers("Latency p50 / p99 in ms", "p50", "p99"),
+        by_producers("Device bytes per payload byte and node", "written"),
+        table(
+            [
+                "At a fixed rate",
+                "Offered/s",
+                "Records/s",
+                "Samples",
+                "p50, ms",
+                "p99, ms",
+                "p99.9, ms",
+            ],
+            (
+                [title, *(number(figure(results, series, name)) for name in paced)]
+                for series, title in PACED_TITLES.items()
+            ),
+        ),
+        table(
+            ["Fast disk", "A lone producer's p50, ms", "Bulk, MB/s"],
+            (
+                [title, spread(name, "p50"), spread(name, "MB/s")]
+                for name, title in FAST_TITLES.items()
+            ),
+        ),
+        table(
+            ["Shards", "CPU, µs per record", "Records/s"],
+            (
+                [
+                    str(count),
+                    *(
+                        number(figure(results, f"shards {count}", name, 64))
+                        for name in ("cpu", "rate")
+                    ),
+                ]
+                for count in SHARD_COUNTS
+            ),
+        ),
+        table(["Ratio", "Target", "Measured", "Result"], target_rows(results)),
+    ]
+    return "\n\n".join(filter(None, parts))
+
+
+def headline(results: Results) -> str:
+    """The README's part."""
+    rows = (
+        [
+            TITLES[series],
+            *(number(figure(results, series, name)) for name in ("rate", "p50", "written")),
+        ]
+        for series in ("auto", "cluster", "kafka", "nats")
+    )
+    header = [f"{HEADLINE} producers", "Records/s", "p50, ms", "Bytes written per payload byte"]
+    picture = "![Records per second on an emulated SD card, by number of producers](docs/card.svg)"
+    lead = (
+        "On an [emulated SD card](docs/benchmarks.md#sd-card), with 200 B records that every "
+        "system flushes before it\nacknowledges them:"
+    )
+    return f"{lead}\n\n{picture}\n\n{table(header, rows)}"

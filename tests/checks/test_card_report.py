@@ -1,0 +1,44 @@
+"""The card benchmark judges its targets by the figures, and never passes one that it lacks."""
+
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+RESULTS = {
+    "twice": {200: {"rate": 12_000}},
+    "auto": {20: {"rate": 2_000}, 200: {"rate": 10_000}},
+    "fixed 0": {20: {"rate": 1_500}, 200: {"rate": 6_000}},
+    "fixed 15": {20: {"rate": 1_300}, 200: {"rate": 12_500}},
+    "kafka": {200: {"rate": 0}},
+    "kafka paced": {200: {"offered": 100, "rate": 60, "p99.9": 9_000}},
+    "paced": {200: {"offered": 100, "rate": 100, "p99.9": 10}},
+}
+
+
+@pytest.fixture(autouse=True)
+def _benchmark_modules(monkeypatch):
+    monkeypatch.syspath_prepend(Path(__file__).resolve().parents[1] / "benchmark/card")
+
+
+def test_targets_are_met_missed_or_not_measured():
+    import report
+
+    verdicts = {row[0]: row[2:] for row in report.target_rows(RESULTS)}
+    assert verdicts["Default / best fixed interval, producers: 20"] == ["1.33", "met"]
+    assert verdicts["Default / best fixed interval, producers: 200"] == ["0.8", "missed"]
+    assert verdicts["Default / limit for writing twice"] == ["0.833", "met"]
+    # A peer that acknowledged nothing, or fell behind, supports no ratio.
+    for what in (
+        "Default / Kafka with flush",
+        "Kafka's p99.9 / Sluice's, at a rate that Kafka sustains",
+        "Three nodes / one node",
+    ):
+        assert verdicts[what] == ["", "not measured"]
+
+
+@pytest.mark.parametrize(("results", "lines"), [({}, 0), (RESULTS, 2)])
+def test_the_plot_has_a_line_for_each_measured_system(results, lines):
+    import plot
+
+    assert len(ElementTree.fromstring(plot.svg(results)).findall("{*}polyline")) == lines
