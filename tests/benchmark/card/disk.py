@@ -48,7 +48,9 @@ class Card:
 
     def set_timing(self, timing: Timing) -> None:
         self._control.sendall(f"slow {' '.join(map(str, timing))}\n".encode())
-        if (answer := self._control.recv(200)) != b"ok\n":
+        with self._control.makefile() as answers:
+            answer = answers.readline()
+        if answer != "ok\n":
             raise RuntimeError(f"faultfs cannot be slow: {answer!r}")
 
     def slow_down(self, timing: Timing) -> None:
@@ -75,7 +77,7 @@ def mounted_card(directory: Path) -> Iterator[Card]:
         command = ["nice", "-n", "-20", os.environ["FAULTFS"], "backing", "fuse", "control"]
         process = subprocess.Popen(command, cwd=directory, start_new_session=True)
         # faultfs cannot unmount itself while the kernel is still detaching the loop device.
-        stack.callback(subprocess.run, ["umount", "--lazy", fuse], capture_output=True)
+        stack.callback(subprocess.call, ["umount", "--lazy", str(fuse)], stderr=subprocess.DEVNULL)
         stack.callback(process.wait, PATIENCE_SECONDS)
         wait_until(lambda: fuse.is_mount() or process.poll() is not None, "faultfs to mount")
         control = stack.enter_context(socket.socket(socket.AF_UNIX))
