@@ -1,4 +1,6 @@
 //! A centre in memory: logs with a high watermark, producer states, rights, and their faults.
+//!
+//! The cluster simulator (`tests/tests/sim_cluster`) includes this file too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +30,7 @@ use kafka_lite::record_batch::{
 };
 use mirror::Origin;
 
-use crate::random::Random;
+use super::random::Random;
 
 mod loss;
 mod refusal;
@@ -571,9 +573,10 @@ impl Centre {
     }
 }
 
-fn value_of(value: Option<&[u8]>) -> u64 {
-    let bytes = value.and_then(|value| value.first_chunk::<8>());
-    u64::from_be_bytes(*bytes.expect("8 bytes"))
+/// The first eight bytes of a value; 0 for a tombstone.
+pub(crate) fn value_of(value: Option<&[u8]>) -> u64 {
+    let bytes = value.map(|value| value.first_chunk::<8>().expect("8 bytes"));
+    bytes.map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 fn values(view: &BatchView<'_>) -> Vec<u64> {

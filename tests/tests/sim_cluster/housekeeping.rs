@@ -8,6 +8,7 @@ use storage::{ChangeError, CompactionRequest};
 use tests::sim::executor::Executor;
 
 use crate::audit::read_and_compare;
+use crate::mirroring::below_hold;
 use crate::node::{Ending, Hosted};
 use crate::scenario::SEGMENT_BYTES;
 use crate::world::World;
@@ -53,7 +54,7 @@ async fn run_compaction(world: Rc<World>, hosted: Rc<Hosted>) {
         let facts = CompactionFacts {
             closed: &log.segments().closed,
             first_dirty_offset: log.log_start_offset(),
-            end_offset: permit.end_offset(),
+            end_offset: below_hold(&world, &hosted, permit.end_offset()),
             earliest_dirty_timestamp: None,
         };
         let Some(plan) = plan_compaction(&facts, &COMPACTION_RULES, clock) else {
@@ -98,6 +99,7 @@ async fn run_retention(world: Rc<World>, hosted: Rc<Hosted>) {
             None => replica.request_log_start(offset),
             Some(_) if world.happens(50) => move_log_start(&world, &hosted, offset).await,
             Some(leadership) => {
+                let offset = below_hold(&world, &hosted, offset);
                 if replica.delete_records(offset).await.is_ok() {
                     world.report("DeleteRecords", (&hosted, offset));
                     let mut model = world.models[hosted.partition].borrow_mut();
@@ -113,6 +115,7 @@ async fn run_retention(world: Rc<World>, hosted: Rc<Hosted>) {
 }
 
 pub(crate) async fn move_log_start(world: &World, hosted: &Hosted, offset: i64) {
+    let offset = below_hold(world, hosted, offset);
     if hosted.replica.set_log_start(offset).await.is_ok() {
         world.report("retentions", (hosted, offset));
     }

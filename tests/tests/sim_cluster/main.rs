@@ -16,6 +16,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
+use std::rc::Rc;
 use std::sync::Once;
 
 use crate::world::{Counters, World};
@@ -23,6 +24,7 @@ use crate::world::{Counters, World};
 mod audit;
 mod faults;
 mod housekeeping;
+mod mirroring;
 mod model;
 mod network;
 mod node;
@@ -94,6 +96,11 @@ thread_local! {
 }
 
 fn simulate(seed: u64, is_traced: bool) -> Run {
+    let world = World::new(seed, is_traced);
+    play(&world, story::run(world.clone()))
+}
+
+fn play(world: &Rc<World>, story: impl Future<Output = ()> + 'static) -> Run {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = panic::take_hook();
@@ -104,9 +111,8 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
             });
         }));
     });
-    let world = World::new(seed, is_traced);
     PANIC.set(Some(String::new()));
-    let result = panic::catch_unwind(AssertUnwindSafe(|| world.run(story::run(world.clone()))));
+    let result = panic::catch_unwind(AssertUnwindSafe(|| world.run(story)));
     let message = PANIC.take();
     let run = Run {
         failure: result.err().and(message),

@@ -72,6 +72,10 @@ impl Link {
         self.wake_receivers();
     }
 
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocks.get() > 0
+    }
+
     pub(crate) async fn wait_for_window(&self) {
         let queue = self.queue(Lane::Data);
         while queue.packets.borrow().len() >= WINDOW_PACKETS {

@@ -18,7 +18,7 @@ use crate::producer::Waiter;
 use crate::scenario::{GROWING_PARTITION, log_config, log_key, ms, node_id};
 use crate::signal::Signal;
 use crate::world::World;
-use crate::{audit, housekeeping, peers};
+use crate::{audit, housekeeping, mirroring, peers};
 
 pub(crate) type SimLog = PartitionLog<SimDisk, Executor>;
 
@@ -227,6 +227,7 @@ async fn start(world: Rc<World>, number: usize) {
         process.apply_catalog(&world);
         world.reset_all(number);
         peers::start(&world, &process);
+        mirroring::start(&world, &process);
     } else {
         process.apply_placement(&world, GROWING_PARTITION);
     }
@@ -488,6 +489,13 @@ struct Listener {
 }
 
 impl Observer for Listener {
+    fn hold_from(&self) -> Option<i64> {
+        let world = self.world.upgrade()?;
+        world.mirroring.as_ref()?;
+        let hosted = world.nodes[self.node].hosted(self.partition);
+        hosted.map_or(Some(0), |hosted| mirroring::hold_from(&world, &hosted))
+    }
+
     fn handle_event(&self, event: Event) {
         let Some(world) = self.world.upgrade() else {
             return;

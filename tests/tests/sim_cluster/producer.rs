@@ -21,8 +21,8 @@ pub(crate) struct Batch {
     pub(crate) sequence: i32,
     /// Keys and values; a tombstone has no value.
     pub(crate) records: Vec<(u8, Option<Bytes>)>,
-    bytes: Bytes,
-    is_acknowledged: Cell<bool>,
+    pub(crate) bytes: Bytes,
+    pub(crate) is_acknowledged: Cell<bool>,
 }
 
 impl Batch {

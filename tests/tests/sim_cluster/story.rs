@@ -30,7 +30,7 @@ pub(crate) async fn run(world: Rc<World>) {
     fall_asleep(&world).await;
 }
 
-async fn disturb(world: &Rc<World>) {
+pub(crate) async fn disturb(world: &Rc<World>) {
     let start = |number: usize| {
         world.spawn(|world| async move { world.nodes[number].supervise(&world).await });
     };
@@ -274,7 +274,12 @@ fn set_outage(world: &World, number: usize, outage: Outage, is_on: bool) {
     }
 }
 
-async fn wait_until(world: &World, patience: Duration, what: &str, is_done: impl Fn() -> bool) {
+pub(crate) async fn wait_until(
+    world: &World,
+    patience: Duration,
+    what: &str,
+    is_done: impl Fn() -> bool,
+) {
     let deadline = world.now() + patience;
     world.note(format_args!("waiting until {what}"));
     while !is_done() {

@@ -13,6 +13,7 @@ use tests::sim::executor::Executor;
 use tests::sim::random::Random;
 
 use crate::faults::Trap;
+use crate::mirroring::Mirroring;
 use crate::model::PartitionModel;
 use crate::network::Link;
 use crate::node::Node;
@@ -44,6 +45,8 @@ pub(crate) struct World {
     pub(crate) is_loaded: Cell<bool>,
     pub(crate) is_healing: Cell<bool>,
     pub(crate) active_faults: Cell<usize>,
+    /// Only in the runs with a mirror.
+    pub(crate) mirroring: Option<Mirroring>,
     pub(crate) counters: RefCell<Counters>,
     pub(crate) trace: Option<RefCell<Vec<String>>>,
     pub(crate) executor: Executor,
@@ -75,6 +78,7 @@ impl World {
             is_loaded: Cell::new(true),
             is_healing: Cell::new(false),
             active_faults: Cell::new(0),
+            mirroring: None,
             counters: RefCell::default(),
             trace: is_traced.then(RefCell::default),
             executor,

@@ -1,0 +1,258 @@
+//! The state partition: calls to its leader over the faulty links, and the `StateKeeper` there.
+//!
+//! A call may be lost, overtake another, or arrive long after its sender has given up or died.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster::{Admission, Conditions, Leadership};
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView, DecompressLimits,
+};
+use mirror::{Admitted, Sender, StateKeeper, StateRecord, StateRequest, StateResponse};
+
+use super::runner::{Runner, writer};
+use super::{Mirroring, STATE_PARTITION};
+use crate::node::Hosted;
+use crate::producer::Batch;
+use crate::scenario::ms;
+use crate::signal::{Signal, unless};
+use crate::world::World;
+
+const CALL_TIMEOUT: Duration = ms(1500);
+/// Space in the log that is awaited for one record.
+const RECORD_BYTES_MAX: usize = 1024;
+/// The model wants a producer for each batch. Its sequences are the offsets.
+const PRODUCER: usize = 100;
+
+/// The state partition, as one process sees it.
+#[derive(Default)]
+pub(super) struct State {
+    led: RefCell<Option<Rc<Led>>>,
+    next_sequence: Cell<u64>,
+}
+
+/// One leadership of the state partition.
+struct Led {
+    hosted: Rc<Hosted>,
+    leadership: Leadership,
+    /// `None` until the log is replayed.
+    keeper: RefCell<Option<StateKeeper>>,
+    /// Records that were appended and not yet given to the keeper, with their offsets.
+    uncommitted: RefCell<VecDeque<(i64, StateRecord)>>,
+}
+
+struct Call {
+    term: u32,
+    sender: Sender,
+    request: StateRequest,
+    response: RefCell<Option<StateResponse>>,
+    answered: Signal,
+}
+
+impl Runner {
+    /// Asks a node that takes itself for the leader. `None` if refused or unknown.
+    pub(super) async fn request(&self, request: StateRequest) -> Option<StateResponse> {
+        let (world, from) = (&self.world, self.process.node);
+        let sequence = &self.state.next_sequence;
+        let sender = Sender {
+            writer: writer(&self.process),
+            process: self.process.id,
+            sequence: sequence.replace(sequence.get() + 1),
+        };
+        let replicas = world.nodes.iter().filter_map(|n| n.hosted(STATE_PARTITION));
+        let leaders = replicas.filter_map(|one| Some((one.node, one.replica.leadership()?.term)));
+        let leaders: Vec<(usize, u32)> = leaders.collect();
+        if leaders.is_empty() {
+            return None;
+        }
+        let (to, term) = *world.choose(&leaders);
+        let call = Rc::new(Call {
+            term,
+            sender,
+            request,
+            response: RefCell::default(),
+            answered: Signal::default(),
+        });
+        world.spawn(|world| deliver(world, from, to, call.clone()));
+        let answered = unless(world.sleep(CALL_TIMEOUT), call.answered.wait()).await;
+        if answered.is_none() {
+            world.count("unknown state writes");
+        }
+        call.response.take()
+    }
+
+    /// The current leadership of the state partition; its first use starts the replay.
+    fn led(self: &Rc<Self>) -> Option<Rc<Led>> {
+        let hosted = self.world.nodes[self.process.node].hosted(STATE_PARTITION)?;
+        let leadership = hosted.replica.leadership()?;
+        let mut led = self.state.led.borrow_mut();
+        if led.as_ref().is_none_or(|led| led.leadership != leadership) {
+            let new = Rc::new(Led {
+                hosted,
+                leadership,
+                keeper: RefCell::default(),
+                uncommitted: RefCell::default(),
+            });
+            *led = Some(new.clone());
+            self.spawn(|runner| async move {
+                while new.is_current() && new.replay(&runner.world).await.is_none() {
+                    runner.world.sleep(ms(100)).await;
+                }
+            });
+        }
+        led.clone()
+    }
+}
+
+/// Whether a message gets from one node to another. A blocked link holds it or loses it.
+async fn travel(world: &World, from: usize, to: usize) -> bool {
+    if from == to {
+        return true;
+    }
+    let link = world.link(from, to);
+    let delay_ms = 5 + link.extra_delay_ms.get() + if world.happens(5) { 3000 } else { 0 };
+    world.sleep(world.spread_ms(delay_ms)).await;
+    let is_lost = world.happens(link.loss_percent.get()) || link.is_blocked() && world.happens(50);
+    while link.is_blocked() {
+        world.sleep(ms(20)).await;
+    }
+    !is_lost
+}
+
+async fn deliver(world: Rc<World>, from: usize, to: usize, call: Rc<Call>) {
+    if !travel(&world, from, to).await {
+        return;
+    }
+    let Some(runner) = Mirroring::of(&world).runner(to) else {
+        return;
+    };
+    runner.spawn(|runner| async move {
+        let response = match runner.led() {
+            Some(led) => led.handle(&world, &call).await,
+            None => None,
+        };
+        if travel(&world, to, from).await {
+            call.response.replace(response);
+            call.answered.raise();
+        }
+    });
+}
+
+impl Led {
+    fn is_current(&self) -> bool {
+        self.hosted.replica.leadership() == Some(self.leadership)
+    }
+
+    /// `None` if a read fails.
+    async fn replay(&self, world: &World) -> Option<()> {
+        let (log, mirroring) = (self.hosted.replica.log(), Mirroring::of(world));
+        let (mut offset, end) = (log.log_start_offset(), self.leadership.own_offset);
+        let (mut keeper, mut scratch) = (StateKeeper::default(), Vec::new());
+        while offset < end {
+            let bytes = log.read(offset, end, 16 * 1024, true).await.ok()?.concat();
+            if bytes.is_empty() {
+                break;
+            }
+            let mut rest = &bytes[..];
+            while let Some((batch, after)) = BatchView::split_first(rest).unwrap() {
+                (offset, rest) = (batch.header().next_offset(), after);
+                let records = batch.records(&DecompressLimits::default(), &mut scratch);
+                for record in records.unwrap().map(Result::unwrap) {
+                    let keys = mirroring.state_keys.borrow();
+                    let key = &keys[usize::from(record.key.unwrap()[0])];
+                    keeper.load(key, record.value);
+                }
+            }
+        }
+        self.keeper.replace(Some(keeper));
+        Some(())
+    }
+
+    /// `None` if the leadership ends first.
+    async fn wait_until(&self, world: &World, is_done: impl Fn() -> bool) -> Option<()> {
+        while self.is_current() && !is_done() {
+            world.sleep(ms(2)).await;
+        }
+        self.is_current().then_some(())
+    }
+
+    fn with_keeper<T>(&self, change: impl FnOnce(&mut StateKeeper) -> T) -> T {
+        change(self.keeper.borrow_mut().as_mut().unwrap())
+    }
+
+    async fn handle(&self, world: &World, call: &Call) -> Option<StateResponse> {
+        let replica = &self.hosted.replica;
+        self.wait_until(world, || self.keeper.borrow().is_some())
+            .await?;
+        replica.log().wait_room(RECORD_BYTES_MAX).await.ok()?;
+        if call.term != self.leadership.term || !self.is_current() {
+            return None;
+        }
+        match self.with_keeper(|keeper| keeper.admit(world.now(), call.sender, &call.request)) {
+            Admitted::Refused => {
+                world.report("refused state writes", call.sender);
+                return None;
+            }
+            Admitted::Read => {}
+            Admitted::Store(record) => {
+                let offset = self.append(world, record)?;
+                self.wait_until(world, || replica.high_watermark() > offset)
+                    .await?;
+                let mut uncommitted = self.uncommitted.borrow_mut();
+                let count = uncommitted.partition_point(|(at, _)| *at <= offset);
+                for (_, (key, value)) in uncommitted.drain(..count) {
+                    self.with_keeper(|keeper| keeper.load(&key, Some(&value)));
+                }
+            }
+        }
+        Some(self.with_keeper(|keeper| keeper.respond(call.sender.writer, &call.request)))
+    }
+
+    /// Returns the record's offset, unless the replica refuses it.
+    fn append(&self, world: &World, record: StateRecord) -> Option<i64> {
+        let (replica, term) = (&self.hosted.replica, self.leadership.term);
+        let batch = Rc::new(batch_of(world, &record, replica.log().log_end_offset()));
+        assert!(batch.bytes.len() <= RECORD_BYTES_MAX);
+        let conditions = Conditions {
+            term: Some(term),
+            copies: 1,
+        };
+        let header = BatchHeader::decode(&batch.bytes).unwrap();
+        assert_eq!(replica.admit(&header, conditions).ok()?, Admission::New);
+        let offset = replica.append(batch.bytes.clone()).ok()?.base_offset;
+        let model = &world.models[STATE_PARTITION];
+        model.borrow_mut().handle_appended(offset, term, &batch);
+        self.uncommitted.borrow_mut().push_back((offset, record));
+        Some(offset)
+    }
+}
+
+fn batch_of(world: &World, (key, value): &StateRecord, offset: i64) -> Batch {
+    let mut keys = Mirroring::of(world).state_keys.borrow_mut();
+    if !keys.contains(key) {
+        keys.push(key.clone());
+    }
+    let number = u8::try_from(keys.iter().position(|one| one == key).unwrap()).unwrap();
+    let sequence = i32::try_from(offset).unwrap();
+    let mut builder = BatchBuilder::new(BatchOptions {
+        producer: Some(BatchProducer {
+            id: i64::try_from(PRODUCER).unwrap(),
+            epoch: 0,
+            base_sequence: sequence,
+        }),
+        ..BatchOptions::default()
+    });
+    let added = builder.append(1_000, Some(&[number]), Some(value), &[]);
+    added.unwrap();
+    Batch {
+        producer: PRODUCER,
+        sequence,
+        records: vec![(number, Some(Bytes::from(value.clone())))],
+        bytes: builder.finish().unwrap().into(),
+        is_acknowledged: Cell::new(false),
+    }
+}
