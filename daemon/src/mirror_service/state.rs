@@ -24,7 +24,7 @@ use tracing::warn;
 use super::MirrorService;
 use super::limits::{
     MIRROR_CALL_TIMEOUT, MIRROR_LEADER_POLL_INTERVAL, MIRROR_LEADER_TIMEOUT,
-    MIRROR_STATE_READ_BYTES,
+    MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY,
 };
 
 /// The state partition, as one shard sees it.
@@ -67,13 +67,23 @@ impl MirrorState {
         });
         self.led.replace(Some(Rc::clone(&led)));
         drop(monoio::spawn(async move {
-            if let Err(reason) = led.replay().await
+            while let Err(reason) = led.replay().await
                 && led.is_current()
             {
+                if !led.partition.hand_over() {
+                    warn!(
+                        reason,
+                        "the mirror state is corrupt; only the records before the corrupt one were loaded"
+                    );
+                    break;
+                }
+                // With a part of the progress, the mirrors would send records again.
                 warn!(
                     reason,
-                    "the mirror state is corrupt; only the records before the corrupt one were loaded"
+                    "failed to read the mirror state; handing it to another node"
                 );
+                monoio::time::sleep(MIRROR_STATE_RETRY).await;
+                led.keeper.take();
             }
             led.loaded.take();
         }));
@@ -119,6 +129,9 @@ impl Led {
             BatchView::split_first(rest).map_err(|error| error.to_string())?
         {
             rest = after;
+            if self.partition.replica().has_peers() {
+                view.check_crc().map_err(|error| error.to_string())?;
+            }
             next_offset = Some(view.header().next_offset());
             let records = view
                 .records(&DecompressLimits::default(), &mut scratch)

@@ -222,6 +222,7 @@ pub(super) async fn read(
             Err(ReadError::Disk(_)) => return Err(Unreadable),
             Err(ReadError::Corrupt(_)) => {
                 find_damage(shard, partition, from).await;
+                hand_over_state(partition, from);
                 return Err(Unreadable);
             }
         };
@@ -231,6 +232,19 @@ pub(super) async fn read(
         high_watermark,
         log_start_offset,
     })
+}
+
+/// Lets another replica serve sessions or retained messages that are corrupt here. Returns false
+/// for other topics, and if there is no such replica.
+fn hand_over_state(partition: &Partition, offset: i64) -> bool {
+    let has_successor = is_internal(partition.topic()) && partition.hand_over();
+    if has_successor {
+        warn!(
+            ?partition,
+            offset, "stored MQTT state is corrupt; handing it to another node"
+        );
+    }
+    has_successor
 }
 
 /// Makes the damage that a read from `offset` has met known to the next start. It may lie in a
@@ -247,7 +261,7 @@ async fn find_damage(shard: &Rc<Shard>, partition: &Rc<Partition>, mut offset: i
 
 /// What was read up to the first batch whose checksum is wrong: a subscriber gets none to judge by.
 /// When that one is next, damage on the disk halts the log; of sessions and retained messages only
-/// the batch is given up, if it can be told where it ends.
+/// the batch is given up, if no other replica has it and it can be told where it ends.
 async fn intact(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
@@ -257,6 +271,7 @@ async fn intact(
     found.pieces = join_parts(found.pieces);
     match found.bytes_before_damage() {
         None => Ok(found.pieces),
+        Some(0) if hand_over_state(partition, from) => Err(Unreadable),
         Some(0) if is_internal(partition.topic()) => {
             let checked = partition.log().check_extent(from).await;
             checked.map_err(|_halted| Unreadable)?;
