@@ -65,6 +65,8 @@ pub(crate) struct Schedule {
     month_bytes_max: Option<u64>,
     /// In a cluster: a month, and the own bytes at which this shard stops in it.
     allowance: Option<Usage>,
+    /// In a cluster: what the others had stored for this month at the last poll.
+    pub(crate) others_bytes: u64,
     windows: Vec<(u16, u16)>,
     usage: Usage,
     /// Bytes counted while the clock was not synchronised.
@@ -82,6 +84,7 @@ impl Schedule {
             rate: options.rate_bytes_per_second.filter(|rate| *rate > 0),
             month_bytes_max: options.month_bytes_max,
             allowance: None,
+            others_bytes: 0,
             windows: options.windows.clone(),
             usage,
             undated: 0,
@@ -135,6 +138,8 @@ impl Schedule {
         // Without a clock, the others' month may be this one.
         let is_current = share.others.month >= month || share.others.month.is_none();
         let others = if is_current { share.others.bytes } else { 0 };
+        // Without a cap nothing is stored.
+        self.others_bytes = month_bytes.map_or(0, |_| others);
         self.allowance = month_bytes.map(|most| {
             let left = (most - (most >> REST_SHIFT)).saturating_sub(own.saturating_add(others));
             let bytes = own + left.div_euclid(share.other_writers + 1);

@@ -125,6 +125,9 @@ pub struct MirrorStatus {
     pub counters: Counters,
     /// Bytes of the present month.
     pub month_bytes: u64,
+    /// In a cluster with a monthly cap: what all other shards have stored of theirs, those of nodes
+    /// that are down included.
+    pub others_month_bytes: u64,
     /// Its lanes.
     pub lanes: Vec<LaneStatus>,
 }

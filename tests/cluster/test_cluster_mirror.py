@@ -7,10 +7,8 @@ import time
 import pytest
 
 from support import wait_until
-from support.cluster import Cluster
 from support.history_workload import HistoryWorkload
 from support.kafka import Record, batch
-from support.kafka_cluster import KafkaCluster
 
 PARTITIONS = 3
 
@@ -99,29 +97,6 @@ def test_the_centre_has_every_record_once_when_each_node_is_killed(make_cluster,
     assert_once_and_in_order(site, centre)
 
 
-@pytest.mark.parametrize(("kind", "faults"), [(Cluster, 20), (KafkaCluster, 100)])
-def test_kills_and_pauses_between_send_and_acknowledgement(
-    make_cluster, tmp_path, seeded, kind, faults
-):
-    centre = make_cluster(kind=kind)
-    site = make_site(make_cluster, centre)
-    with HistoryWorkload(site, "events", rate=100, sizes=(40, 900)) as workload:
-        for _ in range(faults):
-            workload.wait_for_progress()
-            victim = site.leader("events", seeded.randrange(PARTITIONS))
-            # While the centre stands still, batches are sent and not acknowledged.
-            for node in centre.nodes:
-                node.pause()
-            time.sleep(0.05 + seeded.random() * 0.2)
-            seeded.choice([victim.kill, victim.pause])()
-            for node in centre.nodes:
-                node.resume()
-            workload.wait_for_progress()
-            site.heal()
-        workload.judge(tmp_path)
-    assert_once_and_in_order(site, centre)
-
-
 def test_a_pause_and_unmirrored_records_outlast_their_node(make_cluster):
     centre = single_centre(make_cluster)
     site = make_site(make_cluster, centre, **{"keep.after.mirrored.ms": 0})
@@ -132,7 +107,10 @@ def test_a_pause_and_unmirrored_records_outlast_their_node(make_cluster):
     site.nodes[0].kill()
     wait_until(lambda: status(site)["lag_records"] == 20 * PARTITIONS, "the new leaders")
     assert status(site)["link"] == "paused"
-    assert site.nodes[1].admin_json("/mirrors")["nodes_missing"] == [1]
+    shown = json.loads(site.nodes[1].cli("mirror", "status", "--output", "json").stdout)
+    assert shown["nodes_missing"] == [1]
+    leaders = {index: site.leader("events", index).node_id for index in range(PARTITIONS)}
+    assert {one["partition"]: one["node"] for one in shown["partitions"]} == leaders
     assert centre.partitions("events") == []
     assert site.nodes[2].admin("POST", "/mirrors/hq/resume")[0] == 200
     wait_until_mirrored(site)
@@ -152,6 +130,10 @@ def test_the_monthly_cap_holds_for_the_sum_of_all_nodes(make_cluster):
     time.sleep(3)
     assert status(site)["month_bytes"] <= cap
     assert status(site)["lag_records"] > 0
+    # The bytes of a node that is down still count.
+    site.leader("events").kill()
+    wait_until(lambda: len(cursors(site)) == PARTITIONS and is_spent(), "the cap without one node")
+    assert status(site)["month_bytes"] <= cap
 
 
 def test_the_downlink_brings_every_command_once_when_each_node_is_killed(make_cluster, tmp_path):

@@ -5,6 +5,7 @@ import functools
 import itertools
 import json
 import resource
+import socket
 import struct
 import threading
 import time
@@ -14,7 +15,7 @@ import pytest
 from test_cluster_mirror import mirror_table, single_centre, wait_until_mirrored
 
 from mqtt5_client import Client5
-from mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, Closed
+from mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, Closed, connect_packet, publish_packet
 from support import PATIENCE_SECONDS, free_port, run_sluice, wait_until
 from support.kafka import Record, batch
 from support.secure import PASSWORD, SecureMqtt, Site, table
@@ -22,6 +23,11 @@ from support.secure import PASSWORD, SecureMqtt, Site, table
 SETTINGS = {"mqtt.rules": "events/# -> events", "num.partitions": 3}
 SENSORS = 6
 SESSION_TAKEN_OVER, BAD_PASSWORD, NOT_AUTHORIZED = 0x8E, 0x86, 0x87
+WEBSOCKET_HANDSHAKE = (
+    b"GET /mqtt HTTP/1.1\r\nHost: gateway\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n"
+    b"Sec-WebSocket-Protocol: mqtt\r\n\r\n"
+)
 
 
 def connect(node, client_id="", **options):
@@ -62,8 +68,8 @@ def stored(cluster, topic="events"):
 class Sensors:
     """One session that publishes numbers, many at once, and turns to the next node on failure."""
 
-    def __init__(self, cluster, qos=2, timeout=PATIENCE_SECONDS):
-        self.cluster, self.qos, self.timeout = cluster, qos, timeout
+    def __init__(self, cluster, qos=2, timeout=PATIENCE_SECONDS, interval=0):
+        self.cluster, self.qos, self.timeout, self.interval = cluster, qos, timeout, interval
         self.count, self.failure, self.longest_wait = 0, None, 0
         self.is_over = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
@@ -106,6 +112,7 @@ class Sensors:
                     continue
                 self.count += 4 * SENSORS
                 self.longest_wait = max(self.longest_wait, time.monotonic() - began)
+                time.sleep(self.interval)
         except AssertionError as error:
             self.failure = error
 
@@ -220,6 +227,8 @@ def test_take_over_wills_and_status_span_the_nodes(make_cluster):
     for node in cluster.nodes:
         shown = json.loads(node.cli("mqtt", "status", "--output", "json").stdout)
         assert shown["home_node"] == home(cluster).node_id
+        summary = node.cli("status", check=False).stdout
+        assert f"the home is node {shown['home_node']}" in summary
         clients = node.admin_json("/mqtt")["clients"]
         addresses = [one["address"] for one in clients if one["client_id"] == "same"]
         assert addresses == ["{}:{}".format(*new.socket.getsockname())]
@@ -288,6 +297,47 @@ def test_the_home_refuses_the_clients_of_a_node_with_other_login_settings(make_c
     with pytest.raises(Closed):
         Client(strict.mqtt_port, "c", user="ada", password="wrong")
     wait_until(lambda: "mqtt_relayed_login" in home(cluster).log(), "the reason in the log")
+    wait_until(lambda: reports_other_settings(cluster), "the report")
+
+
+def reports_other_settings(cluster):
+    problems = cluster.live()[0].admin_json("/cluster")["health"]["problems"]
+    return any("the MQTT settings differ" in one for one in problems)
+
+
+def test_a_bridge_with_other_filters_is_reported(make_cluster):
+    cluster = make_cluster(start=False)
+    bridge = {"name": "plant", "address": f"127.0.0.1:{free_port()}"}
+    for node, pattern in zip(cluster.nodes, ("a/#", "a/#", "b/#"), strict=True):
+        node.tables = table("mqtt.bridge", {**bridge, "filters": [pattern]})
+    cluster.start()
+    wait_until(lambda: reports_other_settings(cluster), "the report")
+
+
+def test_a_websocket_client_works_on_every_node(make_cluster):
+    cluster = make_cluster(settings=SETTINGS, start=False)
+    ports = [free_port() for _ in cluster.nodes]
+    for node, port in zip(cluster.nodes, ports, strict=True):
+        node.settings["mqtt.websocket.listen"] = f"{node.host}:{port}"
+    cluster.start()
+    publish(cluster.nodes[0], "events/first", "elects a home")
+    payload = bytes(range(256)) * 100
+    for port in ports:
+        with socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS) as client:
+            client.sendall(WEBSOCKET_HANDSHAKE)
+            incoming = client.makefile("rb")
+            assert b" 101 " in incoming.readline()
+            while incoming.readline().strip():
+                pass
+            for sent, expected in (
+                (connect_packet("browser"), b"\x20\x02\x00\x00"),
+                (publish_packet("events/socket", payload, 1, 7), b"\x40\x02\x00\x07"),
+            ):
+                # A binary frame with a mask of zeros.
+                length = struct.pack(">BH", 126, len(sent)) if len(sent) > 125 else [len(sent)]
+                client.sendall(bytes([0x82, 0x80 | length[0], *length[1:], 0, 0, 0, 0]) + sent)
+                assert incoming.read(6) == b"\x82\x04" + expected
+    assert stored(cluster)["events/socket"] == [payload] * 3
 
 
 def test_a_bridge_runs_once_and_moves_with_the_home(make_cluster):
@@ -344,7 +394,8 @@ def test_a_gateway_with_sessions_and_retained_messages_grows_into_a_cluster(make
     assert back.message()[:4] == ("state", b"old", 0, True)
 
 
-def test_two_thousand_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster):
+@pytest.mark.parametrize("count", [2000, pytest.param(None, id="as many as are accepted")])
+def test_thousands_of_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster, count):
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     centre = single_centre(make_cluster)
@@ -360,7 +411,9 @@ def test_two_thousand_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster
     publish(site.nodes[0], "events/first", "elects a home")
     # The most expensive case: one node relays all of them.
     relay = site.others(home(site))[0]
-    clients = [connect(relay, f"c{number}", keep_alive=0) for number in range(2000)]
+    settings = {one["key"]: one for one in relay.admin_json("/config")["settings"]}
+    count = count or int(settings["mqtt.connections.max"]["effective"])
+    clients = [connect(relay, f"c{number}", keep_alive=0) for number in range(count)]
     assert site.nodes[0].admin("POST", "/mirrors/hq/resume")[0] == 200
     for packet_id in range(1, 6):
         for number, client in enumerate(clients):
@@ -369,7 +422,7 @@ def test_two_thousand_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster
             client.expect(PUBACK, packet_id)
     wait_until_mirrored(site)
     targets = range(len(centre.partitions("events")))
-    assert sum(centre.end_offset("events", target) for target in targets) == 300 + 1 + 5 * 2000
+    assert sum(centre.end_offset("events", target) for target in targets) == 300 + 1 + 5 * count
     peaks = {node: node.peak_resident_bytes() for node in site.nodes}
-    print(f"home {home(site)}, relay {relay}, peaks {peaks}")
+    print(f"{count} clients, home {home(site)}, relay {relay}, peaks {peaks}")
     assert max(peaks.values()) < 130_000_000

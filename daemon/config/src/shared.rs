@@ -19,25 +19,38 @@ impl Config {
         settle_directions(&mut self.mirrors)
     }
 
-    /// Checksums of the mirror and of the MQTT settings that decide where records go and what is
-    /// kept. Credentials, files and tuning may differ between nodes.
+    /// Checksums of the mirror and of the MQTT settings that decide where records go, what is kept
+    /// and whether clients log in. Credentials, files and tuning may differ between nodes.
     pub fn shared_checksums(&self) -> [u32; 2] {
         let mirrors = self.mirrors.iter().map(|one| {
             let routing = (&one.name, &one.site, &one.topics, &one.target, one.mapping);
             let limits = (one.rate_bytes_per_second, one.month_bytes_max, &one.windows);
             let retention = (one.keep_after_mirrored, one.drops_oldest);
-            let downlink = (&one.downlink.topics, &one.downlink.target);
+            let downlink = (
+                &one.downlink.topics,
+                &one.downlink.target,
+                one.downlink.start,
+            );
             let centre = one.bootstrap.iter().map(|address| format!("{address:?}"));
             format!(
                 "{routing:?}{limits:?}{retention:?}{downlink:?}{}",
                 sorted(centre)
             )
         });
-        let bridges = self.mqtt_bridges.iter();
+        let bridges = self.mqtt_bridges.iter().map(|one| {
+            let session = (&one.name, &one.address, &one.client_id);
+            format!("{session:?}{:?}", (&one.filters, &one.topic_prefix))
+        });
+        // The home refuses the clients of a node that differs in these.
+        let login = (
+            self.mqtt_password_file.is_some(),
+            self.allows_anonymous_mqtt(),
+        );
         let mqtt = (
             (&self.mqtt_rules, &self.mqtt_publish_rules),
             (self.mqtt_topics_max, self.mqtt_packet_max_bytes),
-            sorted(bridges.map(|one| format!("{:?}", (&one.name, &one.client_id)))),
+            sorted(bridges),
+            login,
         );
         [sorted(mirrors), format!("{mqtt:?}")].map(|text| crc32c::crc32c(text.as_bytes()))
     }

@@ -395,10 +395,14 @@ async fn poll(shard: Rc<Shard>, runner: Rc<Runner>) {
             mirror: config.name.clone(),
             is_active: runner.is_wanted(),
         };
+        let was_paused = runner.is_paused();
         let response = state::request(&shard, request).await;
         if let Some(StateResponse::Polled { is_paused, share }) = response {
-            let service = shard.service::<MirrorService>();
-            service.set_paused(&config.name, is_paused);
+            // A change that the operator made meanwhile may be newer than the response.
+            if runner.is_paused() == was_paused {
+                let service = shard.service::<MirrorService>();
+                service.set_paused(&config.name, is_paused);
+            }
             runner.input(|mirror, now| mirror.handle_share(now, limits, share));
         }
         monoio::time::sleep(MIRROR_POLL_INTERVAL).await;

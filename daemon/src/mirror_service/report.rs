@@ -14,6 +14,9 @@ use super::{MirrorReport, MirrorService};
 /// States of the link, the worst first.
 const LINK_STATES: [&str; 6] = ["down", "connecting", "waiting", "paused", "up", "idle"];
 
+/// In the report of a cluster's node: the month's bytes of all nodes, as far as they are stored.
+const STORED_MONTH_BYTES: &str = "stored_month_bytes";
+
 /// What one shard says of a mirror.
 type Part = (MirrorReport, i64);
 
@@ -41,6 +44,11 @@ pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
         if let (Some(parts), Some(fields)) = (downlinks.get(name), mirror.as_object_mut()) {
             fields.insert("downlink".to_owned(), downlink_json(parts));
         }
+        if let Some(fields) = mirror.as_object_mut().filter(|_| shard.is_clustered()) {
+            let statuses = parts.iter().map(|(report, _)| &report.status);
+            let bytes = statuses.map(|one| one.month_bytes.saturating_add(one.others_month_bytes));
+            fields.insert(STORED_MONTH_BYTES.to_owned(), bytes.max().into());
+        }
         mirror
     });
     all.collect()
@@ -64,7 +72,19 @@ pub(super) fn of_cluster(nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
             merge("", by_name.entry(name.to_owned()).or_default(), mirror);
         }
     }
+    by_name.values_mut().for_each(count_absent_nodes);
     by_name.into_values().collect()
+}
+
+/// The nodes that report know their own bytes exactly, and only the stored ones cover the others.
+fn count_absent_nodes(mirror: &mut Value) {
+    let fields = mirror.as_object_mut();
+    let stored = fields.and_then(|fields| fields.remove(STORED_MONTH_BYTES));
+    if let Some((bytes, stored)) = mirror.get_mut("month_bytes").zip(stored)
+        && stored.as_u64() > bytes.as_u64()
+    {
+        *bytes = stored;
+    }
 }
 
 /// Counts add up, lists join, times take the larger value, and the worst link speaks for all.
@@ -79,7 +99,7 @@ fn merge(field: &str, total: &mut Value, part: Value) {
         (Value::Array(total), Value::Array(part)) => total.extend(part),
         (Value::Number(total), Value::Number(part)) => {
             let (one, other) = (total.as_u64().unwrap_or(0), part.as_u64().unwrap_or(0));
-            *total = match field.ends_with("_seconds") {
+            *total = match field.ends_with("_seconds") || field == STORED_MONTH_BYTES {
                 true => one.max(other).into(),
                 false => one.saturating_add(other).into(),
             };

@@ -115,6 +115,10 @@ impl Runner {
         })
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        self.mirror.borrow().is_paused()
+    }
+
     /// Whether it has something to send.
     pub(super) fn is_wanted(&self) -> bool {
         self.mirror.borrow().is_wanted()

@@ -19,6 +19,7 @@ impl Mirror {
             limits_reached: self.link.warnings.limits_reached.clone(),
             counters,
             month_bytes: self.schedule.usage().bytes,
+            others_month_bytes: self.schedule.others_bytes,
             lanes: self.lanes.values().map(lane_status).collect(),
         }
     }

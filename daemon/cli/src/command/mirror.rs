@@ -64,6 +64,20 @@ const PARTITION_HEADINGS: &[&str] = &[
     "FAULT",
 ];
 
+/// In a cluster, each partition also shows the node that forwards it.
+const CLUSTER_PARTITION_HEADINGS: &[&str] = &[
+    "MIRROR",
+    "TOPIC",
+    "PARTITION",
+    "TARGET",
+    "TARGET-PARTITION",
+    "CURSOR",
+    "HIGH-WATERMARK",
+    "LAG-RECORDS",
+    "FAULT",
+    "NODE",
+];
+
 /// Where that stands in the answer, after the name of the mirror.
 const PARTITION_FIELDS: &[&str] = &[
     "topic",
@@ -173,21 +187,33 @@ impl TableArguments {
     }
 
     fn status(&self) -> Result<(), CommandError> {
+        let status = self.admin.ask_json("/mirrors")?;
+        // Only a cluster has this list.
+        let missing = status.get("nodes_missing").and_then(Value::as_array);
         let mut mirrors = Table::new(MIRROR_HEADINGS);
-        let mut partitions = Table::new(PARTITION_HEADINGS);
+        let mut partitions = Table::new(match missing {
+            Some(_) => CLUSTER_PARTITION_HEADINGS,
+            None => PARTITION_HEADINGS,
+        });
         let mut downlinks = Table::new(DOWNLINK_HEADINGS);
         let mut downlink_partitions = Table::new(DOWNLINK_PARTITION_HEADINGS);
-        for mirror in self.mirrors()? {
-            add_downlink(&mirror, &mut downlinks, &mut downlink_partitions);
-            mirrors.push(cells(&mirror, MIRROR_FIELDS));
+        let all = status.get("mirrors").and_then(Value::as_array);
+        for mirror in all.into_iter().flatten() {
+            add_downlink(mirror, &mut downlinks, &mut downlink_partitions);
+            mirrors.push(cells(mirror, MIRROR_FIELDS));
             let lanes = mirror.get("lanes").and_then(Value::as_array);
             for lane in lanes.into_iter().flatten() {
-                let mut row = cells(&mirror, &["name"]);
+                let mut row = cells(mirror, &["name"]);
                 row.append(&mut cells(lane, PARTITION_FIELDS));
+                row.extend(lane.get("node").cloned());
                 partitions.push(row);
             }
         }
-        let mut report = Report::default()
+        let mut report = Report::default();
+        if let Some(nodes) = missing.filter(|nodes| !nodes.is_empty()) {
+            report = report.field("NODES-MISSING", nodes.clone());
+        }
+        report = report
             .table("MIRRORS", mirrors)
             .table("PARTITIONS", partitions);
         if !downlinks.is_empty() {

@@ -210,6 +210,10 @@ fn mqtt(broker: &Snapshot, status: &Value) -> Check {
         .collect();
     let clients = count(number(status, "connections"), "client");
     let sessions = count(number(status, "sessions"), "session");
+    if let Some(home) = status.get("home_node").and_then(Value::as_u64) {
+        let detail = format!("{clients} on all nodes, {sessions}; the home is node {home}");
+        return Check::ok("mqtt", detail);
+    }
     match open.as_slice() {
         [] if listeners.contains(&Some("off")) => Check::ok("mqtt", "off"),
         [] => Check::ok("mqtt", format!("{clients}, {sessions}")),
