@@ -24,6 +24,8 @@ sys.path[:0] = [str(TESTS), str(TESTS / "clients/python")]
 
 from confluent_kafka import Producer  # noqa: E402
 
+import mqtt_client  # noqa: E402
+from support import wait_until  # noqa: E402
 from support.cluster import Cluster, Node  # noqa: E402
 from support.history_workload import CLIENT_SETTINGS  # noqa: E402
 from support.kafka_cluster import KafkaCluster  # noqa: E402
@@ -31,13 +33,17 @@ from support.kafka_cluster import KafkaCluster  # noqa: E402
 TOPIC = "events"
 SYSTEMS = ["sluice", "sluice-single", "kafka", "kafka-flush"]
 KAFKA_JVM_OPTIONS = "-Xmx1g -Xms1g -XX:+UseG1GC -XX:MaxGCPauseMillis=20"
+MQTT_SETTINGS = {"mqtt.rules": f"# -> {TOPIC}"}
+MQTT_PUBLISHES = 1000
 IDLE_PARTITIONS, IDLE_SECONDS = 1000, 20
 
 Figures = dict[str, float]
 
 
 @contextlib.contextmanager
-def running(system: str, partitions: int, options: Any, **keywords: bool) -> Iterator[Cluster]:
+def running(
+    system: str, partitions: int, options: Any, tables: str = "", **keywords: Any
+) -> Iterator[Cluster]:
     """A cluster with the topic. The logs of its nodes go to standard error."""
     with tempfile.TemporaryDirectory(dir=options.work) as name:
         kind = KafkaCluster if system.startswith("kafka") else Cluster
@@ -45,6 +51,8 @@ def running(system: str, partitions: int, options: Any, **keywords: bool) -> Ite
         cluster = kind(Path(name), count, **keywords)
         if count == 1:
             cluster.nodes[0].seeds = []
+        for node in cluster.nodes:
+            node.tables = tables
         configs = {"min.insync.replicas": min(2, count)}
         if system == "kafka-flush":
             configs["flush.messages"] = 1
@@ -106,6 +114,69 @@ def failover(system: str, options: Any) -> Figures:
         }
 
 
+def publish(client: mqtt_client.Client) -> float:
+    """Seconds from a QoS 1 publish to its PUBACK."""
+    started = time.monotonic()
+    client.publish("sensors/1", bytes(100), qos=1, packet_id=1)
+    client.expect(mqtt_client.PUBACK, 1)
+    return time.monotonic() - started
+
+
+def connect_and_publish(node: Node) -> mqtt_client.Client:
+    """A client with a persistent session, which tries again until it has a PUBACK."""
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
+        with contextlib.suppress(mqtt_client.Closed, OSError):
+            client = mqtt_client.Client(node.mqtt_port, "sensor", node.host, clean=False)
+            publish(client)
+            return client
+        time.sleep(0.01)
+    raise TimeoutError(f"{node} acknowledges no publish")
+
+
+def mqtt_latency(system: str, options: Any) -> Figures:
+    """The median time of one publish after the other, through the fastest and the slowest node."""
+    with running(system, 1, options, settings=MQTT_SETTINGS) as cluster:
+        medians = []
+        for node in cluster.nodes:
+            client = connect_and_publish(node)
+            medians.append(statistics.median(publish(client) for _ in range(MQTT_PUBLISHES)) * 1000)
+            client.disconnect()
+    return {"fastest node, ms": min(medians), "slowest node, ms": max(medians)}
+
+
+def job_failover(system: str, options: Any) -> Figures:
+    """From SIGKILL to the PUBACK of a new message, and to its arrival at the centre.
+
+    Each node is killed in turn, and the slowest failover counts.
+    """
+    with running("sluice-single", 1, options) as centre:
+        tables = (
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = ["{TOPIC}"]\n'
+        )
+        with running(system, 1, options, tables, settings=MQTT_SETTINGS) as site:
+
+            def wait_until_mirrored() -> None:
+                end = site.end_offset(TOPIC)
+                wait_until(lambda: centre.end_offset(TOPIC) >= end, "the mirror")
+
+            published, mirrored = [], []
+            for node in site.nodes:
+                survivor = site.others(node)[0]
+                connect_and_publish(survivor)
+                wait_until_mirrored()
+                started = time.monotonic()
+                node.kill()
+                connect_and_publish(survivor)
+                published.append(time.monotonic() - started)
+                wait_until_mirrored()
+                mirrored.append(time.monotonic() - started)
+                site.heal()
+                for topic in (TOPIC, "__mqtt_sessions", "__mqtt_retained", "__sluice_mirror"):
+                    site.wait_until_in_sync(topic)
+    return {"MQTT publish, s": max(published), "mirror, s": max(mirrored)}
+
+
 def cpu_seconds(node: Node) -> float:
     """Of the node's process and, for Kafka, of the JVM that it has started."""
     assert node.process is not None
@@ -136,6 +207,8 @@ CELLS: dict[str, tuple[Callable[[str, Any], Figures], list[str]]] = {
     "failover": (failover, ["sluice", "kafka"]),
     "throughput": (throughput, SYSTEMS),
     "latency": (latency, SYSTEMS),
+    "mqtt-latency": (mqtt_latency, ["sluice", "sluice-single"]),
+    "job-failover": (job_failover, ["sluice"]),
     "idle": (idle, ["sluice", "kafka"]),
 }
 
