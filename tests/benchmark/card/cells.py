@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from unittest import mock
 
-from disk import BLOCK_BYTES, Timing, bare_file, durable_write_seconds, mounted_card
-from systems import PARTITIONS, TOPIC, Figures, System, broker, kafka, nats
+from disk import BLOCK_BYTES, UNLIMITED, Timing, bare_file, durable_write_seconds, mounted_card
+from systems import PARTITIONS, PAYLOAD_BYTES, TOPIC, Figures, System, broker, kafka, nats
 
 # A record batch with one payload of 200 B.
 BATCH_BYTES = 270
@@ -18,6 +18,7 @@ HEADLINE = 200
 # More than the journal's ring at 130 MB of memory.
 FILL_MEGABYTES = 40
 SHARD_COUNTS = (1, 16, 64)
+PEERS = ("kafka", "nats")
 
 # The name of a series, its number of producers, and what was measured.
 Measurements = Iterator[tuple[str, int, Figures]]
@@ -42,7 +43,13 @@ def closed_loop(
     for count in counts:
         # Many producers fill the append buffers, and the window must span several write-backs.
         seconds = 6 if count >= HEADLINE else 2
-        yield name, count, system.load(count, seconds * plan.scale, warm_up=0.5, **flags)
+        if name in PEERS:
+            # Their queues can be longer than the window, and NATS acknowledges in bursts.
+            figures = system.load(count, seconds * plan.scale)
+            figures["rate"] = figures["records"] / figures["elapsed"]
+        else:
+            figures = system.load(count, seconds * plan.scale, warm_up=0.5, **flags)
+        yield name, count, figures
 
 
 def limit(plan: Plan) -> Measurements:
@@ -91,6 +98,28 @@ def cluster(plan: Plan) -> Measurements:
     with broker(nodes=3) as system:
         system.fill(FILL_MEGABYTES)
         yield from closed_loop("cluster", system, plan, [1, HEADLINE])
+
+
+def wear(plan: Plan) -> Measurements:
+    """From one clean stop to the next, so that deferred write-back is counted."""
+    with broker({"mqtt.rules": f"# -> {TOPIC}"}) as system:
+        assert system.cluster
+        node, card = system.cluster.nodes[0], system.cards[0]
+        system.fill(FILL_MEGABYTES)
+        node.stop()
+        for name in ("wear", "wear json", "wear mqtt"):
+            if name == "wear mqtt":
+                system.protocol, system.leaders = "mqtt", [f"{node.host}:{node.mqtt_port}"]
+            system.cluster.start()
+            card.slow_down(plan.timing)
+            before = card.written_bytes()
+            figures = system.load(HEADLINE, 60, requests=200, json=name == "wear json")
+            card.set_timing(UNLIMITED)
+            node.stop()
+            card.sync()
+            written = (card.written_bytes() - before) / (figures["records"] * PAYLOAD_BYTES)
+            yield name, HEADLINE, {"written": written}
+        system.cluster.start()
 
 
 def open_loop(system: System, plan: Plan, rate: float, seconds: float) -> Figures:
@@ -179,6 +208,7 @@ CELLS: dict[str, Callable[[Plan], Measurements]] = {
     "auto": auto,
     "fixed": fixed,
     "json": telemetry,
+    "wear": wear,
     "tail": tail,
     "cluster": cluster,
     "mqtt": mqtt,

@@ -53,9 +53,11 @@ class Card:
         if answer != "ok\n":
             raise RuntimeError(f"faultfs cannot be slow: {answer!r}")
 
-    def slow_down(self, timing: Timing) -> None:
-        """Writes out the page cache first."""
+    def sync(self) -> None:
         run("sync", "--file-system", self.mount)
+
+    def slow_down(self, timing: Timing) -> None:
+        self.sync()
         self.set_timing(timing)
 
     def written_bytes(self) -> int:

@@ -4,7 +4,7 @@ import math
 import operator
 from collections.abc import Iterable, Iterator, Sequence
 
-from cells import HEADLINE, SHARD_COUNTS, Results
+from cells import HEADLINE, PEERS, SHARD_COUNTS, Results
 
 TITLES = {
     "once": "Limit: bare writer, each batch once",
@@ -16,6 +16,12 @@ TITLES = {
     "mqtt cluster": "Sluice, three nodes, MQTT",
     "kafka": "Apache Kafka, `flush.messages=1`",
     "nats": "NATS JetStream, `sync_interval: always`",
+}
+WEAR_TITLES = {
+    "wear": TITLES["auto"],
+    "wear json": TITLES["json"],
+    "wear mqtt": TITLES["mqtt"],
+    **{peer: TITLES[peer] for peer in PEERS},
 }
 PACED_TITLES = {
     "tail": "Sluice at half its top rate, with compaction",
@@ -110,69 +116,55 @@ def target_rows(results: Results) -> Iterator[list[str]]:
         yield [what, f"{comparison} {bound:g}", number(measured), verdict]
 
 
-def tables(results: Results) -> str:
+def by_producers(results: Results, corner: str, *names: str) -> str:
     titles = list(TITLES.items())
     titles[3:3] = [
         (name, f"Sluice, fixed interval of {name.split()[1]} ms") for name in fixed_series(results)
     ]
     counts = producer_counts(results)
 
-    def by_producers(corner: str, *names: str) -> str:
-        def cell(series: str, count: int) -> str:
-            texts = [number(figure(results, series, name, count)) for name in names]
-            return " / ".join(texts) if all(texts) else ""
+    def cell(series: str, count: int) -> str:
+        texts = [number(figure(results, series, name, count)) for name in names]
+        return " / ".join(texts) if all(texts) else ""
 
-        header = [f"{corner}, by producers", *(f"{count:,}" for count in counts)]
-        return table(header, ([title, *(cell(name, n) for n in counts)] for name, title in titles))
+    header = [f"{corner}, by producers", *(f"{count:,}" for count in counts)]
+    return table(header, ([title, *(cell(name, n) for n in counts)] for name, title in titles))
 
-    def spread(series: str, name: str) -> str:
-        median, low, high = (
-            number(figure(results, series, name + end, 1)) for end in ("", " min", " max")
+
+def by_series(
+    results: Results,
+    corner: str,
+    titles: dict[str, str],
+    columns: dict[str, str],
+    producers: int = HEADLINE,
+) -> str:
+    """A row for each series and a column for each figure, with its range if it has one."""
+
+    def cell(series: str, name: str) -> str:
+        value, low, high = (
+            number(figure(results, series, name + end, producers)) for end in ("", " min", " max")
         )
-        return median and f"{median} ({low}–{high})"
+        return f"{value} ({low}–{high})" if low else value
 
-    paced = ("offered", "rate", "samples", "p50", "p99", "p99.9")
+    rows = ([title, *(cell(series, name) for name in columns)] for series, title in titles.items())
+    return table([corner, *columns.values()], rows)
+
+
+def tables(results: Results) -> str:
     flush = number(figure(results, "flush", "p50", 1))
+    wear = {"written": "Device bytes per payload byte"}
+    paced = {"offered": "Offered/s", "rate": "Records/s", "samples": "Samples"}
+    paced |= {name: f"{name}, ms" for name in ("p50", "p99", "p99.9")}
+    fast = {"p50": "A lone producer's p50, ms", "MB/s": "Bulk, MB/s"}
+    shards = {f"shards {count}": str(count) for count in SHARD_COUNTS}
     parts = [
         flush and f"One flush, a durable 4 KiB write by the bare writer, took {flush} ms.",
-        by_producers("Records/s", "rate"),
-        by_producers("Latency p50 / p99 in ms", "p50", "p99"),
-        by_producers("Device bytes per payload byte and node", "written"),
-        table(
-            [
-                "At a fixed rate",
-                "Offered/s",
-                "Records/s",
-                "Samples",
-                "p50, ms",
-                "p99, ms",
-                "p99.9, ms",
-            ],
-            (
-                [title, *(number(figure(results, series, name)) for name in paced)]
-                for series, title in PACED_TITLES.items()
-            ),
-        ),
-        table(
-            ["Fast disk", "A lone producer's p50, ms", "Bulk, MB/s"],
-            (
-                [title, spread(name, "p50"), spread(name, "MB/s")]
-                for name, title in FAST_TITLES.items()
-            ),
-        ),
-        table(
-            ["Shards", "CPU, µs per record", "Records/s"],
-            (
-                [
-                    str(count),
-                    *(
-                        number(figure(results, f"shards {count}", name, 64))
-                        for name in ("cpu", "rate")
-                    ),
-                ]
-                for count in SHARD_COUNTS
-            ),
-        ),
+        by_producers(results, "Records/s", "rate"),
+        by_producers(results, "Latency p50 / p99 in ms", "p50", "p99"),
+        by_series(results, f"{HEADLINE} producers", WEAR_TITLES, wear),
+        by_series(results, "At a fixed rate", PACED_TITLES, paced),
+        by_series(results, "Fast disk", FAST_TITLES, fast, 1),
+        by_series(results, "Shards", shards, {"cpu": "CPU, µs/record", "rate": "Records/s"}, 64),
         table(["Ratio", "Target", "Measured", "Result"], target_rows(results)),
     ]
     return "\n\n".join(filter(None, parts))
@@ -180,17 +172,11 @@ def tables(results: Results) -> str:
 
 def headline(results: Results) -> str:
     """The README's part."""
-    rows = (
-        [
-            TITLES[series],
-            *(number(figure(results, series, name)) for name in ("rate", "p50", "written")),
-        ]
-        for series in ("auto", "cluster", "kafka", "nats")
-    )
-    header = [f"{HEADLINE} producers", "Records/s", "p50, ms", "Bytes written per payload byte"]
-    picture = "![Records per second on an emulated SD card, by number of producers](docs/card.svg)"
     lead = (
         "On an [emulated SD card](docs/benchmarks.md#sd-card), with 200 B records that every "
         "system flushes before it\nacknowledges them:"
     )
-    return f"{lead}\n\n{picture}\n\n{table(header, rows)}"
+    picture = "![Records per second on an emulated SD card, by number of producers](docs/card.svg)"
+    titles = {series: TITLES[series] for series in ("auto", "cluster", *PEERS)}
+    columns = {"rate": "Records/s", "p50": "p50, ms", "p99": "p99, ms"}
+    return f"{lead}\n\n{picture}\n\n{by_series(results, f'{HEADLINE} producers', titles, columns)}"

@@ -181,7 +181,10 @@ func main() {
 		})
 	}
 	running.Wait()
-	if err := json.NewEncoder(os.Stdout).Encode(summarize(tallies)); err != nil {
+	elapsed := time.Since(start)
+	figures := summarize(tallies)
+	figures["elapsed"] = elapsed.Seconds()
+	if err := json.NewEncoder(os.Stdout).Encode(figures); err != nil {
 		log.Fatal(err)
 	}
 }
