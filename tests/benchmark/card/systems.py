@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -62,6 +63,12 @@ class System:
         self.load(
             PARTITIONS, 60, size=size, requests=megabytes * 10**6 // size // PARTITIONS, **flags
         )
+        # A write-back that this load began must not fall into the measurement.
+        for _ in range(25):
+            before = [card.written_bytes() for card in self.cards]
+            time.sleep(0.2)
+            if before == [card.written_bytes() for card in self.cards]:
+                break
 
     def cpu_seconds(self) -> float:
         """User and system time of the first node."""
