@@ -60,6 +60,8 @@ pub enum Bug {
     SleepsThroughPeerReturn,
     /// A leader that hears nobody steps down without waking its followers.
     DeafLeaderStaysSilent,
+    /// A replica that returns to a node, whose earlier log was deleted, votes at once.
+    ReturnedReplicaVotes,
 }
 
 thread_local! {

@@ -6,6 +6,7 @@ import socket
 
 import pytest
 
+from broker_process import free_port
 from support import PATIENCE_SECONDS, wait_until
 from support.kafka import Connection, Record, batch
 
@@ -54,7 +55,7 @@ def found_in_order(cluster, order):
 
 
 @pytest.mark.default
-def test_a_cluster_forms_without_ids_and_refuses_a_wiped_member(make_cluster):
+def test_a_cluster_forms_without_ids_and_never_reuses_one(make_cluster):
     cluster = make_cluster(start=False)
     found_in_order(cluster, (2, 0, 1))
     cluster.create_topic("t")
@@ -68,9 +69,10 @@ def test_a_cluster_forms_without_ids_and_refuses_a_wiped_member(make_cluster):
     assert_refused(first, "start it with --seeds")
     first.seeds = seeds
     shutil.rmtree(first.data_dir)
+    address, first.rpc_address = first.rpc_address, f"{first.host}:{free_port()}"
     assert_refused(first, "node id 1 belongs to another data directory")
 
-    first.node_id = None
+    first.node_id, first.rpc_address = None, address
     cluster.start(first)
     assert (marker(first)["node.id"], marker(first)["cluster.id"]) == ("4", cluster_id)
     first.node_id = 4

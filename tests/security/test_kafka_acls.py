@@ -209,6 +209,19 @@ CASES = [
     ),
     ("DeleteGroups", (2,), {"groups_names": ["gone"]}, [on_group(DELETE, "gone")]),
     ("ElectLeaders", (2,), {"topic_partitions": topics_with(0, "topic")}, [on_cluster(ALTER)]),
+    ("AlterPartitionReassignments", (0,), {"topics": []}, [on_cluster(ALTER)]),
+    (
+        "AlterReplicaLogDirs",
+        (2,),
+        {"dirs": [{"path": "/none", "topics": topics_with(0)}]},
+        [on_cluster(ALTER)],
+    ),
+    (
+        "DescribeQuorum",
+        (0, 2),
+        {"topics": [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]},
+        [on_cluster(DESCRIBE)],
+    ),
     ("ListPartitionReassignments", (0,), {"topics": None}, [on_cluster(DESCRIBE)]),
     (
         "OffsetDelete",

@@ -11,6 +11,7 @@ mod cluster;
 pub(crate) mod degraded;
 mod listener;
 mod mirrors;
+mod moves;
 mod mqtt;
 mod transforms;
 mod transport;
@@ -103,6 +104,7 @@ pub(crate) fn start(
         .route("/metrics", get(metrics))
         .route("/config", get(process_info::configuration))
         .route("/cluster", get(cluster::status))
+        .merge(moves::routes())
         .route("/mqtt", get(mqtt::status))
         .route("/mirrors", get(mirrors::status))
         .route("/mirrors/{name}/pause", post(mirrors::pause))

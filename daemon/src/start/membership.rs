@@ -259,6 +259,8 @@ impl Visitor<'_> {
                             incarnation: Uuid::from_bytes(request.registration.incarnation),
                             founder: Some(founder.cast_unsigned()),
                             site: Some(site),
+                            configured_id: (cluster.node_id)
+                                .filter(|named| *named != node_id.cast_unsigned()),
                         }));
                     }
                     Ok(VisitResponse::Refused(reason)) => return Err(self.refusal(&reason)),

@@ -489,6 +489,9 @@ apis! {
     33 AlterConfigs alter_configs
         alter_configs::AlterConfigsRequest<'a>,
         alter_configs::AlterConfigsResponse<'a>;
+    34 AlterReplicaLogDirs alter_replica_log_dirs
+        alter_replica_log_dirs::AlterReplicaLogDirsRequest<'a>,
+        alter_replica_log_dirs::AlterReplicaLogDirsResponse<'a>;
     35 DescribeLogDirs describe_log_dirs
         describe_log_dirs::DescribeLogDirsRequest<'a>,
         describe_log_dirs::DescribeLogDirsResponse<'a>;
@@ -507,6 +510,9 @@ apis! {
     44 IncrementalAlterConfigs incremental_alter_configs
         incremental_alter_configs::IncrementalAlterConfigsRequest<'a>,
         incremental_alter_configs::IncrementalAlterConfigsResponse<'a>;
+    45 AlterPartitionReassignments alter_partition_reassignments
+        alter_partition_reassignments::AlterPartitionReassignmentsRequest<'a>,
+        alter_partition_reassignments::AlterPartitionReassignmentsResponse<'a>;
     46 ListPartitionReassignments list_partition_reassignments
         list_partition_reassignments::ListPartitionReassignmentsRequest<'a>,
         list_partition_reassignments::ListPartitionReassignmentsResponse<'a>;
@@ -525,6 +531,9 @@ apis! {
     51 AlterUserScramCredentials alter_user_scram_credentials
         alter_user_scram_credentials::AlterUserScramCredentialsRequest<'a>,
         alter_user_scram_credentials::AlterUserScramCredentialsResponse<'a>;
+    55 DescribeQuorum describe_quorum
+        describe_quorum::DescribeQuorumRequest<'a>,
+        describe_quorum::DescribeQuorumResponse<'a>;
     60 DescribeCluster describe_cluster
         describe_cluster::DescribeClusterRequest,
         describe_cluster::DescribeClusterResponse<'a>;

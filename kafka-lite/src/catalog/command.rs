@@ -30,6 +30,43 @@ pub struct PartitionAssignment {
     pub replicas: Box<[Replica]>,
 }
 
+impl PartitionAssignment {
+    /// Returns whether a node has one of the replicas.
+    #[must_use]
+    pub fn has_node(&self, node_id: i32) -> bool {
+        self.replicas.iter().any(|one| one.node_id == node_id)
+    }
+
+    /// Returns the nodes of the replicas, the preferred leader first.
+    #[must_use]
+    pub fn node_ids(&self) -> Vec<i32> {
+        self.replicas.iter().map(|one| one.node_id).collect()
+    }
+}
+
+/// A leader's report that the target of a move is its committed voter set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishedMove {
+    /// Number of the partition.
+    pub partition: u32,
+    /// Version of the catalog that set the target.
+    pub changed_at: u64,
+    /// The leader's term.
+    pub term: u32,
+}
+
+/// Whether a node takes work. In the order of preference.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Availability {
+    /// It takes replicas and leaderships.
+    #[default]
+    Active,
+    /// It takes only what no active node can.
+    Drained,
+    /// It takes nothing, and is removed once its replicas and its vote have moved.
+    Removing,
+}
+
 /// What a node says of itself when it joins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRegistration {
@@ -137,5 +174,26 @@ pub enum Command {
     RemoveNode {
         /// Its id.
         node_id: i32,
+    },
+    /// Starts to move partitions of one topic, or changes where they move.
+    MoveReplicas {
+        /// Its id.
+        topic_id: TopicId,
+        /// Number and target of each partition.
+        partitions: Vec<(u32, PartitionAssignment)>,
+    },
+    /// Ends moves; the nodes that the partitions have left delete their logs.
+    FinishMoves {
+        /// Id of the topic.
+        topic_id: TopicId,
+        /// The reports of the leaders.
+        partitions: Vec<FinishedMove>,
+    },
+    /// Drains a node, puts it back into service, or begins its removal.
+    SetAvailability {
+        /// Its id.
+        node_id: i32,
+        /// What it is from now on.
+        availability: Availability,
     },
 }

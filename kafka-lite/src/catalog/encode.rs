@@ -13,8 +13,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::command::{Command, NodeRegistration, NodeState, PartitionAssignment, TopicId};
+use super::command::{
+    Availability, Command, NodeRegistration, NodeState, PartitionAssignment, TopicId,
+};
 use super::entries::{Entries, SpaceImage};
+use super::moves::Moves;
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::Catalog;
 use crate::topic_config::ConfigMap;
@@ -24,6 +27,8 @@ const MAGIC: [u8; 4] = *b"SLCT";
 const SNAPSHOT_VERSION: u16 = 1;
 /// A snapshot in which [`Additions`] follow the content.
 const SNAPSHOT_VERSION_ADDITIONS: u16 = 2;
+/// A snapshot in which [`MovesImage`] follows the additions.
+const SNAPSHOT_VERSION_MOVES: u16 = 3;
 /// Magic, version, reserved, CRC.
 const PREFIX_BYTES: usize = 12;
 
@@ -90,8 +95,11 @@ impl Catalog {
     pub fn encode(&self) -> Result<Vec<u8>, CatalogFormatError> {
         let mut out = Vec::with_capacity(1 << 10);
         out.extend_from_slice(&MAGIC);
-        let additions = Some(Additions::of(self.view())).filter(|one| *one != Additions::default());
+        let moves = Some(MovesImage::of(self.view())).filter(|one| *one != MovesImage::default());
+        let additions = Some(Additions::of(self.view()))
+            .filter(|one| moves.is_some() || *one != Additions::default());
         let version = match additions {
+            Some(_) if moves.is_some() => SNAPSHOT_VERSION_MOVES,
             Some(_) => SNAPSHOT_VERSION_ADDITIONS,
             None => SNAPSHOT_VERSION,
         };
@@ -100,6 +108,9 @@ impl Catalog {
         let mut out = postcard::to_extend(&Image::of(self.view()), out).map_err(malformed)?;
         if let Some(additions) = additions {
             out = postcard::to_extend(&additions, out).map_err(malformed)?;
+        }
+        if let Some(moves) = moves {
+            out = postcard::to_extend(&moves, out).map_err(malformed)?;
         }
         let crc = crc32c::crc32c(out.get(PREFIX_BYTES..).unwrap_or_default());
         if let Some(target) = out.get_mut(PREFIX_BYTES - 4..PREFIX_BYTES) {
@@ -119,7 +130,7 @@ impl Catalog {
         }
         let (version, rest) = split::<2>(rest)?;
         let version = u16::from_be_bytes(version);
-        if ![SNAPSHOT_VERSION, SNAPSHOT_VERSION_ADDITIONS].contains(&version) {
+        if !(SNAPSHOT_VERSION..=SNAPSHOT_VERSION_MOVES).contains(&version) {
             return Err(CatalogFormatError::Version { got: version });
         }
         let (_reserved, rest) = split::<2>(rest)?;
@@ -128,12 +139,15 @@ impl Catalog {
         if expected != got {
             return Err(CatalogFormatError::Crc { expected, got });
         }
-        let (image, additions): (Image, Additions) = if version == SNAPSHOT_VERSION {
-            (whole(body)?, Additions::default())
-        } else {
-            whole(body)?
+        let (image, additions, moves): (Image, Additions, MovesImage) = match version {
+            SNAPSHOT_VERSION => (whole(body)?, Additions::default(), MovesImage::default()),
+            SNAPSHOT_VERSION_ADDITIONS => {
+                let (image, additions) = whole(body)?;
+                (image, additions, MovesImage::default())
+            }
+            _ => whole(body)?,
         };
-        image.into_catalog(additions)
+        image.into_catalog(additions, moves)
     }
 }
 
@@ -180,6 +194,23 @@ impl Additions {
     }
 }
 
+/// What version 2 has no place for.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct MovesImage {
+    availabilities: BTreeMap<i32, Availability>,
+    topics: BTreeMap<TopicId, Moves>,
+}
+
+impl MovesImage {
+    fn of(view: &CatalogSnapshot) -> Self {
+        let moves = |topic: &Arc<Topic>| Some((topic.topic_id, topic.moves.as_deref()?.clone()));
+        Self {
+            availabilities: BTreeMap::clone(&view.availabilities),
+            topics: view.topics().filter_map(moves).collect(),
+        }
+    }
+}
+
 impl Image {
     fn of(view: &CatalogSnapshot) -> Self {
         let topic_image = |topic: &Arc<Topic>| TopicImage {
@@ -199,11 +230,16 @@ impl Image {
         }
     }
 
-    fn into_catalog(self, mut additions: Additions) -> Result<Catalog, CatalogFormatError> {
+    fn into_catalog(
+        self,
+        mut additions: Additions,
+        mut moved: MovesImage,
+    ) -> Result<Catalog, CatalogFormatError> {
         let mut view = CatalogSnapshot::new();
         view.entries = Entries::from_image(&additions.entries);
         view.node_states = Arc::new(additions.node_states);
         view.removed_nodes = Arc::new(additions.removed_nodes);
+        view.availabilities = Arc::new(moved.availabilities);
         view.version = self.version;
         view.next_producer_id = self.next_producer_id;
         view.broker_configs_changed_at = self.broker_configs_changed_at;
@@ -232,6 +268,8 @@ impl Image {
                 .insert(Box::from(topic.name.as_bytes()), topic.topic_id);
             let name = Arc::from(topic.name);
             let founders = additions.founders.remove(&topic.topic_id);
+            let moves = moved.topics.remove(&topic.topic_id).map(Arc::new);
+            view.moves_count += moves.as_ref().map_or(0, |moves| moves.active.len());
             view.topics.insert(
                 topic.topic_id,
                 Arc::new(Topic {
@@ -241,6 +279,7 @@ impl Image {
                     configs: Arc::new(topic.configs),
                     partitions_made_at: topic.partitions_made_at,
                     founders: Arc::new(founders.unwrap_or_default()),
+                    moves,
                 }),
             );
         }

@@ -15,6 +15,7 @@ mod command;
 mod encode;
 mod entries;
 mod load;
+mod moves;
 mod plan;
 mod shelf;
 mod snapshot;
@@ -24,9 +25,13 @@ mod topic_name;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Command, NodeRegistration, NodeState, PartitionAssignment, Replica, TopicId};
+pub use command::{
+    Availability, Command, FinishedMove, NodeRegistration, NodeState, PartitionAssignment, Replica,
+    TopicId,
+};
 pub use encode::CatalogFormatError;
-pub use plan::{CatalogLimit, NewPartitions, NewTopic, Planner};
+pub use moves::Move;
+pub use plan::{CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
 pub use topic_name::{

@@ -8,8 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::command::{NodeRegistration, NodeState, PartitionAssignment, TopicId};
+use super::command::{
+    Availability, NodeRegistration, NodeState, PartitionAssignment, Replica, TopicId,
+};
 use super::entries::Entries;
+use super::moves::{History, Move, Moves};
 use super::shelf::Shelf;
 use super::topic_name::{INTERNAL_TOPICS, is_internal};
 use crate::limits;
@@ -33,6 +36,8 @@ pub struct Topic {
     pub partitions_made_at: u64,
     /// The original nodes of the partitions whose replicas have changed, by partition number.
     pub(super) founders: Arc<BTreeMap<u32, Box<[i32]>>>,
+    /// `None` until a partition moves.
+    pub(super) moves: Option<Arc<Moves>>,
 }
 
 impl Topic {
@@ -60,6 +65,59 @@ impl Topic {
         let replicas = assignment.into_iter().flat_map(|one| &one.replicas);
         replicas.map(|replica| replica.node_id).collect()
     }
+
+    /// Returns the move of a partition, if one is in progress.
+    #[must_use]
+    pub fn moving(&self, partition: i32) -> Option<&Move> {
+        let index = u32::try_from(partition).ok()?;
+        self.moves.as_ref()?.active.get(&index)
+    }
+
+    /// Iterates over the moves in progress, by partition number.
+    pub fn moves(&self) -> impl Iterator<Item = (i32, &Move)> {
+        let moves = self.moves.iter().flat_map(|moves| &moves.active);
+        moves.map(|(index, one)| (index.cast_signed(), one))
+    }
+
+    pub(super) fn moves_count(&self) -> usize {
+        self.moves.as_ref().map_or(0, |moves| moves.active.len())
+    }
+
+    /// Iterates over the replicas that keep a log of a partition: the assigned ones, then those
+    /// that it is leaving.
+    pub fn holders(&self, partition: i32) -> impl Iterator<Item = &Replica> {
+        let assigned = self.partition(partition).into_iter();
+        let leaving = self.moving(partition).into_iter();
+        let assigned = assigned.flat_map(|one| &one.replicas);
+        assigned.chain(leaving.flat_map(|one| &one.leaving))
+    }
+
+    /// Returns the term in which the last move of a partition finished; 0 if none has.
+    #[must_use]
+    pub fn moved_in_term(&self, partition: i32) -> u32 {
+        self.history(partition).map_or(0, |history| history.term)
+    }
+
+    /// Returns whether a partition has moved off a node, which has to delete its log.
+    #[must_use]
+    pub fn has_left(&self, partition: i32, node_id: i32) -> bool {
+        let is_there = |one: &Replica| one.node_id == node_id;
+        let history = self.history(partition);
+        history.is_some_and(|history| history.former.iter().any(is_there))
+            && !self.holders(partition).any(is_there)
+    }
+
+    /// The holders of a partition, then its former replicas.
+    pub(super) fn known_replicas(&self, partition: i32) -> Vec<Replica> {
+        let history = self.history(partition).into_iter();
+        let former = history.flat_map(|history| &history.former);
+        self.holders(partition).chain(former).copied().collect()
+    }
+
+    fn history(&self, partition: i32) -> Option<&History> {
+        let index = u32::try_from(partition).ok()?;
+        self.moves.as_ref()?.past.get(&index)
+    }
 }
 
 /// The catalog after some command.
@@ -71,6 +129,9 @@ pub struct CatalogSnapshot {
     pub(super) nodes: Arc<BTreeMap<i32, Node>>,
     pub(super) node_states: Arc<BTreeMap<i32, NodeState>>,
     pub(super) removed_nodes: Arc<BTreeSet<i32>>,
+    /// Of the nodes that are not active.
+    pub(super) availabilities: Arc<BTreeMap<i32, Availability>>,
+    pub(super) moves_count: usize,
     pub(super) entries: Entries,
     pub(super) broker_configs: Arc<BTreeMap<Option<i32>, ConfigMap>>,
     pub(super) broker_configs_changed_at: u64,
@@ -87,6 +148,8 @@ impl CatalogSnapshot {
             nodes: Arc::default(),
             node_states: Arc::default(),
             removed_nodes: Arc::default(),
+            availabilities: Arc::default(),
+            moves_count: 0,
             entries: Entries::default(),
             broker_configs: Arc::default(),
             broker_configs_changed_at: 0,
@@ -161,6 +224,33 @@ impl CatalogSnapshot {
         self.node_states.get(&node_id).copied()
     }
 
+    /// Returns whether a node takes work.
+    #[must_use]
+    pub fn availability(&self, node_id: i32) -> Availability {
+        let availability = self.availabilities.get(&node_id);
+        availability.copied().unwrap_or_default()
+    }
+
+    /// Iterates over the ids of the nodes that are not being removed.
+    pub fn staying_nodes(&self) -> impl Iterator<Item = i32> {
+        let nodes = self.nodes.keys().copied();
+        nodes.filter(|node_id| self.availability(*node_id) != Availability::Removing)
+    }
+
+    /// Returns how many partitions are moving.
+    #[must_use]
+    pub fn moves_count(&self) -> usize {
+        self.moves_count
+    }
+
+    /// Returns how many moving partitions still have a log on a node that they are leaving.
+    #[must_use]
+    pub fn replicas_leaving(&self, node_id: i32) -> u64 {
+        let moves = self.topics().flat_map(|topic| topic.moves());
+        let leaving = moves.flat_map(|(_, one)| &one.leaving);
+        leaving.filter(|one| one.node_id == node_id).count() as u64
+    }
+
     /// Returns whether a node was removed from the cluster.
     #[must_use]
     pub fn is_removed(&self, node_id: i32) -> bool {
@@ -175,6 +265,7 @@ impl CatalogSnapshot {
 
     /// Says why a node with this many replicas cannot be removed, if it cannot.
     pub(super) fn removal_obstacle(&self, node_id: i32, replicas: u64) -> Option<String> {
+        let replicas = replicas + self.replicas_leaving(node_id);
         if !self.nodes.contains_key(&node_id) {
             Some(format!("Broker {node_id} is not registered."))
         } else if self.nodes.len() == 1 {
@@ -196,7 +287,7 @@ impl CatalogSnapshot {
             "default.replication.factor"
         };
         let is_configured = layers.static_broker.contains_key(name);
-        if !is_configured && self.nodes.len() >= limits::CLUSTER_REPLICATION_FACTOR {
+        if !is_configured && self.staying_nodes().count() >= limits::CLUSTER_REPLICATION_FACTOR {
             return limits::CLUSTER_REPLICATION_FACTOR;
         }
         usize::try_from(layers.broker_number(name)).unwrap_or(1)

@@ -9,6 +9,7 @@
 //!                   4. producer ids are never handed out twice.
 //!                   5. the bytes of configs are those of all topics; only plans are bounded.
 //!                   6. the id of a removed node is never registered again.
+//!                   7. the count of moves is that of all topics.
 //! Ownership         only the controller changes the catalog, by applying committed commands.
 
 use std::collections::BTreeMap;
@@ -18,7 +19,9 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::command::{Command, NodeRegistration, NodeState, PartitionAssignment, TopicId};
+use super::command::{
+    Availability, Command, FinishedMove, NodeRegistration, NodeState, PartitionAssignment, TopicId,
+};
 use super::load::Load;
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::topic_name::collision_key;
@@ -202,7 +205,19 @@ impl Catalog {
             Command::SetReplicas {
                 topic_id,
                 partitions,
-            } => self.set_replicas(topic_id, partitions),
+            } => self.set_replicas(topic_id, partitions, false),
+            Command::MoveReplicas {
+                topic_id,
+                partitions,
+            } => self.set_replicas(topic_id, partitions, true),
+            Command::FinishMoves {
+                topic_id,
+                partitions,
+            } => self.finish_moves(topic_id, partitions),
+            Command::SetAvailability {
+                node_id,
+                availability,
+            } => self.set_availability(*node_id, *availability),
             Command::SetNodeState { node_id, state } => self.set_node_state(*node_id, *state),
             Command::RemoveNode { node_id } => self.remove_node(*node_id),
         };
@@ -266,6 +281,8 @@ impl Catalog {
         assert_eq!(keyed, self.collisions.len(), "invariant 1");
         assert_eq!(load, self.load, "invariant 3");
         assert_eq!(partitions_count, view.partitions_count, "invariant 2");
+        let moves = view.topics().map(|topic| topic.moves_count());
+        assert_eq!(moves.sum::<usize>(), view.moves_count, "invariant 7");
         let bytes = view.topics().map(|topic| config_bytes(&topic.configs));
         assert_eq!(bytes.sum::<usize>(), self.config_bytes, "invariant 5");
     }
@@ -289,6 +306,21 @@ impl Catalog {
         Ok(Applied::NodeRegistered { node_id })
     }
 
+    fn set_availability(
+        &mut self,
+        node_id: i32,
+        availability: Availability,
+    ) -> Result<Applied, CatalogFault> {
+        if !self.current.nodes.contains_key(&node_id) {
+            let message = format!("Broker {node_id} is not registered.");
+            return Err(CatalogFault::new(ErrorCode::InvalidRequest, message));
+        }
+        let all = Arc::make_mut(&mut self.change().availabilities);
+        all.insert(node_id, availability);
+        all.retain(|_, one| *one != Availability::Active);
+        Ok(Applied::NodeRegistered { node_id })
+    }
+
     fn remove_node(&mut self, node_id: i32) -> Result<Applied, CatalogFault> {
         let replicas = self.load.replicas_on_node(node_id);
         if let Some(message) = self.current.removal_obstacle(node_id, replicas) {
@@ -297,19 +329,23 @@ impl Catalog {
         let change = self.change();
         Arc::make_mut(&mut change.nodes).remove(&node_id);
         Arc::make_mut(&mut change.node_states).remove(&node_id);
+        Arc::make_mut(&mut change.availabilities).remove(&node_id);
         Arc::make_mut(&mut change.broker_configs).remove(&Some(node_id));
         Arc::make_mut(&mut change.removed_nodes).insert(node_id);
         Ok(Applied::NodeRemoved { node_id })
     }
 
+    /// Without `is_move` the change takes effect at once, and a move in progress is abandoned.
     fn set_replicas(
         &mut self,
         topic_id: &TopicId,
         changes: &[(u32, PartitionAssignment)],
+        is_move: bool,
     ) -> Result<Applied, CatalogFault> {
         let topic = self.existing(topic_id)?;
         let mut partitions = topic.partitions.to_vec();
         let mut founders = BTreeMap::clone(&topic.founders);
+        let mut moves = topic.moves.clone();
         for (index, assignment) in changes {
             check_partitions(slice::from_ref(assignment))?;
             let position = usize::try_from(*index).unwrap_or(usize::MAX);
@@ -318,6 +354,12 @@ impl Catalog {
                 .ok_or_else(|| CatalogFault::unknown_partition(&topic.name, index))?;
             let nodes = current.replicas.iter().map(|replica| replica.node_id);
             founders.entry(*index).or_insert_with(|| nodes.collect());
+            if is_move {
+                let moves = Arc::make_mut(moves.get_or_insert_default());
+                moves.start(*index, current, assignment, self.current.version);
+            } else if let Some(moves) = &mut moves {
+                Arc::make_mut(moves).active.remove(index);
+            }
             current.clone_from(assignment);
         }
         self.load.count_partitions(&topic.partitions, -1);
@@ -325,6 +367,22 @@ impl Catalog {
         Ok(Applied::ReplicasChanged(self.replace(&topic, |topic| {
             topic.partitions = Arc::from(partitions);
             topic.founders = Arc::new(founders);
+            topic.moves = moves;
+        })))
+    }
+
+    fn finish_moves(
+        &mut self,
+        topic_id: &TopicId,
+        reports: &[FinishedMove],
+    ) -> Result<Applied, CatalogFault> {
+        let (topic, nodes) = (self.existing(topic_id)?, Arc::clone(&self.current.nodes));
+        Ok(Applied::ReplicasChanged(self.replace(&topic, |topic| {
+            if let Some(moves) = topic.moves.as_mut().map(Arc::make_mut) {
+                for report in reports {
+                    moves.finish(report, |node_id| nodes.contains_key(&node_id));
+                }
+            }
         })))
     }
 
@@ -349,6 +407,7 @@ impl Catalog {
             configs: Arc::new(configs.clone()),
             partitions_made_at: self.current.version,
             founders: Arc::default(),
+            moves: None,
         });
         self.note_name(&topic.name);
         self.config_bytes += config_bytes(configs);
@@ -368,6 +427,7 @@ impl Catalog {
             .ok_or_else(CatalogFault::unknown_topic_id)?;
         change.names.remove(topic.name.as_bytes());
         change.partitions_count -= topic.partitions.len();
+        change.moves_count -= topic.moves_count();
         self.load.count_partitions(&topic.partitions, -1);
         self.config_bytes -= config_bytes(&topic.configs);
         if let Some(key) = collision_key(&topic.name) {
@@ -462,9 +522,9 @@ impl Catalog {
         let mut changed = topic.clone();
         edit(&mut changed);
         let changed = Arc::new(changed);
-        self.change()
-            .topics
-            .insert(topic.topic_id, Arc::clone(&changed));
+        let change = self.change();
+        change.moves_count = change.moves_count + changed.moves_count() - topic.moves_count();
+        change.topics.insert(topic.topic_id, Arc::clone(&changed));
         changed
     }
 

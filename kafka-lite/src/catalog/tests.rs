@@ -101,6 +101,9 @@ fn shards_of(command: &Command) -> Vec<u16> {
         | Command::SetReplicas { .. }
         | Command::SetNodeState { .. }
         | Command::RemoveNode { .. }
+        | Command::MoveReplicas { .. }
+        | Command::FinishMoves { .. }
+        | Command::SetAvailability { .. }
         | Command::AllocateProducerIds { .. } => Vec::new(),
     }
 }

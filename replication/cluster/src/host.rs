@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use kafka_lite::catalog::Topic;
 use kafka_lite::producer::ProducerFault;
 use replication::NodeId;
 use storage::disk::{Clock, Disk};
@@ -116,6 +117,42 @@ pub struct Members {
     pub voters: Vec<NodeId>,
     /// Replicas that follow without a vote.
     pub learners: Vec<NodeId>,
+    /// The reassignment that leads there, until the catalog has recorded its end.
+    pub moving: Option<Box<Moving>>,
+}
+
+/// What the catalog says about a reassignment in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moving {
+    /// Version of the catalog at which it began.
+    pub started_at: u64,
+    /// Version of the catalog at which it got its present target.
+    pub changed_at: u64,
+    /// This node had no replica when it began.
+    pub is_new_here: bool,
+    /// The term in which the previous one finished.
+    pub earlier_term: u32,
+}
+
+impl Members {
+    /// What the catalog wants for a partition, as the node `own` needs to know it.
+    pub fn of_partition(topic: &Topic, index: i32, own: i32) -> Self {
+        let assigned = topic.partition(index).into_iter();
+        let replicas = assigned.flat_map(|assignment| &assignment.replicas);
+        let moving = topic.moving(index).map(|moving| Moving {
+            started_at: moving.started_at,
+            changed_at: moving.changed_at,
+            is_new_here: moving.is_new(own),
+            earlier_term: topic.moved_in_term(index),
+        });
+        Self {
+            voters: replicas
+                .map(|replica| NodeId(replica.node_id.unsigned_abs()))
+                .collect(),
+            learners: Vec::new(),
+            moving: moving.map(Box::new),
+        }
+    }
 }
 
 /// What a replica is opened with.
@@ -158,7 +195,7 @@ pub struct Settings {
     pub side_entries_max: usize,
     /// Bytes of one part of a copy.
     pub copy_chunk_bytes: usize,
-    /// Bytes per second of one copy.
+    /// Bytes per second at which the shard sends copies and the backlog of new replicas, at first.
     pub copy_bytes_per_second: u64,
 }
 

@@ -14,8 +14,11 @@ mod signal;
 
 pub use groups::{GroupStats, Groups};
 pub use host::{
-    Event, GroupOptions, Host, LeaderStatus, Leadership, Members, Observer, Outcome, Refusal,
-    Settings,
+    Event, GroupOptions, Host, LeaderStatus, Leadership, Members, Moving, Observer, Outcome,
+    Refusal, Settings,
 };
 pub use message::{GroupFrame, GroupHeader};
-pub use replica::{Admission, CompactionPermit, Conditions, DeleteError, OpenError, Replica};
+pub use replica::{
+    Admission, CompactionPermit, Conditions, CopyProgress, DeleteError, OpenError, Replica,
+    voters_version,
+};

@@ -91,6 +91,9 @@ impl Raft {
                     ..
                 }
         );
+        if self.is_abstaining && (is_election || matches!(message, Message::VoteRequest { .. })) {
+            return true;
+        }
         let is_leader = matches!(self.state, State::Leader(_));
         let leader_lives = is_leader || (self.leader.is_some() && now < self.leader_lease_end);
         is_election && leader_lives && message.term() >= self.hard_state.term
@@ -288,7 +291,9 @@ impl Raft {
                 .voters
                 .before_current()
                 .is_some_and(|entry| entry.set.is_voter(self.node));
-        (current.set.is_voter(self.node) || was_voter) && self.hard_state.term.0 < TERM_MAX
+        (current.set.is_voter(self.node) || was_voter)
+            && !self.is_abstaining
+            && self.hard_state.term.0 < TERM_MAX
     }
 
     fn count_pre_votes(&mut self, now: u64) {

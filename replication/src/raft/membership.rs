@@ -53,6 +53,18 @@ impl Raft {
         Ok(self.append_voters(micros(now), next))
     }
 
+    /// Appends the voter set in force again, so that the owner can store something with it.
+    ///
+    /// # Errors
+    /// [`ProposeVotersError`]; nothing has changed then.
+    pub fn handle_repeat_voters(&mut self, now: Duration) -> Result<Proposed, ProposeVotersError> {
+        let set = self.voters.current().set.clone();
+        match self.handle_propose_voters(now, &set) {
+            Err(ProposeVotersError::Unchanged) => Ok(self.append_voters(micros(now), set)),
+            other => other,
+        }
+    }
+
     /// Acts on voter sets that became committed on a leader.
     pub(super) fn handle_voters_committed(&mut self, now: u64) {
         let current = self.voters.current();

@@ -107,6 +107,8 @@ pub struct Raft {
     hurry_end: u64,
     /// The timers are stopped.
     is_asleep: bool,
+    /// It neither votes nor stands for election.
+    is_abstaining: bool,
     /// A granted vote waits for stable storage.
     vote_response_due: bool,
     /// The leader waits to hear what is persisted.
@@ -190,6 +192,30 @@ impl Raft {
         Ok(raft)
     }
 
+    /// Starts a replica that abstains: see [`Raft::set_abstaining`].
+    ///
+    /// # Errors
+    /// As [`Raft::new`].
+    pub fn new_abstaining(options: Options, recovered: Recovered) -> Result<Self, RecoveredError> {
+        let mut raft = Self::follower(options, recovered)?;
+        raft.is_abstaining = true;
+        Ok(raft)
+    }
+
+    /// While a replica abstains it follows, but neither votes nor stands for election, whatever
+    /// voter sets its log holds. This is for a node that may have been a voter before and has lost
+    /// that state.
+    pub fn set_abstaining(&mut self, now: Duration, is_abstaining: bool) {
+        self.is_abstaining = is_abstaining;
+        self.reset_election_deadline(micros(now));
+    }
+
+    /// Tells whether this replica abstains.
+    #[must_use]
+    pub fn is_abstaining(&self) -> bool {
+        self.is_abstaining
+    }
+
     fn follower(options: Options, recovered: Recovered) -> Result<Self, RecoveredError> {
         check_timing(&options)?;
         let log = LogView::new(recovered.before, &recovered.runs, recovered.last_index)
@@ -226,6 +252,7 @@ impl Raft {
             leader_lease_end: 0,
             hurry_end: 0,
             is_asleep: false,
+            is_abstaining: false,
             vote_response_due: false,
             append_response_due: false,
             role_changed: true,

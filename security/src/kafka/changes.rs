@@ -154,6 +154,10 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
             let topics = body.topic_partitions.iter().flatten();
             vec![change("Cluster", "leaders", join(topics.map(|one| one.topic.to_string())))]
         }
+        Request::AlterPartitionReassignments(body) => {
+            let topics = body.topics.iter().map(|topic| topic.name.to_string());
+            vec![change("Cluster", "replicas", join(topics))]
+        }
         Request::CreateAcls(body) => {
             each(&body.creations, |one| change("Acl", acls::creation(one), ""))
         }
@@ -202,7 +206,9 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
         | Request::OffsetForLeaderEpoch(_)
         | Request::DescribeAcls(_)
         | Request::DescribeConfigs(_)
+        | Request::AlterReplicaLogDirs(_)
         | Request::DescribeLogDirs(_)
+        | Request::DescribeQuorum(_)
         | Request::SaslAuthenticate(_)
         | Request::ListPartitionReassignments(_)
         | Request::DescribeClientQuotas(_)
@@ -288,6 +294,11 @@ fn settle_in_order(changes: &mut Vec<Change>, response: &Response<'_>) {
     let codes = match response {
         Response::OffsetDelete(body) => vec![body.error_code],
         Response::ElectLeaders(body) => vec![body.error_code],
+        Response::AlterPartitionReassignments(body) if body.error_code.is_none() => {
+            let partitions = body.responses.iter().flat_map(|topic| &topic.partitions);
+            vec![best(partitions.map(|one| one.error_code))]
+        }
+        Response::AlterPartitionReassignments(body) => vec![body.error_code],
         Response::CreateAcls(body) => each(&body.results, |one| one.error_code),
         Response::AlterClientQuotas(body) => each(&body.entries, |one| one.error_code),
         Response::DeleteAcls(body) => {

@@ -31,6 +31,7 @@ impl Placement {
         Members {
             voters: self.voters.iter().copied().map(node_id).collect(),
             learners: self.learners.iter().copied().map(node_id).collect(),
+            ..Members::default()
         }
     }
 }

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::{CommandError, TableOptions};
+use super::cluster_moves::MoveCommand;
 use super::output::{Format, Output, Report, Table};
 use crate::client::ClientError;
 
@@ -18,11 +19,11 @@ Examples:
   sluice cluster members
   sluice cluster health --admin gateway-2:9644 --output json";
 
-const MEMBER_TITLES: [&str; 9] = [
-    "ID", "KAFKA", "RPC", "RACK", "UP", "DRAINING", "VOTER", "REPLICAS", "LEADERS",
+const MEMBER_TITLES: [&str; 10] = [
+    "ID", "KAFKA", "RPC", "RACK", "UP", "DRAINING", "VOTER", "REPLICAS", "LEADERS", "STATE",
 ];
-const MEMBER_NAMES: [&str; 9] = [
-    "node_id", "kafka", "rpc", "rack", "up", "draining", "voter", "replicas", "leaders",
+const MEMBER_NAMES: [&str; 10] = [
+    "node_id", "kafka", "rpc", "rack", "up", "draining", "voter", "replicas", "leaders", "state",
 ];
 
 /// The fields of `health`, and where they stand in the response of `/cluster`.
@@ -53,6 +54,9 @@ pub enum ClusterCommand {
     Members(AdminArguments),
     /// Show nodes that are down and partitions that lack a leader or replicas; exit code 1 if any
     Health(AdminArguments),
+    /// The commands that move replicas and leaderships.
+    #[command(flatten)]
+    Move(MoveCommand),
 }
 
 /// Arguments of the commands that ask one node's admin listener.
@@ -80,6 +84,7 @@ impl ClusterCommand {
             Self::Info(arguments) => arguments.run(),
             Self::Members(arguments) => arguments.members(),
             Self::Health(arguments) => arguments.health(),
+            Self::Move(command) => command.run(),
         }
     }
 }

@@ -9,6 +9,7 @@ pub mod acl;
 mod admin_client;
 pub mod client;
 pub mod cluster;
+pub mod cluster_moves;
 pub mod consume;
 pub mod demo;
 mod escape;

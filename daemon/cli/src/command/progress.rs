@@ -70,7 +70,7 @@ impl Drop for Progress {
 }
 
 /// A terminal that is gone ends no work.
-fn write_to_terminal(text: &str) {
+pub(super) fn write_to_terminal(text: &str) {
     let mut terminal = io::stderr().lock();
     drop(terminal.write_all(text.as_bytes()));
 }
@@ -82,7 +82,7 @@ fn describe(records: u64, bytes: u64, elapsed: Duration) -> String {
 }
 
 /// With one digit behind the point, cut and not rounded.
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     let unit = units.into_iter().find(|(unit, _)| bytes >= *unit);
     unit.map_or_else(

@@ -132,6 +132,12 @@ pub(super) static KEYS: &[Key] = &[
         "Time that the first rebalance of a group waits for more members"
     ),
     broker_key!(
+        "leader.replication.throttled.rate",
+        "50000000",
+        "BYTES",
+        "Bytes per second at which a node of a cluster sends existing records to new replicas"
+    ),
+    broker_key!(
         "group.min.session.timeout.ms",
         "6000",
         "DURATION",

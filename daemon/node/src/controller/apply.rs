@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::control::MembershipRefusal;
 use kafka_lite::catalog::{Applied, Command};
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use runtime::promise::promise;
@@ -127,6 +128,10 @@ impl Controller {
         let applied: Arc<[Applied]> = self.apply_to_catalog(&change.commands).into();
         self.set_members(shard);
         let snapshot = self.snapshot();
+        if snapshot.is_removed(shard.node_id()) {
+            let refusal = MembershipRefusal::Removed(shard.node_id());
+            shard.process().failure.note(refusal.to_string());
+        }
         let (created, deleted) = (Arc::clone(&applied), Arc::clone(&applied));
         let catalog = Arc::clone(&snapshot);
         on_every_shard(shard, async move |there| {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use cluster::Members;
 use cluster::control::{
     Admission, Claim, JoinRequest, Visit, VisitResponse, admit, check_claim, controller_members,
+    predecessor,
 };
 use kafka_lite::catalog::{Catalog, Command, NodeRegistration, NodeState};
 use replication::NodeId;
@@ -130,6 +131,7 @@ impl Controller {
         self.partition.replica().set_members(Members {
             voters: ids(&members.voters),
             learners: ids(&members.learners),
+            ..Members::default()
         });
     }
 }
@@ -189,7 +191,18 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
         return VisitResponse::Unavailable("still starting".to_owned());
     }
     let admitted = change(shard, move |catalog, context| {
-        let admission = admit(catalog, &context.static_configs, &request);
+        let replaced = predecessor(catalog.view(), &request.registration);
+        if let Some(node_id) = replaced.filter(|one| !context.nodes_down.contains(one)) {
+            let reason = format!("node {node_id} has the same RPC address and is still up");
+            return (Vec::new(), Err(VisitResponse::Unavailable(reason)));
+        }
+        let admission = admit(
+            catalog,
+            &context.static_configs,
+            &request,
+            &context.nodes_down,
+        )
+        .map_err(|refusal| VisitResponse::Refused(refusal.to_string()));
         let commands = admission.as_ref().map(|one| one.commands.clone());
         (commands.unwrap_or_default(), admission)
     });
@@ -203,7 +216,7 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
                 site: identity.site.clone().unwrap_or_default(),
             }
         }
-        Ok(Err(refusal)) => VisitResponse::Refused(refusal.to_string()),
+        Ok(Err(response)) => response,
         Err(code) => {
             let reason = explain(code).unwrap_or_else(|| code.name());
             VisitResponse::Unavailable(reason.to_owned())
@@ -218,6 +231,12 @@ fn log_admission(admission: &Admission) {
         node_id = admission.node_id,
         "admitted a node to the cluster"
     );
+    if let Some(replaced) = admission.replaces {
+        warn!(
+            node_id = admission.node_id,
+            replaced, "an empty node has the address of a member that is down, and replaces it"
+        );
+    }
     if topics > 0 {
         info!(
             topics,

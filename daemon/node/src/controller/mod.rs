@@ -9,8 +9,10 @@
 //! Reading order     [`change`], [`Controller::open`], `jobs`, `quorum`, `apply`, `membership`.
 
 mod apply;
+mod describe;
 mod jobs;
 mod membership;
+mod operations;
 mod quorum;
 mod topics;
 
@@ -33,8 +35,11 @@ use runtime::promise::Fulfil;
 use storage::LogConfig;
 use tracing::warn;
 
+pub use self::describe::{Quorum, QuorumMember, describe_quorum};
 use self::jobs::Job;
 pub(crate) use self::membership::wait_until_listed;
+pub(crate) use self::operations::finish_removals;
+pub use self::operations::{OperationError, copy_progress, operate};
 pub(crate) use self::quorum::serve;
 pub use self::topics::{ensure_internal_topic, ensure_offsets_topic, ensure_partitions};
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
@@ -183,8 +188,7 @@ pub fn place(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
 
 /// The shard that owned the partition when it was created; there may be fewer now.
 pub fn home(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
-    let assignment = topic.partition(partition)?;
-    let mut replicas = assignment.replicas.iter();
+    let mut replicas = topic.holders(partition);
     let own = replicas.find(|replica| replica.node_id == shard.node_id())?;
     Some(own.shard)
 }

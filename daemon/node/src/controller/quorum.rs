@@ -75,6 +75,8 @@ pub(crate) fn serve(shard: &Shard) {
         (response.await, Bytes::new())
     };
     peers::serve::<Request, _, _>(shard, handler);
+    super::operations::serve_progress(shard);
+    super::describe::serve(shard);
 }
 
 impl Controller {

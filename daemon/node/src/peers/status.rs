@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use config::HostPort;
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{Availability, CatalogSnapshot};
 use serde::Serialize;
 use storage::disk::Clock;
 
@@ -44,6 +44,8 @@ pub struct Member {
     pub up: bool,
     /// It is shutting down.
     pub draining: bool,
+    /// `active`, `drained` or `removing`.
+    pub state: &'static str,
     /// It votes for the controller.
     pub voter: bool,
     /// Partitions that are assigned to it.
@@ -149,6 +151,7 @@ pub fn report(shard: &Shard) -> ClusterReport {
     health
         .problems
         .extend(crate::shared_settings::differences(&catalog));
+    health.problems.extend(unfinished_changes(&catalog));
     health.healthy = health.problems.is_empty();
     ClusterReport {
         cluster_id: shard.process().identity.cluster_id.clone(),
@@ -158,6 +161,18 @@ pub fn report(shard: &Shard) -> ClusterReport {
         members: members.into_values().collect(),
         health,
     }
+}
+
+/// A node must not be stopped while replicas or votes are on their way.
+fn unfinished_changes(catalog: &CatalogSnapshot) -> impl Iterator<Item = String> {
+    let (moves, nodes) = (catalog.moves_count(), catalog.nodes().keys().copied());
+    let is_removing = |node: &i32| catalog.availability(*node) == Availability::Removing;
+    let removing: Vec<i32> = nodes.filter(is_removing).collect();
+    let lines = [
+        (moves > 0).then(|| format!("partitions that are moving: {moves}")),
+        (!removing.is_empty()).then(|| format!("being removed: {}", list(&removing))),
+    ];
+    lines.into_iter().flatten()
 }
 
 fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
@@ -179,6 +194,11 @@ fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
             draining: match peers.session(*id) {
                 Some(session) => session.is_draining.get(),
                 None => *id == shard.node_id() && peers.watch.is_draining(),
+            },
+            state: match catalog.availability(*id) {
+                Availability::Active => "active",
+                Availability::Drained => "drained",
+                Availability::Removing => "removing",
             },
             voter: voters.contains(id),
             replicas: 0,

@@ -4,6 +4,7 @@
 //! Invariant         a shard's catalog never goes back.
 //! Reading order     [`ShardState::open`], [`placement`].
 
+mod moves;
 mod placement;
 
 use std::cell::{OnceCell, RefCell};
@@ -17,6 +18,7 @@ use runtime::notify::Step;
 use storage::{Engine, OpenError};
 use tracing::warn;
 
+pub(crate) use self::moves::moving_partitions;
 use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
@@ -31,6 +33,7 @@ pub struct ShardState {
     partitions: Rc<PartitionSet>,
     remote_waits: RemoteWaits,
     room_orders: RoomOrders,
+    moves: moves::Moves,
     engine: OnceCell<LogEngine>,
     controller: OnceCell<Rc<Controller>>,
     catalog: RefCell<Option<Arc<CatalogSnapshot>>>,
@@ -74,6 +77,7 @@ impl ShardState {
             partitions: PartitionSet::new(shard),
             remote_waits: RemoteWaits::default(),
             room_orders: RoomOrders::default(),
+            moves: moves::Moves::default(),
             engine: OnceCell::new(),
             controller: OnceCell::new(),
             catalog: RefCell::default(),
@@ -125,6 +129,7 @@ impl ShardState {
         housekeeping::look_at_known_damage(shard).await;
         state.opening.take();
         controller::serve(shard);
+        state.follow_moves(shard);
         controller::wait_until_listed(shard).await?;
         storage_metrics::register(shard, state.engine());
         for service in shard.services() {

@@ -72,7 +72,7 @@ impl ShardState {
                         .create_log_of(home.into(), key, &topic.name, log_config.clone());
                 let options = GroupOptions {
                     founders: topic.founders(index).into_iter().map(node).collect(),
-                    wanted: members(topic, index),
+                    wanted: Members::of_partition(topic, index, shard.node_id()),
                     log_config,
                     announces_commit: false,
                 };
@@ -130,7 +130,7 @@ impl ShardState {
         catalog.topic_config(topic, shard.node_id(), &self.static_configs)
     }
 
-    /// Logs that no topic owns: what is left of a deletion goes, anything else stays and is told.
+    /// Logs that no topic owns: what a deletion or a move has left goes, anything else is reported.
     pub(super) async fn settle_orphans(&self, shard: &Rc<Shard>) {
         for key in self.engine().keys() {
             if self
@@ -146,7 +146,7 @@ impl ShardState {
                     controller.is_some_and(|one| one.was_deleted(&key.topic_id))
                 })
                 .await;
-            if was_deleted {
+            if was_deleted || self.has_departed(shard, key) {
                 self.delete_log(key).await;
             } else {
                 warn!(log = ?key, "ignoring a log that belongs to no topic");
@@ -154,7 +154,7 @@ impl ShardState {
         }
     }
 
-    async fn delete_log(&self, key: LogKey) {
+    pub(super) async fn delete_log(&self, key: LogKey) {
         if let Err(error) = self.engine().delete_log(key).await {
             warn!(log = ?key, %error, "failed to remove a deleted log; the next start retries");
         }
@@ -170,6 +170,7 @@ impl ShardState {
     ) {
         // No client is there yet, but the mirrors of shards that were faster make topics.
         self.opening.taken().await;
+        self.wait_for_deletions(shard, applied).await;
         let opened: Vec<_> = placed(applied)
             .flat_map(|(topic, first)| self.open_partitions(shard, catalog, topic, first))
             .collect();
@@ -211,12 +212,14 @@ impl ShardState {
             let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
             for index in (first..count).filter_map(|index| i32::try_from(index).ok()) {
                 if let Some(partition) = self.partitions.get(Uuid(topic.topic_id), index) {
-                    partition.replica().set_members(members(topic, index));
+                    let wanted = Members::of_partition(topic, index, shard.node_id());
+                    partition.replica().set_members(wanted);
                     changed.push(partition);
                 }
             }
         }
         self.groups().set_catalog_version(version);
+        self.follow_moves(shard);
         for partition in changed {
             partition.attach(shard).await;
         }
@@ -228,11 +231,13 @@ impl ShardState {
         }
     }
 
-    /// Closes what a change deletes, when no shard's catalog has it any more.
+    /// Closes what a change deletes or moves away, when no shard's catalog has it any more.
     pub(crate) fn close_deleted(&self, shard: &Rc<Shard>, applied: &[Applied]) {
         for change in applied {
             if let Applied::TopicDeleted(topic) = change {
                 self.close_topic(shard, topic);
+            } else if let Applied::ReplicasChanged(topic) = change {
+                self.close_departed(shard, topic);
             }
         }
     }
@@ -275,16 +280,6 @@ async fn wait_if_alone(partition: &Partition) {
 
 fn node(node_id: i32) -> NodeId {
     NodeId(node_id.unsigned_abs())
-}
-
-/// The replicas that the catalog wants for a partition.
-fn members(topic: &Topic, index: i32) -> Members {
-    let replicas = topic.partition(index).into_iter();
-    let replicas = replicas.flat_map(|assignment| &assignment.replicas);
-    Members {
-        voters: replicas.map(|replica| node(replica.node_id)).collect(),
-        learners: Vec::new(),
-    }
 }
 
 /// Topics whose partitions are new or have other replicas, and the first of these partitions.

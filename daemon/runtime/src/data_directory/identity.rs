@@ -27,6 +27,8 @@ pub struct Identity {
     pub founder: Option<u32>,
     /// In a cluster, the machine name of the founder: the default site name on every member.
     pub site: Option<String>,
+    /// For a replacement, the `node.id` of its configuration, which an earlier node has used up.
+    pub configured_id: Option<u32>,
 }
 
 impl Identity {
@@ -38,6 +40,7 @@ impl Identity {
             incarnation: Uuid::new_v4(),
             founder: None,
             site: None,
+            configured_id: None,
         }
     }
 
@@ -69,15 +72,18 @@ impl Identity {
             incarnation,
             founder,
             site,
+            configured_id,
         } = self;
         let site = site.as_deref().unwrap_or_default();
         let (format, member) = match founder {
             Some(founder) => (FORMAT_MEMBER, format!("founder={founder}\nsite={site}\n")),
             None => (FORMAT_SINGLE, String::new()),
         };
+        let configured =
+            configured_id.map_or_else(String::new, |id| format!("configured.id={id}\n"));
         with_checksum(&format!(
             "{TITLE}\nformat={format}\ncluster.id={cluster_id}\nnode.id={node_id}\n\
-             incarnation={incarnation}\n{member}"
+             incarnation={incarnation}\n{member}{configured}"
         ))
     }
 
@@ -114,6 +120,7 @@ impl Identity {
             incarnation,
             founder,
             site: site.map(str::to_owned),
+            configured_id: lines.find_map(|line| line.strip_prefix("configured.id=")?.parse().ok()),
         })
     }
 }

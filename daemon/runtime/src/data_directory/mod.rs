@@ -471,6 +471,7 @@ fn accept_marker(path: &Path, text: &str, owner: Owner) -> Result<Identity, Data
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
         }),
+        Owner::Member(wanted) if wanted == identity.configured_id => Ok(identity),
         Owner::Single(wanted) | Owner::Member(Some(wanted)) if wanted != identity.node_id => {
             Err(DataDirectoryError::OtherNode {
                 path: path.to_owned(),

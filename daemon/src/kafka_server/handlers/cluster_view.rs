@@ -2,6 +2,7 @@
 //!
 //! Source            Metadata, DescribeCluster, DescribeTopicPartitions, FindCoordinator.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -92,6 +93,20 @@ impl PartitionView {
                 .collect(),
             replicas,
         }
+    }
+}
+
+/// The replicas that clients see: as in Kafka, those that a partition is leaving follow its target.
+pub(super) fn with_leaving<'a>(
+    topic: &Topic,
+    index: i32,
+    target: &'a PartitionAssignment,
+) -> Cow<'a, PartitionAssignment> {
+    match topic.moving(index) {
+        None => Cow::Borrowed(target),
+        Some(_) => Cow::Owned(PartitionAssignment {
+            replicas: topic.holders(index).copied().collect(),
+        }),
     }
 }
 

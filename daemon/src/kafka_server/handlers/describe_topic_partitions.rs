@@ -19,7 +19,7 @@ use kafka_lite::primitive::Uuid;
 use node::route::Leader;
 use node::shard::Shard;
 
-use super::cluster_view::{PartitionView, TOPIC_OPERATIONS, leaders, live_nodes};
+use super::cluster_view::{PartitionView, TOPIC_OPERATIONS, leaders, live_nodes, with_leaving};
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
 use crate::kafka_server::limits::DESCRIBED_PARTITIONS_MAX;
@@ -205,7 +205,8 @@ fn partitions(
     let on_page = all.skip(range.start).take(range.len());
     on_page
         .map(|(index, (assignment, leader))| {
-            let view = PartitionView::new(assignment, leader, live);
+            let assignment = with_leaving(topic, index, assignment);
+            let view = PartitionView::new(&assignment, leader, live);
             DescribeTopicPartitionsResponsePartition {
                 error_code: view.error_code,
                 partition_index: index,

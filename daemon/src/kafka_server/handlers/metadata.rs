@@ -26,7 +26,7 @@ use storage::disk::Clock;
 use super::cluster_view::{
     Broker, CLUSTER_OPERATIONS, PartitionView, REPLICA_ANSWER_BYTES, TOPIC_OPERATIONS,
     answer_bytes, brokers, controller_id, leaders, live_nodes, make_room, refresh_catalog,
-    wait_for_leaders,
+    wait_for_leaders, with_leaving,
 };
 use super::partial_view::may_have_hidden_leader;
 use super::{Reply, RequestContext};
@@ -345,7 +345,8 @@ fn response_partitions(
     let partitions = (0..).zip(topic.partitions.iter().zip(leaders));
     partitions
         .map(|(index, (assignment, leader))| {
-            let view = PartitionView::new(assignment, leader, live);
+            let assignment = with_leaving(topic, index, assignment);
+            let view = PartitionView::new(&assignment, leader, live);
             MetadataResponsePartition {
                 error_code: view.error_code,
                 partition_index: index,

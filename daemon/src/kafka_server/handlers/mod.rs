@@ -40,6 +40,8 @@
 //!   An answer whose size is not known before it is built goes through `measured`.
 
 mod alter_configs;
+mod alter_partition_reassignments;
+mod alter_replica_log_dirs;
 mod api_versions;
 mod cluster_view;
 mod config_resource;
@@ -53,6 +55,7 @@ mod describe_cluster;
 mod describe_configs;
 mod describe_log_dirs;
 mod describe_producers;
+mod describe_quorum;
 mod describe_topic_partitions;
 mod elect_leaders;
 mod fan_out;
@@ -166,6 +169,11 @@ fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
         ApiKey::ListOffsets => list_offsets::handle(shard, request, reply),
         ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(shard, request, reply),
         ApiKey::DeleteRecords => delete_records::handle(shard, request, reply),
+        ApiKey::AlterPartitionReassignments => {
+            alter_partition_reassignments::handle(shard, request, reply);
+        }
+        ApiKey::AlterReplicaLogDirs => alter_replica_log_dirs::handle(shard, request, reply),
+        ApiKey::DescribeQuorum => describe_quorum::handle(shard, request, reply),
         ApiKey::ListPartitionReassignments => {
             list_partition_reassignments::handle(shard, request, reply);
         }

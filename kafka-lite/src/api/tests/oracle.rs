@@ -89,6 +89,10 @@ oracle! {
         AlterUserScramCredentialsResponse;
     SaslAuthenticate SaslAuthenticateRequest SaslAuthenticateResponse;
     ListPartitionReassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
+    AlterPartitionReassignments AlterPartitionReassignmentsRequest
+        AlterPartitionReassignmentsResponse;
+    AlterReplicaLogDirs AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse;
+    DescribeQuorum DescribeQuorumRequest DescribeQuorumResponse;
     DescribeTransactions DescribeTransactionsRequest DescribeTransactionsResponse;
     ListTransactions ListTransactionsRequest ListTransactionsResponse;
 }

@@ -7,8 +7,9 @@
 //! Source            Kafka 4.3 `ReplicationControlManager.createTopics`, `createPartitions`,
 //!                   `deleteTopics`; `Topic.hasCollision`.
 //! Reading order     here: topics and partitions; `placement`: on which nodes; `configs`,
-//!                   `replicas`, `entries`.
+//!                   `replicas`, `balance`, `entries`.
 
+mod balance;
 mod configs;
 mod entries;
 mod placement;
@@ -16,6 +17,7 @@ mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::balance::Evacuation;
 use super::command::{Command, PartitionAssignment, TopicId};
 use super::load::Load;
 use super::snapshot::{CatalogSnapshot, Topic};

@@ -1,15 +1,16 @@
 //! Chooses nodes and shards for replicas: the least loaded, or as the client says.
 //!
-//! Rules             in this order: nodes that are up, racks that the partition does not have yet,
-//!                   the fewest replicas. A node at its limit is never chosen. Preferred leaders
-//!                   are spread within the topic first, then over all topics.
+//! Rules             in this order: nodes that are up, nodes that are not drained, racks that the
+//!                   partition does not have yet, the fewest replicas. A node at its limit is never
+//!                   chosen. Preferred leaders are spread within the topic first, then over all
+//!                   topics.
 //! Source            Kafka 4.3 `StripedReplicaPlacer`. A replica lives on exactly one shard.
 
 use std::collections::BTreeMap;
 use std::slice;
 
 use super::{CatalogLimit, Planner};
-use crate::catalog::command::{PartitionAssignment, Replica};
+use crate::catalog::command::{Availability, PartitionAssignment, Replica};
 use crate::catalog::snapshot::Node;
 use crate::catalog::state::CatalogFault;
 use crate::error_code::ErrorCode;
@@ -17,7 +18,7 @@ use crate::limits;
 
 impl Planner<'_> {
     pub(super) fn check_factor(&self, factor: usize) -> Result<(), CatalogFault> {
-        let nodes = self.view().nodes().len();
+        let nodes = self.view().staying_nodes().count();
         if factor <= nodes && factor <= limits::REPLICAS_PER_PARTITION_MAX {
             return Ok(());
         }
@@ -69,6 +70,7 @@ impl Planner<'_> {
         let rank = |(_, replica): &(usize, &Replica)| {
             (
                 self.nodes_down.contains(&replica.node_id),
+                self.view().availability(replica.node_id),
                 leaders.get(&replica.node_id).copied().unwrap_or(0),
                 self.load.leaders_on_node(replica.node_id),
             )
@@ -96,11 +98,15 @@ impl Planner<'_> {
             (
                 self.limit_reached(node.node_id).is_some(),
                 self.nodes_down.contains(&node.node_id),
+                self.view().availability(node.node_id),
                 in_same_rack(node),
                 self.load.replicas_on_node(node.node_id),
             )
         };
-        let is_free = |node: &&Node| chosen.iter().all(|one| one.node_id != node.node_id);
+        let is_free = |node: &&Node| {
+            chosen.iter().all(|one| one.node_id != node.node_id)
+                && self.view().availability(node.node_id) != Availability::Removing
+        };
         let best = nodes.values().filter(is_free).min_by_key(rank);
         let best = best.ok_or_else(|| {
             let message = "Too few brokers are registered.";
@@ -111,7 +117,7 @@ impl Planner<'_> {
     }
 
     /// The node's limit, if it is enforced and one more replica would exceed it.
-    fn limit_reached(&self, node_id: i32) -> Option<u32> {
+    pub(super) fn limit_reached(&self, node_id: i32) -> Option<u32> {
         let limit = self.view().node_state(node_id)?.replicas_max;
         let is_reached = self.load.replicas_on_node(node_id) >= u64::from(limit);
         (self.enforces_node_limits && is_reached).then_some(limit)
@@ -130,7 +136,7 @@ impl Planner<'_> {
     }
 
     /// A replica on the node's least loaded shard.
-    fn replica_on(&self, node: &Node) -> Replica {
+    pub(super) fn replica_on(&self, node: &Node) -> Replica {
         let node_id = node.node_id;
         let load = |shard: &u16| self.load.replicas_on_shard(node_id, *shard);
         let shard = (0..node.shards.max(1)).min_by_key(load).unwrap_or(0);
@@ -153,7 +159,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Checks the nodes that a client has chosen for a partition that has `current` so far.
+    /// Checks the nodes that a client has chosen for a partition that has or had `current`.
     pub(super) fn assign(
         &self,
         node_ids: &[i32],
@@ -179,6 +185,9 @@ impl Planner<'_> {
                      broker is registered."
                 ))
             })?;
+            if self.view().availability(*node_id) == Availability::Removing {
+                return Err(refusal(format!("Broker {node_id} is being removed.")));
+            }
             if let Some(kept) = current.iter().find(|one| one.node_id == *node_id) {
                 replicas.push(*kept);
             } else {

@@ -160,13 +160,23 @@ fn a_node_is_removed_only_without_replicas_and_never_returns() {
     create(&mut catalog, &sized("t", 1, 2), 1);
     let early = Command::RemoveNode { node_id: 2 };
     assert!(matches!(catalog.apply(&early), Applied::Rejected(_)));
-    let commands = planning(&catalog, &[], |planner| {
+    let moved = planning(&catalog, &[], |planner| {
         assert_eq!(code(planner.remove_node(2)), ErrorCode::InvalidRequest);
         assert_eq!(code(planner.remove_node(7)), ErrorCode::InvalidRequest);
-        [planner.reassign("t", 0, &[1]), planner.remove_node(2)]
+        planner.reassign("t", 0, &[1])
     });
-    let applied = commands.map(|command| catalog.apply(&command.unwrap()));
-    assert_eq!(applied[1], Applied::NodeRemoved { node_id: 2 });
+    catalog.apply(&moved.unwrap());
+    let partitions = vec![crate::catalog::FinishedMove {
+        partition: 0,
+        changed_at: catalog.view().version(),
+        term: 1,
+    }];
+    assert!(matches!(catalog.apply(&early), Applied::Rejected(_)));
+    catalog.apply(&Command::FinishMoves {
+        topic_id: id(1),
+        partitions,
+    });
+    assert_eq!(catalog.apply(&early), Applied::NodeRemoved { node_id: 2 });
     let mut catalog = Catalog::decode(&catalog.encode().unwrap()).unwrap();
     assert!(catalog.view().is_removed(2) && catalog.view().is_node_id_used(2));
     assert!(matches!(catalog.apply(&node(2, 1)), Applied::Rejected(_)));

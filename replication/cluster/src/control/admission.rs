@@ -1,7 +1,8 @@
-//! Who may join a cluster or return to it, and the growth to three replicas.
+//! Who may join a cluster or return to it, and what a new node gets: its predecessor's replicas,
+//! the third replica of every topic, or its share.
 
 use kafka_lite::catalog::{
-    Catalog, CatalogSnapshot, Command, NodeRegistration, NodeState, Planner,
+    Availability, Catalog, CatalogSnapshot, Command, NodeRegistration, NodeState, Planner,
 };
 use kafka_lite::limits::CLUSTER_REPLICATION_FACTOR;
 use kafka_lite::topic_config::ConfigMap;
@@ -10,14 +11,18 @@ use thiserror::Error;
 use super::visit::{Claim, JoinRequest};
 use super::voters::NODES_MAX;
 
+/// The first id for a replacement whose configuration names its predecessor's id. Operators rarely
+/// choose one this high; Kafka's generated broker ids began here too.
+const GENERATED_ID_MIN: i32 = 1001;
+
 /// Why a data directory cannot be a member. Starting it again does not help.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MembershipRefusal {
     /// The id belongs to another directory.
     #[error(
-        "node id {0} belongs to another data directory, and ids are never reused: a wiped or \
-         replaced node joins as a new one; start it on an empty directory without --node-id, or \
-         with an unused id"
+        "node id {0} belongs to another data directory, and ids are never reused: to replace \
+         that node, start on an empty directory at its RPC address; to add a node, start without \
+         --node-id or with an unused id"
     )]
     IdUsed(i32),
     /// The node was removed.
@@ -49,6 +54,8 @@ pub enum MembershipRefusal {
 pub struct Admission {
     /// The id of the new member.
     pub node_id: i32,
+    /// The node whose replicas it takes over.
+    pub replaces: Option<i32>,
     /// Empty if the directory was admitted before and has not received the response.
     pub commands: Vec<Command>,
     /// Topics that growth leaves with fewer than three replicas, each with the reason.
@@ -83,8 +90,21 @@ pub fn check_claim(catalog: &CatalogSnapshot, claim: &Claim) -> Result<(), Membe
     }
 }
 
-/// Plans the admission of an empty directory; with the third node, also the growth of all topics.
-/// `static_configs` are those of the node that plans.
+/// The member that an empty directory replaces: the one that was at its RPC address.
+pub fn predecessor(catalog: &CatalogSnapshot, wanted: &NodeRegistration) -> Option<i32> {
+    let is_replaced = |node: &NodeRegistration| {
+        node.incarnation != wanted.incarnation
+            && node.rpc_port == wanted.rpc_port
+            && node.rpc_host.eq_ignore_ascii_case(&wanted.rpc_host)
+    };
+    let is_replaced = |node_id: &i32| catalog.nodes().get(node_id).is_some_and(is_replaced);
+    // An earlier predecessor may not be gone yet. It has given its replicas to this one.
+    let staying = catalog.staying_nodes().find(is_replaced);
+    staying.or_else(|| catalog.nodes().keys().copied().find(is_replaced))
+}
+
+/// Plans the admission of an empty directory, with the replicas that it gets. `static_configs` are
+/// those of the node that plans. The caller has checked that the [`predecessor`] is down.
 ///
 /// # Errors
 /// The id that the operator named is taken, the directory has run before, or the cluster is full.
@@ -92,12 +112,14 @@ pub fn admit(
     catalog: &Catalog,
     static_configs: &ConfigMap,
     request: &JoinRequest,
+    nodes_down: &[i32],
 ) -> Result<Admission, MembershipRefusal> {
     let view = catalog.view();
     let wanted = &request.registration;
     let mut nodes = view.nodes().values();
     let mut admission = Admission {
         node_id: wanted.node_id,
+        replaces: None,
         commands: Vec::new(),
         not_raised: Vec::new(),
     };
@@ -112,11 +134,13 @@ pub fn admit(
             }),
         };
     }
-    let node_id = (wanted.node_id.max(0)..=i32::MAX)
-        .find(|node_id| !view.is_node_id_used(*node_id))
-        .filter(|node_id| !request.is_id_required || *node_id == wanted.node_id)
-        .ok_or(MembershipRefusal::IdUsed(wanted.node_id))?;
-    if view.nodes().len() >= NODES_MAX {
+    admission.replaces = predecessor(view, wanted);
+    let node_id = choose_id(view, request, admission.replaces.is_some())?;
+    let others = view.staying_nodes();
+    let others = others
+        .filter(|other| Some(*other) != admission.replaces)
+        .count();
+    if others >= NODES_MAX {
         return Err(MembershipRefusal::TooManyNodes);
     }
     let state = NodeState {
@@ -131,10 +155,44 @@ pub fn admit(
         }),
         Command::SetNodeState { node_id, state },
     ];
-    if view.nodes().len() + 1 == CLUSTER_REPLICATION_FACTOR {
+    if let Some(node_id) = admission.replaces {
+        admission.commands.push(Command::SetAvailability {
+            node_id,
+            availability: Availability::Removing,
+        });
+    }
+    let mut admitted = catalog.clone();
+    for command in &admission.commands {
+        admitted.apply(command);
+    }
+    let mut planner = Planner::new(&admitted, admitted.view().layers(node_id, static_configs))
+        .with_partitions_max(usize::MAX)
+        .with_nodes_down(nodes_down);
+    if let Some(replaced) = admission.replaces {
+        let evacuation = planner.evacuate(replaced, Some(node_id));
+        admission.commands.extend(evacuation.commands);
+    } else if others >= CLUSTER_REPLICATION_FACTOR {
+        admission.commands.extend(planner.rebalance());
+    } else if others + 1 == CLUSTER_REPLICATION_FACTOR {
         grow(catalog.clone(), static_configs, &mut admission);
     }
     Ok(admission)
+}
+
+/// A replacement has its predecessor's configuration file, so it cannot insist on the id in there.
+fn choose_id(
+    catalog: &CatalogSnapshot,
+    request: &JoinRequest,
+    is_replacement: bool,
+) -> Result<i32, MembershipRefusal> {
+    let wanted = request.registration.node_id;
+    let first = match request.is_id_required && catalog.is_node_id_used(wanted) {
+        false => wanted.max(0),
+        true if is_replacement => GENERATED_ID_MIN,
+        true => return Err(MembershipRefusal::IdUsed(wanted)),
+    };
+    let unused = (first..=i32::MAX).find(|node_id| !catalog.is_node_id_used(*node_id));
+    unused.ok_or(MembershipRefusal::IdUsed(wanted))
 }
 
 /// Raises every topic to its default replication factor, the internal ones first and regardless of

@@ -5,17 +5,21 @@
 //! Invariants        1. among empty directories at most one founds a cluster.
 //!                   2. a directory never changes its cluster or its node id.
 //!                   3. a node id belongs to one directory, also after that one is lost.
-//! Reading order     `visit`, `founding`, `admission`, `voters`.
+//! Reading order     `visit`, `founding`, `admission`, `voters`, `operations`.
 
 mod admission;
 mod founding;
+mod operations;
 mod visit;
 mod voters;
 
 #[cfg(test)]
+mod move_tests;
+#[cfg(test)]
 mod tests;
 
-pub use admission::{Admission, MembershipRefusal, admit, check_claim};
+pub use admission::{Admission, MembershipRefusal, admit, check_claim, predecessor};
 pub use founding::{NextStep, Seed, next_step, preferred_node_id};
+pub use operations::{Operation, Plan, finish_removals, plan_operation};
 pub use visit::{Claim, Incarnation, JoinRequest, Visit, VisitResponse};
 pub use voters::{ControllerMembers, NODES_MAX, controller_members};

@@ -82,7 +82,7 @@ fn an_empty_first_seed_joins_an_existing_cluster_but_not_one_of_two() {
     assert!(reason.contains("b is in cluster Y and c in X"), "{reason}");
 }
 
-fn request(directory: u8, node_id: i32, is_id_required: bool) -> JoinRequest {
+pub(super) fn request(directory: u8, node_id: i32, is_id_required: bool) -> JoinRequest {
     JoinRequest {
         registration: NodeRegistration {
             node_id,
@@ -91,7 +91,7 @@ fn request(directory: u8, node_id: i32, is_id_required: bool) -> JoinRequest {
             kafka_host: "gateway".to_owned(),
             kafka_port: 9092,
             rpc_host: "gateway".to_owned(),
-            rpc_port: 33_145,
+            rpc_port: 33_000 + u16::from(directory),
             rack: None,
         },
         is_id_required,
@@ -99,12 +99,12 @@ fn request(directory: u8, node_id: i32, is_id_required: bool) -> JoinRequest {
     }
 }
 
-fn join(
+pub(super) fn join(
     catalog: &mut Catalog,
     configs: &ConfigMap,
     request: &JoinRequest,
 ) -> Result<Admission, MembershipRefusal> {
-    let admission = admit(catalog, configs, request)?;
+    let admission = admit(catalog, configs, request, &[])?;
     for command in &admission.commands {
         assert!(!matches!(catalog.apply(command), Applied::Rejected(_)));
     }
@@ -113,7 +113,7 @@ fn join(
 }
 
 /// Nodes 1 to `count`, whose directories have the same numbers.
-fn cluster(count: u8) -> Catalog {
+pub(super) fn cluster(count: u8) -> Catalog {
     let mut catalog = Catalog::new();
     for number in 1..=count {
         join(&mut catalog, &ConfigMap::new(), &request(number, 1, false)).unwrap();
@@ -238,7 +238,8 @@ fn the_third_node_raises_internal_topics_first_and_then_all_that_fit() {
         "{reason}"
     );
     let fourth = join(&mut catalog, &none, &request(4, 4, true)).unwrap();
-    assert_eq!(fourth.commands.len(), 2);
+    assert_eq!(fourth.not_raised, []);
+    assert_eq!(factors(&catalog), [3, 3, 1, 3]);
 }
 
 #[test]

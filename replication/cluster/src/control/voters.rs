@@ -19,14 +19,16 @@ pub struct ControllerMembers {
     pub learners: Vec<i32>,
 }
 
-/// The founder votes, then the nodes with the lowest ids.
+/// Among the active nodes the founder votes, then those with the lowest ids; drained nodes vote
+/// only where these do not suffice. A node that is being removed learns until it is gone.
 pub fn controller_members(catalog: &CatalogSnapshot, founder: i32) -> ControllerMembers {
     let mut voters: Vec<i32> = catalog.nodes().keys().copied().collect();
     if voters.is_empty() {
         voters.push(founder);
     }
-    voters.sort_by_key(|node_id| *node_id != founder);
-    let odd = (voters.len() - 1) | 1;
-    let learners = voters.split_off(odd.min(CONTROLLER_VOTERS_MAX));
+    voters.sort_by_key(|node_id| (catalog.availability(*node_id), *node_id != founder));
+    let odd = catalog.staying_nodes().count().saturating_sub(1) | 1;
+    let mut learners = voters.split_off(odd.min(CONTROLLER_VOTERS_MAX));
+    learners.truncate(LEARNERS_MAX);
     ControllerMembers { voters, learners }
 }

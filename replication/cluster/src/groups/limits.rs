@@ -64,3 +64,12 @@ pub(crate) const COPY_FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Shortest time between warnings of one shard about replication.
 pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Unused time that the throttle makes up for, so that late timers do not lower its rate.
+pub(crate) const THROTTLE_CREDIT_MAX: Duration = Duration::from_millis(50);
+
+/// Shortest sleep of the throttle, in which a follower uses its turn before the next one gets one.
+pub(crate) const THROTTLE_PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// Longest sleep of the throttle, after which a new rate takes effect.
+pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(250);

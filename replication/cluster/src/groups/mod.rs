@@ -6,6 +6,7 @@
 
 pub(crate) mod limits;
 pub(crate) mod shared;
+pub(crate) mod throttle;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -196,6 +197,21 @@ impl<H: Host> Groups<H> {
     /// While set, no leadership is handed to `node`.
     pub fn set_peer_draining(&self, node: NodeId, is_draining: bool) {
         self.shared.peer(node).is_draining.set(is_draining);
+    }
+
+    /// Names the nodes, this one included, that lead only where no other voter can.
+    pub fn set_drained_nodes(&self, nodes: Vec<NodeId>) {
+        if *self.shared.drained_nodes.borrow() != nodes {
+            self.shared.drained_nodes.replace(nodes);
+            for replica in self.all() {
+                replica.maintain();
+            }
+        }
+    }
+
+    /// Limits what all copies and the backlogs of new replicas send together.
+    pub fn set_copy_rate(&self, bytes_per_second: u64) {
+        self.shared.throttle.set_rate(bytes_per_second);
     }
 
     /// How many replicas lead although another voter could take over.

@@ -9,6 +9,7 @@ use replication::NodeId;
 use storage::disk::Clock;
 
 use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING_INTERVAL};
+use super::throttle::Throttle;
 use crate::host::{Host, Settings};
 use crate::message::GroupHeader;
 use crate::replica::Replica;
@@ -25,6 +26,8 @@ pub(crate) struct Shared<H: Host> {
     pub(super) woken: Signal,
     pub(super) replica_count: Cell<usize>,
     pub(crate) is_draining: Cell<bool>,
+    pub(super) drained_nodes: RefCell<Vec<NodeId>>,
+    pub(crate) throttle: Throttle<H>,
     /// Version of the catalog from which the replicas have their wanted members.
     pub(crate) catalog_version: Cell<u64>,
     pub(crate) copies_started: Cell<u64>,
@@ -56,6 +59,8 @@ impl<H: Host> Shared<H> {
             woken: Signal::default(),
             replica_count: Cell::new(0),
             is_draining: Cell::new(false),
+            drained_nodes: RefCell::default(),
+            throttle: Throttle::new(settings.copy_bytes_per_second),
             catalog_version: Cell::new(0),
             copies_started: Cell::new(0),
             copies_running: Cell::new(0),
@@ -89,6 +94,10 @@ impl<H: Host> Shared<H> {
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.up_since(node).is_some()
+    }
+
+    pub(crate) fn is_drained(&self, node: NodeId) -> bool {
+        self.drained_nodes.borrow().contains(&node)
     }
 
     pub(crate) fn is_peer_draining(&self, node: NodeId) -> bool {

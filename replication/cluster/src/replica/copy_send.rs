@@ -5,7 +5,6 @@
 //! is repeated until it is acknowledged, so a copy resumes after a link has failed.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
@@ -26,6 +25,8 @@ pub(super) struct Sending {
     pub(super) frame: Option<GroupFrame>,
     /// Number of the last part that has a response, and whether it was stored.
     response: Option<(u64, bool)>,
+    /// The offset below which the follower has stored everything.
+    pub(super) reached: i64,
 }
 
 /// Why a copy has ended early.
@@ -54,6 +55,7 @@ impl<H: Host> Replica<H> {
                     id,
                     frame: None,
                     response: None,
+                    reached: 0,
                 }));
             }
             is_due
@@ -135,7 +137,6 @@ impl<H: Host> Replica<H> {
             if offset >= end {
                 break;
             }
-            let started = self.shared.now();
             let read = self.log.read(offset, end, settings.copy_chunk_bytes, true);
             let pieces = match read.await {
                 Ok(pieces) => join_parts(pieces),
@@ -147,14 +148,11 @@ impl<H: Host> Replica<H> {
                 break;
             };
             let size_bytes = pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+            self.shared.throttle.charge(self.shared.now(), size_bytes);
             self.send_part(to, (id, sequence), None, pieces).await?;
+            self.with_copy(to, id, |copy| copy.reached = reached);
             (offset, sequence, sent_bytes) = (reached, sequence + 1, sent_bytes + size_bytes);
-            let share = (size_bytes * 1_000_000).checked_div(settings.copy_bytes_per_second);
-            let due = started + Duration::from_micros(share.unwrap_or(0));
-            let pause = due.saturating_sub(self.shared.now());
-            if !pause.is_zero() {
-                self.shared.clock.sleep(pause).await;
-            }
+            self.shared.throttle.wait(&self.shared.clock).await;
         }
         if self.log.log_start_offset() > end {
             // Retention has overtaken the copy; the next one starts further on.

@@ -7,6 +7,7 @@ use replication::{NodeId, Role, TransferError, VoterSet};
 
 use super::Replica;
 use super::copy_send::Sending;
+use super::moving::Turn;
 use super::recover::stored_term;
 use super::send::Unsent;
 use crate::groups::limits::{CATCH_UP_LAG_MAX, FULL_DISK_TIMEOUT};
@@ -28,9 +29,11 @@ pub(super) struct Follower {
     /// It has a turn on the link.
     pub(super) is_queued: bool,
     pub(super) copy: Option<Box<Sending>>,
+    /// At the throttle.
+    pub(super) turn: Turn,
     pub(super) is_full: bool,
     pub(super) has_failed: bool,
-    is_in_sync: bool,
+    pub(super) is_in_sync: bool,
     /// A commit index that it has not reached, and when that was the commit index.
     lag: Option<(u64, Duration)>,
     /// Its match index while that is below the commit index, and since when it has not moved.
@@ -44,6 +47,7 @@ impl Follower {
             unsent: None,
             is_queued: false,
             copy: None,
+            turn: Turn::None,
             is_full: false,
             has_failed: false,
             is_in_sync,
@@ -206,17 +210,21 @@ impl<H: Host> Replica<H> {
     /// The voter that would best take over from this leader.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let wanted = self.wanted.borrow();
-        let mut best: Option<(usize, NodeId)> = None;
+        let mut best: Option<(bool, usize, NodeId)> = None;
         self.for_each_in_sync(|follower| {
             let node = follower.node;
             if follower.is_full || !self.shared.is_up(node) || self.shared.is_peer_draining(node) {
                 return;
             }
             let rank = wanted.voters.iter().position(|one| *one == node);
-            let candidate = (rank.unwrap_or(usize::MAX), node);
+            let candidate = (
+                self.shared.is_drained(node),
+                rank.unwrap_or(usize::MAX),
+                node,
+            );
             best = Some(best.map_or(candidate, |best| best.min(candidate)));
         });
-        best.map(|(_, node)| node)
+        best.map(|(.., node)| node)
     }
 
     /// The successor, if it is time to hand over.
@@ -228,6 +236,12 @@ impl<H: Host> Replica<H> {
         if self.shared.is_draining.get()
             || full_since.is_some_and(|since| has_lasted(since, FULL_DISK_TIMEOUT))
         {
+            return Some(successor);
+        }
+        if self.shared.is_drained(successor) {
+            return None;
+        }
+        if self.shared.is_drained(self.shared.settings.node) {
             return Some(successor);
         }
         let delay = self.shared.settings.preferred_leader_delay;
@@ -248,12 +262,17 @@ impl<H: Host> Replica<H> {
         if version < self.voters_version.get() {
             return;
         }
-        let Some(target) = self.next_voter_set() else {
+        let current = || self.raft.borrow().voters().set.clone();
+        let target = self.next_voter_set().filter(|target| *target != current());
+        if target.is_none() && !self.is_move_unrecorded() {
             return;
-        };
+        }
         let now = self.shared.now();
         // Refused while an earlier change or a transfer is in progress; the next tick tries again.
-        let proposed = self.raft.borrow_mut().handle_propose_voters(now, &target);
+        let proposed = match &target {
+            Some(target) => self.raft.borrow_mut().handle_propose_voters(now, target),
+            None => self.raft.borrow_mut().handle_repeat_voters(now),
+        };
         if proposed.is_ok() {
             tracing::debug!(partition = ?self, ?target, "changing the voter set");
             self.voters_version.set(version);
@@ -279,7 +298,7 @@ impl<H: Host> Replica<H> {
         let may_vote = |node: &NodeId| {
             current.is_voter(*node) || self.with_follower(*node, |one| one.is_in_sync) == Some(true)
         };
-        if wanted.voters.iter().all(may_vote) {
+        if wanted.voters.iter().all(may_vote) && self.may_complete_move() {
             return VoterSet::new(wanted.voters.clone(), wanted.learners.clone()).ok();
         }
         let members = wanted.voters.iter().chain(&wanted.learners).copied();

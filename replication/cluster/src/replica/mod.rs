@@ -7,12 +7,13 @@
 //! 4. From its dense start on, a log has no holes. Older entries travel only as a copy.
 //! 5. No `RefCell` is borrowed while the host or the observer is called.
 //!
-//! Reading order: this file, `propose`, `send`, `receive`, `write`, `lead`, `trim`, `copy_send`,
-//! `copy_receive`.
+//! Reading order: this file, `propose`, `send`, `receive`, `write`, `lead`, `moving`, `trim`,
+//! `copy_send`, `copy_receive`.
 
 mod copy_receive;
 mod copy_send;
 mod lead;
+mod moving;
 mod propose;
 mod receive;
 mod recover;
@@ -27,13 +28,12 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use replication::{
-    LogIndex, NodeId, Output, Raft, Role, SideEntry, SideEntryKind, Term, VoterSet, planted,
-};
+use replication::{LogIndex, NodeId, Output, Raft, Role, SideEntry, SideEntryKind, Term, planted};
 use storage::{AppendError, Engine, Entry, LogConfig, PartitionLog, SideKind};
 
 use self::copy_receive::{Receiving, Staged};
 use self::lead::Leading;
+pub use self::moving::{CopyProgress, voters_version};
 use self::propose::Waiting;
 pub use self::propose::{Admission, Conditions};
 pub use self::recover::OpenError;
@@ -120,7 +120,8 @@ impl<H: Host> Replica<H> {
         log: Log<H>,
         options: GroupOptions,
     ) -> Result<Rc<Self>, OpenError> {
-        let raft = recover::raft(shared, &log, &options.founders)?;
+        let abstains = moving::must_abstain(&options.wanted, &log);
+        let raft = recover::raft(shared, &log, &options.founders, abstains)?;
         Ok(Rc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             shared: Rc::clone(shared),
@@ -131,7 +132,7 @@ impl<H: Host> Replica<H> {
             wanted: RefCell::new(options.wanted),
             voters_version: Cell::new(log.with_side_table(recover::voters_version)),
             announces_commit: options.announces_commit,
-            has_peers: Cell::new(has_peers(&raft.voters().set, raft.node())),
+            has_peers: Cell::new(has_peers(&raft)),
             shared_from: Cell::new(0),
             raft: RefCell::new(raft),
             applied_index: Cell::new(0),
@@ -243,10 +244,7 @@ impl<H: Host> Replica<H> {
 
     /// Brings what depends on the role and the voter set up to date.
     fn follow_members(&self) {
-        let has_peers = {
-            let raft = self.raft.borrow();
-            has_peers(&raft.voters().set, raft.node())
-        };
+        let has_peers = has_peers(&self.raft.borrow());
         if self.has_peers.replace(has_peers) != has_peers {
             self.apply_log_config();
             if has_peers && self.log_config.borrow().flush_messages > 1 {
@@ -258,6 +256,7 @@ impl<H: Host> Replica<H> {
 
     /// Reports what has changed. Handlers may call back, so each step updates its state first.
     fn settle(&self) {
+        self.end_abstention();
         let is_readable = self.advance_applied();
         self.finish_waiters();
         self.update_leadership();
@@ -488,6 +487,7 @@ impl<H: Host> Replica<H> {
     }
 }
 
-fn has_peers(set: &VoterSet, node: NodeId) -> bool {
-    !(set.is_sole_voter(node) && set.learners().is_empty())
+fn has_peers(raft: &Raft) -> bool {
+    let set = &raft.voters().set;
+    raft.is_abstaining() || !(set.is_sole_voter(raft.node()) && set.learners().is_empty())
 }

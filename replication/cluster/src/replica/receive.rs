@@ -18,6 +18,9 @@ impl<H: Host> Replica<H> {
             }
             return;
         }
+        if self.is_from_before_move(&message) {
+            return;
+        }
         match message {
             GroupMessage::Raft { message, state } => self.handle_raft(from, message, state),
             GroupMessage::Append {

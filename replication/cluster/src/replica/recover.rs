@@ -44,6 +44,7 @@ pub(super) fn raft<H: Host>(
     shared: &Shared<H>,
     log: &Log<H>,
     founders: &[NodeId],
+    abstains: bool,
 ) -> Result<Raft, OpenError> {
     let (settings, recovered) = (&shared.settings, recovered(shared, log, founders)?);
     let [.., a, b, c, d] = log.key().topic_id;
@@ -56,6 +57,9 @@ pub(super) fn raft<H: Host>(
         in_flight_max: IN_FLIGHT_MAX,
         seed: group ^ settings.seed.rotate_left(48),
     };
+    if abstains {
+        return Ok(Raft::new_abstaining(options, recovered)?);
+    }
     Ok(Raft::new(shared.now(), options, recovered)?)
 }
 

@@ -130,8 +130,17 @@ impl<H: Host> Replica<H> {
             return copy_frame;
         }
         let unsent = unsent?;
-        let frame = self.read_frame(to, unsent, bytes_max).await?;
-        let (frame, sent_last) = frame;
+        let is_backlog = unsent.first <= unsent.last && self.is_backlog(to, unsent.first);
+        let bytes_max = match is_backlog {
+            true if !self.pass_throttle(to) => return None,
+            true => bytes_max.min(self.shared.settings.copy_chunk_bytes),
+            false => bytes_max,
+        };
+        let (frame, sent_last) = self.read_frame(to, unsent, bytes_max).await?;
+        if is_backlog {
+            let bytes = frame.payload.iter().map(|piece| piece.len() as u64).sum();
+            self.shared.throttle.charge(self.shared.now(), bytes);
+        }
         // Raft may have gone back to probing during the read.
         self.with_follower(to, |follower| {
             let now = follower.unsent.filter(|now| now.first == unsent.first)?;

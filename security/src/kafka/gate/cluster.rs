@@ -1,6 +1,7 @@
 //! The APIs for configs, producers and the cluster as a whole.
 
 use kafka_lite::api::alter_configs::AlterConfigsRequest;
+use kafka_lite::api::alter_replica_log_dirs::AlterReplicaLogDirsRequest;
 use kafka_lite::api::describe_configs::DescribeConfigsRequest;
 use kafka_lite::api::describe_transactions::DescribeTransactionsRequest;
 use kafka_lite::api::elect_leaders::{ElectLeadersRequest, ReplicaElectionResult};
@@ -109,6 +110,33 @@ impl Gate<'_> {
                     error_code: CLUSTER_DENIED
                 }
             ))
+        })
+    }
+
+    pub(super) fn alter_partition_reassignments(&mut self) -> Verdict {
+        self.require(Alter, Resource::CLUSTER, || {
+            Response::AlterPartitionReassignments(with!(
+                alter_partition_reassignments::AlterPartitionReassignmentsResponse {
+                    error_code: CLUSTER_DENIED
+                }
+            ))
+        })
+    }
+
+    pub(super) fn alter_replica_log_dirs(
+        &mut self,
+        body: &AlterReplicaLogDirsRequest<'_>,
+    ) -> Verdict {
+        self.require(Alter, Resource::CLUSTER, || {
+            Response::AlterReplicaLogDirs(body.respond(|_, _, _| CLUSTER_DENIED))
+        })
+    }
+
+    pub(super) fn describe_quorum(&mut self) -> Verdict {
+        self.require(Describe, Resource::CLUSTER, || {
+            Response::DescribeQuorum(with!(describe_quorum::DescribeQuorumResponse {
+                error_code: CLUSTER_DENIED
+            }))
         })
     }
 

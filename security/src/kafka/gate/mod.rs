@@ -152,6 +152,9 @@ impl<'a> Gate<'a> {
             Request::ListConfigResources(_) => self.list_config_resources(),
             Request::DescribeLogDirs(_) => self.describe_log_dirs(),
             Request::ElectLeaders(body) => self.elect_leaders(body),
+            Request::AlterPartitionReassignments(_) => self.alter_partition_reassignments(),
+            Request::AlterReplicaLogDirs(body) => self.alter_replica_log_dirs(body),
+            Request::DescribeQuorum(_) => self.describe_quorum(),
             Request::ListPartitionReassignments(_) => self.list_partition_reassignments(),
 
             Request::DescribeAcls(_) | Request::DescribeUserScramCredentials(_) => {

@@ -36,7 +36,7 @@ final class ToolChecks {
         suite.add("kafka-transactions", ToolChecks::transactions);
         suite.add("kafka-streams-application-reset", ToolChecks::reset);
         suite.add("kafka-acls is told that there are none", ToolChecks::accessRules);
-        suite.add("kafka-metadata-quorum is refused", ToolChecks::quorum);
+        suite.add("kafka-metadata-quorum", ToolChecks::quorum);
     }
 
     private static String[] at(Broker broker, String... arguments) {
@@ -254,11 +254,6 @@ final class ToolChecks {
 
     private static void quorum(Broker broker) throws Exception {
         String[] arguments = and(at(broker), "describe", "--status");
-        if (IS_KAFKA) {
-            has(Tool.run(TOOLS + "MetadataQuorumCommand", arguments), "LeaderId");
-            return;
-        }
-        has(Tool.run("", 1, TOOLS + "MetadataQuorumCommand", arguments),
-            "does not support DESCRIBE_QUORUM");
+        has(Tool.run(TOOLS + "MetadataQuorumCommand", arguments), "LeaderId");
     }
 }
