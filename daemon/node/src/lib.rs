@@ -11,6 +11,7 @@ pub mod controller;
 pub mod health;
 pub mod housekeeping;
 pub mod ingest;
+mod intake;
 pub mod limit_events;
 pub mod limits;
 pub mod partition;

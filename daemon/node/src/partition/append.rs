@@ -262,6 +262,12 @@ impl Partition {
     fn append_checked(&self, bytes: Bytes, summary: &BatchSummary, append: QueuedAppend) {
         match self.replica.append(bytes) {
             Ok(entry) => {
+                self.last_append_ms.set(append.request.now_ms);
+                if append.request.author != Author::Broker
+                    && let Some(shard) = self.shard.upgrade()
+                {
+                    shard.intake.count(&summary.header);
+                }
                 let append_time = summary.needs_append_time.then_some(append.request.now_ms);
                 let appended = AppendedBatch {
                     base_offset: entry.base_offset,

@@ -55,6 +55,8 @@ pub struct Partition {
     decompress_limits: DecompressLimits,
     readers: RefCell<Vec<Weak<ReadSignal>>>,
     queue: RefCell<VecDeque<WaitingAppend>>,
+    /// The wall clock at the last append as the leader, or 0.
+    last_append_ms: Cell<i64>,
     /// A task serves the queue.
     is_draining: Cell<bool>,
     /// Since when the disk was full when messages had waited in vain: the next ones do not wait for
@@ -116,6 +118,7 @@ impl Partition {
             },
             readers: RefCell::default(),
             queue: RefCell::default(),
+            last_append_ms: Cell::new(0),
             is_draining: Cell::new(false),
             stays_full: Cell::new(None),
             waiting_appends: Rc::clone(&shard.budgets().waiting_appends),
@@ -191,6 +194,11 @@ impl Partition {
         for reader in readers.iter().filter_map(Weak::upgrade) {
             reader.signal();
         }
+    }
+
+    /// When this process last appended to it as the leader, in ms since 1970.
+    pub fn last_append_ms(&self) -> Option<i64> {
+        Some(self.last_append_ms.get()).filter(|time_ms| *time_ms != 0)
     }
 
     /// Topic name.

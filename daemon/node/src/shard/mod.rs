@@ -48,6 +48,7 @@ use self::failure::Failure;
 use self::pressure::Pressure;
 use self::service::{Service, Services};
 use crate::controller::Controller;
+use crate::intake::Intake;
 use crate::peers::{Endpoint, Peers};
 use crate::shard_state::ShardState;
 
@@ -123,6 +124,7 @@ pub struct Shard {
     congestion_ended: Notify,
     next_connection_id: Cell<ConnectionId>,
     metrics: ShardMetrics,
+    pub(crate) intake: Intake,
     budgets: ShardBudgets,
     helper: Helper,
     disk: FileDisk,
@@ -187,6 +189,7 @@ impl Shard {
             congestion_ended: Notify::default(),
             next_connection_id: Cell::new(0),
             metrics: ShardMetrics::default(),
+            intake: Intake::default(),
             budgets: parts.budgets,
             helper: parts.helper,
             disk: parts.disk,
@@ -464,6 +467,7 @@ impl Shard {
     pub fn samples(&self) -> Vec<Sample> {
         let mut collector = Collector::new(Some(self.id));
         self.metrics.collect(&mut collector);
+        self.intake.collect(&mut collector);
         self.budgets.collect(&mut collector);
         self.disk.collect(&mut collector);
         let helper_jobs = u64::try_from(self.helper.in_flight()).unwrap_or(0);
