@@ -38,18 +38,23 @@ fn settings() -> MutexGuard<'static, Vec<Setting>> {
     SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn uptime() -> std::time::Duration {
+pub(crate) fn uptime() -> std::time::Duration {
     STARTED.get().map(Instant::elapsed).unwrap_or_default()
 }
 
-/// `/config`
-pub(crate) async fn configuration() -> Response {
-    let body = json!({
+/// The body of `/config`.
+pub(crate) fn description() -> serde_json::Value {
+    json!({
         "version": env!("CARGO_PKG_VERSION"),
         "host": config::machine_name(),
         "uptime_seconds": uptime().as_secs(),
         "settings": cli::command::tools::settings_json(&settings()),
-    });
+    })
+}
+
+/// `/config`
+pub(crate) async fn configuration() -> Response {
+    let body = description();
     (
         [(header::CONTENT_TYPE, "application/json")],
         format!("{body}\n"),

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 13] = [
+const ARROWS: [(&str, &[&str]); 14] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -23,6 +23,7 @@ const ARROWS: [(&str, &[&str]); 13] = [
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite"]),
     ("security", &["kafka-lite", "mqtt"]),
+    ("web", &["kafka-lite"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
     (
         "daemon-config",
@@ -72,12 +73,13 @@ const ARROWS: [(&str, &[&str]); 13] = [
             "replication",
             "storage",
             "transform",
+            "web",
         ],
     ),
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 8] = [
+const CORES: [&str; 9] = [
     "security",
     "kafka-lite",
     "storage",
@@ -86,6 +88,7 @@ const CORES: [&str; 8] = [
     "mirror",
     "mqtt",
     "transform",
+    "web",
 ];
 
 /// Names that are not used in the code of a core, each with what to use instead.

@@ -182,6 +182,11 @@ pub(super) async fn guard(
 }
 
 impl Caller {
+    /// Its rights, for a list that leaves out what it may not see.
+    pub(super) const fn access(&self) -> &Access {
+        &self.access
+    }
+
     /// Checks one operation, and records a denial.
     ///
     /// Errors: the response that refuses the request.

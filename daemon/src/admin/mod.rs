@@ -3,8 +3,8 @@
 //! What it is        a tokio runtime of one thread for what is neither hot nor small. It talks to
 //!                   shards through the same rings as they do among themselves.
 //! Invariants        1. a shard that does not answer within `SHARD_ANSWER_TIMEOUT` counts as not
-//!                      healthy; nobody waits for it longer. 2. no page in a browser changes
-//!                      anything: a POST that has an `Origin` is refused.
+//!                      healthy; nobody waits for it longer. 2. no other web site changes
+//!                      anything: outside of [`page`], a POST that has an `Origin` is refused.
 
 pub(crate) mod access;
 mod cluster;
@@ -13,6 +13,7 @@ mod listener;
 mod mirrors;
 mod moves;
 mod mqtt;
+mod page;
 mod transforms;
 mod transport;
 
@@ -22,12 +23,13 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use node::health;
+use node::shard::Process;
 use node::shard::control::Control;
 use runtime::io::disk::FileDriver;
 use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
@@ -42,6 +44,8 @@ use crate::process_info;
 
 /// What the admin routes work with.
 pub(crate) struct Admin {
+    /// What all shards share.
+    pub(crate) process: Arc<Process>,
     /// The way to the shards.
     pub(crate) control: Arc<Control>,
     /// `storage.discard`
@@ -96,6 +100,8 @@ pub(crate) fn start(
 ) -> io::Result<()> {
     socket.set_nonblocking(true)?;
     let guard = access::Guard::new(Arc::clone(&listener), Arc::clone(&admin.control));
+    let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
+    page::start_sampling(admin);
     let served = Some((listener, Arc::clone(&admin.control)));
     let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);
     let routes = Router::new()
@@ -120,8 +126,19 @@ pub(crate) fn start(
         .route("/transforms/{name}/resume", post(transforms::resume))
         .route("/transforms/{name}/delete", post(transforms::delete))
         // A layer covers only the routes above it.
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&guard),
+            access::guard,
+        ))
+        .layer(middleware::from_fn(refuse_pages));
+    let routes = page::routes()
         .layer(middleware::from_fn_with_state(guard, access::guard))
-        .layer(middleware::from_fn(refuse_pages))
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&site),
+            page::protect,
+        ))
+        .merge(routes)
+        .layer(Extension(site))
         .with_state(Arc::clone(admin))
         .into_make_service_with_connect_info::<Peer>();
     tokio::spawn(async move {

@@ -38,6 +38,14 @@ impl Call for HomeStatus {
 
 /// Everything about the listener.
 pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
+    match report(&admin).await {
+        Ok(status) => axum_json(&status),
+        Err(no_answer) => failed(&no_answer),
+    }
+}
+
+/// The body of `GET /mqtt`.
+pub(super) async fn report(admin: &Admin) -> Result<Value, NoAnswer> {
     let bridges = admin.bridges.clone();
     let asked = admin.control.ask_async(0, |shard| async move {
         match ask_home(&shard).await {
@@ -45,17 +53,15 @@ pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
             None => own_status(&shard, &bridges).await,
         }
     });
-    match asked.await {
-        Ok(status) => axum_json(&status),
-        Err(no_answer) => failed(&no_answer),
-    }
+    asked.await
 }
 
-/// Lets the other nodes of a cluster ask for this one's status.
+/// Lets the other nodes of a cluster ask for this one's status, and for its part of the page.
 pub(crate) async fn serve_mqtt_status(admin: &Admin) -> Result<(), NoAnswer> {
     for id in admin.control.shards() {
         let bridges = admin.bridges.clone();
         let registered = admin.control.ask(id, move |shard| {
+            super::page::serve(shard);
             peers::serve(shard, move |shard, _from, _: HomeStatus, _payload| {
                 let bridges = bridges.clone();
                 async move {

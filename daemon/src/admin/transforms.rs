@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{Extension, Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use node::shard::Shard;
 use security::access::Resource;
@@ -20,6 +20,7 @@ use transform::limits::MODULE_BYTES_MAX;
 use super::Admin;
 use super::access::Caller;
 use super::mirrors::{axum_json, failed};
+use super::page::Site;
 use crate::transform_service::manage::{self, DeployRequest, HOME_SHARD, Refusal};
 use crate::transform_service::status;
 
@@ -38,8 +39,13 @@ pub(super) async fn list(State(admin): State<Arc<Admin>>) -> Response {
 pub(super) async fn logs(
     State(admin): State<Arc<Admin>>,
     Extension(caller): Extension<Caller>,
+    Extension(site): Extension<Arc<Site>>,
     Path(name): Path<String>,
+    headers: HeaderMap,
 ) -> Response {
+    if let Err(refusal) = site.allow_contents(&headers) {
+        return refusal.into_response();
+    }
     let wanted = name.clone();
     let found = admin
         .control

@@ -17,7 +17,7 @@ mod lookup;
 pub(crate) mod metrics;
 mod naming;
 mod replies;
-mod report;
+pub(crate) mod report;
 pub(crate) mod retry;
 mod runner;
 mod sources;

@@ -22,6 +22,11 @@ type Part = (MirrorReport, i64);
 
 /// One object for each mirror of this node.
 pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
+    of_node_within(shard, usize::MAX).await
+}
+
+/// The same with at most `lanes_max` lanes each: those with a fault, then those that lag most.
+pub(crate) async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
     let mut by_name: BTreeMap<String, Vec<Part>> = BTreeMap::new();
     let mut downlinks: BTreeMap<String, Vec<DownlinkStatus>> = BTreeMap::new();
     for target in 0..shard.shard_count() {
@@ -40,7 +45,7 @@ pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
         }
     }
     let all = by_name.iter().map(|(name, parts)| {
-        let mut mirror = mirror_json(name, parts);
+        let mut mirror = mirror_json(name, parts, lanes_max);
         if let (Some(parts), Some(fields)) = (downlinks.get(name), mirror.as_object_mut()) {
             fields.insert("downlink".to_owned(), downlink_json(parts));
         }
@@ -55,7 +60,7 @@ pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
 }
 
 /// One object for each mirror, from those of the nodes. Each lane names its node.
-pub(super) fn of_cluster(nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
+pub(crate) fn of_cluster(nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
     let mut by_name: BTreeMap<String, Value> = BTreeMap::new();
     for (node, mirrors) in nodes {
         for mut mirror in mirrors {
@@ -122,7 +127,7 @@ fn worst(links: impl Iterator<Item = LinkState>) -> Option<&'static str> {
     links.map(LinkState::name).min_by_key(|link| rank(link))
 }
 
-fn mirror_json(name: &str, parts: &[Part]) -> Value {
+fn mirror_json(name: &str, parts: &[Part], lanes_max: usize) -> Value {
     let statuses = || parts.iter().map(|(report, _)| &report.status);
     let sum = |of: fn(&MirrorStatus) -> u64| -> u64 { statuses().map(of).sum() };
     let lanes = statuses().flat_map(|status| &status.lanes);
@@ -136,6 +141,11 @@ fn mirror_json(name: &str, parts: &[Part]) -> Value {
     let fault = statuses().find_map(|status| status.link_fault.clone());
     let kept: u64 = parts.iter().map(|(report, _)| report.kept_bytes).sum();
     let lag_bytes: u64 = parts.iter().map(|(report, _)| report.lag_bytes).sum();
+    let mut listed = Vec::from_iter(lanes.clone());
+    if listed.len() > lanes_max {
+        listed.sort_by_key(|lane| (lane.fault.is_none(), std::cmp::Reverse(lane.lag_records())));
+        listed.truncate(lanes_max);
+    }
     json!({
         "name": name,
         "link": link,
@@ -158,7 +168,7 @@ fn mirror_json(name: &str, parts: &[Part]) -> Value {
         "dead_letters": of_lanes(|lane| lane.dead_letters),
         "possible_duplicate_batches": of_lanes(|lane| lane.possible_duplicates),
         "kept_bytes": kept,
-        "lanes": lanes.clone().map(lane_json).collect::<Vec<_>>(),
+        "lanes": listed.into_iter().map(lane_json).collect::<Vec<_>>(),
     })
 }
 

@@ -81,6 +81,7 @@ use crate::mqtt_server::limits::{
 };
 
 pub(crate) use self::reader::{Framing, serve};
+pub(crate) use self::retained::list_retained;
 
 /// What MQTT keeps on one shard.
 pub(crate) struct MqttService {

@@ -440,6 +440,26 @@ pub(super) async fn next(shard: &Rc<Shard>, filter: Arc<str>, missing: Missing) 
     ask(shard, move |core| core.next(&filter, &missing)).await
 }
 
+/// The first `count` messages of a filter whose topics sort after `after`. Small ones come with
+/// their content.
+pub(crate) async fn list_retained(
+    shard: &Rc<Shard>,
+    filter: &str,
+    after: &str,
+    count: usize,
+) -> Vec<Located> {
+    let (filter, mut listed): (Arc<str>, Vec<Located>) = (filter.into(), Vec::new());
+    while listed.len() < count {
+        let last = listed.last().map_or(after, |last| &*last.topic);
+        let (from, end) = (format!("{last}\0").into(), i64::MAX);
+        match next(shard, Arc::clone(&filter), Missing { from, end }).await {
+            Some(located) => listed.push(located),
+            None => break,
+        }
+    }
+    listed
+}
+
 /// The message of an entry; `None` if compaction has replaced it meanwhile or it cannot be read.
 pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Rc<Deliverable>> {
     if let Some(stored) = located.cached {

@@ -51,6 +51,7 @@ pub(super) fn announce(
     }
     if let Some(admin) = address(&listeners.admin) {
         text.push_str(&format!("  Admin   http://{admin}/metrics\n"));
+        text.push_str(&format!("  Page    http://{}/\n", dialable(admin)));
     }
     text.extend(listeners.tables.iter().map(Bound::line));
     text.push_str(&cluster_lines(process));

@@ -106,6 +106,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         serving: format!("Serving Kafka on {}", prepared.kafka_address),
     });
     let admin = Admin {
+        process: Arc::clone(&process),
         discards_records: prepared.config.storage_discard,
         control,
         driver,

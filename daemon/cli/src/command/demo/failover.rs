@@ -175,9 +175,15 @@ impl Demo {
             let nodes: Vec<_> = nodes
                 .map(|(id, node)| format!("{id} at {}", node.kafka))
                 .collect();
+            let pages = self
+                .nodes
+                .values()
+                .map(|node| format!("http://{}/", node.admin));
+            let pages = Vec::from_iter(pages).join(" ");
             let (nodes, heading) = (nodes.join(", "), COLUMNS.join("  "));
             put(&format!(
                 "Kafka and MQTT sensors -> nodes {nodes} -> mirror -> centre -> consumer\n\
+                 watch a node, until it is killed, at {pages}\n\
                  LEADER and IN-SYNC are those of partition 0 of the topic {TOPIC}\n{heading}\n"
             ))?;
         }

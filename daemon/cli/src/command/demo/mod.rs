@@ -105,7 +105,7 @@ impl DemoArguments {
             return failover::run(self, &interrupt);
         }
         let mut stage = Stage::set(self.rate).map_err(setup_error)?;
-        let mut screen = Screen::new(self.output, stage.gateway.kafka, stage.centre.kafka)?;
+        let mut screen = Screen::new(self.output, &stage.gateway, &stage.centre)?;
         let played = self.play(&mut stage, &mut screen, &interrupt);
         let row = stage.row()?;
         drop(stage);

@@ -1,11 +1,11 @@
 //! What the demonstration shows: a table that stays in place on a terminal, rows elsewhere.
 
 use std::io::{self, IsTerminal, Write};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::broker::Broker;
 use super::judge::Findings;
 use crate::command::output::Format;
 
@@ -99,8 +99,11 @@ impl Row {
 }
 
 impl Screen {
-    pub(super) fn new(format: Format, gateway: SocketAddr, centre: SocketAddr) -> io::Result<Self> {
-        let title = format!("sensors -> gateway {gateway} -> link -> centre {centre}");
+    pub(super) fn new(format: Format, gateway: &Broker, centre: &Broker) -> io::Result<Self> {
+        let (page, gateway, centre) = (gateway.admin, gateway.kafka, centre.kafka);
+        let title = format!(
+            "sensors -> gateway {gateway} -> link -> centre {centre}\nwatch the gateway at http://{page}/"
+        );
         let screen = Self {
             format,
             is_live: format == Format::Text && io::stdout().is_terminal(),

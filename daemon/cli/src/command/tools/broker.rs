@@ -1,5 +1,7 @@
 //! What a running broker reports on its admin listener.
 
+use std::collections::BTreeMap;
+
 use config::HostPort;
 use serde_json::Value;
 
@@ -16,6 +18,8 @@ pub(super) struct Snapshot {
     pub(super) refusal: Option<String>,
     /// `/metrics`
     pub(super) metrics: String,
+    /// The JSON routes of a broker that examines itself, which sends no request.
+    pub(super) routes: Option<BTreeMap<&'static str, Value>>,
 }
 
 impl Snapshot {
@@ -40,6 +44,12 @@ impl Snapshot {
     }
 
     pub(super) fn get_json(&self, path: &str) -> Result<Value, String> {
+        if let Some(routes) = &self.routes {
+            return routes
+                .get(path)
+                .cloned()
+                .ok_or_else(|| format!("{path} is not available"));
+        }
         serde_json::from_str(&self.get(path)?).map_err(|error| format!("{path}: {error}"))
     }
 

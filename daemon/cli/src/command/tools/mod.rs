@@ -8,6 +8,7 @@ mod broker;
 mod bundle;
 mod check;
 mod doctor;
+mod in_process;
 mod manual;
 mod settings;
 mod status;
@@ -23,6 +24,7 @@ use config::{Config, HostPort, environment, keys};
 
 use self::bundle::BundleArguments;
 use self::doctor::DoctorArguments;
+pub use self::in_process::Responses;
 use self::manual::Shell;
 pub use self::settings::{ShowArguments, settings_json};
 use self::status::StatusArguments;

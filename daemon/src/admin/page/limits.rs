@@ -1,0 +1,24 @@
+//! The bounds of serving the page; those of its contents are in `web::limits`.
+
+use std::time::Duration;
+
+/// Pages that are built at once, searches aside; later requests wait.
+pub(super) const PAGES_MAX: usize = 2;
+
+/// Searches for records that run at once, each with one batch in memory; later ones wait.
+pub(super) const SEARCHES_MAX: usize = 1;
+
+/// Time for another node to respond; then the page says that its part is missing.
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(2500);
+
+/// Reads of a partition before the time of a search counts: enough for the newest records.
+pub(super) const SEARCH_READS_MIN: usize = 4;
+
+/// Lists of retained topics that one page examines for those that its user may read.
+pub(super) const RETAINED_ROUNDS_MAX: usize = 20;
+
+/// Bytes of a retained payload that are shown.
+pub(super) const RETAINED_PREVIEW_BYTES: usize = 256;
+
+/// Age at which a visit runs the doctor again. It writes to the disk and uses the uplink.
+pub(super) const DOCTOR_AGE_MAX: Duration = Duration::from_secs(600);

@@ -1,0 +1,148 @@
+//! Which requests of a browser are served: the defences against other web sites.
+//!
+//! Source            Fetch Metadata (`Sec-Fetch-Site`), with `Origin` for browsers that do not send
+//!                   it, which is all of them on plain HTTP to another machine.
+
+use std::net::IpAddr;
+
+/// The page runs only its own script and style, and no other site may frame it.
+pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; \
+    style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
+    frame-ancestors 'none'";
+
+/// Why [`Exposure::Network`] gets no records and no actions.
+pub const OPEN_LISTENER: &str = "Other machines reach this listener without a login, so it shows \
+    no record contents and the page takes no actions. Use an admin listener on loopback or one \
+    with authentication.";
+
+/// Domains that the public DNS does not delegate, so that no web site can own a name in them.
+const PRIVATE_DOMAINS: [&str; 5] = [".local", ".lan", ".internal", ".home", ".home.arpa"];
+
+/// Who can use a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exposure {
+    /// Whoever logs in.
+    Authenticated,
+    /// Every program on this machine.
+    Loopback,
+    /// Every machine that reaches it.
+    Network,
+}
+
+/// The headers that tell where a request comes from.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Source<'a> {
+    /// `Host`
+    pub host: Option<&'a str>,
+    /// `Origin`
+    pub origin: Option<&'a str>,
+    /// `Sec-Fetch-Site`
+    pub site: Option<&'a str>,
+    /// `Sec-Fetch-Mode`
+    pub mode: Option<&'a str>,
+}
+
+impl Source<'_> {
+    /// Refuses DNS rebinding: a web site that points its own name at this listener. A listener
+    /// with a login needs no such check, because browsers keep credentials by name.
+    ///
+    /// # Errors
+    /// A sentence for the user.
+    pub fn check_host(&self, exposure: Exposure, own_names: &[String]) -> Result<(), String> {
+        // Every browser sends the header.
+        let Some(host) = self.host else { return Ok(()) };
+        let name = match host.strip_prefix('[') {
+            Some(rest) => rest.split(']').next(),
+            None => host.split(':').next(),
+        };
+        let name = name
+            .unwrap_or_default()
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        let is_own = name.parse::<IpAddr>().is_ok()
+            || name == "localhost"
+            || own_names.iter().any(|own| own.eq_ignore_ascii_case(&name));
+        let is_private =
+            !name.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| name.ends_with(domain));
+        let is_known = match exposure {
+            Exposure::Authenticated => true,
+            Exposure::Loopback => is_own,
+            Exposure::Network => is_own || is_private,
+        };
+        is_known.then_some(()).ok_or_else(|| {
+            "This listener has no login and does not answer to that host name, which protects it \
+             from DNS rebinding. Use its IP address or the name of the machine."
+                .to_owned()
+        })
+    }
+
+    /// Refuses requests that another site makes. A link to the page may be followed.
+    ///
+    /// # Errors
+    /// A sentence for the user.
+    pub fn check_site(&self, is_read: bool) -> Result<(), String> {
+        let is_own = match (self.site, self.origin) {
+            (Some("same-origin" | "none"), _) | (None, None) => true,
+            (Some(_), _) => is_read && self.mode == Some("navigate"),
+            (None, Some(origin)) => {
+                let authority = origin.split_once("://").map(|(_, authority)| authority);
+                let both = authority.zip(self.host);
+                both.is_some_and(|(authority, host)| authority.eq_ignore_ascii_case(host))
+            }
+        };
+        is_own
+            .then_some(())
+            .ok_or_else(|| "Requests from other web sites are refused.".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Exposure, Source};
+
+    #[test]
+    fn a_name_that_a_web_site_can_own_needs_a_login() {
+        let own = ["gateway-7".to_owned()];
+        for (host, on_loopback, on_network) in [
+            ("127.0.0.1:9644", true, true),
+            ("[::1]:9644", true, true),
+            ("LOCALHOST", true, true),
+            ("Gateway-7.:80", true, true),
+            ("pi.local:9644", false, true),
+            ("gateway-7.example.com", false, false),
+            ("localhost.example.com:9644", false, false),
+            ("127.0.0.1.example.com", false, false),
+        ] {
+            let source = Source {
+                host: Some(host),
+                ..Source::default()
+            };
+            let is_served = |exposure| source.check_host(exposure, &own).is_ok();
+            assert_eq!(is_served(Exposure::Loopback), on_loopback, "{host}");
+            assert_eq!(is_served(Exposure::Network), on_network, "{host}");
+            assert!(is_served(Exposure::Authenticated));
+        }
+    }
+
+    #[test]
+    fn another_site_may_only_link_to_the_page() {
+        for (origin, site, mode, reads, posts) in [
+            (None, None, None, true, true),
+            (Some("http://gateway:9644"), None, None, true, true),
+            (Some("http://gateway:3000"), None, None, false, false),
+            (Some("null"), None, None, false, false),
+            (None, Some("same-origin"), Some("cors"), true, true),
+            (None, Some("same-site"), Some("no-cors"), false, false),
+            (None, Some("cross-site"), Some("navigate"), true, false),
+        ] {
+            let source = Source {
+                host: Some("gateway:9644"),
+                origin,
+                site,
+                mode,
+            };
+            let served = [true, false].map(|is_read| source.check_site(is_read).is_ok());
+            assert_eq!(served, [reads, posts], "{source:?}");
+        }
+    }
+}

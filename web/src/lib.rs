@@ -1,0 +1,37 @@
+//! The web page of the admin listener: its rules and its HTML. No I/O, no clock.
+//!
+//! The daemon gathers facts and passes them to [`pages`]. [`guard`] decides which requests are
+//! served, [`history`] keeps what the plots show, [`verdict`] says whether all is well, and
+//! [`search`] finds records in batches.
+
+#![forbid(unsafe_code)]
+
+mod display;
+pub mod guard;
+pub mod history;
+pub mod limits;
+pub mod pages;
+mod plot;
+pub mod query;
+pub mod search;
+mod units;
+pub mod verdict;
+
+/// The files that every page loads: path, content type and content.
+pub const ASSETS: [(&str, &str, &str); 3] = [
+    (
+        "/ui/style.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/style.css"),
+    ),
+    (
+        "/ui/live.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/live.js"),
+    ),
+    (
+        "/ui/icon.svg",
+        "image/svg+xml",
+        include_str!("../assets/icon.svg"),
+    ),
+];

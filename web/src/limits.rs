@@ -1,0 +1,60 @@
+//! The bounds of the page. Whatever a bound leaves out, the page says so.
+
+use std::time::Duration;
+
+/// Time between two samples while records arrive or a page is open.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time between two samples of an idle gateway.
+pub const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Samples that are kept as they are: one hour at [`SAMPLE_INTERVAL`].
+pub const HOUR_POINTS: usize = 360;
+
+/// Seconds that one point of the last day covers at least.
+pub const DAY_POINT_SECONDS: f64 = 300.0;
+
+/// Points of the last day.
+pub const DAY_POINTS: usize = 288;
+
+/// Rows of a table; the rest is on further pages.
+pub const ROWS_MAX: usize = 100;
+
+/// Characters of a name or message that are shown.
+pub const TEXT_CHARACTERS_MAX: usize = 400;
+
+/// Records on one page.
+pub const RECORDS_MAX: usize = 50;
+
+/// Records in the plot of a field.
+pub const PLOTTED_RECORDS_MAX: usize = 500;
+
+/// Keys that get a line of their own in that plot; each needs a colour that can be told apart.
+pub const PLOTTED_KEYS_MAX: usize = 6;
+
+/// Bytes of a value in a list of records.
+pub const PREVIEW_BYTES_MAX: usize = 1024;
+
+/// Bytes of a value on the page of one record. Larger values are also not searched for fields.
+pub const VALUE_BYTES_MAX: usize = 64 * 1024;
+
+/// Headers of a record that are shown.
+pub const HEADERS_MAX: usize = 16;
+
+/// Partitions that a search over all of them reads.
+pub const SEARCHED_PARTITIONS_MAX: usize = 32;
+
+/// Bytes that one read of a search asks for; a larger batch comes whole.
+pub const READ_BYTES: usize = 64 * 1024;
+
+/// Bytes of batches after which a search stops and offers to continue.
+pub const SEARCH_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Time after which a search stops and offers to continue.
+pub const SEARCH_TIME_MAX: Duration = Duration::from_millis(1500);
+
+/// Committed offsets that one shard reports for a list of groups.
+pub const COMMITS_MAX: usize = 20_000;
+
+/// Size of the form of a test record.
+pub const FORM_BYTES_MAX: usize = 256 * 1024;

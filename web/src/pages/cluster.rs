@@ -1,0 +1,49 @@
+//! The nodes of the cluster.
+
+use maud::html;
+use serde_json::Value;
+
+use super::{Context, Fields, REFRESH_SECONDS, badge, figure, table};
+
+/// The page, from the JSON of `GET /cluster`.
+#[must_use]
+pub fn render(context: &Context, report: &Value) -> String {
+    let (health, members) = (
+        report.get("health").unwrap_or(&Value::Null),
+        report.items("members"),
+    );
+    let up = members.iter().filter(|member| member.is("up")).count();
+    let rows = html! {
+        @for member in members {
+            @let id = member.get("node_id");
+            tr {
+                td { "node " (member.number("node_id")) @if id == report.get("node_id") { small { "this one" } } }
+                td { (badge(if !member.is("up") { "down" } else if member.is("draining") { "stopping" } else { "up" })) }
+                td { @if id == report.get("controller") { "controller" } @else if member.is("voter") { "voter" } }
+                td { (member.text("kafka")) }
+                td { (member.text("rack")) }
+                (member.cell("leaders")) (member.cell("replicas"))
+            }
+        }
+    };
+    let content = html! {
+        div.heading { h1 { "Cluster" } span.note { (report.text("cluster_id")) } }
+        div #cluster data-live {
+            @for problem in health.items("problems").iter().filter_map(Value::as_str) {
+                p.banner.warning { (problem) }
+            }
+            dl.figures.cards {
+                (figure("Nodes up", &format!("{up} of {}", members.len()), if health.is("has_quorum") { "with a quorum" } else { "no quorum" }))
+                (figure("Partitions", &health.count("partitions"), "internal ones included"))
+                (figure("Without a leader", &health.count("leaderless"), "partitions"))
+                (figure("Under-replicated", &health.count("under_replicated"), "partitions"))
+            }
+            h2 { "Nodes" }
+            (table(&["Node", "State", "Role", "Kafka address", "Rack", "#Leads", "#Replicas"], &rows))
+            @if !report.is("clustered") {
+                p.note { "This gateway runs alone. With " code { "--seeds" } " it forms a cluster with others." }
+            }
+        }
+    };
+    context.page("Cluster", "Cluster", REFRESH_SECONDS, &content)
+}

@@ -1,0 +1,33 @@
+//! The results of `sluice doctor`.
+
+use maud::html;
+
+use super::{Context, empty, findings};
+use crate::units::duration;
+use crate::verdict::Finding;
+
+/// The page. `last` has the age in seconds and the findings of the last run.
+#[must_use]
+pub fn render(context: &Context, last: Option<(f64, &[Finding])>, is_running: bool) -> String {
+    let content = html! {
+        div #doctor data-live {
+            div.heading {
+                h1 { "Doctor" }
+                div.actions {
+                    @if is_running {
+                        span.note { "checking…" }
+                    } @else if let Some((seconds, _)) = last {
+                        span.note { "checked " (duration(seconds)) " ago" }
+                        (context.action("Check again", "doctor", &[]))
+                    }
+                }
+            }
+            @if let Some((_, all)) = last {
+                (findings(all))
+            } @else {
+                (empty("Checking", &html! { "The machine, the configuration and the remote clusters." }))
+            }
+        }
+    };
+    context.page("Doctor", "Doctor", u32::from(is_running), &content)
+}

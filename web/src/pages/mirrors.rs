@@ -1,0 +1,127 @@
+//! Mirrors, their partitions and their dead letters.
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::topics::TopicRow;
+use super::{Context, Fields, REFRESH_SECONDS, badge, cell, empty, figure, table, topic_link};
+use crate::display::shortened;
+use crate::limits::ROWS_MAX;
+use crate::units::{age, bytes};
+
+/// The page. Each mirror is as in `GET /mirrors`, with its `month.bytes.max`.
+#[must_use]
+pub fn render(
+    context: &Context,
+    mirrors: &[(Value, Option<u64>)],
+    dead_letters: &[TopicRow],
+) -> String {
+    let content = html! {
+        div.heading { h1 { "Mirrors" } }
+        div #mirrors data-live {
+            @if mirrors.is_empty() {
+                (empty("No mirror is configured", &html! {
+                    "A " code { "[[mirror]]" } " table in the configuration forwards topics to a central cluster."
+                }))
+            }
+            @for (status, cap) in mirrors { (mirror(context, status, *cap)) }
+            @if !dead_letters.is_empty() {
+                h2 { "Dead letters" }
+                (table(&["Topic", "#Records", "Last arrival"], &html! {
+                    @for topic in dead_letters {
+                        @let newest = topic.extents.iter().filter_map(|one| one.newest_ms).max();
+                        tr {
+                            td.name { (topic_link(&topic.name)) }
+                            (cell(Some(topic.offsets())))
+                            td { @if let Some(time_ms) = newest { (age(context.now_ms, time_ms)) } }
+                        }
+                    }
+                }))
+                p.note { "A retry sends them again and leaves them in these topics." }
+            }
+        }
+    };
+    context.page("Mirrors", "Mirrors", REFRESH_SECONDS, &content)
+}
+
+fn mirror(context: &Context, status: &Value, cap: Option<u64>) -> Markup {
+    let name = [("name", status.text("name"))];
+    let last = match i64::try_from(status.number("last_success_time_seconds")) {
+        Ok(seconds @ 1..) => format!(
+            "the last {}",
+            age(context.now_ms, seconds.saturating_mul(1000))
+        ),
+        Ok(_) | Err(_) => "none since the start".to_owned(),
+    };
+    let cap = cap.map_or_else(
+        || "no monthly cap".to_owned(),
+        |cap| format!("of {}", bytes(cap as f64)),
+    );
+    html! {
+        section.card {
+            div.heading {
+                h2 { (status.text("name")) " " (badge(status.text("link"))) }
+                div.actions {
+                    @if status.text("link") == "paused" {
+                        (context.action("Resume", "resume-mirror", &name))
+                    } @else {
+                        (context.action("Pause", "pause-mirror", &name))
+                    }
+                    (context.action("Retry dead letters", "retry-mirror", &name))
+                }
+            }
+            (fault(status))
+            dl.figures {
+                (figure("Lag", &status.count("lag_records"), &status.bytes("lag_bytes")))
+                (figure("Delivered", &status.count("records"), &last))
+                (figure("This month", &status.bytes("month_bytes"), &cap))
+                (figure("Dead letters", &status.count("dead_letters"), "refused by the centre"))
+                (figure("Missing", &status.count("missing_records"), "deleted before delivery"))
+            }
+            (lanes(status, "target_topic", "At the centre"))
+            @if let Some(downlink) = status.get("downlink") {
+                h3 { "Downlink " (badge(downlink.text("link"))) }
+                (fault(downlink))
+                (lanes(downlink, "local_topic", "Here"))
+            }
+        }
+    }
+}
+
+fn fault(status: &Value) -> Markup {
+    let fault = Some(status.text("link_fault")).filter(|fault| !fault.is_empty());
+    html! {
+        @if let Some(fault) = fault.filter(|_| status.text("link") != "up") {
+            p.banner.warning { (shortened(fault)) }
+        }
+    }
+}
+
+/// Those with a fault first, then by lag.
+fn lanes(status: &Value, other_topic: &str, title: &str) -> Markup {
+    let mut lanes = Vec::from_iter(status.items("lanes"));
+    lanes.sort_by_key(|lane| {
+        let lag = std::cmp::Reverse(lane.number("lag_records"));
+        (
+            lane.text("fault").is_empty(),
+            lag,
+            lane.text("topic"),
+            lane.number("partition"),
+        )
+    });
+    html! {
+        @if !lanes.is_empty() {
+            (table(&["Topic", "#Partition", "#Lag", title, "Fault"], &html! {
+                @for lane in lanes.iter().take(ROWS_MAX) {
+                    tr {
+                        td.name { (shortened(lane.text("topic"))) }
+                        (lane.cell("partition")) (lane.cell("lag_records"))
+                        td.name { (shortened(lane.text(other_topic))) }
+                        td.name { (shortened(lane.text("fault"))) }
+                    }
+                }
+            }))
+        }
+        @if lanes.len() >= ROWS_MAX { p.note { "The " (ROWS_MAX) " partitions with faults or the most lag." } }
+    }
+}

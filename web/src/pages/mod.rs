@@ -1,0 +1,268 @@
+//! The HTML of each page, from the facts that the daemon has gathered.
+//!
+//! Invariants        1. only the SVG of a plot is inserted without escaping.
+//!                   2. names travel in query parameters, never in paths or element ids.
+//!                   3. the script replaces only elements with `data-live`, so a form that is being
+//!                      filled in stays outside of them.
+
+pub mod cluster;
+pub mod doctor;
+pub mod groups;
+pub mod mirrors;
+pub mod mqtt;
+pub mod overview;
+pub mod records;
+pub mod topics;
+pub mod transforms;
+
+use maud::{DOCTYPE, Markup, html};
+use serde_json::Value;
+
+use crate::display::shortened;
+use crate::query::{Query, link};
+use crate::units;
+use crate::verdict::Finding;
+
+const SECTIONS: [(&str, &str); 8] = [
+    ("Overview", "/"),
+    ("Topics", "/ui/topics"),
+    ("Groups", "/ui/groups"),
+    ("MQTT", "/ui/mqtt"),
+    ("Mirrors", "/ui/mirrors"),
+    ("Transforms", "/ui/transforms"),
+    ("Cluster", "/ui/cluster"),
+    ("Doctor", "/ui/doctor"),
+];
+
+/// Seconds between two updates of most pages.
+const REFRESH_SECONDS: u32 = 5;
+
+/// What every page knows about its request.
+#[derive(Clone, Debug, Default)]
+pub struct Context {
+    /// The name of the machine.
+    pub host: String,
+    /// The id of this node, if it is in a cluster.
+    pub node: Option<i32>,
+    /// The wall clock.
+    pub now_ms: i64,
+    /// The parameters of the URL.
+    pub query: Query,
+    /// Whether the listener and the user's rights allow actions.
+    pub may_act: bool,
+    /// Whether other machines reach the listener without a login.
+    pub is_open: bool,
+    /// Nodes that did not respond, so that the page lacks their part.
+    pub silent_nodes: Vec<i32>,
+}
+
+impl Context {
+    /// A whole page. With `refresh_seconds` of 0 it is not updated.
+    fn page(&self, section: &str, title: &str, refresh_seconds: u32, content: &Markup) -> String {
+        let page = html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    meta name="color-scheme" content="light dark";
+                    title { (shortened(title)) " · " (self.host) " · Sluice" }
+                    link rel="icon" href="/ui/icon.svg";
+                    link rel="stylesheet" href="/ui/style.css";
+                    script type="module" src="/ui/live.js" {}
+                }
+                body data-refresh=(refresh_seconds) {
+                    a.skip href="#main" { "Skip to the content" }
+                    (self.header(section))
+                    p #offline .banner.failed role="alert" hidden {}
+                    main #main {
+                        div #silent data-live {
+                            @for node in &self.silent_nodes {
+                                p.banner.warning {
+                                    "Node " (node) " did not respond, so its part is missing here."
+                                }
+                            }
+                        }
+                        (content)
+                    }
+                    p #result role="status" {}
+                    footer {
+                        "Sluice " (env!("CARGO_PKG_VERSION")) " · times are UTC · "
+                        a href="/metrics" { "metrics" }
+                        @if self.is_open { " · read-only: this listener has no login" }
+                    }
+                }
+            }
+        };
+        page.into_string()
+    }
+
+    fn header(&self, section: &str) -> Markup {
+        html! {
+            header {
+                a.brand href="/" {
+                    img src="/ui/icon.svg" alt="" width="24" height="24";
+                    b { "Sluice" }
+                    span { (self.host) @if let Some(node) = self.node { " · node " (node) } }
+                }
+                nav aria-label="Sections" {
+                    @for (name, path) in SECTIONS {
+                        a href=(path) aria-current=[(name == section).then_some("page")] { (name) }
+                    }
+                }
+                button #live type="button" title="Pause or resume updates" hidden { "Live" }
+            }
+        }
+    }
+
+    /// A button that posts to `/ui/actions/ACTION`, if the user may.
+    fn action(&self, label: &str, action: &str, parameters: &[(&str, &str)]) -> Markup {
+        html! {
+            @if self.may_act {
+                form.action method="post" action=(link(&format!("/ui/actions/{action}"), parameters)) {
+                    button { (label) }
+                }
+            }
+        }
+    }
+
+    /// A form with one field that narrows a list.
+    fn filter(&self, label: &str, example: &str) -> Markup {
+        html! {
+            form.fields role="search" {
+                input type="search" name="filter" value=(self.query.text("filter"))
+                    aria-label=(label) placeholder=(example);
+                button { "Filter" }
+            }
+        }
+    }
+
+    /// Links to the first and the next page of a list.
+    fn pager(&self, path: &str, next: Option<&str>) -> Markup {
+        html! {
+            p.pager {
+                @if self.query.get("after").is_some() {
+                    a href=(self.query.link(path, &[("after", "")])) { "First page" }
+                }
+                @if let Some(next) = next {
+                    a href=(self.query.link(path, &[("after", next)])) { "Next page" }
+                }
+            }
+        }
+    }
+
+    /// The page for a request that cannot be served.
+    #[must_use]
+    pub fn error(&self, title: &str, reason: &str) -> String {
+        let content = html! { h1 { (title) } p.banner.warning { (shortened(reason.trim())) } };
+        self.page("", title, 0, &content)
+    }
+}
+
+/// A table that scrolls sideways on a narrow screen. A title that starts with `#` is of numbers.
+fn table(titles: &[&str], rows: &Markup) -> Markup {
+    html! {
+        div.table tabindex="0" {
+            table {
+                thead { tr {
+                    @for title in titles {
+                        th.number[title.starts_with('#')] scope="col" {
+                            (title.trim_start_matches('#'))
+                        }
+                    }
+                } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+/// A cell with a number, or a dash if it is unknown.
+fn cell<T: Into<i128>>(number: Option<T>) -> Markup {
+    html! { td.number { (number.map_or_else(|| "–".to_owned(), units::count)) } }
+}
+
+/// A labelled figure.
+fn figure(label: &str, value: &str, remark: &str) -> Markup {
+    html! { div { dt { (label) } dd { b { (value) } small { (remark) } } } }
+}
+
+/// A state as a word with a colour.
+fn badge(state: &str) -> Markup {
+    let colour = match state {
+        "ok" | "up" | "running" | "Stable" | "in sync" => "ok",
+        "failed" | "down" | "stalled" | "no leader" => "failed",
+        "idle" | "skipped" | "Empty" | "internal" => "plain",
+        _ => "warning",
+    };
+    html! { span class={ "badge " (colour) } { (state) } }
+}
+
+fn empty(title: &str, hint: &Markup) -> Markup {
+    html! { div.empty { b { (title) } p { (hint) } } }
+}
+
+fn topic_link(topic: &str) -> Markup {
+    html! { a href=(link("/ui/records", &[("topic", topic)])) { (topic) } }
+}
+
+/// The worst first.
+fn findings(findings: &[Finding]) -> Markup {
+    let mut sorted = Vec::from_iter(findings);
+    sorted.sort_by_key(|one| std::cmp::Reverse(one.status));
+    html! {
+        ul.findings {
+            @for one in sorted {
+                li {
+                    (badge(one.status.word()))
+                    b { (one.name) }
+                    span {
+                        (shortened(&one.detail))
+                        @if let Some(advice) = &one.advice { small { "→ " (advice) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Fields of the JSON that the other admin routes return.
+trait Fields {
+    fn text(&self, name: &str) -> &str;
+    fn number(&self, name: &str) -> u64;
+    fn items(&self, name: &str) -> &[Value];
+    fn is(&self, name: &str) -> bool;
+    fn cell(&self, name: &str) -> Markup;
+
+    fn count(&self, name: &str) -> String {
+        units::count(self.number(name))
+    }
+
+    fn bytes(&self, name: &str) -> String {
+        units::bytes(self.number(name) as f64)
+    }
+}
+
+impl Fields for Value {
+    fn text(&self, name: &str) -> &str {
+        self.get(name).and_then(Self::as_str).unwrap_or_default()
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        self.get(name).and_then(Self::as_u64).unwrap_or(0)
+    }
+
+    fn items(&self, name: &str) -> &[Value] {
+        self.get(name)
+            .and_then(Self::as_array)
+            .map_or(&[], Vec::as_slice)
+    }
+
+    fn is(&self, name: &str) -> bool {
+        self.get(name) == Some(&Self::Bool(true))
+    }
+
+    fn cell(&self, name: &str) -> Markup {
+        cell(self.get(name).and_then(Self::as_i64))
+    }
+}

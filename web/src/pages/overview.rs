@@ -1,0 +1,254 @@
+//! The first page: whether all is well, the key figures, and the plots.
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{Context, Fields, REFRESH_SECONDS, figure, findings};
+use crate::history::{History, Intake, Link, Point};
+use crate::plot::{Plot, round_up};
+use crate::units::{bytes, duration, rounded, short};
+use crate::verdict::{Disk, Finding, sentence};
+
+/// The time axis grows in these steps, in seconds, until the history covers the hour or the day.
+const SPANS: [f64; 8] = [
+    240.0, 600.0, 1200.0, 2400.0, 3600.0, 21_600.0, 43_200.0, 86_400.0,
+];
+
+/// What the overview shows.
+#[derive(Clone, Debug, Default)]
+pub struct Overview {
+    /// The checks of `sluice status`.
+    pub findings: Vec<Finding>,
+    /// Of this node.
+    pub history: History,
+    /// Of all nodes.
+    pub intake: Intake,
+    /// Of this node.
+    pub disk: Disk,
+    /// Each mirror as in `GET /mirrors`, with its `month.bytes.max`.
+    pub mirrors: Vec<(Value, Option<u64>)>,
+    /// The limit of the process.
+    pub memory_bytes: u64,
+    /// Since its start.
+    pub uptime_seconds: u64,
+}
+
+/// The points of the plots, and the seconds that the time axis covers.
+struct Period {
+    points: Vec<Point>,
+    span: f64,
+}
+
+/// The page.
+#[must_use]
+pub fn render(context: &Context, overview: &Overview) -> String {
+    let is_day = context.query.text("range") == "day";
+    let (status, sentence) = sentence(&overview.findings, overview.intake.records_per_second);
+    let period = Period::new(overview.history.points(is_day));
+    let content = html! {
+        div #summary data-live {
+            h1 class={ "verdict " (status.word()) } { (sentence) }
+            dl.figures.cards { (figures(overview)) }
+        }
+        div.heading {
+            h2 { "History" @if let Some(node) = context.node { " of node " (node) } }
+            nav.tabs aria-label="Period" {
+                a href="/" aria-current=[(!is_day).then_some("page")] { "Last hour" }
+                a href="/?range=day" aria-current=[is_day.then_some("page")] { "Last day" }
+            }
+        }
+        div #history data-live {
+            div.plots { (period.plots(overview)) }
+            div.heading {
+                h2 { "Checks" }
+                span.note { "up " (duration(overview.uptime_seconds as f64)) }
+            }
+            @if !overview.findings.is_empty() { (findings(&overview.findings)) }
+        }
+    };
+    context.page("Overview", "Overview", REFRESH_SECONDS, &content)
+}
+
+fn figures(overview: &Overview) -> Markup {
+    let Overview {
+        intake,
+        disk,
+        mirrors,
+        ..
+    } = overview;
+    let total = overview.history.total();
+    let written = total.map(|day| bytes(day.rate(day.counters.written_bytes) * 86_400.0));
+    let basis = total.map(|day| format!("at the rate of the last {}", duration(day.seconds)));
+    let lasts = disk.lasts_seconds(intake.bytes_per_second).map(duration);
+    let remaining = bytes(disk.remaining_bytes() as f64);
+    let lasts_remark = match mirrors.is_empty() {
+        true => format!("{remaining} left, if nothing is deleted"),
+        false => format!("{remaining} left, if the link stays down"),
+    };
+    let per_day = format!("{} a day", bytes(intake.bytes_per_second * 86_400.0));
+    html! {
+        (figure("Records in", &format!("{}/s", short(intake.records_per_second)), &per_day))
+        (backlog(mirrors))
+        (figure("Disk lasts", lasts.as_deref().unwrap_or("–"), &lasts_remark))
+        (figure("Flash writes a day", written.as_deref().unwrap_or("–"),
+            basis.as_deref().unwrap_or("after the first sample")))
+        @for (mirror, cap) in mirrors { (month(mirror, *cap)) }
+    }
+}
+
+fn backlog(mirrors: &[(Value, Option<u64>)]) -> Markup {
+    const LABEL: &str = "Not yet at the centre";
+    let all = |name| mirrors.iter().map(move |(mirror, _)| mirror.number(name));
+    let remark = match (
+        all("lag_records").sum::<u64>(),
+        all("oldest_unmirrored_age_seconds").max(),
+    ) {
+        (_, None) => return figure(LABEL, "–", "no mirror is configured"),
+        (0, _) => "the centre has every record".to_owned(),
+        (_, Some(age)) => format!("records, the oldest {} old", duration(age as f64)),
+    };
+    figure(
+        LABEL,
+        &crate::units::count(all("lag_records").sum::<u64>()),
+        &remark,
+    )
+}
+
+fn month(mirror: &Value, cap: Option<u64>) -> Markup {
+    html! {
+        div {
+            dt { "This month to " (mirror.text("name")) }
+            dd {
+                b { (mirror.bytes("month_bytes")) }
+                @if let Some(cap) = cap {
+                    small { "of " (bytes(cap as f64)) }
+                    meter value=(mirror.number("month_bytes")) max=(cap) high=(cap - (cap >> 3))
+                        aria-label="Share of the monthly cap" {}
+                } @else {
+                    small { "no monthly cap" }
+                }
+            }
+        }
+    }
+}
+
+impl Period {
+    fn new(points: Vec<Point>) -> Self {
+        let ends = points.first().zip(points.last());
+        let covered = ends.map_or(0.0, |(first, last)| last.end - first.end);
+        let span = SPANS.into_iter().find(|span| *span >= covered);
+        Self {
+            points,
+            span: span.unwrap_or(covered),
+        }
+    }
+
+    fn plots(&self, overview: &Overview) -> Markup {
+        let flush = |point: &Point| {
+            let counters = point.counters;
+            counters.flush_microseconds as f64 / 1000.0 / counters.flushes.max(1) as f64
+        };
+        let memory = format!("of {}", bytes(overview.memory_bytes as f64));
+        let free = format!("and {} free", bytes(overview.disk.usable_bytes as f64));
+        html! {
+            (self.line("Records in", "a second", short, |one| one.rate(one.counters.records)))
+            (self.line("Mirror lag", "records", short, |one| one.gauges.lag_records as f64))
+            (self.link(!overview.mirrors.is_empty()))
+            (self.line("Flush time", "on average", |ms| format!("{} ms", rounded(ms)), flush))
+            (self.line("Memory", &memory, bytes, |one| one.gauges.memory_bytes as f64))
+            (self.line("Disk", &free, bytes, |one| one.gauges.disk_bytes as f64))
+        }
+    }
+
+    fn x(&self, time: f64) -> f64 {
+        let now = self.points.last().map_or(time, |last| last.end);
+        (1.0 - (now - time) / self.span).max(0.0)
+    }
+
+    fn frame(&self) -> Plot {
+        let ago = |seconds| format!("−{}", duration(seconds));
+        Plot {
+            x_labels: [ago(self.span), ago(self.span / 2.0), "now".to_owned()],
+            ..Plot::default()
+        }
+    }
+
+    fn line(
+        &self,
+        title: &str,
+        unit: &str,
+        show: fn(f64) -> String,
+        of: fn(&Point) -> f64,
+    ) -> Markup {
+        let highest = self.points.iter().map(of).fold(0.0, f64::max);
+        let top = if highest > 0.0 {
+            round_up(highest)
+        } else {
+            2.0
+        };
+        let first = self
+            .points
+            .first()
+            .map(|one| (one.end - one.seconds, of(one)));
+        let values = first
+            .into_iter()
+            .chain(self.points.iter().map(|one| (one.end, of(one))));
+        let plot = Plot {
+            y_labels: ["0".to_owned(), show(top / 2.0), show(top)],
+            lines: vec![
+                values
+                    .map(|(time, value)| (self.x(time), value / top))
+                    .collect(),
+            ],
+            is_filled: true,
+            ..self.frame()
+        };
+        let latest = self
+            .points
+            .last()
+            .map_or_else(|| "–".to_owned(), |one| show(of(one)));
+        html! {
+            figure {
+                figcaption { (title) span { b { (latest) } " " (unit) } }
+                (plot.render(&format!("{title}: now {latest}, at most {}", show(highest))))
+            }
+        }
+    }
+
+    fn link(&self, has_mirror: bool) -> Markup {
+        let mut plot = self.frame();
+        let mut down_seconds = 0.0;
+        for run in self
+            .points
+            .chunk_by(|one, next| one.gauges.link == next.gauges.link)
+        {
+            let Some((first, last)) = run.first().zip(run.last()) else {
+                continue;
+            };
+            let start = first.end - first.seconds;
+            let colour = match first.gauges.link {
+                Link::Absent => continue,
+                Link::Up => 0,
+                Link::Held => 1,
+                Link::Down => {
+                    down_seconds += last.end - start;
+                    2
+                }
+            };
+            plot.bands.push((self.x(start), self.x(last.end), colour));
+        }
+        html! {
+            figure {
+                figcaption {
+                    "Link"
+                    @if has_mirror {
+                        span.legend { i.ok { "up" } i.warning { "held" } i.failed { "down" } }
+                    } @else {
+                        span { "no mirror" }
+                    }
+                }
+                (plot.render(&format!("Link: down for {}", duration(down_seconds))))
+            }
+        }
+    }
+}

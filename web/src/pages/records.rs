@@ -1,0 +1,485 @@
+//! The record browser: search, live tail, one record, and the plot of a field.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{Context, empty, table, topics};
+use crate::display::{as_text, shortened, show};
+use crate::limits::{
+    PLOTTED_KEYS_MAX, PLOTTED_RECORDS_MAX, PREVIEW_BYTES_MAX, RECORDS_MAX, VALUE_BYTES_MAX,
+};
+use crate::plot::{Plot, round_up};
+use crate::query::{Query, link};
+use crate::search::{Excerpt, Filter, Found, Row, Start, WHOLE_VALUE};
+use crate::units::{self, FULL_TIME};
+
+const PATH: &str = "/ui/records";
+
+/// Seconds between two updates of the live tail.
+const TAIL_SECONDS: u32 = 2;
+
+/// Numeric fields that are offered for the plot.
+const SUGGESTED_FIELDS_MAX: usize = 12;
+
+/// A search as the URL describes it.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// `None` for all.
+    pub partition: Option<i32>,
+    /// Where it starts.
+    pub start: Start,
+    /// What it finds.
+    pub filter: Filter,
+}
+
+/// What a search has found so far.
+#[derive(Clone, Debug, Default)]
+pub struct Results {
+    /// The best rows of all partitions, each with its partition, in the order of the page.
+    rows: Vec<(i32, Row)>,
+    /// Each partition that was searched, without its rows, and whether it had enough of them.
+    partitions: Vec<(i32, Found, bool)>,
+    /// What went wrong or was left out.
+    pub notes: Vec<String>,
+}
+
+impl Request {
+    /// The search for the list of records.
+    ///
+    /// # Errors
+    /// A sentence for the user.
+    pub fn list(query: &Query) -> Result<Self, String> {
+        let start = match (query.number("offset")?, query.time_ms("time")?) {
+            (Some(_), Some(_)) => return Err("Give an offset or a time, not both.".to_owned()),
+            (Some(offset), None) => Start::From(offset),
+            (None, Some(time_ms)) => Start::Time(time_ms),
+            (None, None) => Start::Before(query.number("before")?.unwrap_or(i64::MAX)),
+        };
+        let filter = Filter {
+            key: query.get("key").map(str::to_owned),
+            field: None,
+            count: RECORDS_MAX,
+            value_bytes: PREVIEW_BYTES_MAX,
+        };
+        Ok(Self {
+            partition: query.number("partition")?,
+            start,
+            filter,
+        })
+    }
+
+    /// The same search for the plot of a field.
+    #[must_use]
+    pub fn plot(mut self, field: &str) -> Self {
+        self.filter.field = Some(field.to_owned());
+        (self.filter.count, self.filter.value_bytes) = (PLOTTED_RECORDS_MAX, 0);
+        self
+    }
+
+    /// The same search for the page of its first record.
+    #[must_use]
+    pub fn single(mut self) -> Self {
+        (self.filter.count, self.filter.value_bytes) = (1, VALUE_BYTES_MAX);
+        self
+    }
+
+    fn is_backward(&self) -> bool {
+        matches!(self.start, Start::Before(_))
+    }
+}
+
+impl Results {
+    /// Merges the result of one partition by time. Each partition keeps the order of its offsets.
+    pub fn add(&mut self, request: &Request, partition: i32, mut found: Found) {
+        let mut rows = std::mem::take(&mut found.rows);
+        let is_full = rows.len() == request.filter.count;
+        if request.is_backward() {
+            rows.reverse();
+        }
+        let mut new = rows.into_iter().map(|row| (partition, row)).peekable();
+        for old in std::mem::take(&mut self.rows) {
+            let is_first = |(_, row): &(i32, Row)| match request.is_backward() {
+                true => row.time_ms > old.1.time_ms,
+                false => row.time_ms < old.1.time_ms,
+            };
+            self.rows
+                .extend(std::iter::from_fn(|| new.next_if(is_first)));
+            self.rows.push(old);
+        }
+        self.rows.extend(new);
+        self.rows.truncate(request.filter.count);
+        self.notes.extend(
+            found
+                .fault
+                .take()
+                .map(|fault| format!("Partition {partition}: {fault}.")),
+        );
+        self.partitions.push((partition, found, is_full));
+    }
+}
+
+/// The browser. `results` are the list and the plot, or why the user gets no records.
+#[must_use]
+pub fn browser(
+    context: &Context,
+    request: &Request,
+    results: Result<&(Results, Option<Results>), &str>,
+    may_produce: bool,
+) -> String {
+    let topic = context.query.text("topic");
+    let is_tail = request.start == Start::Before(i64::MAX) && results.is_ok();
+    let content = html! {
+        (topics::heading(topic, PATH))
+        @match results {
+            Err(reason) => p.banner.warning { (reason) },
+            Ok((list, plotted)) => {
+                (search_form(&context.query))
+                @if may_produce { (produce_form(topic)) }
+                div #records data-live {
+                    @if let Some(plotted) = plotted { (plot(context.query.text("field"), plotted)) }
+                    (fields(&context.query, list))
+                    @for note in &list.notes { p.banner.warning { (note) } }
+                    (records(context, list))
+                    (continuation(&context.query, request, list))
+                }
+            }
+        }
+    };
+    context.page(
+        "Topics",
+        topic,
+        if is_tail { TAIL_SECONDS } else { 0 },
+        &content,
+    )
+}
+
+fn search_form(query: &Query) -> Markup {
+    html! {
+        form.fields.search role="search" action=(PATH) {
+            input type="hidden" name="topic" value=(query.text("topic"));
+            label { "Partition"
+                input type="number" min="0" name="partition" value=(query.text("partition")) placeholder="all";
+            }
+            label { "From offset"
+                input type="number" min="0" name="offset" value=(query.text("offset")) placeholder="newest";
+            }
+            label.wide { "From time (UTC)"
+                input type="datetime-local" step="1" name="time" value=(query.text("time"));
+            }
+            label { "Key contains" input name="key" value=(query.text("key")); }
+            label { "Plot field" input name="field" value=(query.text("field")); }
+            label { "Show as"
+                select name="format" {
+                    @for (value, name) in [("", "Auto"), ("json", "JSON"), ("text", "Text"), ("hex", "Hex")] {
+                        option value=(value) selected[query.text("format") == value] { (name) }
+                    }
+                }
+            }
+            button.primary { "Search" }
+        }
+    }
+}
+
+fn produce_form(topic: &str) -> Markup {
+    html! {
+        details {
+            summary { "Produce a test record" }
+            form.fields method="post" action=(link("/ui/actions/produce", &[("topic", topic)])) {
+                label { "To partition" input type="number" min="0" name="partition" value="0"; }
+                label { "Key" input name="key"; }
+                label.full { "Value" textarea name="value" rows="2" {} }
+                button.primary { "Produce" }
+            }
+        }
+    }
+}
+
+fn excerpt(excerpt: Option<&Excerpt>, format: &str) -> Markup {
+    html! {
+        @if let Some(excerpt) = excerpt {
+            pre { (show(excerpt, format)) }
+            @if excerpt.is_partial() {
+                small { "the first " (units::bytes(excerpt.bytes.len() as f64)) " of "
+                    (units::bytes(excerpt.length as f64)) }
+            }
+        } @else {
+            small { "null" }
+        }
+    }
+}
+
+fn records(context: &Context, results: &Results) -> Markup {
+    if results.rows.is_empty() {
+        return empty(
+            "No records",
+            &html! { "None is stored here, or none matches the search." },
+        );
+    }
+    let (topic, format) = (context.query.text("topic"), context.query.text("format"));
+    let rows = html! {
+        @for (partition, row) in &results.rows {
+            @let (partition, offset) = (partition.to_string(), row.offset.to_string());
+            @let place = [("topic", topic), ("partition", &partition), ("offset", &offset)];
+            tr {
+                td { a href=(link("/ui/record", &place)) { (partition) " / " (offset) } }
+                td.time { (units::time(row.time_ms, FULL_TIME)) }
+                td.key { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }
+                td.value { (excerpt(row.value.as_ref(), format)) }
+            }
+        }
+    };
+    html! { div.records { (table(&["Partition / offset", "Time", "Key", "Value"], &rows)) } }
+}
+
+/// Links to further records. Offsets belong to one partition, so these links do too.
+fn continuation(query: &Query, request: &Request, results: &Results) -> Markup {
+    let go = |partition: &str, before: &str, offset: &str| {
+        query.link(
+            PATH,
+            &[
+                ("partition", partition),
+                ("before", before),
+                ("offset", offset),
+                ("time", ""),
+            ],
+        )
+    };
+    html! {
+        @for (partition, Found { stored, searched, .. }, is_full) in &results.partitions {
+            @let has_older = searched.start > stored.start;
+            @let has_newer = searched.end < stored.end;
+            @let is_cut = !is_full && if request.is_backward() { has_older } else { has_newer };
+            @let partition = partition.to_string();
+            @if results.partitions.len() == 1 || is_cut {
+                p.pager {
+                    span.note {
+                        "Partition " (partition) ": searched " (units::count(searched.end - searched.start))
+                        " of " (units::count(stored.end - stored.start)) " offsets"
+                    }
+                    @if has_older { a href=(go(&partition, &searched.start.to_string(), "")) { "Older" } }
+                    @if has_newer { a href=(go(&partition, "", &searched.end.to_string())) { "Newer" } }
+                }
+            }
+        }
+        p.pager {
+            @if results.partitions.len() > 1 && results.rows.len() == request.filter.count {
+                span.note { "Choose a partition to page through it." }
+            }
+            @if request.start != Start::Before(i64::MAX) {
+                a href=(go(query.text("partition"), "", "")) { "Live tail" }
+            }
+        }
+    }
+}
+
+/// Links that plot the numeric fields of the listed records.
+fn fields(query: &Query, results: &Results) -> Markup {
+    let mut paths = BTreeSet::new();
+    for value in results
+        .rows
+        .iter()
+        .filter_map(|(_, row)| row.value.as_ref())
+    {
+        if let (false, Ok(json)) = (value.is_partial(), serde_json::from_slice(&value.bytes)) {
+            collect_paths(&json, "", &mut paths);
+        }
+    }
+    html! {
+        @if !paths.is_empty() {
+            p.chips {
+                span.note { "Plot" }
+                @for path in &paths {
+                    a href=(query.link(PATH, &[("field", path)]))
+                        aria-current=[(path == query.text("field")).then_some("true")] {
+                        @if path == WHOLE_VALUE { "the value" } @else { (shortened(path)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn collect_paths(json: &Value, path: &str, paths: &mut BTreeSet<String>) {
+    if json.is_number() && paths.len() < SUGGESTED_FIELDS_MAX {
+        paths.insert(if path.is_empty() { WHOLE_VALUE } else { path }.to_owned());
+    }
+    for (name, child) in json.as_object().into_iter().flatten() {
+        let separator = if path.is_empty() { "" } else { "." };
+        collect_paths(child, &format!("{path}{separator}{name}"), paths);
+    }
+}
+
+/// One line for each key, or a single one if there are too many keys.
+fn plot(field: &str, results: &Results) -> Markup {
+    let mut points = Vec::from_iter(results.rows.iter().filter_map(|(_, row)| {
+        // No difference of two such numbers overflows.
+        Some((
+            row.time_ms,
+            row.number?.clamp(-1e300, 1e300),
+            row.key.as_ref(),
+        ))
+    }));
+    points.sort_by_key(|(time_ms, ..)| *time_ms);
+    let Some(((first, ..), (last, ..))) = points.first().zip(points.last()) else {
+        return html! { p.banner.warning { "No record that was searched has a number in “" (shortened(field)) "”." } };
+    };
+    let numbers = || points.iter().map(|(_, number, _)| *number);
+    let (low, high) = (
+        numbers().fold(f64::MAX, f64::min),
+        numbers().fold(f64::MIN, f64::max),
+    );
+    let spread = if high > low {
+        high - low
+    } else {
+        high.abs().max(1.0)
+    };
+    let step = round_up(spread.max(1e-300)) / 10.0;
+    let bottom = (low / step).floor() * step;
+    let height = 2.0 * step * ((high - bottom) / step / 2.0).ceil().max(1.0);
+    let span_ms = last.saturating_sub(*first).max(1);
+    let keys = BTreeSet::from_iter(points.iter().map(|(.., key)| key.map(|key| &key.bytes)));
+    let mut lines: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
+    for (time_ms, number, key) in &points {
+        let name = match key {
+            _ if keys.len() > PLOTTED_KEYS_MAX => format!("{} keys; search for one", keys.len()),
+            Some(key) => show(key, ""),
+            None => "no key".to_owned(),
+        };
+        let x = time_ms.saturating_sub(*first) as f64 / span_ms as f64;
+        lines
+            .entry(name)
+            .or_default()
+            .push((x, ((number - bottom) / height).clamp(0.0, 1.0)));
+    }
+    let pattern = if span_ms > 86_400_000 {
+        "%m-%d %H:%M"
+    } else {
+        "%H:%M:%S"
+    };
+    let plot = Plot {
+        is_wide: true,
+        x_labels: [0, span_ms >> 1, span_ms]
+            .map(|past| units::time(first.saturating_add(past), pattern)),
+        y_labels: [0.0, 0.5, 1.0].map(|share| axis_label(bottom + share * height, step)),
+        lines: lines.values().cloned().collect(),
+        ..Plot::default()
+    };
+    html! {
+        figure.wide {
+            figcaption {
+                (shortened(field)) " in " (points.len()) " records"
+                span.legend.series { @for name in lines.keys() { i { (name) } } }
+            }
+            (plot.render(&format!("Values from {} to {}", axis_label(low, step), axis_label(high, step))))
+        }
+    }
+}
+
+/// With as many decimals as tell two steps apart.
+fn axis_label(number: f64, step: f64) -> String {
+    let decimals = (0..7_u8).find(|decimals| step * 10_f64.powi(i32::from(*decimals)) >= 0.999);
+    match decimals.map(usize::from) {
+        Some(decimals) if number.abs() < 1e9 => format!("{number:.decimals$}"),
+        Some(_) | None => format!("{number:.3e}"),
+    }
+}
+
+/// The page of one record; `None` if the search did not find it.
+#[must_use]
+pub fn single(context: &Context, request: &Request, results: &Results) -> Option<String> {
+    let (partition, row) = results
+        .rows
+        .first()
+        .filter(|(_, row)| request.start == Start::From(row.offset))?;
+    let (query, topic) = (&context.query, context.query.text("topic"));
+    let is_binary = row
+        .value
+        .as_ref()
+        .is_some_and(|value| as_text(value).is_none());
+    let format = query
+        .get("format")
+        .unwrap_or(if is_binary { "hex" } else { "json" });
+    let content = html! {
+        (topics::heading(topic, ""))
+        p { "Partition " (partition) ", offset " (row.offset) ", " (units::time(row.time_ms, FULL_TIME)) }
+        h2 { "Key" }
+        div.card { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }
+        div.heading {
+            h2 { "Value" }
+            nav.tabs aria-label="Format" {
+                @for (value, name) in [("json", "JSON"), ("text", "Text"), ("hex", "Hex")] {
+                    a href=(query.link("/ui/record", &[("format", value)]))
+                        aria-current=[(format == value).then_some("page")] { (name) }
+                }
+            }
+        }
+        div.card { (excerpt(row.value.as_ref(), format)) }
+        @if row.header_count > 0 {
+            h2 { "Headers" }
+            (table(&["Name", "Value"], &html! {
+                @for (name, value) in &row.headers {
+                    tr { td.key { (excerpt(Some(name), "")) } td.value { (excerpt(value.as_ref(), "")) } }
+                }
+            }))
+            @if row.header_count > row.headers.len() {
+                p.note { "The first " (row.headers.len()) " of " (row.header_count) "." }
+            }
+        }
+    };
+    Some(context.page("Topics", topic, 0, &content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Found, Query, Request, Results, Row, plot};
+
+    fn results(partitions: &[&[(i64, f64)]]) -> Results {
+        let (request, mut results) = (
+            Request::list(&Query::default()).unwrap(),
+            Results::default(),
+        );
+        for (partition, records) in (0..).zip(partitions) {
+            let rows = (0..).zip(*records).map(|(offset, (time_ms, number))| Row {
+                offset,
+                time_ms: *time_ms,
+                key: None,
+                value: None,
+                headers: Vec::new(),
+                header_count: 0,
+                number: Some(*number),
+            });
+            results.add(
+                &request,
+                partition,
+                Found {
+                    rows: rows.collect(),
+                    ..Found::default()
+                },
+            );
+        }
+        results
+    }
+
+    #[test]
+    fn partitions_merge_by_time_and_keep_their_own_order() {
+        let merged = results(&[&[(1, 0.0), (9, 0.0), (5, 0.0)], &[(3, 0.0), (7, 0.0)]]);
+        let times = Vec::from_iter(merged.rows.iter().map(|(_, row)| row.time_ms));
+        assert_eq!(times, [7, 5, 9, 3, 1]);
+    }
+
+    #[test]
+    fn any_numbers_and_times_can_be_plotted() {
+        let extremes: [&[(i64, f64)]; 4] = [
+            &[(0, 0.0)],
+            &[(i64::MIN, f64::MIN), (i64::MAX, f64::MAX)],
+            &[(1, 5e-324), (1, 0.0)],
+            &[(1, 1e18), (2, 1e18 + 256.0)],
+        ];
+        for records in extremes {
+            let html = plot("x", &results(&[records])).into_string();
+            assert!(html.contains("<circle") && !html.contains("NaN"), "{html}");
+        }
+    }
+}

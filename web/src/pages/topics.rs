@@ -1,0 +1,173 @@
+//! The list of topics, and the partitions and settings of one.
+
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::{Context, REFRESH_SECONDS, badge, cell, empty, table, topic_link};
+use crate::query::link;
+use crate::units::{age, bytes};
+
+/// What the leader of a partition knows about it.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Extent {
+    /// The log start offset.
+    pub start: i64,
+    /// The high watermark.
+    pub end: i64,
+    /// The size of the log.
+    pub bytes: u64,
+    /// When it last appended; `None` if it has not since its start.
+    pub newest_ms: Option<i64>,
+}
+
+/// A topic in the list.
+#[derive(Clone, Debug, Default)]
+pub struct TopicRow {
+    /// Its name.
+    pub name: String,
+    /// Whether it belongs to the broker.
+    pub is_internal: bool,
+    /// The number of its partitions.
+    pub partitions: usize,
+    /// The replicas of its first partition.
+    pub replicas: usize,
+    /// Of the partitions whose leaders responded.
+    pub extents: Vec<Extent>,
+}
+
+/// A partition in the page of its topic.
+#[derive(Clone, Debug, Default)]
+pub struct PartitionRow {
+    /// Its number.
+    pub index: i32,
+    /// The node that leads it.
+    pub leader: Option<i32>,
+    /// The nodes that should have it.
+    pub replicas: Vec<i32>,
+    /// Those that are in sync.
+    pub in_sync: Vec<i32>,
+    /// `None` if the leader did not respond.
+    pub extent: Option<Extent>,
+}
+
+/// A setting of a topic.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// Its key.
+    pub name: &'static str,
+    /// The value in force.
+    pub value: String,
+    /// Whether it is set on the topic itself.
+    pub is_own: bool,
+}
+
+impl TopicRow {
+    /// The number of its records, unless it is compacted.
+    pub(super) fn offsets(&self) -> i64 {
+        self.extents.iter().map(|one| one.end - one.start).sum()
+    }
+}
+
+/// The list. `next` is the name after which the next page starts.
+#[must_use]
+pub fn list(context: &Context, topics: &[TopicRow], next: Option<&str>) -> String {
+    let rows = html! {
+        @for topic in topics {
+            @let extents = || topic.extents.iter();
+            @let newest = extents().filter_map(|one| one.newest_ms).max();
+            tr {
+                td.name { (topic_link(&topic.name)) @if topic.is_internal { " " (badge("internal")) } }
+                td { (newest.map_or_else(|| "–".to_owned(), |time| age(context.now_ms, time))) }
+                (cell(Some(topic.offsets())))
+                td.number { (bytes(extents().map(|one| one.bytes as f64).fold(0.0, |a, b| a + b))) }
+                td.number {
+                    @if topic.extents.len() < topic.partitions { (badge("no leader")) " " }
+                    a href=(link("/ui/topic", &[("topic", &topic.name)])) { (topic.partitions) }
+                }
+                td.number { (topic.replicas) }
+            }
+        }
+    };
+    let content = html! {
+        div.heading { h1 { "Topics" } (context.filter("Part of a topic's name", "Name contains")) }
+        div #topics data-live {
+            @if !topics.is_empty() {
+                (table(&["Topic", "Last arrival", "#Offsets", "#Size", "#Partitions", "#Replicas"], &rows))
+            } @else if context.query.get("filter").is_some() {
+                (empty("No topic matches", &html! { "Try a shorter filter." }))
+            } @else {
+                (empty("No topics yet", &html! {
+                    "Publish an MQTT message, or run " code { "echo hello | sluice produce greetings" }
+                }))
+            }
+            (context.pager("/ui/topics", next))
+        }
+    };
+    context.page("Topics", "Topics", REFRESH_SECONDS, &content)
+}
+
+/// The title of a topic's pages, with the links between them.
+pub(super) fn heading(topic: &str, current: &str) -> Markup {
+    html! {
+        div.heading {
+            h1 { (topic) }
+            nav.tabs aria-label="Topic" {
+                @for (name, path) in [("Records", "/ui/records"), ("Partitions and settings", "/ui/topic")] {
+                    a href=(link(path, &[("topic", topic)]))
+                        aria-current=[(path == current).then_some("page")] { (name) }
+                }
+            }
+        }
+    }
+}
+
+/// One topic. `settings` is `None` if the user may not see them.
+#[must_use]
+pub fn detail(
+    context: &Context,
+    partitions: &[PartitionRow],
+    next: Option<&str>,
+    settings: Option<&[Setting]>,
+) -> String {
+    let topic = context.query.text("topic");
+    let nodes = |nodes: &[i32]| Vec::from_iter(nodes.iter().map(i32::to_string)).join(", ");
+    let rows = html! {
+        @for one in partitions {
+            @let index = one.index.to_string();
+            @let is_in_sync = one.replicas.iter().all(|node| one.in_sync.contains(node));
+            tr {
+                td { a href=(link("/ui/records", &[("topic", topic), ("partition", &index)])) { (index) } }
+                td {
+                    @if let Some(node) = one.leader { "node " (node) } @else { (badge("no leader")) }
+                }
+                td { (nodes(&one.replicas)) }
+                td { (nodes(&one.in_sync)) @if !is_in_sync { " " (badge("under-replicated")) } }
+                (cell(one.extent.map(|extent| extent.start)))
+                (cell(one.extent.map(|extent| extent.end)))
+                td.number { @if let Some(extent) = one.extent { (bytes(extent.bytes as f64)) } }
+            }
+        }
+    };
+    let content = html! {
+        (heading(topic, "/ui/topic"))
+        div #partitions data-live {
+            (table(&["Partition", "Leader", "Replicas", "In sync", "#Start", "#End", "#Size"], &rows))
+            (context.pager("/ui/topic", next))
+            h2 { "Settings" }
+            @if let Some(settings) = settings {
+                (table(&["Key", "Value", "Set on"], &html! {
+                    @for one in settings {
+                        tr {
+                            td { (one.name) }
+                            td { code { (one.value) } }
+                            td { @if one.is_own { b { "this topic" } } @else { "broker" } }
+                        }
+                    }
+                }))
+            } @else {
+                p.note { "The settings need the right describe-configs on this topic." }
+            }
+        }
+    };
+    context.page("Topics", topic, REFRESH_SECONDS, &content)
+}

@@ -1,0 +1,392 @@
+//! Finds records in one partition, from an offset on or from an offset back.
+//!
+//! A [`Search`] asks for batches with [`Search::poll_read`] and gets them in
+//! [`Search::handle_batches`]. Logs are read only forward, so a search back reads one window of
+//! offsets after another, each sized by the records that it has seen.
+//!
+//! Invariant         [`Found::searched`] has been examined whole, wherever the caller stops.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::limits::{HEADERS_MAX, READ_BYTES, VALUE_BYTES_MAX};
+
+/// The name under which a value that is itself a number can be plotted.
+pub const WHOLE_VALUE: &str = ".";
+
+/// By how much a window may be wider than the one before.
+const WINDOW_GROWTH: i64 = 16;
+
+/// Where a search starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Start {
+    /// The newest records below this offset.
+    Before(i64),
+    /// The oldest records from this offset on.
+    From(i64),
+    /// The oldest records from this timestamp on.
+    Time(i64),
+}
+
+/// What is searched.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Filter {
+    /// Text that the key contains.
+    pub key: Option<String>,
+    /// The path of a number in the JSON of the value, such as `motor.rpm`.
+    pub field: Option<String>,
+    /// Records to find.
+    pub count: usize,
+    /// Bytes to keep of each value.
+    pub value_bytes: usize,
+}
+
+/// The first bytes of a key, value or header.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Excerpt {
+    /// What is shown.
+    pub bytes: Vec<u8>,
+    /// The size of the whole.
+    pub length: usize,
+}
+
+/// A record that was found.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Row {
+    /// Its offset.
+    pub offset: i64,
+    /// Its timestamp.
+    pub time_ms: i64,
+    /// Its key.
+    pub key: Option<Excerpt>,
+    /// Its value.
+    pub value: Option<Excerpt>,
+    /// Its first headers; none in a search for a field.
+    pub headers: Vec<(Excerpt, Option<Excerpt>)>,
+    /// The number of all its headers.
+    pub header_count: usize,
+    /// The value of [`Filter::field`].
+    pub number: Option<f64>,
+}
+
+/// The result of a search.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Found {
+    /// In the order of their offsets.
+    pub rows: Vec<Row>,
+    /// The offsets of the partition.
+    pub stored: Range<i64>,
+    /// The offsets that were examined.
+    pub searched: Range<i64>,
+    /// The first batch that could not be read, and why.
+    pub fault: Option<String>,
+}
+
+/// A search in progress.
+#[derive(Debug)]
+pub struct Search {
+    filter: Filter,
+    limits: DecompressLimits,
+    is_backward: bool,
+    found: Found,
+    window: Range<i64>,
+    window_rows: VecDeque<Row>,
+    window_bytes: usize,
+    examined_bytes: usize,
+    next_offset: i64,
+}
+
+impl Excerpt {
+    /// Keeps at most `bytes_max` bytes.
+    #[must_use]
+    pub fn of(bytes: &[u8], bytes_max: usize) -> Self {
+        Self {
+            bytes: bytes.get(..bytes_max).unwrap_or(bytes).to_vec(),
+            length: bytes.len(),
+        }
+    }
+
+    pub(crate) fn is_partial(&self) -> bool {
+        self.bytes.len() < self.length
+    }
+}
+
+impl Filter {
+    fn select(&self, record: &Record<'_>) -> Option<Row> {
+        if let Some(wanted) = self.key.as_ref().filter(|key| !key.is_empty()) {
+            record
+                .key?
+                .windows(wanted.len())
+                .find(|part| *part == wanted.as_bytes())?;
+        }
+        let number = match &self.field {
+            Some(path) => Some(number_at(record.value?, path)?),
+            None => None,
+        };
+        let short = |bytes: &[u8]| Excerpt::of(bytes, (self.value_bytes >> 4).max(128));
+        let headers = record
+            .headers
+            .take(if number.is_some() { 0 } else { HEADERS_MAX });
+        Some(Row {
+            offset: record.offset,
+            time_ms: record.timestamp,
+            key: record.key.map(short),
+            value: record
+                .value
+                .map(|value| Excerpt::of(value, self.value_bytes)),
+            headers: headers
+                .map(|one| (short(one.key), one.value.map(short)))
+                .collect(),
+            header_count: record.headers.count_left(),
+            number,
+        })
+    }
+}
+
+fn number_at(value: &[u8], path: &str) -> Option<f64> {
+    let json = Some(value).filter(|value| value.len() <= VALUE_BYTES_MAX)?;
+    let root: Value = serde_json::from_slice(json).ok()?;
+    if path == WHOLE_VALUE {
+        return root.as_f64();
+    }
+    let nested = || {
+        path.split('.').try_fold(&root, |parent, name| {
+            parent
+                .get(name)
+                .or_else(|| parent.get(name.parse::<usize>().ok()?))
+        })
+    };
+    root.get(path).or_else(nested)?.as_f64()
+}
+
+impl Search {
+    /// Searches from `offset` on, or the records below it.
+    #[must_use]
+    pub fn new(
+        filter: Filter,
+        stored: Range<i64>,
+        offset: i64,
+        is_backward: bool,
+        limits: DecompressLimits,
+    ) -> Self {
+        let offset = offset.min(stored.end).max(stored.start);
+        let window = match is_backward {
+            true => (offset - 1).max(stored.start)..offset,
+            false => offset..stored.end,
+        };
+        Self {
+            filter,
+            limits,
+            is_backward,
+            found: Found {
+                stored,
+                searched: offset..offset,
+                ..Found::default()
+            },
+            next_offset: window.start,
+            window,
+            window_rows: VecDeque::new(),
+            window_bytes: 0,
+            examined_bytes: 0,
+        }
+    }
+
+    /// The offset to read next; `None` when the search is complete.
+    #[must_use]
+    pub fn poll_read(&self) -> Option<i64> {
+        (self.next_offset < self.window.end && self.missing() > 0).then_some(self.next_offset)
+    }
+
+    /// Takes the whole batches that the read has returned.
+    pub fn handle_batches<'a>(&mut self, pieces: impl Iterator<Item = &'a [u8]>) {
+        let asked = self.next_offset;
+        for mut rest in pieces {
+            while let Ok(Some((batch, after))) = BatchView::split_first(rest) {
+                rest = after;
+                if self.poll_read().is_some() {
+                    self.examine(&batch);
+                }
+            }
+        }
+        if self.next_offset == asked {
+            // Compaction has left nothing up to the end.
+            self.next_offset = self.window.end;
+        }
+        if !self.is_backward {
+            let last = self.found.rows.last().filter(|_| self.missing() == 0);
+            self.found.searched.end = last.map_or(self.next_offset, |row| row.offset + 1);
+        } else if self.next_offset >= self.window.end {
+            self.next_window();
+        }
+    }
+
+    /// The bytes of the batches so far; a compressed one also counts with its full size.
+    #[must_use]
+    pub const fn examined_bytes(&self) -> usize {
+        self.examined_bytes
+    }
+
+    /// What was found so far.
+    #[must_use]
+    pub fn finish(self) -> Found {
+        self.found
+    }
+
+    fn missing(&self) -> usize {
+        self.filter.count - self.found.rows.len()
+    }
+
+    fn examine(&mut self, batch: &BatchView<'_>) {
+        let header = batch.header();
+        self.next_offset = self
+            .next_offset
+            .max(header.next_offset())
+            .min(self.window.end);
+        if header.base_offset >= self.window.end || header.is_control() {
+            return;
+        }
+        if self.is_backward {
+            // The batch has to be read whole anyway.
+            let base = header.base_offset.max(self.found.stored.start);
+            self.window.start = self.window.start.min(base);
+        }
+        self.window_bytes += batch.bytes().len();
+        self.examined_bytes += batch.bytes().len();
+        if let Err(reason) = self.collect(batch) {
+            let fault = format!(
+                "the batch at offset {} is not shown: {reason}",
+                header.base_offset
+            );
+            self.found.fault.get_or_insert(fault);
+        }
+    }
+
+    fn collect(&mut self, batch: &BatchView<'_>) -> Result<(), String> {
+        batch.check_crc().map_err(|error| error.to_string())?;
+        let mut scratch = Vec::new();
+        let records = batch.records(&self.limits, &mut scratch);
+        for record in records.map_err(|error| error.to_string())? {
+            let record = record.map_err(|error| error.to_string())?;
+            let is_wanted = self.window.contains(&record.offset) && self.missing() > 0;
+            match is_wanted.then(|| self.filter.select(&record)).flatten() {
+                Some(row) if self.is_backward => {
+                    if self.window_rows.len() == self.missing() {
+                        self.window_rows.pop_front();
+                    }
+                    self.window_rows.push_back(row);
+                }
+                Some(row) => self.found.rows.push(row),
+                None => {}
+            }
+        }
+        self.examined_bytes += scratch.len();
+        Ok(())
+    }
+
+    fn next_window(&mut self) {
+        self.found.rows.splice(..0, self.window_rows.drain(..));
+        let first = self.found.rows.first().filter(|_| self.missing() == 0);
+        self.found.searched.start = first.map_or(self.window.start, |row| row.offset);
+        let width = self.window.end - self.window.start;
+        let reads = (4 * READ_BYTES).checked_div(std::mem::take(&mut self.window_bytes));
+        let growth = reads.and_then(|reads| i64::try_from(reads).ok());
+        let width = width.saturating_mul(growth.unwrap_or(i64::MAX).min(WINDOW_GROWTH));
+        let end = self.window.start;
+        self.window = end
+            .saturating_sub(width.max(1))
+            .max(self.found.stored.start)..end;
+        self.next_offset = self.window.start;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_lite::record_batch::{BatchBuilder, BatchOptions, DecompressLimits};
+
+    use super::{Filter, Found, Search, number_at};
+
+    /// Batches of three records; those from 30 to 299 are compacted away, and 0 is trimmed.
+    fn log() -> Vec<(i64, Vec<u8>)> {
+        let batch = |base_offset: i64| {
+            let mut builder = BatchBuilder::new(BatchOptions {
+                base_offset,
+                ..BatchOptions::default()
+            });
+            for offset in base_offset..base_offset + 3 {
+                let key = format!("k{}", offset % 7);
+                builder
+                    .append(offset, Some(key.as_bytes()), Some(b"value"), &[])
+                    .unwrap();
+            }
+            (base_offset + 3, builder.finish().unwrap())
+        };
+        (0..30).chain(300..600).step_by(3).map(batch).collect()
+    }
+
+    fn search(key: Option<&str>, offset: i64, is_backward: bool, reads: usize) -> Found {
+        let filter = Filter {
+            key: key.map(str::to_owned),
+            field: None,
+            count: 10,
+            value_bytes: 2,
+        };
+        let mut search = Search::new(
+            filter,
+            1..600,
+            offset,
+            is_backward,
+            DecompressLimits::default(),
+        );
+        let log = log();
+        for _ in 0..reads {
+            let Some(offset) = search.poll_read() else {
+                break;
+            };
+            let later = log.iter().filter(|(end, _)| *end > offset);
+            search.handle_batches(later.take(2).map(|(_, bytes)| bytes.as_slice()));
+        }
+        search.finish()
+    }
+
+    #[test]
+    fn paging_finds_every_match_once_in_both_directions_wherever_a_search_stops() {
+        for (key, reads) in [(None, 1000), (Some("3"), 1000), (None, 1), (Some("3"), 4)] {
+            let is_match = |offset: &i64| key.is_none() || offset % 7 == 3;
+            let expected: Vec<i64> = (1..30).chain(300..600).filter(is_match).collect();
+            let (mut forward, mut offset) = (Vec::new(), 0);
+            while offset < 600 {
+                let found = search(key, offset, false, reads);
+                forward.extend(found.rows.iter().map(|row| row.offset));
+                offset = found.searched.end;
+            }
+            assert_eq!(forward, expected);
+            let (mut backward, mut offset) = (Vec::new(), i64::MAX);
+            while offset > 1 {
+                let found = search(key, offset, true, reads);
+                backward.splice(..0, found.rows.iter().map(|row| row.offset));
+                offset = found.searched.start;
+            }
+            assert_eq!(backward, expected);
+        }
+    }
+
+    #[test]
+    fn the_tail_is_the_newest_records_in_part() {
+        let found = search(None, i64::MAX, true, 1000);
+        assert_eq!((found.rows.len(), found.searched), (10, 590..600));
+        let value = found.rows.first().unwrap().value.as_ref().unwrap();
+        assert_eq!((value.bytes.as_slice(), value.length), (&b"va"[..], 5));
+    }
+
+    #[test]
+    fn a_field_is_found_by_its_path() {
+        let json = br#"{"a": {"b": [1, 2.5]}, "x.y": 3, "s": "4"}"#;
+        let found = ["a.b.1", "x.y", "s", "."].map(|path| number_at(json, path));
+        assert_eq!(found, [Some(2.5), Some(3.0), None, None]);
+        assert_eq!(number_at(b"21.5", "."), Some(21.5));
+    }
+}

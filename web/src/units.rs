@@ -1,0 +1,100 @@
+//! Numbers, sizes and times as people read them.
+
+use jiff::Timestamp;
+
+/// A whole number in groups of three digits.
+pub(crate) fn count(number: impl Into<i128>) -> String {
+    let digits = number.into().to_string();
+    let mut text = String::new();
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && text != "-" && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// About three significant digits, without trailing zeros.
+pub(crate) fn rounded(number: f64) -> String {
+    let decimals = match number.abs() {
+        100.0.. => return format!("{number:.0}"),
+        10.0.. => 1,
+        0.1.. => 2,
+        _ => 3,
+    };
+    let text = format!("{number:.decimals$}");
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+fn scaled(mut number: f64, units: [&str; 5]) -> String {
+    let mut chosen = "";
+    for (index, unit) in units.into_iter().enumerate() {
+        if index > 0 {
+            number /= 1000.0;
+        }
+        chosen = unit;
+        if number.abs() < 999.5 {
+            break;
+        }
+    }
+    format!("{}{chosen}", rounded(number))
+}
+
+/// Such as `1.25k`.
+pub(crate) fn short(number: f64) -> String {
+    scaled(number, ["", "k", "M", "G", "T"])
+}
+
+/// Such as `24.6 MB`.
+pub(crate) fn bytes(number: f64) -> String {
+    scaled(number, [" B", " kB", " MB", " GB", " TB"])
+}
+
+/// Such as `14 min`.
+pub(crate) fn duration(seconds: f64) -> String {
+    match seconds {
+        ..120.0 => format!("{seconds:.0} s"),
+        ..7200.0 => format!("{:.0} min", seconds / 60.0),
+        ..172_800.0 => format!("{:.0} h", seconds / 3600.0),
+        ..63_072_000.0 => format!("{:.0} days", seconds / 86_400.0),
+        ..315_360_000.0 => format!("{:.0} years", seconds / 31_536_000.0),
+        _ => "over 10 years".to_owned(),
+    }
+}
+
+/// How long ago a timestamp was. A client may have set any.
+pub(crate) fn age(now_ms: i64, time_ms: i64) -> String {
+    match now_ms.saturating_sub(time_ms) {
+        ..-60_000 => "in the future".to_owned(),
+        past_ms => format!("{} ago", duration(past_ms.max(0) as f64 / 1000.0)),
+    }
+}
+
+/// A timestamp in UTC, or its number if it is outside the calendar.
+pub(crate) fn time(time_ms: i64, pattern: &str) -> String {
+    match Timestamp::from_millisecond(time_ms) {
+        Ok(time) if time_ms >= 0 => time.strftime(pattern).to_string(),
+        Ok(_) | Err(_) => time_ms.to_string(),
+    }
+}
+
+/// The pattern of [`time`] for records and log lines.
+pub(crate) const FULL_TIME: &str = "%Y-%m-%d %H:%M:%S%.3f";
+
+#[cfg(test)]
+mod tests {
+    use super::{FULL_TIME, bytes, count, short, time};
+
+    #[test]
+    fn numbers_are_short_and_keep_their_meaning() {
+        assert_eq!([0, -123, 1_234_567].map(count), ["0", "-123", "1,234,567"]);
+        assert_eq!(
+            [0.0, 0.5, 100.0, 999.9, 12_340.0].map(short),
+            ["0", "0.5", "100", "1k", "12.3k"]
+        );
+        assert_eq!(bytes(130e6), "130 MB");
+        assert_eq!(time(1500, FULL_TIME), "1970-01-01 00:00:01.500");
+        assert_eq!(time(i64::MAX, FULL_TIME), i64::MAX.to_string());
+    }
+}
