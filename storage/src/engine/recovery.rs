@@ -97,7 +97,7 @@ async fn read_checkpoint<D: Disk>(
     }
 }
 
-fn replay_start(checkpoint: &Checkpoint) -> ReplayStart {
+pub(super) fn replay_start(checkpoint: &Checkpoint) -> ReplayStart {
     ReplayStart {
         number: checkpoint.replay_from,
         previous_crc: checkpoint.previous_crc,
@@ -373,7 +373,7 @@ fn replay_producers<D: Disk, C: Clock>(
     let options = shared.options.producer_options();
     let now_ms = shared.producers.now_ms(shared.clock.now());
     let snapshot = &replayed.checkpoint.producers;
-    let started = ProducerReplay::new(snapshot, replayed.lowest_cut(), options, now_ms);
+    let started = ProducerReplay::new(snapshot, replayed.producers_cut(), options, now_ms);
     let mut replay = started.map_err(|error| {
         OpenError::Damaged(Corrupt {
             file: checkpoint_path(&shared.options.journal_directory()),

@@ -58,6 +58,8 @@ pub(crate) struct ReplayedLog {
     pub(crate) open_cut: Option<i64>,
     /// The lowest cut that the checkpoint does not know.
     new_cut: Option<i64>,
+    /// If the producers are from the journal: the lowest cut since then, or the highest offset.
+    cut_after_producers: Option<i64>,
     /// Closed segments that begin below may have been compacted since the checkpoint.
     pub(crate) compacted_end: Option<i64>,
     /// The journal mentions entries of the log.
@@ -154,6 +156,7 @@ impl Replay {
             | JournalEntry::Mark { .. }
             | JournalEntry::Compacted { .. }
             | JournalEntry::DenseStart { .. }
+            | JournalEntry::Producers { .. }
             | JournalEntry::Staging => {}
         }
         let is_new = commit > self.checkpoint_commit;
@@ -180,6 +183,7 @@ impl ReplayedLog {
             candidates: BTreeMap::new(),
             open_cut: None,
             new_cut: None,
+            cut_after_producers: None,
             compacted_end,
             mentioned,
         }
@@ -241,6 +245,14 @@ impl ReplayedLog {
         self.open_cut.into_iter().chain(self.new_cut).min()
     }
 
+    /// Lowest offset from which on the producer snapshot may know batches that are gone.
+    pub(crate) fn producers_cut(&self) -> Option<i64> {
+        match self.cut_after_producers {
+            Some(cut) => (cut < i64::MAX).then_some(cut),
+            None => self.lowest_cut(),
+        }
+    }
+
     /// `commit` is the entry's commit, and whether it is newer than the checkpoint.
     fn handle_entry(
         &mut self,
@@ -299,6 +311,12 @@ impl ReplayedLog {
             JournalEntry::DenseStart { index } => {
                 self.replica.dense_mark = self.replica.dense_mark.max(index);
             }
+            JournalEntry::Producers { snapshot } => {
+                if is_new {
+                    self.checkpoint.producers = snapshot.to_vec();
+                    self.cut_after_producers = Some(i64::MAX);
+                }
+            }
             JournalEntry::Staging => self.replica.has_other_directories = true,
             JournalEntry::Cursor { .. } | JournalEntry::Created { .. } | JournalEntry::Deleted => {}
         }
@@ -324,6 +342,7 @@ impl ReplayedLog {
             .retain(|_, candidate| candidate.header.last_offset() < end_offset);
         let lowest = |before: Option<i64>| Some(before.unwrap_or(i64::MAX).min(end_offset));
         self.open_cut = lowest(self.open_cut);
+        self.cut_after_producers = self.cut_after_producers.map(|cut| cut.min(end_offset));
         let (mut seen_end, mut marked_end) = (end_offset, end_offset);
         if is_new {
             self.new_cut = lowest(self.new_cut);

@@ -349,13 +349,40 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         if is_kept() {
             return;
         }
-        if let Err(error) = self.checkpoint(false).await {
+        if let Err(error) = self.checkpoint(false).await
+            && !self.journal_producers(log)
+        {
             tracing::warn!(
                 topic = %log.name, %error,
                 "failed to checkpoint producer state; a crash now would lose idempotent producer \
                  sequences"
             );
         }
+    }
+
+    /// Queues the producers of a replicated log in the journal, whose files need no new space.
+    /// Returns whether they fit. They are durable before any later entry, such as the log start.
+    fn journal_producers(&self, log: &Log<D>) -> bool {
+        let mut state = log.state.borrow_mut();
+        let snapshot = encode_producers(&state.producers, state.log_end_offset);
+        // The last thirty-second of the ring is for terms, votes and log starts.
+        let has_space = |ring: &Ring<D::File>| {
+            ring.free_bytes() >= (ring.total_bytes() >> 5) + snapshot.len() as u64
+        };
+        let fits = snapshot.len() <= (self.options.commit_bytes >> 1) as usize
+            && self.journal.with_ring(has_space);
+        if !fits || !state.is_replicated() {
+            return false;
+        }
+        let entry = JournalEntry::Producers {
+            snapshot: &snapshot,
+        };
+        self.journal.end_append();
+        let is_added = self.journal.add(log.slot, &entry, None, true).is_ok();
+        if is_added {
+            state.producers_kept_to = state.log_end_offset;
+        }
+        is_added
     }
 
     /// Mentions again, in a commit that the checkpoint leaves to the replay, every log that has a

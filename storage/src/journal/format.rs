@@ -209,6 +209,8 @@ pub(crate) enum JournalEntry<'a> {
     DenseStart { index: u64 },
     /// An install begins: the log may have directories besides its current one.
     Staging,
+    /// The log's producers, when a full disk takes no checkpoint and their batches are deleted.
+    Producers { snapshot: &'a [u8] },
 }
 
 impl JournalEntry<'_> {
@@ -233,6 +235,7 @@ impl JournalEntry<'_> {
                 | Self::DenseStart { .. } => 8,
                 Self::Cursor { key, value } => 4 + key.len() + value.len(),
                 Self::Created { home, name, .. } => 20 + home.map_or(0, |_| 4) + name.len(),
+                Self::Producers { snapshot } => snapshot.len(),
                 Self::Deleted | Self::Staging => 0,
             }
     }
@@ -253,6 +256,7 @@ impl JournalEntry<'_> {
             Self::Created { home: Some(_), .. } => 12,
             Self::DenseStart { .. } => 13,
             Self::Staging => 14,
+            Self::Producers { .. } => 15,
         }
     }
 
@@ -316,6 +320,7 @@ impl JournalEntry<'_> {
                 }
                 buffer.extend_from_slice(name.as_bytes());
             }
+            Self::Producers { snapshot } => buffer.extend_from_slice(snapshot),
             Self::Deleted | Self::Staging => {}
         }
     }
@@ -371,6 +376,9 @@ fn decode_entry_body(kind: u8, mut inner: Reader<'_>) -> Option<JournalEntry<'_>
             index: inner.u64()?,
         },
         14 => JournalEntry::Staging,
+        15 => JournalEntry::Producers {
+            snapshot: inner.rest(),
+        },
         _ => return None,
     })
 }

@@ -156,7 +156,8 @@ impl ProducerReplay {
     }
 
     /// Forgets the producers when batches after the snapshot are gone: on a full disk the log start
-    /// moves without a checkpoint. A stale sequence would refuse a producer's next batch for good.
+    /// moves without a checkpoint, and the journal takes only a small snapshot. A stale sequence
+    /// would refuse a producer's next batch for good.
     pub(crate) fn forget_at_gaps(&mut self, options: ProducerTableOptions) {
         self.after_gap = Some(options);
     }
