@@ -62,6 +62,10 @@ pub enum Bug {
     DeafLeaderStaysSilent,
     /// A replica that returns to a node, whose earlier log was deleted, votes at once.
     ReturnedReplicaVotes,
+    /// A repair copy ends at the commit index, below entries that the receiver has acknowledged.
+    RepairEndsAtCommit,
+    /// A replica votes although recovery found that it has lost entries.
+    VotesWithLostEntries,
 }
 
 thread_local! {

@@ -57,6 +57,14 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Whether the journal or the checkpoint has lost what it held, terms and votes included.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            Self::Damaged(_) | Self::CheckpointMissing { .. } | Self::JournalMissing { .. } => true,
+            Self::Disk(_) | Self::Unmovable { .. } | Self::ForeignShard { .. } => false,
+        }
+    }
+
     /// Whether another start fails as well until somebody brings files back or raises a limit: the
     /// disk is not at fault.
     pub fn is_final(&self) -> bool {

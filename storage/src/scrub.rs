@@ -7,7 +7,7 @@
 //!                   and position. 3. steps go by offsets, which outlive compaction and restarts.
 //! Why               flash can corrupt data at rest, which no read would notice until it is needed.
 
-use kafka_lite::record_batch::field;
+use kafka_lite::record_batch::{BatchHeader, field};
 
 use crate::disk::Disk;
 use crate::limits::SCAN_WINDOW_BYTES;
@@ -23,6 +23,7 @@ pub struct ScrubStep {
 }
 
 /// Reads about `bytes_max` bytes of a segment from the batch that holds `offset`, at least that.
+/// `check` gets the position and the header of each valid batch.
 ///
 /// # Errors
 /// [`SegmentError::Corrupt`], [`SegmentError::Disk`].
@@ -30,6 +31,7 @@ pub(crate) async fn scrub_step<D: Disk>(
     reader: &SegmentReader<D>,
     offset: i64,
     bytes_max: u32,
+    mut check: impl FnMut(u32, &BatchHeader) -> Result<(), SegmentError>,
 ) -> Result<ScrubStep, SegmentError> {
     let first = reader.lookup(offset).await?;
     let start = first.map_or_else(|| reader.end_position(), |(position, _)| position);
@@ -49,6 +51,7 @@ pub(crate) async fn scrub_step<D: Disk>(
             let got = format!("{crc:08x?} (None means end of file)");
             return Err(reader.corrupt(position, &format!("CRC {:#010x}", header.crc), got));
         }
+        check(position, &header)?;
         position = u32::try_from(end).unwrap_or(u32::MAX);
         next_offset = header.next_offset();
     }
@@ -97,7 +100,7 @@ mod tests {
         let reader = block_on(store.reader(directory, closed))?;
         let (mut offset, mut steps, mut bytes) = (closed.base_offset, 0, 0);
         while offset < closed.next_offset {
-            let step = block_on(scrub_step(&reader, offset, 30_000))?;
+            let step = block_on(scrub_step(&reader, offset, 30_000, |_, _| Ok(())))?;
             assert!(step.bytes > 0 && step.bytes < 60_000);
             (offset, steps, bytes) = (step.next_offset, steps + 1, bytes + step.bytes);
         }

@@ -174,7 +174,7 @@ def test_a_compacted_single_node_is_copied_with_its_holes(make_cluster):
     assert numbers(cluster) == latest
 
 
-def test_a_replica_whose_segments_were_deleted_halts_and_does_not_lead(make_cluster):
+def test_a_replica_whose_segments_were_deleted_is_repaired(make_cluster):
     cluster = make_cluster()
     cluster.create_topic(TOPIC, configs=SMALL_SEGMENTS)
     produce(cluster, map(record, range(10)))
@@ -186,7 +186,7 @@ def test_a_replica_whose_segments_were_deleted_halts_and_does_not_lead(make_clus
     damaged.spawn()
     assert damaged.wait_until_serving() is None
     assert "log is corrupt; partition halted" in damaged.log()
-    healthy = sorted(node.node_id for node in cluster.others(damaged))
     produce(cluster, [record(10)])
-    cluster.wait_for_partitions(TOPIC, lambda one: one.in_sync == healthy, "two replicas in sync")
+    wait_until(lambda: "repaired the replica" in damaged.log(), "the repair")
+    lead_with(cluster, damaged)
     assert numbers(cluster) == [(number, number) for number in range(11)]

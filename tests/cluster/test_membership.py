@@ -134,7 +134,7 @@ def test_two_clusters_never_merge(make_cluster):
     assert not (third.data_dir / "sluice.meta").exists()
 
 
-def test_a_restored_or_partly_wiped_directory_is_refused(make_cluster, tmp_path):
+def test_a_restored_directory_is_refused(make_cluster, tmp_path):
     cluster = make_cluster()
     node = cluster.nodes[2]
     node.stop()
@@ -148,8 +148,6 @@ def test_a_restored_or_partly_wiped_directory_is_refused(make_cluster, tmp_path)
             "the second start to be recorded",
         )
     node.stop()
-    shutil.rmtree(node.data_dir / "journal")
-    assert_refused(node, "its journal is missing")
     shutil.rmtree(node.data_dir)
     shutil.copytree(tmp_path / "backup", node.data_dir)
     for _ in range(2):

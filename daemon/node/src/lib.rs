@@ -17,6 +17,7 @@ pub mod limits;
 pub mod partition;
 pub mod peers;
 pub mod refusals;
+pub mod repair;
 pub mod route;
 pub mod shard;
 pub mod shard_state;

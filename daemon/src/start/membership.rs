@@ -5,6 +5,8 @@
 //!                   2. a refused directory is unchanged.
 //!                   3. a directory that has data never waits for its seeds longer than one round.
 
+mod rebuild;
+
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +29,7 @@ use runtime::sys::process::StopSignals;
 use tracing::{debug, info};
 use uuid::Uuid;
 
+pub(super) use self::rebuild::restart_for_rebuild;
 use super::advertised;
 use super::not_started::{NotStarted, failure, refused, usage};
 use super::prepare::{Sizes, end_if_told};
@@ -66,8 +69,6 @@ pub(super) fn open_directory(
     let (Some(cluster), Some(endpoint)) = (&config.cluster, endpoint) else {
         return DataDirectory::open(&config.data_dir, config.node_id).map_err(unusable);
     };
-    let locked = LockedDirectory::take(&config.data_dir, config.directory_owner());
-    let locked = locked.map_err(unusable)?;
     let mut visitor = Visitor {
         config,
         cluster,
@@ -78,6 +79,9 @@ pub(super) fn open_directory(
         logged_at: None,
         next_report: Instant::now(),
     };
+    visitor.rebuild_if_corrupt()?;
+    let locked = LockedDirectory::take(&config.data_dir, config.directory_owner());
+    let locked = locked.map_err(unusable)?;
     let identity = match locked.identity() {
         Some(identity) => visitor.resume(identity, &locked)?,
         None => {
@@ -144,12 +148,6 @@ impl Visitor<'_> {
     ) -> Result<Identity, NotStarted> {
         let progress = Progress::load(locked.root()).map_err(failure("read sluice.progress"))?;
         let starts = progress.map(|progress| progress.starts);
-        if starts.is_some_and(|starts| starts > 0) && locked.lacks_journals() {
-            return Err(self.refusal(
-                "its journal is missing, and with it the votes of this cluster member; empty the \
-                 directory to join as a new node",
-            ));
-        }
         let cluster_id = &identity.cluster_id;
         let status = VisitResponse::Member {
             cluster_id: cluster_id.clone(),
@@ -265,9 +263,11 @@ impl Visitor<'_> {
                     }
                     Ok(VisitResponse::Refused(reason)) => return Err(self.refusal(&reason)),
                     Ok(VisitResponse::Unavailable(reason)) | Err(reason) => reason,
-                    Ok(VisitResponse::Member { .. } | VisitResponse::Empty { .. }) => {
-                        "still starting".to_owned()
-                    }
+                    Ok(
+                        VisitResponse::Member { .. }
+                        | VisitResponse::Empty { .. }
+                        | VisitResponse::Rebuild(_),
+                    ) => "still starting".to_owned(),
                 };
                 reasons.push(format!("{address} ({reason})"));
             }

@@ -246,6 +246,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         mqtt_topics_full: AtomicBool::default(),
         address_counts: Mutex::default(),
         failure: Failure::default(),
+        repairs: node::repair::Repairs::new(data.root()),
         config,
     };
     Ok((Arc::new(process), ends))
@@ -289,6 +290,9 @@ fn start_shards(
     let mut driver = FileDriver::Ring;
     for _ in 0..shards {
         driver = wait_for_one(&results, signals, started).map_err(|not_opened| {
+            if not_opened.is_corrupt {
+                membership::restart_for_rebuild(&prepared.data, &not_opened.line);
+            }
             let may_help = !not_opened.is_final && prepared.data.find_denied().is_none();
             refused(may_help, not_opened.line)
         })?;

@@ -86,6 +86,8 @@ pub enum Event {
     StatusChanged,
     /// A copy from the leader has replaced the log.
     Installed,
+    /// A copy from the leader has replaced a log that had failed, and the replica works again.
+    Repaired,
     /// The log accepts nothing more.
     Failed(AppendError),
     /// A follower is short of disk space and asks this leader to move the log start here.

@@ -67,7 +67,7 @@ pub enum GroupMessage {
     },
     /// The sender is short of disk space and asks the leader to move the log start here.
     RequestLogStart(i64),
-    /// The sender's log has failed: it neither leads, follows nor votes.
+    /// The sender's log has failed: it neither leads nor follows until a copy repairs it.
     Failed,
 }
 
@@ -79,7 +79,7 @@ pub struct SenderState {
     pub log_start: i64,
     /// The index up to which replicas may compact, inclusive.
     pub floor: u64,
-    /// Its disk is full, so that it drops entries.
+    /// It drops entries: its disk is full, or its log has failed.
     pub is_full: bool,
 }
 

@@ -42,6 +42,13 @@ impl Raft {
         Ok(())
     }
 
+    /// Ends a leadership or a candidacy at once, without a successor. Term and vote stay.
+    pub fn handle_resign(&mut self, now: Duration) {
+        if self.role() != crate::Role::Follower {
+            self.follow(micros(now), self.hard_state.term, None);
+        }
+    }
+
     /// Asks the heir to stand once it holds the whole log.
     pub(super) fn continue_transfer(&mut self) {
         let (term, last_index) = (self.hard_state.term, self.log.last_index());

@@ -10,6 +10,7 @@ mod early;
 mod recovery;
 mod redistribute;
 pub(crate) mod replay;
+mod scrub;
 mod shortage;
 mod state;
 mod stats;

@@ -16,8 +16,8 @@ mod offset_index;
 mod time_index;
 
 pub(crate) use active::ActiveIndexes;
-pub(crate) use offset_index::{OffsetEntry, OffsetIndex};
-pub(crate) use time_index::{TimeEntry, TimeIndex};
+pub(crate) use offset_index::{OFFSET_ENTRY_BYTES, OffsetEntry, OffsetIndex};
+pub(crate) use time_index::{TIME_ENTRY_BYTES, TimeEntry, TimeIndex};
 
 use kafka_lite::record_batch::BatchHeader;
 
@@ -29,6 +29,8 @@ pub(crate) struct SegmentIndex {
     pub(crate) base_offset: i64,
     pub(crate) offsets: OffsetIndex,
     pub(crate) times: TimeIndex,
+    /// The index files were found to be corrupt or missing, and this index replaces them.
+    pub(crate) has_bad_files: bool,
     interval_bytes: u32,
     bytes_since_entry: u64,
     /// Largest timestamp of all batches noted so far with the last offset of the first batch that
@@ -43,6 +45,7 @@ impl SegmentIndex {
             base_offset,
             offsets: OffsetIndex::default(),
             times: TimeIndex::default(),
+            has_bad_files: false,
             interval_bytes: interval_bytes.max(1),
             bytes_since_entry: 0,
             largest: None,

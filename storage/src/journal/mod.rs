@@ -190,6 +190,11 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         self.ring_changed.notify();
     }
 
+    /// As [`Ring::skip_to`]; no log needs a commit before the point.
+    pub(crate) fn skip_to(&self, point: ReplayPoint) {
+        self.state.borrow_mut().ring.skip_to(point);
+    }
+
     /// Where a replay begins that must meet commit `number` and everything not yet released;
     /// exactly at the next commit when `clean` and nothing is in flight.
     pub(crate) fn replay_point(&self, number: u64, clean: bool) -> Option<ReplayPoint> {

@@ -126,6 +126,19 @@ impl<F: Clone> Ring<F> {
         self.free_below = self.free_below.max(number);
     }
 
+    /// Lets no replay of the point's file begin before it: earlier commits there are corrupt.
+    pub(crate) fn skip_to(&mut self, point: ReplayPoint) {
+        let is_before = |file: &&mut RingFile<F>| {
+            file.index == point.file_index
+                && (1..point.number).contains(&file.first_commit.0)
+                && point.position > 0
+        };
+        if let Some(file) = self.files.iter_mut().find(is_before) {
+            file.first_commit = (point.number, point.previous_crc);
+            file.first_position = point.position;
+        }
+    }
+
     /// Bytes that commits can still take in files that exist.
     pub(crate) fn free_bytes(&self) -> u64 {
         let rest = self

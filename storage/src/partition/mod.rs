@@ -19,6 +19,7 @@ mod manifest;
 pub(crate) mod producers;
 mod read;
 mod rebuild;
+mod repair;
 mod replica;
 pub(crate) mod segments;
 pub(crate) mod state;

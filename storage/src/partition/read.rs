@@ -129,8 +129,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         Ok(Some(found))
     }
 
-    /// Checksums are left to consumers, but for a log that is known to be damaged: it gives what
-    /// lies before a changed batch, and an error for that one.
+    /// A single node leaves checksums to consumers, but for a log that is known to be damaged: it
+    /// gives what lies before a changed batch, and an error for that one.
     fn without_damage(&self, mut found: LogRead) -> Result<LogRead, ReadError> {
         let Some(AppendError::Halted(damage)) = self.failure() else {
             return Ok(found);
@@ -263,6 +263,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let Some(batches) = self.checked(seen, read)? else {
             return Ok(Segmented::Nothing);
         };
+        if self.is_repairable() {
+            self.checked(seen, self.verify_read(&reader, offset, &batches).await)?;
+        }
         self.remember(readable, &batches, changes);
         if batches.bytes.is_empty() {
             return Ok(Segmented::TooLarge);
@@ -336,13 +339,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         match made {
             Err(SegmentError::Replaced) => Ok(None),
             Err(SegmentError::Disk(DiskError::NotFound { path, .. })) if self.is_lost(readable) => {
-                let missing = SegmentError::Corrupt(Corrupt {
-                    file: path,
-                    position: 0,
-                    expected: "a segment".to_owned(),
-                    got: "no file".to_owned(),
-                });
-                self.checked(seen, Err(missing))
+                self.checked(seen, Err(missing_segment(path)))
             }
             other => self.checked(seen, other).map(Some),
         }
@@ -350,7 +347,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Whether a replica has lost records if this segment has no file: it halts then, so that
     /// another one leads. Retention, compaction and deletion remove files too.
-    fn is_lost(&self, readable: &Readable<D>) -> bool {
+    pub(super) fn is_lost(&self, readable: &Readable<D>) -> bool {
         let state = self.log.state.borrow();
         let is_listed = match readable {
             Readable::Closed(closed) => state.segments.closed.contains(closed),
@@ -370,7 +367,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         seen: u32,
         result: Result<T, SegmentError>,
     ) -> Result<T, ReadError> {
-        result.map_err(|error| match error {
+        result.map_err(|error| match self.unreadable_as_corrupt(error) {
             SegmentError::Corrupt(damage) if self.log.was_rewritten(seen) => {
                 ReadError::Disk(refused(damage.file))
             }
@@ -385,6 +382,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             | SegmentError::Refused { file, .. } => ReadError::Disk(refused(file)),
         })
     }
+}
+
+pub(super) fn missing_segment(path: String) -> SegmentError {
+    SegmentError::Corrupt(Corrupt {
+        file: path,
+        position: 0,
+        expected: "a segment".to_owned(),
+        got: "no file".to_owned(),
+    })
 }
 
 fn refused(path: String) -> DiskError {

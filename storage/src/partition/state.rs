@@ -28,6 +28,10 @@ pub(crate) struct Log<D: Disk> {
     rewrites: Cell<u32>,
     /// Held by whoever changes the staging directory; taken before any other gate.
     install_gate: OnceCell<Rc<Gate>>,
+    /// Another node can replace this log, so every read from a segment is verified.
+    pub(crate) is_repairable: Cell<bool>,
+    /// Indexes that the scrub has rewritten and the owner has not counted yet.
+    pub(crate) repaired_indexes: Cell<u16>,
     /// Held by whoever changes the segments.
     pub(crate) gate: Rc<Gate>,
     pub(crate) state: RefCell<LogState<D>>,
@@ -138,6 +142,8 @@ impl<D: Disk> Log<D> {
             directory: RefCell::new(None),
             rewrites: Cell::new(0),
             install_gate: OnceCell::new(),
+            is_repairable: Cell::new(false),
+            repaired_indexes: Cell::new(0),
             gate: Rc::new(Gate::default()),
             state: RefCell::new(state),
         }

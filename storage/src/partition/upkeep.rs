@@ -5,10 +5,14 @@
 
 use std::rc::Rc;
 
-use crate::disk::{Clock, Disk};
+use kafka_lite::record_batch::BatchHeader;
+
+use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::EngineState;
 use crate::errors::ChangeError;
 use crate::partition::PartitionLog;
+use crate::partition::read::missing_segment;
+use crate::partition::segments::Readable;
 use crate::partition::state::Log;
 use crate::scrub::{ScrubStep, scrub_step};
 use crate::segment::{Durability, SegmentError};
@@ -90,26 +94,53 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         offset: i64,
         bytes_max: u32,
     ) -> Result<Option<ScrubStep>, ChangeError> {
-        if let Ok(step) = self.try_scrub_step(offset, bytes_max).await {
+        if let Ok(step) = self.try_scrub_step(offset, bytes_max, false).await {
             return Ok(step);
         }
         // What was cut, removed or compacted while it was read is no damage: once more, at rest.
         let _turn = self.log.gate.enter().await;
-        Ok(self.try_scrub_step(offset, bytes_max).await?)
+        let step = self.try_scrub_step(offset, bytes_max, true).await;
+        Ok(step.map_err(|error| self.unreadable_as_corrupt(error))?)
     }
 
     async fn try_scrub_step(
         &self,
         offset: i64,
         bytes_max: u32,
+        has_gate: bool,
     ) -> Result<Option<ScrubStep>, SegmentError> {
         let (store, offset) = (&self.shared.store, offset.max(self.log_start_offset()));
         let segment = self.log.state.borrow().segments.find(offset);
         let Some(segment) = segment else {
             return Ok(None);
         };
-        let reader = segment.reader(store, &self.log).await?;
-        scrub_step(&reader, offset, bytes_max).await.map(Some)
+        let closed = match &segment {
+            Readable::Closed(closed) if self.is_repairable() => Some(*closed),
+            Readable::Closed(_) | Readable::Active(_) => None,
+        };
+        let start = self.log_start_offset();
+        if let Some(closed) = closed.filter(|closed| offset <= closed.base_offset.max(start)) {
+            // So that the index comes from its files.
+            store.forget(&self.log.directory(), closed.base_offset);
+        }
+        let reader = match segment.reader(store, &self.log).await {
+            Err(SegmentError::Disk(DiskError::NotFound { path, .. })) if self.is_lost(&segment) => {
+                return Err(missing_segment(path));
+            }
+            other => other?,
+        };
+        let mut batches = Vec::new();
+        let check = |position: u32, header: &BatchHeader| {
+            if closed.is_some() {
+                batches.push((position, *header));
+            }
+            self.verify_epoch(&reader, position, header)
+        };
+        let step = scrub_step(&reader, offset, bytes_max, check).await?;
+        if let Some(closed) = closed.filter(|_| !has_gate && !reader.index_agrees(&batches)) {
+            self.repair_index(closed).await;
+        }
+        Ok(Some(step))
     }
 }
 

@@ -11,7 +11,7 @@
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, OpenMode, Resize};
 use crate::error::Corrupt;
-use crate::index::{OffsetIndex, SegmentIndex, TimeIndex};
+use crate::index::{OFFSET_ENTRY_BYTES, OffsetIndex, SegmentIndex, TIME_ENTRY_BYTES, TimeIndex};
 use crate::limits::{INDEX_ENTRIES_MAX, SCAN_WINDOW_BYTES};
 use crate::segment::error::SegmentError;
 use crate::segment::path::{FileKind, file_path};
@@ -43,6 +43,9 @@ pub(crate) async fn load_index<D: Disk>(
     };
     index.offsets = OffsetIndex::decode(&offsets, end_position);
     index.times = TimeIndex::decode(&times);
+    // Decoding stops at the first entry that is out of order.
+    index.has_bad_files = index.offsets.entries().len() * OFFSET_ENTRY_BYTES < offsets.len()
+        || index.times.len() * TIME_ENTRY_BYTES < times.len();
     let last = index.offsets.last();
     index
         .times
@@ -75,6 +78,7 @@ async fn rebuild<D: Disk>(
     end_position: u32,
 ) -> Result<LoadedIndex, SegmentError> {
     let next_offset = note_batches(source, &mut index, 0, end_position).await?;
+    index.has_bad_files = true;
     Ok(LoadedIndex {
         index,
         next_offset,

@@ -14,6 +14,7 @@
 
 mod append;
 mod error;
+mod index_check;
 mod index_file;
 mod parts;
 mod path;

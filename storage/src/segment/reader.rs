@@ -269,7 +269,8 @@ impl<D: Disk> SegmentReader<D> {
             segment = self.source.path(),
             "index is corrupt; rebuilding it"
         );
-        let rebuilt = self.walk_index().await?;
+        let mut rebuilt = self.walk_index().await?;
+        rebuilt.has_bad_files = true;
         self.index
             .borrow_mut()
             .replace_before(self.end_position, rebuilt);

@@ -23,7 +23,11 @@ pub(crate) async fn read_and_compare(world: &World, hosted: &Hosted, from: i64) 
     let start = from.max(log.log_start_offset());
     let (mut next, mut found) = (start, Vec::new());
     while next < end {
-        let bytes = match log.read(next, end, 16 * 1024, true).await {
+        let read = log.read(next, end, 16 * 1024, true).await;
+        if log.failure().is_some() && world.corruption.was_hit(hosted.partition, hosted.node) {
+            return false;
+        }
+        let bytes = match read {
             Ok(pieces) if pieces.is_empty() => break,
             Ok(pieces) => pieces.concat(),
             Err(ReadError::OutOfRange { start, .. }) if start > next => return false,
@@ -127,7 +131,7 @@ fn compare_keys(
     }
 }
 
-struct IgnoredEvents;
+pub(crate) struct IgnoredEvents;
 
 impl LogEvents for IgnoredEvents {
     fn handle_persisted(&self, _: u32, _: u64, _: u32) {}
@@ -138,6 +142,9 @@ impl LogEvents for IgnoredEvents {
 /// Recovers a copy of each disk as a power cut would leave it now: a majority must have the last
 /// committed record. Unlike the model's count, this does not believe what storage reports.
 pub(crate) fn check_disks(world: &World, partition: usize, voters: [&VoterSet; 2]) {
+    if world.corruption.affects_disks(partition) {
+        return;
+    }
     let model = world.models[partition].borrow();
     let offset = model.committed_end() - 1;
     let term = model.record_at(offset).unwrap().term;

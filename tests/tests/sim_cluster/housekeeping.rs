@@ -134,9 +134,11 @@ async fn run_consumer(world: Rc<World>, hosted: Rc<Hosted>) {
     }
 }
 
-/// A full or failing disk may stop housekeeping. Nothing in the simulator corrupts a file.
+/// A full or failing disk may stop housekeeping. So may corruption, in the runs that have it.
 fn tolerate<T>(result: Result<T, ChangeError>) {
-    if let Err(ChangeError::Corrupt(damage)) = result {
+    if let Err(ChangeError::Corrupt(damage)) = result
+        && !crate::corruption::is_enabled()
+    {
         panic!("[read] {damage}");
     }
 }

@@ -22,7 +22,9 @@ use std::sync::Once;
 use crate::world::{Counters, World};
 
 mod audit;
+mod corruption;
 mod faults;
+mod full_disk;
 mod housekeeping;
 mod mirroring;
 mod model;

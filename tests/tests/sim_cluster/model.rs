@@ -328,7 +328,10 @@ impl PartitionModel {
         });
         self.committed.extend(records);
         let end = self.committed_end();
-        self.committed_in.insert(new.term, end);
+        // A repair commits entries on the follower before its leader hears of that.
+        let term = new.term + u32::from(!new.leads);
+        let reached = self.committed_in.entry(term).or_default();
+        *reached = end.max(*reached);
         for holder in flushed_on {
             self.promised[holder].end = end;
         }

@@ -201,10 +201,13 @@ async fn start(world: Rc<World>, number: usize) {
         node: number,
     });
     let options = world.scenario.storage_options();
+    crate::corruption::before_start(&world, number);
     let opened = Engine::open(disk, executor.clone(), options, events).await;
     let opened = opened.unwrap_or_else(|error| panic!("[recovery] n{number}: {error}"));
     for log in &opened.logs {
-        assert!(log.damaged.is_none(), "[recovery] n{number}: {log:?}");
+        let partition = usize::try_from(log.key.partition).unwrap();
+        let is_explained = log.damaged.is_none() || world.corruption.was_hit(partition, number);
+        assert!(is_explained, "[recovery] n{number}: {log:?}");
     }
     for worker in opened.workers {
         executor.spawn(worker);
@@ -221,6 +224,12 @@ async fn start(world: Rc<World>, number: usize) {
     node.process.replace(Some(process.clone()));
     for (partition, model) in world.models.iter().enumerate() {
         let log = process.engine.log(log_key(partition));
+        if let Some(log) = log.as_ref().filter(|log| log.failure().is_some()) {
+            world.report("corruption found by recovery", (partition, number));
+            let hard_state = log.hard_state();
+            model.borrow_mut().handle_vote_flushed(number, hard_state);
+            continue;
+        }
         model.borrow_mut().check_recovered(number, log.as_ref());
     }
     if settings.is_clustered {
@@ -345,7 +354,9 @@ impl Hosted {
             new.is_ready == self.listener.leads.get(),
             "[events] {self:?}: the last leadership event contradicts {new:?}"
         );
-        if *self.checked.borrow() == new {
+        let is_corrupt =
+            self.replica.awaits_repair() && world.corruption.was_hit(self.partition, self.node);
+        if is_corrupt || *self.checked.borrow() == new {
             return;
         }
         let old = self.checked.replace(new.clone());
@@ -424,6 +435,9 @@ impl World {
 
     /// The daemon exits soon after a failure of its disk. Nothing else may stop a log.
     fn handle_failure(&self, number: usize, error: &AppendError) {
+        if self.corruption.explains(number, error) {
+            return self.report("halted logs", (number, error));
+        }
         let node = &self.nodes[number];
         let has_failed = node.disk().counts().failures > 0;
         assert!(has_failed, "[failure] n{number} on a sound disk: {error}");
@@ -488,6 +502,18 @@ struct Listener {
     leads: Cell<bool>,
 }
 
+impl Listener {
+    /// A copy is flushed without an event of the storage.
+    fn handle_replaced(&self, world: &World) {
+        if let Some(hosted) = world.nodes[self.node].hosted(self.partition) {
+            let (model, log) = (&world.models[self.partition], hosted.replica.log());
+            model
+                .borrow_mut()
+                .handle_flushed(self.node, log, log.log_end_offset());
+        }
+    }
+}
+
 impl Observer for Listener {
     fn hold_from(&self) -> Option<i64> {
         let world = self.world.upgrade()?;
@@ -508,13 +534,20 @@ impl Observer for Listener {
                 assert!(has_changed, "[events] n{}: {event:?} twice", self.node);
             }
             Event::Installed => {
-                let is_needed = world.scenario.may_need_copies(self.partition);
+                self.handle_replaced(&world);
+                let is_needed = world.scenario.may_need_copies(self.partition)
+                    || world.corruption.was_hit(self.partition, self.node);
                 assert!(
                     is_needed,
                     "[needless copy] p{} n{}",
                     self.partition, self.node
                 );
                 world.report("copies", (self.partition, self.node));
+                world.handle_moment(Moment::Copy, self.node);
+            }
+            Event::Repaired => {
+                self.handle_replaced(&world);
+                world.report("repairs", (self.partition, self.node));
                 world.handle_moment(Moment::Copy, self.node);
             }
             Event::Failed(AppendError::Closed) => {}

@@ -71,6 +71,12 @@ pub(crate) async fn run(world: Rc<World>) {
 fn move_replicas(world: &Rc<World>, partition: usize) {
     let mut unused: Vec<usize> = (0..world.nodes.len()).collect();
     let voter_count = *world.choose(&[1, 2, 3, 3, 3, world.nodes.len()]);
+    // Corruption is survived only with three.
+    let voter_count = voter_count.max(if crate::corruption::is_enabled() {
+        3
+    } else {
+        1
+    });
     let learner_count = world.between(0, 1).min(unused.len() - voter_count);
     let mut draw = |count| {
         let drawn = (0..count).map(|_| unused.swap_remove(world.between(0, unused.len() - 1)));

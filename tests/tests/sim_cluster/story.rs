@@ -47,6 +47,7 @@ pub(crate) async fn disturb(world: &Rc<World>) {
     world.sleep(world.between_ms(1, 2000)).await;
     operator::grow(world);
     world.spawn(operator::run);
+    crate::corruption::start(world);
     for _ in 0..2 {
         world.sleep(world.between_ms(3000, 6000)).await;
         if world.happens(40) {

@@ -12,6 +12,7 @@ use storage::disk::Clock;
 use tests::sim::executor::Executor;
 use tests::sim::random::Random;
 
+use crate::corruption::Corruption;
 use crate::faults::Trap;
 use crate::mirroring::Mirroring;
 use crate::model::PartitionModel;
@@ -47,6 +48,7 @@ pub(crate) struct World {
     pub(crate) active_faults: Cell<usize>,
     /// Only in the runs with a mirror.
     pub(crate) mirroring: Option<Mirroring>,
+    pub(crate) corruption: Corruption,
     pub(crate) counters: RefCell<Counters>,
     pub(crate) trace: Option<RefCell<Vec<String>>>,
     pub(crate) executor: Executor,
@@ -79,6 +81,7 @@ impl World {
             is_healing: Cell::new(false),
             active_faults: Cell::new(0),
             mirroring: None,
+            corruption: Corruption::default(),
             counters: RefCell::default(),
             trace: is_traced.then(RefCell::default),
             executor,

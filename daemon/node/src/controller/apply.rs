@@ -12,8 +12,8 @@ use cluster::control::MembershipRefusal;
 use kafka_lite::catalog::{Applied, Command};
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use runtime::promise::promise;
-use storage::join_parts;
-use tracing::info;
+use storage::{AppendError, join_parts};
+use tracing::{info, warn};
 
 use super::Controller;
 use crate::limits::CONTROLLER_READ_BYTES;
@@ -32,8 +32,13 @@ pub(super) struct Change {
 }
 
 impl Controller {
-    /// Builds the catalog from the log up to `end`, before any shard has one.
-    pub(super) async fn replay(&self, end: i64) -> Result<(), String> {
+    /// Builds the catalog from the log, before any shard has one. The log is known to be committed
+    /// up to `stored_end`.
+    pub(super) async fn replay(&self, stored_end: i64) -> Result<(), String> {
+        self.wait_for_repair().await;
+        // The last committed entries may have been applied here before they were flushed here.
+        let end = stored_end.min(self.partition.log().log_end_offset());
+        let end = end.max(self.partition.high_watermark());
         self.applied.set(self.partition.log().log_start_offset());
         while self.applied.get() < end {
             for change in self.read(end).await? {
@@ -84,11 +89,25 @@ impl Controller {
         }
     }
 
+    /// Waits until a corrupt log is replaced by the leader's; returns whether it was corrupt.
+    async fn wait_for_repair(&self) -> bool {
+        let is_halted = matches!(self.partition.failure(), Some(AppendError::Halted(_)));
+        if !is_halted || !self.partition.log().is_repairable() {
+            return false;
+        }
+        warn!("the controller's log is corrupt; waiting for a copy from another node");
+        self.partition.wait_until_repaired().await;
+        self.partition.failure().is_none()
+    }
+
     /// Reads at least one change after those that are applied and below `end`.
     async fn read(&self, end: i64) -> Result<Vec<Change>, String> {
         let offset = self.applied.get();
         let log = self.partition.log();
-        let pieces = log.read(offset, end, CONTROLLER_READ_BYTES, true).await;
+        let mut pieces = log.read(offset, end, CONTROLLER_READ_BYTES, true).await;
+        while pieces.is_err() && self.wait_for_repair().await {
+            pieces = log.read(offset, end, CONTROLLER_READ_BYTES, true).await;
+        }
         let pieces = pieces.map_err(|error| {
             format!("failed to read the controller log at offset {offset}: {error}")
         })?;

@@ -169,6 +169,7 @@ pub(super) async fn handle_visit(shard: Rc<Shard>, request: Vec<u8>) -> Vec<u8> 
     let response = match Visit::decode(&request) {
         None => VisitResponse::Unavailable("it runs another release".to_owned()),
         Some(Visit::Join(request)) => handle_join(&shard, request).await,
+        Some(Visit::Rebuild(request)) => crate::repair::handle_rebuild(&shard, request).await,
         Some(Visit::Status(claim)) => {
             let own = claim.filter(|claim| claim.cluster_id == cluster_id);
             match own.and_then(|claim| check_claim(&shard.catalog(), &claim).err()) {

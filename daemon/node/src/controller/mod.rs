@@ -243,14 +243,12 @@ impl Controller {
         if !partition.replica().has_peers() {
             partition.wait_until_ready().await;
         }
-        if let Some(failure) = partition.failure() {
+        if let Some(failure) = partition.failure()
+            && !partition.log().is_repairable()
+        {
             return Err(format!("controller log failed: {failure}"));
         }
         let progress = load_progress(shard).await?;
-        // The last committed entries may have been applied here before they were flushed here.
-        let stored = progress.map_or(0, |progress| progress.controller_offset);
-        let committed = stored.min(partition.log().log_end_offset());
-        let committed = committed.max(partition.high_watermark());
         let controller = Rc::new(Self {
             partition,
             catalog: RefCell::new(Catalog::new()),
@@ -267,7 +265,8 @@ impl Controller {
             producer_ids: RefCell::new(ProducerIds::new()),
             deleted: RefCell::default(),
         });
-        controller.replay(committed).await?;
+        let stored = progress.map_or(0, |progress| progress.controller_offset);
+        controller.replay(stored).await?;
         controller.set_members(shard);
         Ok(controller)
     }

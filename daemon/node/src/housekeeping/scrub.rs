@@ -35,7 +35,13 @@ pub(super) async fn run(shard: Rc<Shard>, interval: Duration) {
         silent_until: Duration::ZERO,
     };
     monoio::time::sleep(SCRUB_FIRST_PAUSE.min(interval / 10)).await;
+    let mut journal_due = Duration::ZERO;
     while !scrub.shard.is_stopping() {
+        let now = scrub.shard.clock().now();
+        if scrub.shard.is_clustered() && now >= journal_due {
+            journal_due = now.saturating_add(interval / 2);
+            crate::repair::scrub_journal(&scrub.shard).await;
+        }
         scrub.pass().await;
         scrub.pause().await;
     }
@@ -62,7 +68,8 @@ pub(crate) async fn look_at_known_damage(shard: &Rc<Shard>) {
 }
 
 /// Takes one step from `offset`. What is wrong is told, and damage noted for the next start. The
-/// broker's own logs do not halt: it works from memory, and each start reads them whole.
+/// broker's own logs halt only if another node can repair them: it works from memory, and each
+/// start reads them whole.
 ///
 /// # Errors
 /// The log could not be read, or is closed.
@@ -73,10 +80,12 @@ pub async fn examine(
 ) -> Result<Option<ScrubStep>, ChangeError> {
     let log = partition.log();
     let is_own = is_internal(partition.topic()) || is_kept_whole(partition);
+    let is_own = is_own && !log.is_repairable();
     let step = match is_own {
         true => log.verify_step(offset, SCRUB_STEP_BYTES).await,
         false => log.scrub_step(offset, SCRUB_STEP_BYTES).await,
     };
+    crate::repair::count_indexes(shard, log.take_repaired_indexes());
     if matches!(step, Err(ChangeError::Corrupt(_))) && !is_own {
         note_damage(Rc::clone(shard), log.key(), Some(Cursor::new(log, offset))).await;
     }

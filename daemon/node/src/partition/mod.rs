@@ -35,6 +35,7 @@ pub(crate) use self::log_config::log_config;
 pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal, ShardHost};
 use self::queue::WaitingAppend;
 pub use self::remote_waits::RemoteWaits;
+use crate::repair;
 use crate::shard::Shard;
 
 /// The log engine of this process.
@@ -88,7 +89,17 @@ impl Observer for Partition {
                 self.refuse_queue_unless_leader();
                 self.handle_leadership_changed();
             }
-            Event::Failed(_) => self.refuse_queue_unless_leader(),
+            Event::Failed(_) => {
+                self.refuse_queue_unless_leader();
+                if let Some(shard) = self.shard.upgrade() {
+                    repair::handle_failed(&shard, self);
+                }
+            }
+            Event::Repaired => {
+                if let Some(shard) = self.shard.upgrade() {
+                    repair::handle_repaired(&shard, self);
+                }
+            }
             Event::StatusChanged => return self.announce(),
             Event::Installed => return,
             Event::LogStartRequested(offset) => {
@@ -128,11 +139,15 @@ impl Partition {
         let observer: Weak<Self> = Rc::downgrade(&partition);
         partition.replica.set_observer(observer);
         partition.announce();
+        repair::handle_failed(shard, &partition);
         partition
     }
 
     /// The topic is gone: nobody waits for it any longer.
     fn handle_closed(&self) {
+        if let Some(shard) = self.shard.upgrade() {
+            repair::forget(&shard, self);
+        }
         self.refuse_queue_unless_leader();
         self.wake_readers();
     }

@@ -27,6 +27,8 @@ pub struct ClusterReport {
     pub members: Vec<Member>,
     /// What is wrong.
     pub health: Health,
+    /// Corruption on the reporting node, and its repairs.
+    pub repair: crate::repair::RepairReport,
 }
 
 /// One node.
@@ -152,6 +154,8 @@ pub fn report(shard: &Shard) -> ClusterReport {
         .problems
         .extend(crate::shared_settings::differences(&catalog));
     health.problems.extend(unfinished_changes(&catalog));
+    let repair = crate::repair::report(shard);
+    health.problems.extend(repair.problem());
     health.healthy = health.problems.is_empty();
     ClusterReport {
         cluster_id: shard.process().identity.cluster_id.clone(),
@@ -160,6 +164,7 @@ pub fn report(shard: &Shard) -> ClusterReport {
         controller,
         members: members.into_values().collect(),
         health,
+        repair,
     }
 }
 

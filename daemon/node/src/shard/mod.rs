@@ -112,6 +112,8 @@ pub struct Process {
     pub address_counts: AddressCounts,
     /// Why the process has to end, once it has.
     pub failure: Failure,
+    /// Corruption that was found, and its repairs.
+    pub repairs: crate::repair::Repairs,
 }
 
 /// One shard. Lives on its thread, shared by its tasks.

@@ -58,6 +58,8 @@ pub struct NotOpened {
     pub line: String,
     /// Starting it again does not help.
     pub is_final: bool,
+    /// The journal or the checkpoint is corrupt or missing.
+    pub is_corrupt: bool,
 }
 
 impl From<String> for NotOpened {
@@ -65,6 +67,7 @@ impl From<String> for NotOpened {
         Self {
             line,
             is_final: false,
+            is_corrupt: false,
         }
     }
 }
@@ -118,6 +121,7 @@ impl ShardState {
         let is_first = state.engine.set(opened.engine).is_ok();
         assert!(is_first, "a shard is opened once");
         health::register(shard);
+        crate::repair::start(shard);
         crate::peers::start(shard)?;
         if shard.id() == CONTROLLER_SHARD {
             state.open_controller(shard).await?;
@@ -299,5 +303,6 @@ fn not_opened(shard: &Shard, error: &OpenError) -> NotOpened {
     NotOpened {
         line: format!("data directory {directory}: {error}"),
         is_final: error.is_final(),
+        is_corrupt: error.is_corruption(),
     }
 }

@@ -13,10 +13,12 @@
 mod identity;
 mod inspect;
 mod member;
+mod set_aside;
 
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
 pub use self::member::Progress;
+pub use self::set_aside::{CorruptDirectory, SetAside, set_aside_directories};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -47,11 +49,21 @@ const JOURNALS: &str = "journal";
 /// Where it keeps its segments.
 const LOGS: &str = "logs";
 
+/// What is kept of the corrupt data directories of a cluster member.
+const CORRUPT: &str = "corrupt";
+
 /// Largest marker in bytes; a longer file is not ours.
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 5] = [LOCK, MARKER_NEW, JOINING, PROBE_FILE_NAME, "lost+found"];
+const HARMLESS: [&str; 6] = [
+    LOCK,
+    MARKER_NEW,
+    JOINING,
+    CORRUPT,
+    PROBE_FILE_NAME,
+    "lost+found",
+];
 
 /// Who wants to use a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,11 +213,6 @@ impl LockedDirectory {
     /// As [`DataDirectory::root`].
     pub fn root(&self) -> &Path {
         &self.root
-    }
-
-    /// Whether it holds no journals.
-    pub fn lacks_journals(&self) -> bool {
-        !self.root.join(JOURNALS).exists()
     }
 
     /// The incarnation of an empty directory that founds or joins a cluster, across restarts.

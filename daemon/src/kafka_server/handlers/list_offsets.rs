@@ -166,7 +166,10 @@ async fn look(partition: Rc<Partition>, search: Search) -> Result<Found, ErrorCo
         Wanted::At(timestamp) => log.offset_for_timestamp(timestamp, high_watermark).await,
         Wanted::MaxTimestamp => log.offset_of_max_timestamp(high_watermark).await,
     };
-    let found = found.map_err(|error| error_code(&error))?;
+    let found = found.map_err(|error| match partition.replica().awaits_repair() {
+        true => ErrorCode::NotLeaderOrFollower,
+        false => error_code(&error),
+    })?;
     Ok(found.map_or_else(Found::default, |found| Found {
         offset: Some(found.offset),
         timestamp: Some(found.timestamp),

@@ -10,6 +10,7 @@
 mod admission;
 mod founding;
 mod operations;
+mod rebuild;
 mod visit;
 mod voters;
 
@@ -21,5 +22,6 @@ mod tests;
 pub use admission::{Admission, MembershipRefusal, admit, check_claim, predecessor};
 pub use founding::{NextStep, Seed, next_step, preferred_node_id};
 pub use operations::{Operation, Plan, finish_removals, plan_operation};
+pub use rebuild::{Rebuild, RebuildRequest, plan_rebuild};
 pub use visit::{Claim, Incarnation, JoinRequest, Visit, VisitResponse};
 pub use voters::{ControllerMembers, NODES_MAX, controller_members};

@@ -5,6 +5,8 @@
 use kafka_lite::catalog::NodeRegistration;
 use serde::{Deserialize, Serialize};
 
+use super::rebuild::{Rebuild, RebuildRequest};
+
 /// Identity of a data directory: a wiped one gets another.
 pub type Incarnation = [u8; 16];
 
@@ -15,6 +17,8 @@ pub enum Visit {
     Status(Option<Claim>),
     /// Asks for admission of an empty directory.
     Join(JoinRequest),
+    /// Asks whether the cluster can do without the visitor's corrupt data directory.
+    Rebuild(RebuildRequest),
 }
 
 /// What a data directory says about itself.
@@ -71,6 +75,8 @@ pub enum VisitResponse {
     Refused(String),
     /// The seed cannot decide now, for this reason.
     Unavailable(String),
+    /// The visitor may give up its data directory and join as an empty node.
+    Rebuild(Rebuild),
 }
 
 impl Visit {

@@ -214,6 +214,18 @@ impl<H: Host> Groups<H> {
         self.shared.throttle.set_rate(bytes_per_second);
     }
 
+    /// The disk of `node`, which may be this one, is failing. For the next `period` it counts as
+    /// drained: it leads only where no other voter can.
+    pub fn handle_failing_disk(&self, node: NodeId, period: std::time::Duration) {
+        let until = self.shared.now() + period;
+        self.shared.failing_disks.borrow_mut().insert(node, until);
+        if node == self.shared.settings.node {
+            for replica in self.all() {
+                replica.maintain();
+            }
+        }
+    }
+
     /// How many replicas lead although another voter could take over.
     pub fn transferable_count(&self) -> usize {
         let replicas = self.by_key.borrow();

@@ -30,6 +30,8 @@ pub(crate) struct Shared<H: Host> {
     pub(crate) throttle: Throttle<H>,
     /// Version of the catalog from which the replicas have their wanted members.
     pub(crate) catalog_version: Cell<u64>,
+    /// Until when the disk of a node, which may be this one, counts as failing.
+    pub(super) failing_disks: RefCell<BTreeMap<NodeId, Duration>>,
     pub(crate) copies_started: Cell<u64>,
     pub(crate) copies_running: Cell<usize>,
     pub(crate) copy_ended: Signal,
@@ -62,6 +64,7 @@ impl<H: Host> Shared<H> {
             drained_nodes: RefCell::default(),
             throttle: Throttle::new(settings.copy_bytes_per_second),
             catalog_version: Cell::new(0),
+            failing_disks: RefCell::default(),
             copies_started: Cell::new(0),
             copies_running: Cell::new(0),
             copy_ended: Signal::default(),
@@ -96,13 +99,19 @@ impl<H: Host> Shared<H> {
         self.up_since(node).is_some()
     }
 
+    /// A node with a failing disk counts as drained too.
     pub(crate) fn is_drained(&self, node: NodeId) -> bool {
-        self.drained_nodes.borrow().contains(&node)
+        self.drained_nodes.borrow().contains(&node) || self.is_disk_failing(node)
     }
 
     pub(crate) fn is_peer_draining(&self, node: NodeId) -> bool {
         let peers = self.peers.borrow();
         peers.get(&node).is_some_and(|peer| peer.is_draining.get())
+    }
+
+    fn is_disk_failing(&self, node: NodeId) -> bool {
+        let failing = self.failing_disks.borrow();
+        failing.get(&node).is_some_and(|until| self.now() < *until)
     }
 
     /// Queues a message without payload, unless the peer is down or its queue is full.

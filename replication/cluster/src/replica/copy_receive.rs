@@ -17,7 +17,7 @@ use crate::groups::limits::COPY_TIMEOUT;
 use crate::host::{Event, Host};
 use crate::message::{CopyId, GroupMessage};
 
-type Staging<H> = Install<<H as Host>::Disk, <H as Host>::Clock>;
+pub(super) type Staging<H> = Install<<H as Host>::Disk, <H as Host>::Clock>;
 
 /// The copy that is arriving.
 pub(super) struct Receiving<H: Host> {
@@ -31,8 +31,8 @@ pub(super) struct Receiving<H: Host> {
 
 /// A complete copy.
 pub(super) struct Staged<H: Host> {
-    staging: Staging<H>,
-    manifest: Manifest,
+    pub(super) staging: Staging<H>,
+    pub(super) manifest: Manifest,
 }
 
 impl<H: Host> Replica<H> {
@@ -118,11 +118,15 @@ impl<H: Host> Replica<H> {
             }
         };
         let reason = match install {
-            None => match staging.append(payload).await {
+            None => match self.stage(&mut staging, payload).await {
                 Ok(()) => return Ok(Some(staging)),
                 Err(error) => error.to_string(),
             },
             Some(request) => match decode_manifest(payload, &request) {
+                Ok(manifest) if self.awaits_repair() => {
+                    let staged = Staged { staging, manifest };
+                    return self.repair(from, request, staged).await.map(|()| None);
+                }
                 Ok(manifest) => {
                     self.offer(from, request, Staged { staging, manifest })
                         .await;
@@ -143,7 +147,7 @@ impl<H: Host> Replica<H> {
             entries: Vec::new(),
             staged: Some(Box::new(staged)),
         };
-        if !self.is_stopped() {
+        if !self.is_stopped() && !self.is_unflushed(request.before) {
             self.step(from, Message::InstallRequest(request));
             self.drive_with(&mut delivery);
         }

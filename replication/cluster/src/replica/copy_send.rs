@@ -21,6 +21,8 @@ use crate::message::{CopyId, GroupFrame, GroupMessage};
 /// A copy to one follower.
 pub(super) struct Sending {
     id: CopyId,
+    /// It replaces a log that has failed.
+    is_repair: bool,
     /// The part that waits for its turn on the link.
     pub(super) frame: Option<GroupFrame>,
     /// Number of the last part that has a response, and whether it was stored.
@@ -49,10 +51,11 @@ impl<H: Host> Replica<H> {
         };
         let is_started = self.with_follower(to, |follower| {
             follower.unsent = None;
-            let is_due = follower.copy.is_none() && !follower.has_failed && self.shared.is_up(to);
+            let is_due = follower.copy.is_none() && self.shared.is_up(to);
             if is_due {
                 follower.copy = Some(Box::new(Sending {
                     id,
+                    is_repair: follower.has_failed,
                     frame: None,
                     response: None,
                     reached: 0,
@@ -121,7 +124,12 @@ impl<H: Host> Replica<H> {
         if !self.is_copy_needed(to, id) || !self.shared.is_up(to) || self.is_log_diverged() {
             return Err(Aborted::Obsolete);
         }
-        let manifest = self.log.manifest(self.applied_index.get()).await;
+        let last_index = match self.with_copy(to, id, |copy| copy.is_repair) {
+            Some(true) => self.repair_end(to, || self.is_copy_needed(to, id)).await,
+            Some(false) | None => Some(self.applied_index.get()),
+        };
+        let last_index = last_index.ok_or(Aborted::Obsolete)?;
+        let manifest = self.log.manifest(last_index).await;
         let mut manifest = manifest.map_err(failed)?;
         let before = entry_id(manifest.last_index(), manifest.last_term());
         let voters = self.raft.borrow().voters_at(before.index).cloned();

@@ -8,7 +8,7 @@
 //! 5. No `RefCell` is borrowed while the host or the observer is called.
 //!
 //! Reading order: this file, `propose`, `send`, `receive`, `write`, `lead`, `moving`, `trim`,
-//! `copy_send`, `copy_receive`.
+//! `copy_send`, `copy_receive`, `repair`.
 
 mod copy_receive;
 mod copy_send;
@@ -17,6 +17,7 @@ mod moving;
 mod propose;
 mod receive;
 mod recover;
+mod repair;
 mod send;
 mod timers;
 mod trim;
@@ -38,6 +39,7 @@ use self::propose::Waiting;
 pub use self::propose::{Admission, Conditions};
 pub use self::recover::OpenError;
 use self::recover::stored_term;
+use self::repair::Repair;
 use self::trim::Trimming;
 pub use self::trim::{CompactionPermit, DeleteError};
 use self::write::{Write, Writes};
@@ -86,6 +88,7 @@ pub struct Replica<H: Host> {
     /// It is in the list of replicas that get ticks.
     is_listed: Cell<bool>,
     failure: RefCell<Option<Box<AppendError>>>,
+    repair: Repair,
     is_closed: Cell<bool>,
     /// Notified after every change of state.
     changed: Signal,
@@ -147,6 +150,7 @@ impl<H: Host> Replica<H> {
             trimming: Trimming::default(),
             is_listed: Cell::new(false),
             failure: RefCell::new(None),
+            repair: Repair::new(log.failure().is_some()),
             is_closed: Cell::new(false),
             changed: Signal::default(),
             log,
@@ -156,6 +160,7 @@ impl<H: Host> Replica<H> {
     /// Takes part in the group from now on.
     pub(crate) fn start(&self, observer: Weak<dyn Observer>) {
         self.apply_log_config();
+        self.update_repairable();
         if self.has_peers.get() {
             match self.log.failure() {
                 Some(error) => self.fail(&error),
@@ -183,6 +188,7 @@ impl<H: Host> Replica<H> {
             };
             self.handle_output(output, delivery);
         }
+        self.drive_while_failed();
         self.settle();
     }
 
@@ -196,10 +202,7 @@ impl<H: Host> Replica<H> {
             self.follow_members();
         }
         if let Some(hard_state) = output.hard_state {
-            let vote = hard_state.vote;
-            let vote = vote.map(|node| i32::try_from(node.0).unwrap_or(i32::MAX));
-            let term = stored_term(hard_state.term);
-            self.engine.journal_hard_state(self.log.slot(), term, vote);
+            self.store_hard_state(hard_state);
         }
         if output.install.is_some()
             && let Some(staged) = delivery.staged.take()
@@ -221,6 +224,13 @@ impl<H: Host> Replica<H> {
         for envelope in output.messages {
             self.send(envelope.to, envelope.message);
         }
+    }
+
+    fn store_hard_state(&self, hard_state: replication::HardState) {
+        let vote = hard_state.vote;
+        let vote = vote.map(|node| i32::try_from(node.0).unwrap_or(i32::MAX));
+        let term = stored_term(hard_state.term);
+        self.engine.journal_hard_state(self.log.slot(), term, vote);
     }
 
     fn own_side_entry(&self, side: SideEntry) -> Entry {
@@ -251,6 +261,7 @@ impl<H: Host> Replica<H> {
                 self.shared_from.set(self.raft.borrow().voters().index.0);
             }
         }
+        self.update_repairable();
         self.update_followers();
     }
 
@@ -379,14 +390,18 @@ impl<H: Host> Replica<H> {
         self.drive();
     }
 
-    /// The log accepts nothing more. A replica with peers leaves its group to them; a sole one
-    /// keeps serving what can be read.
+    /// The log accepts nothing more. A replica with peers leaves its group to them until it is
+    /// repaired; a sole one keeps serving what can be read.
     pub(crate) fn fail(&self, error: &AppendError) {
+        // A change that a halted log refuses must not hide the cause.
+        let cause = self.log.failure().filter(|_| *error == AppendError::Closed);
+        let error = cause.as_ref().unwrap_or(error);
         self.failure.replace(Some(Box::new(error.clone())));
         self.fail_waiters(&self.refusal());
         self.emit(Event::Failed(error.clone()));
         if self.has_peers.get() {
             self.leading.replace(None);
+            self.raft.borrow_mut().handle_resign(self.shared.now());
             self.announce_failure();
             self.settle();
         }
@@ -398,7 +413,7 @@ impl<H: Host> Replica<H> {
         self.settle();
     }
 
-    /// Whether the replica takes no part in its group any more.
+    /// Whether the replica neither leads nor follows: it is closed, or waits for a repair.
     fn is_stopped(&self) -> bool {
         self.is_closed.get() || self.has_peers.get() && self.failure.borrow().is_some()
     }

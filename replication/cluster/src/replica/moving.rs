@@ -45,7 +45,7 @@ impl std::ops::AddAssign for CopyProgress {
 /// The catalog version of the newest voter set in a log; 0 if it has none. A catalog below that
 /// version cannot tell whether the log is still needed.
 pub fn voters_version<D: Disk, C: Clock>(log: &PartitionLog<D, C>) -> u64 {
-    log.with_side_table(recover::voters_version)
+    log.with_stored_side_table(recover::voters_version)
 }
 
 pub(super) fn must_abstain<D: Disk, C: Clock>(wanted: &Members, log: &PartitionLog<D, C>) -> bool {

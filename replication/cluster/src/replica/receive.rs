@@ -12,11 +12,9 @@ use crate::message::{GroupMessage, SenderState, SentSide, StoredVoters};
 
 impl<H: Host> Replica<H> {
     pub(crate) fn handle_message(&self, from: NodeId, message: GroupMessage, payload: Bytes) {
-        if self.is_stopped() {
-            if message != GroupMessage::Failed {
-                self.send_control(from, GroupMessage::Failed);
-            }
-            return;
+        let is_copy = matches!(message, GroupMessage::CopyRequest { .. });
+        if self.is_stopped() && !(is_copy && self.awaits_repair()) {
+            return self.handle_while_stopped(from, message);
         }
         if self.is_from_before_move(&message) {
             return;
@@ -69,11 +67,12 @@ impl<H: Host> Replica<H> {
             // Nothing would wake this replica if that leader is dead.
             message = Message::Heartbeat { term, commit_index };
         }
+        let is_append_response = matches!(message, Message::AppendResponse { .. });
         self.with_follower(from, |follower| {
             follower.is_full = state.is_full;
-            follower.has_failed = false;
+            // A replica that waits for a repair reports itself as full, and acknowledges nothing.
+            follower.has_failed &= state.is_full && !is_append_response;
         });
-        let is_append_response = matches!(message, Message::AppendResponse { .. });
         self.step(from, message);
         if is_append_response {
             self.announce_commit();

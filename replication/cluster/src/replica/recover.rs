@@ -75,7 +75,7 @@ pub(super) fn recovered<H: Host>(
         set: VoterSet::new(founders.to_vec(), Vec::new())?,
     };
     let mut voters = vec![first];
-    for (index, stored) in log.with_side_table(voter_sets)? {
+    for (index, stored) in log.with_stored_side_table(voter_sets)? {
         let (index, set) = (LogIndex(index), stored.set);
         voters.push(VotersEntry { index, set });
     }
@@ -96,6 +96,12 @@ pub(super) fn recovered<H: Host>(
             let first = log.dense_start();
             log.with_side_table(|table| term_runs(table, first, last.index.0))?
         };
+    if log.failure().is_some() {
+        // The latest voter set holds even if the records before it are lost.
+        for entry in &mut voters {
+            entry.index = entry.index.min(last.index);
+        }
+    }
     let replaced = voters.iter().filter(|one| one.index <= before.index);
     let replaced = replaced.count().saturating_sub(1);
     voters.drain(..replaced);

@@ -64,7 +64,7 @@ impl<H: Host> Replica<H> {
         SenderState {
             log_start: self.decided_log_start(),
             floor: self.trimming.floor.get(),
-            is_full: self.is_full(),
+            is_full: self.is_full() || self.awaits_repair(),
         }
     }
 

@@ -103,6 +103,10 @@ impl<H: Host> Replica<H> {
         if had_failed != Some(true) {
             self.handle_member_lost(node);
         }
+        if had_failed.is_some() {
+            self.stop_sending(node);
+            self.start_copy(node);
+        }
     }
 
     fn handle_member_lost(&self, node: NodeId) {

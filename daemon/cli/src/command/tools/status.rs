@@ -68,6 +68,7 @@ pub(super) fn examine(broker: Result<&Snapshot, &String>) -> Vec<Check> {
         return checks;
     }
     checks.extend(cluster(broker));
+    checks.extend(repair(broker));
     checks.extend([kafka(broker), storage(broker)]);
     checks.extend(local_disk(broker));
     checks.push(memory(broker));
@@ -134,6 +135,40 @@ fn judge_cluster(report: &Value) -> Check {
         false => Check::failed("cluster", problems),
     };
     check.advise("sluice cluster health")
+}
+
+/// Only a node of a cluster that has met corruption has this check.
+fn repair(broker: &Snapshot) -> Option<Check> {
+    let corrupt = broker.metric("sluice_cluster_replicas_corrupt")?;
+    let report = broker.get_json("/cluster").ok()?;
+    let report = report.get("repair")?;
+    let rebuilds = items(report, "rebuilds");
+    let counts = [
+        (number(report, "repaired_logs"), "log"),
+        (number(report, "repaired_indexes"), "index file"),
+        (number(report, "repaired_journals"), "journal"),
+        (rebuilds.len() as u64, "data directory rebuild"),
+    ];
+    let counts = counts.into_iter().filter(|(amount, _)| *amount > 0);
+    let counts: Vec<String> = counts.map(|(amount, noun)| count(amount, noun)).collect();
+    let is_set = |value: &Value, name| value.get(name) == Some(&Value::Bool(true));
+    let kept = rebuilds.iter().find(|one| is_set(one, "has_logs"));
+    if is_set(report, "disk_failing") {
+        let detail = "the disk keeps corrupting data; this node gives up its leaderships";
+        Some(Check::warning("repair", detail).advise("replace the disk"))
+    } else if corrupt > 0 {
+        let detail = format!(
+            "waiting for a copy of {}",
+            count(corrupt, "corrupt replica")
+        );
+        Some(Check::warning("repair", detail))
+    } else if let Some(directory) = kept.and_then(|one| text(one, "directory")) {
+        let detail = format!("{directory} holds records that other nodes may not have");
+        Some(Check::warning("repair", detail).advise("save what you need, then delete it"))
+    } else {
+        let detail = format!("repaired: {}", counts.join(", "));
+        (!counts.is_empty()).then(|| Check::ok("repair", detail))
+    }
 }
 
 fn kafka(broker: &Snapshot) -> Check {

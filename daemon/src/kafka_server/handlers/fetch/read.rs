@@ -152,6 +152,9 @@ async fn read_partition(
     };
     match read_ahead::read(shard, partition, order, bounds).await {
         Ok((found, progress)) => (read.pieces, read.progress) = (found.pieces, progress),
+        Err(_) if partition.replica().awaits_repair() => {
+            return PartitionRead::error(ErrorCode::NotLeaderOrFollower);
+        }
         Err(error) => return PartitionRead::error(error_code(&error)),
     }
     read

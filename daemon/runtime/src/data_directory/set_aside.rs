@@ -1,0 +1,180 @@
+//! Empties the data directory of a cluster member that has lost its journal, checkpoint or marker.
+//!
+//! Invariants        1. the marker is renamed first, so no start ever uses what is left, and it is
+//!                      moved last, so an interrupted attempt is repeated.
+//!                   2. only files of the log engine are deleted; all others are moved.
+//! Layout            docs/formats/data-directory.md
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use super::identity::checked_body;
+use super::{
+    CORRUPT, DataDirectoryError, Identity, JOINING, JOURNALS, LOCK, LOGS, MARKER, PROGRESS,
+    Progress, failed, read_marker, refuse_other_kinds, take_lock,
+};
+use crate::io::blocking::sync_directory;
+
+/// The marker while the directory is being emptied.
+const MARKER_CORRUPT: &str = "sluice.meta.corrupt";
+
+/// The file that says why a directory was set aside.
+const REASON: &str = "reason";
+
+/// The locked data directory of a member that cannot start.
+#[derive(Debug)]
+pub struct CorruptDirectory {
+    path: PathBuf,
+    /// What is wrong with it.
+    pub reason: String,
+    /// Its cluster, unless the marker is corrupt.
+    pub cluster_id: Option<String>,
+    _lock: File,
+}
+
+/// What is kept of a corrupt data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetAside {
+    /// Where, relative to the data directory.
+    pub directory: String,
+    /// What was wrong with it.
+    pub reason: String,
+    /// It holds the logs of partitions that no majority of other nodes had.
+    pub has_logs: bool,
+}
+
+impl CorruptDirectory {
+    /// Locks a member's directory if it is corrupt. `recovery_failure` tells whether recovery has
+    /// just failed on the directory with this identity, and why.
+    ///
+    /// # Errors
+    /// The directory is in use or cannot be read.
+    pub fn detect(
+        path: &Path,
+        recovery_failure: impl FnOnce(&Identity) -> Option<String>,
+    ) -> Result<Option<Self>, DataDirectoryError> {
+        let is_interrupted = path.join(MARKER_CORRUPT).exists() && !path.join(MARKER).exists();
+        let is_member = path.join(PROGRESS).exists() && path.join(MARKER).exists();
+        if !is_interrupted && !is_member {
+            return Ok(None);
+        }
+        refuse_other_kinds(path)?;
+        let lock = take_lock(path, path)?;
+        let marker = read_marker(path).map_err(failed(path, "read sluice.meta"))?;
+        let identity = marker.as_deref().map(Identity::decode).and_then(Result::ok);
+        let progress = Progress::load(path).map_err(failed(path, "read sluice.progress"))?;
+        let has_started = progress.is_none_or(|progress| progress.starts > 0);
+        let reason = match (&marker, &identity) {
+            (None, _) => Some("an earlier rebuild was interrupted".to_owned()),
+            // With a valid checksum it is of another release, and the start refuses it.
+            (Some(text), None) => checked_body(text)
+                .err()
+                .map(|why| format!("{MARKER} {why}")),
+            (Some(_), Some(_)) if has_started && !path.join(JOURNALS).exists() => {
+                Some("its journal is missing".to_owned())
+            }
+            (Some(_), Some(identity)) => recovery_failure(identity),
+        };
+        Ok(reason.map(|reason| Self {
+            path: path.to_owned(),
+            reason,
+            cluster_id: identity.map(|identity| identity.cluster_id),
+            _lock: lock,
+        }))
+    }
+
+    /// Deletes the logs of all topics but `kept_topics`, and moves the rest to a new directory
+    /// under `corrupt/`. `None` keeps all logs.
+    ///
+    /// # Errors
+    /// What the system says; the next start continues.
+    pub fn set_aside(self, kept_topics: Option<&[String]>) -> Result<PathBuf, DataDirectoryError> {
+        self.empty(kept_topics)
+            .map_err(failed(&self.path, "set the corrupt files aside"))
+    }
+
+    fn empty(&self, kept_topics: Option<&[String]>) -> io::Result<PathBuf> {
+        let root = &self.path;
+        ignore_missing(fs::rename(root.join(MARKER), root.join(MARKER_CORRUPT)))?;
+        sync_directory(root)?;
+        // Deleting comes first, because the disk may be full.
+        ignore_missing(fs::remove_file(root.join(JOINING)))?;
+        if let Some(kept_topics) = kept_topics {
+            remove_logs(root, kept_topics)?;
+        }
+        let parent = root.join(CORRUPT);
+        let mut targets = (1..=u32::MAX).map(|number| parent.join(number.to_string()));
+        let target = targets.find(|target| !target.join(MARKER_CORRUPT).exists());
+        let target = target.ok_or(ErrorKind::AlreadyExists)?;
+        fs::create_dir_all(&target)?;
+        fs::write(target.join(REASON), format!("{}\n", self.reason))?;
+        sync_directory(&parent)?;
+        for entry in fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()? {
+            let name = entry.file_name();
+            let stays = [LOCK, CORRUPT, MARKER_CORRUPT, "lost+found"];
+            if !stays.iter().any(|one| name == **one) {
+                fs::rename(entry.path(), target.join(name))?;
+            }
+        }
+        sync_directory(&target)?;
+        sync_directory(root)?;
+        fs::rename(root.join(MARKER_CORRUPT), target.join(MARKER_CORRUPT))?;
+        sync_directory(&target)?;
+        sync_directory(root)?;
+        Ok(target)
+    }
+}
+
+/// Deletes the logs of the other topics, and the journals unless they may have records to keep.
+fn remove_logs(root: &Path, kept_topics: &[String]) -> io::Result<()> {
+    let logs = root.join(LOGS);
+    let entries = fs::read_dir(&logs).into_iter().flatten();
+    for entry in entries.collect::<io::Result<Vec<_>>>()? {
+        // <topic>-<partition>~<topic id>, where a long topic name is cut.
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let place = name.rsplit_once('~').map(|(place, _)| place);
+        let Some((topic, _)) = place.and_then(|place| place.rsplit_once('-')) else {
+            continue;
+        };
+        let is_cut = name.len() == usize::from(u8::MAX);
+        let is_kept = |kept: &String| kept == topic || is_cut && kept.starts_with(topic);
+        if entry.file_type()?.is_dir() && !kept_topics.iter().any(is_kept) {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    if kept_topics.is_empty() {
+        ignore_missing(fs::remove_dir_all(root.join(JOURNALS)))?;
+        // It stays if it holds anything unknown.
+        drop(fs::remove_dir(logs));
+    }
+    Ok(())
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+/// The corrupt data directories that were set aside under `root`, oldest first.
+pub fn set_aside_directories(root: &Path) -> Vec<SetAside> {
+    let entries = fs::read_dir(root.join(CORRUPT)).into_iter().flatten();
+    let names = entries.flatten().map(|entry| entry.file_name());
+    let mut numbers: Vec<u32> = names
+        .filter_map(|name| name.to_str()?.parse().ok())
+        .collect();
+    numbers.sort_unstable();
+    let describe = |number| {
+        let directory = format!("{CORRUPT}/{number}");
+        let path = root.join(&directory);
+        let reason = super::read_small_file(&path.join(REASON)).ok().flatten();
+        SetAside {
+            reason: reason.unwrap_or_default().trim_end().to_owned(),
+            has_logs: path.join(JOURNALS).exists() || path.join(LOGS).exists(),
+            directory,
+        }
+    };
+    numbers.into_iter().map(describe).collect()
+}

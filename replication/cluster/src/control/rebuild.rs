@@ -1,0 +1,76 @@
+//! When a node with a corrupt journal, checkpoint or marker may start again as an empty node.
+//!
+//! These files hold the node's terms and votes, so it must never return under its identity. Giving
+//! up the directory is safe only while the other nodes serve everything without it.
+
+use kafka_lite::catalog::{CatalogSnapshot, Topic};
+use serde::{Deserialize, Serialize};
+
+/// Bytes of topic names in a response; a visit's frame takes 64 KiB.
+const NAME_BYTES_MAX: usize = 32 * 1024;
+
+/// The node that asks. Its marker may be unreadable, so its address identifies it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RebuildRequest {
+    /// Its cluster, if it still knows that.
+    pub cluster_id: Option<String>,
+    /// Its advertised RPC host.
+    pub rpc_host: String,
+    /// Its advertised RPC port.
+    pub rpc_port: u16,
+}
+
+/// The permission to give up a data directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rebuild {
+    /// Topics with a partition that has no majority without the node, whose files must be kept.
+    /// `None` if they are too many to list: all files are kept then.
+    pub kept_topics: Option<Vec<String>>,
+}
+
+/// Decides about a request on a node whose catalog is current. `in_sync` gives the in-sync replicas
+/// of a partition, or none if it has no leader.
+///
+/// # Errors
+/// What the visitor has to wait for.
+pub fn plan_rebuild(
+    catalog: &CatalogSnapshot,
+    request: &RebuildRequest,
+    in_sync: impl Fn(&Topic, i32) -> Vec<i32>,
+) -> Result<Rebuild, String> {
+    let is_visitor = |id: &i32| {
+        let node = catalog.nodes().get(id);
+        node.is_some_and(|node| {
+            node.rpc_host == request.rpc_host && node.rpc_port == request.rpc_port
+        })
+    };
+    if !catalog.nodes().keys().any(is_visitor) {
+        return Err("no member has this node's RPC address".to_owned());
+    }
+    let mut kept = Vec::new();
+    for topic in catalog.topics_by_name() {
+        let mut is_kept = false;
+        for (index, assignment) in (0..).zip(topic.partitions.iter()) {
+            let count = assignment.replicas.len();
+            let nodes = assignment.replicas.iter().map(|replica| replica.node_id);
+            let others = nodes.filter(|id| !is_visitor(id)).count();
+            if others == count {
+                continue;
+            }
+            let healthy = in_sync(topic, index);
+            let healthy = healthy.iter().filter(|id| !is_visitor(id)).count();
+            if 2 * others <= count {
+                is_kept = true;
+            } else if 2 * healthy <= count {
+                return Err(format!("{}-{index} has no majority in sync", topic.name));
+            }
+        }
+        if is_kept {
+            kept.push(topic.name.to_string());
+        }
+    }
+    let bytes: usize = kept.iter().map(|name| name.len() + 2).sum();
+    Ok(Rebuild {
+        kept_topics: (bytes <= NAME_BYTES_MAX).then_some(kept),
+    })
+}

@@ -1,0 +1,334 @@
+"""Corrupt files on one node are repaired from the others, without an operator."""
+
+import contextlib
+import os
+import shutil
+import time
+
+import pytest
+
+from support.cluster import BATCH_PREFIX
+from support.history_workload import HistoryWorkload
+from support.kafka import Connection, Record, batch
+from support.waiting import wait_until
+
+TOPIC = "events"
+CONTROLLER = "__cluster_metadata"
+# Batches of this size bypass the journal, so they are in a segment when they are acknowledged.
+VALUE_BYTES = 70_000
+SEGMENTS = {"segment.bytes": 300_000}
+RECORDS = 12
+SCRUB = {"storage.scrub.interval.ms": 1000}
+NO_SCRUB = {"storage.scrub.interval.ms": "off"}
+NOT_LEADER_OR_FOLLOWER = 6
+# Positions in a batch. The CRC covers only the last.
+FIELDS = {"base offset": 7, "length": 10, "leader epoch": 15, "magic": 16, "value": 500}
+
+
+def produce(cluster, numbers, topic=TOPIC):
+    with Connection(cluster.leader(topic).bootstrap) as connection:
+        for number in numbers:
+            value = b"%d " % number + b"x" * VALUE_BYTES
+            connection.produce(topic, 0, batch([Record(None, value, int(time.time() * 1000))]))
+
+
+def filled(make_cluster, settings, factor=-1):
+    """A cluster whose replicas all hold the first records in their segments."""
+    cluster = make_cluster(settings=settings)
+    cluster.create_topic(TOPIC, factor=factor, configs=SEGMENTS)
+    produce(cluster, range(RECORDS))
+    for node in map(cluster.node, cluster.partitions(TOPIC)[0].replicas):
+        wait_until(lambda node=node: len(files(node)) == 3, f"{node} to store the records")
+    return cluster
+
+
+def files(node, topic=TOPIC, suffix="log"):
+    return sorted(node.data_dir.glob(f"logs/{topic}-0~*/*.{suffix}"))
+
+
+def flip(path, position):
+    with path.open("r+b") as file:
+        wrong = bytes([os.pread(file.fileno(), 1, position)[0] ^ 1])
+        os.pwrite(file.fileno(), wrong, position)
+        os.fsync(file.fileno())
+
+
+def flip_batch(node, field="value", segment=0, topic=TOPIC):
+    """Corrupts the second batch of a segment."""
+    path = files(node, topic)[segment]
+    _, length = BATCH_PREFIX.unpack_from(path.read_bytes())
+    flip(path, BATCH_PREFIX.size + length + FIELDS[field])
+
+
+def report(node):
+    with contextlib.suppress(OSError, AssertionError):
+        return node.admin_json("/cluster")
+    return None
+
+
+def wait_for_repair(node, field="repaired_logs", count=1):
+    def is_repaired():
+        return (found := report(node)) and found["repair"][field] >= count
+
+    wait_until(is_repaired, f"{field} of {node} to reach {count}")
+
+
+def wait_until_whole(cluster):
+    def is_whole():
+        reports = [report(node) for node in cluster.nodes]
+        return all(one and not one["health"]["problems"] for one in reports)
+
+    wait_until(is_whole, "the cluster to be whole")
+    for node in cluster.nodes:
+        node.node_id = node.admin_json("/cluster")["node_id"]
+
+
+def assert_intact(cluster):
+    """The cluster takes a record, and all replicas hold the same bytes."""
+    wait_until_whole(cluster)
+    produce(cluster, [RECORDS])
+    found = [(one.offset, int(one.value.split()[0])) for one in cluster.read(TOPIC)]
+    assert found == [(number, number) for number in range(RECORDS + 1)]
+    replicas = [cluster.node(one) for one in cluster.partitions(TOPIC)[0].replicas]
+
+    def is_stored():
+        return all(len(node.stored_batches(TOPIC, 0)) == RECORDS + 1 for node in replicas)
+
+    wait_until(is_stored, "every replica to store the last record")
+    cluster.assert_replicas_identical(TOPIC)
+
+
+def fetch_error(node):
+    wanted = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}
+    topics = [{"topic": TOPIC, "partitions": [wanted]}]
+    with Connection(node.bootstrap) as connection:
+        response = connection.ask(
+            "Fetch", 4, replica_id=-1, max_wait_ms=0, min_bytes=0, max_bytes=1 << 20, topics=topics
+        )
+    return response.responses[0].partitions[0].error_code
+
+
+@pytest.mark.default
+def test_a_leader_that_reads_a_corrupt_batch_hands_over_and_is_repaired(make_cluster):
+    cluster = filled(make_cluster, NO_SCRUB)
+    leader = cluster.leader(TOPIC)
+    # The restart empties its cache, and the election makes it the leader again.
+    leader.stop()
+    flip_batch(leader)
+    cluster.start(leader)
+    lead_with(cluster, leader)
+    assert fetch_error(leader) == NOT_LEADER_OR_FOLLOWER
+    wait_for_repair(leader)
+    assert leader.metrics().total("sluice_cluster_repairs_total", kind="log") == 1
+    assert "replica is corrupt" in leader.log()
+    assert "repaired the replica from its leader" in leader.log()
+    assert "repaired: 1 log" in leader.cli("status", check=False).stdout
+    assert_intact(cluster)
+
+
+def lead_with(cluster, node):
+    """Elects the preferred leader, which must be `node`."""
+
+    def leads():
+        cluster.ask("ElectLeaders", 1, election_type=0, topic_partitions=None, timeout_ms=5000)
+        return cluster.leader(TOPIC) is node
+
+    wait_until(leads, f"{node} to lead")
+
+
+@pytest.mark.parametrize("field", FIELDS)
+def test_the_scrub_finds_a_flipped_bit_in_any_field(make_cluster, field):
+    cluster = filled(make_cluster, SCRUB)
+    follower = cluster.others(cluster.leader(TOPIC))[0]
+    flip_batch(follower, field)
+    wait_for_repair(follower)
+    assert_intact(cluster)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("finder", ["scrub", "recovery"])
+def test_one_of_two_replicas_is_repaired(make_cluster, role, finder):
+    cluster = filled(make_cluster, SCRUB, factor=2)
+    leader = cluster.leader(TOPIC)
+    replicas = map(cluster.node, cluster.partitions(TOPIC)[0].replicas)
+    victim = next(node for node in replicas if (node is leader) == (role == "leader"))
+    if finder == "scrub":
+        flip_batch(victim)
+    else:
+        victim.stop()
+        files(victim)[1].unlink()
+        cluster.start(victim)
+    wait_for_repair(victim)
+    assert_intact(cluster)
+
+
+def test_the_only_healthy_replica_repairs_the_other_two(make_cluster):
+    cluster = filled(make_cluster, SCRUB)
+    leader = cluster.leader(TOPIC)
+    follower, healthy = cluster.others(leader)
+    wait_until(lambda: len(healthy.stored_batches(TOPIC, 0)) == RECORDS, "the last record")
+    for node in (leader, follower):
+        node.pause()
+    for node in (leader, follower):
+        flip_batch(node)
+    for node in (leader, follower):
+        node.resume()
+    for node in (leader, follower):
+        wait_for_repair(node)
+    assert_intact(cluster)
+
+
+@pytest.mark.parametrize("suffix", ["index", "timeindex"])
+def test_a_corrupt_index_is_rebuilt_from_its_segment(make_cluster, suffix):
+    cluster = filled(make_cluster, SCRUB)
+    node = cluster.nodes[0]
+    path = files(node, suffix=suffix)[0]
+    sound = path.read_bytes()
+    assert node.admin_json("/cluster")["repair"]["repaired_indexes"] == 0
+    flip(path, 7)
+    wait_for_repair(node, "repaired_indexes")
+    assert path.read_bytes() == sound
+    assert node.admin_json("/cluster")["repair"]["repaired_logs"] == 0
+
+
+@pytest.mark.parametrize("finder", ["scrub", "replay", "recovery"])
+def test_the_log_of_the_controller_is_repaired_also_on_the_founder(make_cluster, finder):
+    cluster = filled(make_cluster, SCRUB if finder == "scrub" else NO_SCRUB)
+    founder = cluster.nodes[0]
+    founder.stop()
+    (segment,) = files(founder, CONTROLLER)
+    if finder == "scrub":
+        cluster.start(founder)
+    if finder == "recovery":
+        segment.unlink()
+    else:
+        flip(segment, 70)
+    cluster.start()
+    wait_for_repair(founder)
+    cluster.create_topic("later")
+    assert_intact(cluster)
+
+
+@pytest.mark.parametrize("name", ["checkpoint", "ring-0000.journal"])
+def test_the_scrub_repairs_a_journal_or_checkpoint_before_a_crash_needs_it(make_cluster, name):
+    cluster = filled(make_cluster, SCRUB)
+    node = cluster.nodes[1]
+    if name == "checkpoint":
+        node.stop()
+        cluster.start(node)
+    flip(node.data_dir / "journal/shard-000" / name, 60)
+    wait_for_repair(node, "repaired_journals")
+    node.kill()
+    cluster.start(node)
+    assert node.admin_json("/cluster")["repair"]["rebuilds"] == []
+    assert_intact(cluster)
+
+
+def corrupt_directory(node, what):
+    if what == "no journal":
+        shutil.rmtree(node.data_dir / "journal")
+    else:
+        flip(node.data_dir / what, 20)
+
+
+DIRECTORY_FAULTS = [
+    pytest.param("journal/shard-000/checkpoint", marks=pytest.mark.default),
+    "journal/shard-000/ring-0000.journal",
+    "journal/layout",
+    "sluice.meta",
+    "no journal",
+]
+
+
+@pytest.mark.parametrize("what", DIRECTORY_FAULTS)
+def test_a_node_that_has_lost_its_votes_rebuilds_its_directory(make_cluster, what):
+    cluster = filled(make_cluster, NO_SCRUB)
+    node, old_id = cluster.nodes[0], cluster.nodes[0].node_id
+    wait_until_whole(cluster)
+    node.kill() if what.endswith(".journal") else node.stop()
+    corrupt_directory(node, what)
+    node.spawn()
+    wait_until_whole(cluster)
+    assert node.node_id != old_id
+    (rebuild,) = node.admin_json("/cluster")["repair"]["rebuilds"]
+    assert rebuild["reason"]
+    assert not rebuild["has_logs"]
+    assert node.metrics().total("sluice_cluster_rebuilds") == 1
+    assert_intact(cluster)
+
+
+def test_a_corrupt_directory_is_untouched_until_the_others_are_healthy(make_cluster):
+    cluster = filled(make_cluster, NO_SCRUB)
+    node, absent = cluster.nodes[1:]
+    cluster.create_topic("single", replicas=[node.node_id])
+    produce(cluster, [0], "single")
+    node.stop()
+    absent.stop()
+    corrupt_directory(node, "journal/shard-000/checkpoint")
+    before = files(node)
+    node.spawn()
+    wait_until(lambda: "it reaches no majority" in node.log(), "the node to wait")
+    assert files(node) == before
+    absent.spawn()
+    wait_until(lambda: "set the corrupt data directory aside" in node.log(), "the rebuild")
+    kept = [path.name.split("~")[0] for path in node.data_dir.glob("corrupt/1/logs/*")]
+    assert kept == ["single-0"]
+
+
+def test_a_corrupt_log_makes_way_for_its_copy_when_both_do_not_fit(make_cluster):
+    cluster = make_cluster(settings={**SCRUB, "storage.bytes.max": "16M"})
+    cluster.create_topic(TOPIC, configs={"cleanup.policy": "delete"})
+    produce(cluster, range(150))
+    follower = cluster.others(cluster.leader(TOPIC))[0]
+    wait_until(lambda: len(files(follower)) > 2, "the follower to store the records")
+    flip_batch(follower)
+    wait_for_repair(follower)
+    wait_until_whole(cluster)
+    assert len(cluster.read(TOPIC)) == 150
+
+
+def test_a_disk_that_keeps_corrupting_data_loses_its_leaderships(make_cluster):
+    cluster = filled(make_cluster, SCRUB)
+    node = cluster.nodes[2]
+    cluster.create_topic("other", replicas=[3, 1, 2])
+    wait_until(lambda: cluster.leader("other") is node, "the preferred replica to lead")
+    for count in (1, 2, 3):
+        flip_batch(node)
+        wait_for_repair(node, count=count)
+    cluster.leader("other", among=cluster.others(node))
+    assert node.metrics().total("sluice_cluster_disk_failing") == 1
+    assert "the disk keeps corrupting data" in node.cli("status", check=False).stdout
+    assert_intact(cluster)
+
+
+def test_a_node_with_a_full_disk_loses_its_leaderships(make_cluster, tmp_path):
+    cluster = make_cluster(disks=True)
+    cluster.create_topic("history", partitions=3)
+    node = cluster.leader("history")
+    with HistoryWorkload(cluster, "history") as workload:
+        workload.wait_for_progress()
+        ballast = cluster.disks[node.index].mount / "ballast"
+        with ballast.open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(ballast).free - (1 << 20))
+        cluster.leader("history", among=cluster.others(node))
+        workload.wait_for_progress()
+        ballast.unlink()
+        wait_until_whole(cluster)
+        print(workload.judge(tmp_path))
+
+
+def test_clients_notice_nothing_of_repairs_under_load(make_cluster, tmp_path):
+    cluster = make_cluster(settings=SCRUB)
+    cluster.create_topic("history")
+    with HistoryWorkload(cluster, "history") as workload:
+        for node in cluster.nodes:
+            workload.wait_for_progress()
+            # A clean stop moves the small batches from the journal to a segment.
+            node.stop()
+            flip(files(node, "history")[0], 70)
+            cluster.start(node)
+            wait_for_repair(node)
+            cluster.wait_until_in_sync("history")
+        print(workload.judge(tmp_path))
+    assert workload.client_errors == []
+    cluster.assert_replicas_identical("history")
