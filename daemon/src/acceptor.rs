@@ -176,7 +176,10 @@ fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
     match protocol {
         Protocol::Kafka => (&MAX_CONNECTIONS, process.connections_max),
         Protocol::Mqtt | Protocol::MqttWebSocket => {
-            (&MQTT_CONNECTIONS_MAX, process.mqtt_connections_max)
+            let planned = process.mqtt_connections_max;
+            let left = process.transform_share.get().rest_of(planned);
+            let configured = process.config.mqtt_connections_max;
+            (&MQTT_CONNECTIONS_MAX, configured.unwrap_or(left))
         }
     }
 }

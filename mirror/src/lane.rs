@@ -28,6 +28,7 @@ mod due;
 mod oversize;
 mod recovery;
 mod refusal;
+mod replacement;
 mod sending;
 
 pub(crate) use oversize::Probe;
@@ -68,6 +69,8 @@ pub(crate) struct Batch {
     pub(crate) appended_at: Option<Duration>,
     /// It is counted as a possible duplicate.
     pub(crate) is_counted: bool,
+    /// An earlier batch with the same first sequence has other records of its range.
+    pub(crate) is_replacement: bool,
     /// The intent is durable when this version of the progress is.
     pub(crate) version: u64,
 }
@@ -104,6 +107,8 @@ pub(crate) struct Lane {
     pub(crate) target_topic: String,
     pub(crate) priority: u8,
     pub(crate) kind: SourceKind,
+    /// Its records come from a transform, which may not yield the same ones again.
+    is_transformed: bool,
     /// It was logged that records are skipped as loops.
     pub(crate) has_reported_loops: bool,
     pub(crate) progress: Progress,
@@ -178,6 +183,7 @@ impl Lane {
             is_in_doubt: true,
             appended_at: None,
             is_counted: false,
+            is_replacement: false,
             version: 0,
         };
         Self {
@@ -186,6 +192,7 @@ impl Lane {
             target_topic,
             priority: 0,
             kind: SourceKind::Clients,
+            is_transformed: false,
             has_reported_loops: false,
             marks: Marks::default(),
             phase: Phase::Placing,

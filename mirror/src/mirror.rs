@@ -373,6 +373,14 @@ impl Mirror {
         self.drive(now);
     }
 
+    /// Says before [`Mirror::handle_read`] whether a transform has made the records. Such a lane
+    /// has one batch in flight at a time.
+    pub fn set_transformed(&mut self, lane: LaneKey, is_transformed: bool) {
+        if let Some(lane) = self.lanes.get_mut(&lane) {
+            lane.set_transformed(is_transformed);
+        }
+    }
+
     /// A read ended: whole batches, the first of which holds the offset that was asked for, or
     /// why there are none.
     pub fn handle_read(&mut self, now: &Now, lane: LaneKey, result: Result<Vec<Bytes>, String>) {

@@ -131,6 +131,10 @@ impl Tail {
         let last = state.last_sequence.unwrap_or(-1);
         let epoch = progress.producer.map_or(-1, |producer| producer.epoch);
         let is_epoch = state.producer_epoch == i32::from(epoch);
+        if state.producer_epoch < i32::from(epoch) && !has_acknowledged(progress) {
+            // The lane has begun a new epoch, of which the leader has nothing yet.
+            return Ok(Some(Landed::Batches(BTreeSet::new())));
+        }
         if is_epoch && let Some(foreign) = self.foreign_sequence {
             if foreign == last && self.scanned_sequence.is_some_and(|seen| seen != last) {
                 // The other process's last batch is above the high watermark.

@@ -57,8 +57,35 @@ def test_each_record_arrives_once_though_the_module_is_replaced_under_way(tmp_pa
         assert texts(read(gateway, "raw")) == sent
 
 
-@pytest.mark.parametrize(("replaces", "crashes"), [(True, False), (False, True), (True, True)])
-def test_a_request_that_arrives_late_is_recognised_or_counted(tmp_path, replaces, crashes):
+def deliver(centre, request):
+    with socket.create_connection((centre.host, centre.kafka_port)) as connection:
+        connection.sendall(request)
+        assert connection.recv(4)
+
+
+def keep_next_request(relay):
+    """Restores the link and waits until the relay has kept back a produce request."""
+    relay.arm("late")
+    relay.mend()
+    assert relay.seen.wait(PATIENCE_SECONDS)
+
+
+# The flags of the module that follows, or None if it is deleted, and what it makes of the batch.
+SUCCESSORS = {
+    "same": ("--var DROP=1", ["b2", "c3"]),
+    "fewer": ("--var DROP=12", ["c3"]),
+    "none": ("--var DROP=123", []),
+    "more": ("", ["a1", "b2", "c3"]),
+    "deleted": (None, ["a1", "b2", "c3"]),
+}
+
+
+@pytest.mark.parametrize("overtakes", [False, True], ids=["last", "overtakes"])
+@pytest.mark.parametrize("successor", SUCCESSORS)
+def test_a_late_request_after_a_replacement_and_a_crash_makes_no_duplicate(
+    tmp_path, successor, overtakes
+):
+    flags, rebuilt = SUCCESSORS[successor]
     with mirrored(tmp_path) as (gateway, relay, centre):
         deploy(gateway, "thin", "probe", f"{ON_MIRROR} --var DROP=1")
         produce(gateway, "raw", ["first"])
@@ -66,23 +93,47 @@ def test_a_request_that_arrives_late_is_recognised_or_counted(tmp_path, replaces
         relay.arm("late")
         produce(gateway, "raw", ["a1", "b2", "c3"])
         assert relay.seen.wait(PATIENCE_SECONDS)
-        if replaces:
-            deploy(gateway, "thin", "probe", f"{ON_MIRROR} --var DROP=12")
-        if crashes:
-            gateway.kill()
-            gateway.start()
         relay.cut()
-        relay.mend()
-        produce(gateway, "raw", ["last"])
-        before = read_until(centre, "raw", "last")
-        with socket.create_connection((centre.host, centre.kafka_port)) as connection:
-            connection.sendall(relay.late[0])
-            assert connection.recv(4)
-        counted = gateway.metrics().total("sluice_mirror_possible_duplicate_batches_total")
-        if replaces and crashes:
-            assert (before, counted) == (["first", "c3", "last"], 1)
+        if flags is None:
+            gateway.cli("transform", "delete", "thin")
         else:
-            assert (texts(read(centre, "raw")), counted) == (["first", "b2", "c3", "last"], 0)
+            deploy(gateway, "thin", "probe", f"{ON_MIRROR} {flags}")
+        gateway.kill()
+        gateway.start()
+        produce(gateway, "raw", ["last"])
+        if overtakes:
+            # The old request arrives after the tail check, just before what follows it.
+            keep_next_request(relay)
+            deliver(centre, relay.late[0])
+            deliver(centre, relay.late[1])
+            relay.cut()
+        relay.mend()
+        produce(gateway, "raw", ["end"])
+        read_until(centre, "raw", "end")
+        for request in relay.late:
+            deliver(centre, request)
+        expected = ["b2", "c3"] if overtakes else rebuilt
+        assert texts(read(centre, "raw")) == ["first", *expected, "last", "end"]
+        metrics = gateway.metrics()
+        assert metrics.total("sluice_mirror_possible_duplicate_batches_total") == 0
+        assert metrics.total("sluice_mirror_conflicts_total") == 0
+
+
+def test_a_late_request_makes_no_duplicate_when_a_filter_has_lost_its_state(tmp_path):
+    values = [f'{{"value":{number}}}' for number in (0, 1, 10)]
+    with mirrored(tmp_path) as (gateway, relay, centre):
+        deploy(gateway, "thin", "deadband", f"{ON_MIRROR} --var DEADBAND=5")
+        produce(gateway, "raw", values[:1], key=b"k")
+        read_until(centre, "raw", values[0])
+        relay.arm("late")
+        produce(gateway, "raw", values[1:], key=b"k")
+        assert relay.seen.wait(PATIENCE_SECONDS)
+        gateway.kill()
+        gateway.start()
+        produce(gateway, "raw", ["end"])
+        read_until(centre, "raw", "end")
+        deliver(centre, relay.late[0])
+        assert texts(read(centre, "raw")) == [*values, "end"]
 
 
 @pytest.mark.parametrize("mapping", ["sticky", "key"])

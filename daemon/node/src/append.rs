@@ -205,8 +205,8 @@ fn append_on_owner(shard: &Rc<Shard>, append: Append, observer: Rc<dyn AppendObs
         Some(partition) => {
             let mut services = shard.services();
             let is_of_client = append.request.author != Author::Broker;
-            let transform = services
-                .find(|one| is_of_client && one.transforms_ingest(shard, partition.topic()));
+            let transform =
+                services.find(|one| is_of_client && one.transforms_ingest(shard, &partition));
             let incoming = Incoming {
                 partition,
                 request: append.request,

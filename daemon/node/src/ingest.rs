@@ -71,6 +71,13 @@ impl Incoming {
         self.observer.handle_append(self.number, Err(fault));
     }
 
+    /// Refuses the batch as a follower would, so that the producer also retries its next ones.
+    pub fn refuse_as_follower(mut self) {
+        // No leadership has term 0.
+        self.request.term = Some(0);
+        self.append();
+    }
+
     /// Counts and describes a rule that the batch breaks, as the partition would.
     pub fn fault_of(&self, fault: &ProduceFault) -> AppendFault {
         self.partition.refuse_batch(fault)

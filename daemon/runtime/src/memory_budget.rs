@@ -26,6 +26,7 @@ pub struct MemoryBudget {
     name: &'static str,
     limit_bytes: u64,
     used_bytes: Cell<u64>,
+    lent_bytes: Cell<u64>,
     is_tight: Cell<bool>,
     high_water_bytes: Cell<u64>,
     waits: Cell<u64>,
@@ -58,6 +59,7 @@ impl MemoryBudget {
             name,
             limit_bytes,
             used_bytes: Cell::new(0),
+            lent_bytes: Cell::new(0),
             is_tight: Cell::new(false),
             high_water_bytes: Cell::new(0),
             waits: Cell::new(0),
@@ -138,6 +140,18 @@ impl MemoryBudget {
         self.grant_waiting();
     }
 
+    /// Gives a part of the budget to another use. As with a tight budget, a reservation that is
+    /// admitted may exceed the rest, so that no size waits for ever.
+    pub fn set_lent_bytes(&self, bytes: u64) {
+        self.lent_bytes.set(bytes.min(self.limit_bytes));
+        self.grant_waiting();
+    }
+
+    /// The limit without the part that is lent.
+    pub fn own_bytes(&self) -> u64 {
+        self.limit_bytes - self.lent_bytes.get()
+    }
+
     /// Whether it is tight now.
     pub fn is_tight(&self) -> bool {
         self.is_tight.get()
@@ -148,8 +162,8 @@ impl MemoryBudget {
         match self.is_tight() {
             true => (self.limit_bytes >> 2)
                 .max(TIGHT_BUDGET_BYTES_MIN)
-                .min(self.limit_bytes),
-            false => self.limit_bytes,
+                .min(self.own_bytes()),
+            false => self.own_bytes(),
         }
     }
 
@@ -347,6 +361,17 @@ mod tests {
         assert!(poll(&mut waiting[1]).is_pending());
         budget.set_tight(false);
         assert!(poll(&mut waiting[1]).is_ready());
+    }
+
+    #[test]
+    fn what_is_lent_admits_nobody_until_it_is_returned() {
+        let budget = MemoryBudget::new("test", 100);
+        budget.set_lent_bytes(60);
+        let _larger_than_the_rest = budget.try_reserve(50).unwrap();
+        let mut waiting = budget.reserve(1);
+        assert!(poll(&mut waiting).is_pending());
+        budget.set_lent_bytes(0);
+        assert!(poll(&mut waiting).is_ready());
     }
 
     #[test]

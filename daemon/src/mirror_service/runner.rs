@@ -235,9 +235,7 @@ impl Runner {
                 Some(_) if first >= end => Ok(Vec::new()),
                 Some(source) => {
                     let (partition, range) = (&source.partition, first..end);
-                    runner
-                        .read_source(lane.source, partition, range, bytes_max)
-                        .await
+                    runner.read_source(lane, partition, range, bytes_max).await
                 }
             };
             runner.input(|mirror, now| mirror.handle_read(now, lane, result));
@@ -248,7 +246,7 @@ impl Runner {
     /// The stored batches, or what a transform makes of them.
     async fn read_source(
         &self,
-        source: SourceKey,
+        lane: LaneKey,
         partition: &Rc<Partition>,
         range: Range<i64>,
         bytes_max: usize,
@@ -259,12 +257,14 @@ impl Runner {
             partition,
             range,
             bytes_max: (bytes_max < usize::MAX).then_some(bytes_max),
-            acknowledged_offset: self.hold_from(source).unwrap_or(first),
+            acknowledged_offset: self.hold_from(lane.source).unwrap_or(first),
         };
         let shard = &self.shard;
         let transformed = shard
             .services()
             .find_map(|one| one.read_for_mirror(shard, &read));
+        let is_transformed = transformed.is_some();
+        (self.mirror.borrow_mut()).set_transformed(lane, is_transformed);
         if let Some(transformed) = transformed {
             return transformed.await;
         }

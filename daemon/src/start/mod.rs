@@ -243,6 +243,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
                 None => alone,
             }
         }),
+        transform_share: node::shard::share::CurrentShare::default(),
         mqtt_topics_full: AtomicBool::default(),
         address_counts: Mutex::default(),
         failure: Failure::default(),

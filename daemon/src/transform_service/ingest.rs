@@ -28,8 +28,10 @@ use super::{TransformService, metrics};
 
 struct Waiting {
     incoming: Incoming,
-    /// `None` for a batch that came after the transform was deleted.
+    /// `None` for a batch that came while the shard knew no transform of its topic.
     running: Option<Rc<Running>>,
+    /// It came before the leadership was confirmed.
+    is_early: bool,
     /// When it has waited too long, on the shard's clock.
     deadline: Duration,
     _memory: Option<Reservation>,
@@ -53,6 +55,10 @@ impl IngestQueues {
             let fault = unavailable(&topic, "too many batches wait for it");
             return incoming.refuse(fault);
         }
+        let takeovers = &shard.service::<TransformService>().takeovers;
+        let is_early = takeovers
+            .unconfirmed_since(shard, &incoming.partition)
+            .is_some();
         if !self.has(&topic) {
             drop(monoio::spawn(drain(Rc::clone(shard), Arc::clone(&topic))));
         }
@@ -63,6 +69,7 @@ impl IngestQueues {
             .push_back(Waiting {
                 incoming,
                 running,
+                is_early,
                 deadline: shard.clock().now() + WAIT_MAX,
                 _memory: memory,
             });
@@ -79,11 +86,25 @@ impl IngestQueues {
 }
 
 async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
-    let (queues, clock) = (&shard.service::<TransformService>().queues, shard.clock());
+    let service = shard.service::<TransformService>();
+    let (queues, clock) = (&service.queues, shard.clock());
     let mut turn_end = clock.now() + TURN;
     while let Some(waiting) = queues.pop(&topic) {
         let incoming = waiting.incoming;
-        let Some(running) = waiting.running else {
+        let (takeovers, partition) = (&service.takeovers, &incoming.partition);
+        let was_unconfirmed = takeovers.unconfirmed_since(&shard, partition).is_some();
+        if let Err(reason) = takeovers.confirm(&shard, partition, waiting.deadline).await {
+            metrics::STALLED.reached(format_args!("topic {topic} cannot take records: {reason}"));
+            incoming.refuse_as_follower();
+            continue;
+        }
+        // The shard may have caught up with a deployment since the batch came.
+        let is_known = !was_unconfirmed && !waiting.is_early;
+        let running = match waiting.running {
+            Some(running) if is_known => Some(running),
+            known => service.ingest_transform(&shard, &topic).or(known),
+        };
+        let Some(running) = running else {
             incoming.append();
             continue;
         };

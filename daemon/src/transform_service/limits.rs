@@ -36,3 +36,7 @@ pub(super) const STATUS_PARTITIONS_MAX: usize = 100;
 /// Time after the deletion of a transform on ingest for which MQTT still retains what the log holds
 /// instead of what was published. A batch is under way for much less.
 pub(super) const UNDER_WAY_MAX: Duration = Duration::from_secs(600);
+
+/// Time for another replica to tell a new leader its transforms. The links declare a silent node
+/// down within it.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);

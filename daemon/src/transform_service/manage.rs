@@ -16,14 +16,16 @@ use storage::disk::Clock;
 use tracing::info;
 use transform::limits::CHUNK_BYTES;
 use transform::state::{Checkpoint, StateKey};
-use transform::{Definition, Deployment, ModuleHash, Place, StartOffset};
+use transform::{Definition, Deployment, Module, ModuleHash, Place, StartOffset};
 
 use super::calls::{self, Request, Response};
 use super::limits::DEPLOY_STEP_TIMEOUT;
 pub(crate) use super::modules::HOME_SHARD;
 use super::modules::compiler;
 use super::running::{Backoff, release_idle_instances};
-use super::{DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, status, store, writer};
+use super::{
+    DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, status, store, writer,
+};
 
 /// The first line of a request to deploy.
 #[derive(Debug, Deserialize)]
@@ -63,11 +65,17 @@ pub(crate) async fn deploy(
     replaced.map_or(Ok(()), refuse_declared)?;
     let others = all.values().filter(|other| other.definition.name != name);
     let sizes = others.map(|other| (&other.definition, other.module_bytes));
+    let sizes = sizes.chain([(&definition, bytes.len())]);
+    let compiled = sizes
+        .clone()
+        .map(|(one, bytes)| (one, Module::compiled_bytes(bytes)));
+    let share_bytes = memory::needed_bytes(shard, compiled);
     definition
         .check()
         .and_then(|()| definition.check_among(all.values().map(|one| &one.definition)))
         .and_then(|()| check_mirror(shard.config(), &definition))
-        .and_then(|()| check_memory(&compiler.pool, sizes.chain([(&definition, bytes.len())])))
+        .and_then(|()| check_memory(&compiler.pool, sizes))
+        .and_then(|()| memory::check_fits(shard, share_bytes))
         .map_err(Refusal::Invalid)?;
 
     let hashed = bytes.clone();
@@ -100,6 +108,8 @@ pub(crate) async fn deploy(
         .then(|| request.from_offset.unwrap_or(StartOffset::BeforeEnd(0)));
     let prepared = prepare(shard, &deployment, &bytes, start).await;
     let mut notices = prepared.map_err(Refusal::Unavailable)?;
+    let checked = wait_for_replicas(shard, &deployment.definition).await;
+    checked.map_err(|reason| Refusal::Unavailable(format!("{reason}; nothing was deployed")))?;
     commit(shard, &deployment).await?;
     info!(transform = name, module = %hash, "deployed a transform");
     if shard.catalog().entry(PAUSED, &name).is_some() {
@@ -107,12 +117,23 @@ pub(crate) async fn deploy(
             "it stays paused until `sluice transform resume {name}`"
         ));
     }
+    let checked = wait_for_replicas(shard, &deployment.definition).await;
+    checked.map_err(|reason| {
+        Refusal::Unavailable(format!(
+            "the transform is stored, but {reason}; deploy it again"
+        ))
+    })?;
     notices.extend(wait_until_applied(shard, &name).await);
     let is_replacement = replaced.is_some();
     Ok(Deployed {
         is_replacement,
         notices,
     })
+}
+
+async fn wait_for_replicas(shard: &Rc<Shard>, definition: &Definition) -> Result<(), String> {
+    let check = async || status::check_replicas(shard, definition).await;
+    patiently(shard, check).await
 }
 
 /// Creates the output topics and stores what the deployment refers to; returns notices.

@@ -101,6 +101,11 @@ static MEMORY_LIMIT: Family = Family {
     help: "Memory that modules and their instances may take together.",
     kind: Kind::Gauge,
 };
+static MEMORY_SHARE: Family = Family {
+    name: "sluice_transform_memory_share_bytes",
+    help: "Memory that the deployed transforms take from the other budgets.",
+    kind: Kind::Gauge,
+};
 
 pub(super) fn register(shard: &Rc<Shard>) {
     let weak = Rc::downgrade(shard);
@@ -114,6 +119,7 @@ pub(super) fn register(shard: &Rc<Shard>) {
             let number = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
             collector.number(&MEMORY_USED, &[], number(pool.used_bytes()));
             collector.number(&MEMORY_LIMIT, &[], number(pool.limit_bytes()));
+            collector.number(&MEMORY_SHARE, &[], service.share_bytes.get());
         }
     });
 }

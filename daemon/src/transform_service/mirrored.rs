@@ -10,6 +10,7 @@ use node::partition::Partition;
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, Reading};
 use storage::disk::Clock;
+use storage::join_parts;
 use transform::Processor;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;
@@ -17,7 +18,7 @@ use transform::limits::PASS_TIME;
 use super::lane::{read_pass, source};
 use super::limits::BACKOFF;
 use super::running::Running;
-use super::writer;
+use super::{TransformService, writer};
 
 /// Says so if the mirror that a transform names is not configured.
 pub(super) fn missing_mirror(shard: &Shard, running: &Running) -> Option<String> {
@@ -28,6 +29,36 @@ pub(super) fn missing_mirror(shard: &Shard, running: &Running) -> Option<String>
             "transform {name} is for the mirror {mirror}, which is not configured; deploy it again \
              or delete it"
         )
+    })
+}
+
+/// The first read of a new leader, which may have missed a deployment.
+pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Reading {
+    let (shard, partition) = (Rc::clone(shard), Rc::clone(read.partition));
+    let (mirror, range) = (read.mirror.to_owned(), read.range.clone());
+    let (bytes_max, acknowledged_offset) = (read.bytes_max, read.acknowledged_offset);
+    Box::pin(async move {
+        let (service, now) = (shard.service::<TransformService>(), shard.clock().now());
+        let confirmed = service
+            .takeovers
+            .confirm(&shard, &partition, now + BACKOFF.1);
+        confirmed.await.map_err(str::to_owned)?;
+        if !partition.is_ready() {
+            return Err("this node no longer leads it".to_owned());
+        }
+        let read = MirrorRead {
+            mirror: &mirror,
+            partition: &partition,
+            range: range.clone(),
+            bytes_max,
+            acknowledged_offset,
+        };
+        if let Some(transformed) = service.read_transformed(&shard, &read) {
+            return transformed.await;
+        }
+        let (log, bytes_max) = (partition.log(), bytes_max.unwrap_or(usize::MAX));
+        let stored = log.read(range.start, range.end, bytes_max, true).await;
+        stored.map(join_parts).map_err(|error| error.to_string())
     })
 }
 

@@ -5,7 +5,8 @@
 //! What it is not    the sandbox or the rules of delivery: those are in the crate `transform`.
 //! Invariants        1. a transform on ingest or on a mirror fails closed: from the moment that the
 //!                   shard's catalog has it, no record passes around it. 2. without a transform
-//!                   nothing is created and nothing runs.
+//!                   nothing runs, except that a new leader in a cluster asks for those that it
+//!                   may have missed ([`takeover`]).
 //! Reading order     [`running`], then [`lane`], [`ingest`] and [`mirrored`]; [`manage`].
 
 mod calls;
@@ -13,12 +14,14 @@ mod ingest;
 mod lane;
 mod limits;
 pub(crate) mod manage;
+mod memory;
 mod metrics;
 mod mirrored;
 mod modules;
 mod running;
 pub(crate) mod status;
 mod store;
+mod takeover;
 mod writer;
 
 use std::cell::{Cell, RefCell};
@@ -44,6 +47,7 @@ use self::limits::UNDER_WAY_MAX;
 use self::modules::Modules;
 use self::running::Running;
 use self::store::Store;
+use self::takeover::Takeovers;
 use self::writer::Offers;
 
 /// Catalog entries by name: the [`Deployment`]s, and an empty value for each paused transform.
@@ -72,6 +76,9 @@ pub(crate) struct TransformService {
     lanes: RefCell<BTreeMap<LaneKey, Rc<Lane>>>,
     /// Lanes may have to be started.
     changed: Notify,
+    /// What the transforms of the process take from the other budgets.
+    share_bytes: Cell<u64>,
+    takeovers: Takeovers,
     queues: IngestQueues,
     offers: Offers,
     /// While this shard leads the state topic.
@@ -85,12 +92,14 @@ impl Service for TransformService {
         self.is_current.set(false);
         calls::serve(shard);
         status::serve(shard);
+        takeover::serve(shard);
         metrics::register(shard);
         let shard = Rc::clone(shard);
         drop(monoio::spawn(async move {
             let service = shard.service::<Self>();
             loop {
                 service.refresh(&shard);
+                service.take_memory(&shard);
                 service.start_lanes(&shard);
                 service.changed.wait().await;
             }
@@ -107,6 +116,8 @@ impl Service for TransformService {
             let store = Store::open(shard, partition, leadership);
             self.store.replace(Some(store));
         }
+        // From now on, so that one report confirms all partitions of a failover.
+        self.takeovers.unconfirmed_since(shard, partition);
         self.changed.notify();
         None
     }
@@ -117,6 +128,7 @@ impl Service for TransformService {
         {
             store.close();
         }
+        self.takeovers.forget(partition);
         let (topic_id, index) = (partition.topic_id(), partition.index());
         for (name, running) in self.transforms.borrow().iter() {
             if let Some(lane) = self.lanes.borrow().get(&(name.clone(), topic_id, index)) {
@@ -135,23 +147,40 @@ impl Service for TransformService {
         }
     }
 
-    fn transforms_ingest(&self, shard: &Rc<Shard>, topic: &str) -> bool {
-        self.refresh(shard);
-        self.on_ingest.borrow().contains_key(topic) || self.queues.has(topic)
+    fn transforms_ingest(&self, shard: &Rc<Shard>, partition: &Partition) -> bool {
+        let topic: &str = partition.topic();
+        self.ingest_transform(shard, topic).is_some()
+            || self.queues.has(topic)
+            || self.takeovers.unconfirmed_since(shard, partition).is_some()
     }
 
     fn may_transform_ingest(&self, shard: &Rc<Shard>, topic: &str) -> bool {
         let until = || self.formerly_on_ingest.borrow().get(topic).copied();
-        self.transforms_ingest(shard, topic) || until().is_some_and(|at| shard.clock().now() < at)
+        self.ingest_transform(shard, topic).is_some()
+            || until().is_some_and(|at| shard.clock().now() < at)
     }
 
     fn handle_ingest(&self, shard: &Rc<Shard>, incoming: Incoming) {
-        let topic = &**incoming.partition.topic();
-        let running = self.on_ingest.borrow().get(topic).cloned();
+        let running = self.ingest_transform(shard, incoming.partition.topic());
         self.queues.push(shard, running, incoming);
     }
 
     fn read_for_mirror(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
+        match self.takeovers.unconfirmed_since(shard, read.partition) {
+            Some(_) => Some(mirrored::read_when_confirmed(shard, read)),
+            None => self.read_transformed(shard, read),
+        }
+    }
+}
+
+impl TransformService {
+    fn ingest_transform(&self, shard: &Rc<Shard>, topic: &str) -> Option<Rc<Running>> {
+        self.refresh(shard);
+        self.on_ingest.borrow().get(topic).cloned()
+    }
+
+    /// `None` if the mirror gets the stored records.
+    fn read_transformed(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
         self.refresh(shard);
         let transforms = self.transforms.borrow();
         let topic: &str = read.partition.topic();
@@ -167,9 +196,19 @@ impl Service for TransformService {
         let reason = of_topic().find_map(|one| mirrored::missing_mirror(shard, one))?;
         Some(Box::pin(std::future::ready(Err(reason))))
     }
-}
 
-impl TransformService {
+    /// Adjusts the share of `memory` to the transforms that there are.
+    fn take_memory(&self, shard: &Rc<Shard>) {
+        let all = self.all();
+        let sizes = all
+            .iter()
+            .map(|one| (one.definition(), one.code_bytes.get()));
+        let bytes = memory::needed_bytes(shard, sizes);
+        if self.share_bytes.replace(bytes) != bytes {
+            memory::take(shard, bytes);
+        }
+    }
+
     /// Follows the catalog, if it has changed.
     fn refresh(&self, shard: &Rc<Shard>) {
         if self.is_current.replace(true) {

@@ -10,7 +10,9 @@ use runtime::memory_budget::{MemoryBudget, Reservation};
 use storage::disk::Clock;
 use tracing::warn;
 use transform::mirror_cache::MirrorCache;
-use transform::{Definition, Deployment, Pass, PassError, Processor, Progress, Turn, Unavailable};
+use transform::{
+    Definition, Deployment, Module, Pass, PassError, Processor, Progress, Turn, Unavailable,
+};
 
 use super::limits::{BACKOFF, UNCOMMITTED_BYTES};
 use super::{TransformService, metrics, modules};
@@ -41,6 +43,8 @@ pub(super) struct Running {
     pub(super) log_id: u64,
     /// `None` until the module is loaded.
     processor: RefCell<Option<Processor>>,
+    /// What the compiled module takes. For a declared one it is 0 until that is loaded.
+    pub(super) code_bytes: Cell<usize>,
     must_forget: Cell<bool>,
     /// Held for a whole pass.
     lock: Rc<MemoryBudget>,
@@ -61,6 +65,7 @@ impl Running {
     /// Begins to load the module.
     pub(super) fn start(shard: &Rc<Shard>, deployment: Deployment) -> Rc<Self> {
         let running = Rc::new(Self {
+            code_bytes: Cell::new(Module::compiled_bytes(deployment.module_bytes)),
             deployment,
             log_id: uuid::Uuid::new_v4().as_u64_pair().1,
             processor: RefCell::default(),
@@ -84,6 +89,7 @@ impl Running {
             match modules::get(&shard, &self.deployment).await {
                 Ok(module) => {
                     let processor = new_processor(&module, self.definition());
+                    self.code_bytes.set(module.charged_bytes());
                     self.processor.replace(Some(processor));
                     self.fault.take();
                     return shard.service::<TransformService>().changed.notify();

@@ -1,24 +1,29 @@
 //! The state and the logs of transforms, collected from every shard of every node that is up.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
+use kafka_lite::primitive::Uuid;
 use node::peers::{self, Call};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use transform::{Deployment, LogLine};
+use transform::{Definition, Deployment, LogLine, Place};
 
 use super::limits::{CALL_TIMEOUT, STATUS_PARTITIONS_MAX};
 use super::mirrored::missing_mirror;
 use super::running::Running;
 use super::{PAUSED, TransformService, deployments, is_declared};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct StatusCall {
     /// Only this transform.
     name: Option<String>,
     wants_logs: bool,
+    /// The topic whose leaders are wanted.
+    topic: Option<String>,
 }
 
 impl Call for StatusCall {
@@ -33,6 +38,8 @@ struct ShardStatus {
     /// Version of the catalog at the last change of a transform.
     version: u64,
     transforms: Vec<TransformStatus>,
+    /// Each partition of that topic with a replica here, and the leader that the replica follows.
+    leaders: Vec<(i32, i32)>,
 }
 
 /// One transform on one shard.
@@ -119,9 +126,10 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
     }
 }
 
-fn version(shard: &Rc<Shard>) -> u64 {
+pub(super) fn version(shard: &Rc<Shard>) -> u64 {
     let service = shard.service::<TransformService>();
     service.refresh(shard);
+    service.take_memory(shard);
     service.version.get()
 }
 
@@ -146,7 +154,26 @@ fn of_shard(shard: &Rc<Shard>, call: &StatusCall) -> ShardStatus {
             .filter(is_wanted)
             .map(describe)
             .collect(),
+        leaders: (call.topic.as_ref()).map_or_else(Vec::new, |topic| leaders(shard, topic)),
     }
+}
+
+fn leaders(shard: &Shard, topic: &str) -> Vec<(i32, i32)> {
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic(topic) else {
+        return Vec::new();
+    };
+    let leader_of = |index| {
+        let partition = shard
+            .state()
+            .partitions()
+            .get(Uuid(topic.topic_id), index)?;
+        Some((index, partition.replica().leader()?.0.cast_signed()))
+    };
+    (0..)
+        .take(topic.partitions.len())
+        .filter_map(leader_of)
+        .collect()
 }
 
 async fn of_node(shard: &Rc<Shard>, call: &StatusCall) -> Vec<ShardStatus> {
@@ -179,8 +206,11 @@ async fn of_cluster(shard: &Rc<Shard>, call: StatusCall) -> (Vec<ShardStatus>, V
 /// Checks that every node that is up has the latest change and the module of a transform.
 pub(super) async fn check_applied(shard: &Rc<Shard>, name: &str) -> Result<(), String> {
     let (name, wanted) = (Some(name.to_owned()), version(shard));
-    let wants_logs = false;
-    let (shards, silent) = of_cluster(shard, StatusCall { name, wants_logs }).await;
+    let call = StatusCall {
+        name,
+        ..StatusCall::default()
+    };
+    let (shards, silent) = of_cluster(shard, call).await;
     let is_lagging = |one: &&ShardStatus| {
         one.version < wanted || one.transforms.iter().any(|one| !one.is_loaded)
     };
@@ -191,10 +221,59 @@ pub(super) async fn check_applied(shard: &Rc<Shard>, name: &str) -> Result<(), S
     }
 }
 
+/// Checks that the leader and a majority of the replicas of each input partition have the latest
+/// change of a transform. Every later leader then learns of it: see [`super::takeover`].
+pub(super) async fn check_replicas(
+    shard: &Rc<Shard>,
+    definition: &Definition,
+) -> Result<(), String> {
+    if !shard.is_clustered() || definition.on == Place::Topic {
+        return Ok(());
+    }
+    check_topic(shard, &definition.name, &definition.input_topic).await?;
+    if definition.on == Place::Ingest {
+        // Its leader decides what MQTT retains, and the next one begins with a current catalog.
+        check_topic(shard, &definition.name, MQTT_SESSIONS_TOPIC).await?;
+    }
+    Ok(())
+}
+
+async fn check_topic(shard: &Rc<Shard>, transform: &str, name: &str) -> Result<(), String> {
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic(name) else {
+        return Ok(());
+    };
+    let call = StatusCall {
+        name: Some(transform.to_owned()),
+        wants_logs: false,
+        topic: Some(name.to_owned()),
+    };
+    let wanted = version(shard);
+    let (shards, _silent) = of_cluster(shard, call).await;
+    let mut current: BTreeSet<i32> = shards.iter().map(|one| one.node).collect();
+    for lagging in shards.iter().filter(|one| one.version < wanted) {
+        current.remove(&lagging.node);
+    }
+    let mut counts: BTreeMap<i32, usize> = BTreeMap::new();
+    for status in shards.iter().filter(|one| current.contains(&one.node)) {
+        for (index, leader) in &status.leaders {
+            *counts.entry(*index).or_default() += usize::from(current.contains(leader));
+        }
+    }
+    for (index, partition) in (0..).zip(topic.partitions.iter()) {
+        if 2 * counts.get(&index).copied().unwrap_or(0) <= partition.replicas.len() {
+            return Err(format!(
+                "the leader of partition {name}-{index} or a majority of its replicas is out of \
+                 reach, and records could pass around the transform there"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// The response of `GET /transforms`.
 pub(crate) async fn list(shard: &Rc<Shard>) -> Value {
-    let (name, wants_logs) = (None, false);
-    let (shards, silent) = of_cluster(shard, StatusCall { name, wants_logs }).await;
+    let (shards, silent) = of_cluster(shard, StatusCall::default()).await;
     let catalog = shard.catalog();
     let all = deployments(&shard.config().transforms, &catalog);
     let describe = |(name, deployment): (&String, &Deployment)| {
@@ -261,8 +340,12 @@ fn transform_json(deployment: &Deployment, is_paused: bool, shards: &[ShardStatu
 
 /// The response of `GET /transforms/NAME/logs`.
 pub(crate) async fn logs(shard: &Rc<Shard>, name: String) -> Value {
-    let (name, wants_logs) = (Some(name), true);
-    let (shards, silent) = of_cluster(shard, StatusCall { name, wants_logs }).await;
+    let call = StatusCall {
+        name: Some(name),
+        wants_logs: true,
+        topic: None,
+    };
+    let (shards, silent) = of_cluster(shard, call).await;
     let mut lines = Vec::new();
     for shard in &shards {
         for part in &shard.transforms {

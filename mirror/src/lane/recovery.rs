@@ -220,7 +220,8 @@ impl Lane {
     pub(crate) fn follow(&mut self, now: &Now, last_sequence: i32, next_offset: i64, end: i64) {
         let batches = self.batches.iter().zip(&self.progress.in_flight);
         let sent = batches.filter(|(batch, _)| {
-            batch.may_have_left && !matches!(batch.state, BatchState::Failed(..))
+            let has_left = batch.may_have_left && !matches!(batch.state, BatchState::Failed(..));
+            has_left || batch.is_replacement
         });
         let sent_end = sent.map(|(_, intent)| intent.end_offset).max();
         let known_end = self.own_offset.max(sent_end.unwrap_or(0));

@@ -53,7 +53,8 @@ impl Lane {
         let is_recent = self
             .acknowledged_at
             .is_some_and(|at| now.monotonic.saturating_sub(at) < PROVEN_TIME);
-        if self.is_proven && is_recent && !is_forgettable && self.narrow.is_none() {
+        let is_alone = self.narrow.is_some() || self.is_transformed || self.has_replacement();
+        if self.is_proven && is_recent && !is_forgettable && !is_alone {
             IN_FLIGHT_MAX
         } else {
             1
@@ -89,6 +90,7 @@ impl Lane {
             is_in_doubt: false,
             appended_at: None,
             is_counted: false,
+            is_replacement: false,
             version,
         });
     }

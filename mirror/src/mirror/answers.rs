@@ -220,10 +220,13 @@ impl Mirror {
             end_offset,
         } = landed
         {
-            self.counters.conflicts += 1;
+            // Otherwise the centre has the batch that was replaced.
+            let is_conflict = !lane.has_replacement();
+            self.counters.conflicts += u64::from(is_conflict);
             lane.follow(now, last_sequence, next_offset, end_offset);
             lane.phase = Phase::Flowing;
-            lane.last_fault = Some("another process sends as this gateway".to_owned());
+            lane.last_fault =
+                is_conflict.then(|| "another process sends as this gateway".to_owned());
             return;
         }
         self.finish_check(now, lane, &landed);

@@ -422,8 +422,8 @@ impl Mirror {
         };
         let batching = self.batching(lane, Some(&intent), now);
         let built = batching::build(pieces, &batching).ok();
-        match built.filter(|built| built.records == intent.records) {
-            Some(mut built) => {
+        match built {
+            Some(mut built) if built.records == intent.records => {
                 batching::stamp(&mut built.batch, producer, &intent);
                 if let Some(batch) = lane.batches.get_mut(place) {
                     batch.bytes = Some(built.batch.into());
@@ -432,9 +432,13 @@ impl Mirror {
                     intent.compression = batching.compression;
                 }
             }
-            // Retention or compaction has changed the source.
-            None if lane.is_in_doubt() => lane.recut_after_check(),
-            None => lane.recut(now),
+            // Retention, compaction or a transform has changed the source.
+            Some(_) | None if !lane.is_in_doubt() => lane.recut(now),
+            other => {
+                if !other.is_some_and(|built| lane.replace_batch(now, built)) {
+                    lane.recut_after_check();
+                }
+            }
         }
     }
 }

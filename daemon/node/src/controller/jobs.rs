@@ -19,6 +19,7 @@ use crate::append::{Location, append_and_wait};
 use crate::limit_events::WARNING_INTERVAL;
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
 use crate::shard::Shard;
+use crate::shard_state::partitions_max;
 use crate::{peers, route};
 
 /// Longest wait for the first leaders of new partitions. After it the change counts as made, and
@@ -81,7 +82,11 @@ impl Controller {
     }
 
     async fn commit_alone(&self, shard: &Rc<Shard>, job: &Job) -> Result<Vec<Command>, ErrorCode> {
-        let commands = (job.plan)(&self.catalog.borrow(), &self.context);
+        let context = PlanContext {
+            partitions_max: partitions_max(shard),
+            ..self.context.clone()
+        };
+        let commands = (job.plan)(&self.catalog.borrow(), &context);
         if commands.is_empty() {
             return Ok(commands);
         }
@@ -131,6 +136,7 @@ impl Controller {
         let nodes = catalog.nodes().keys().copied();
         PlanContext {
             nodes_down: nodes.filter(|node| !peers::is_up(shard, *node)).collect(),
+            partitions_max: partitions_max(shard),
             ..self.context.clone()
         }
     }

@@ -55,11 +55,11 @@ impl Controller {
         let Some(starts) = self.count_start(&shard).await else {
             return;
         };
-        let state = NodeState {
-            replicas_max: u32::try_from(self.context.partitions_max).unwrap_or(u32::MAX),
-            starts,
-        };
         let plan = move |catalog: &Catalog, context: &PlanContext| {
+            let state = NodeState {
+                replicas_max: u32::try_from(context.partitions_max).unwrap_or(u32::MAX),
+                starts,
+            };
             let (node_id, mut commands) = (context.node_id, register(catalog, &registration));
             if catalog.view().node_state(node_id) != Some(state) {
                 commands.push(Command::SetNodeState { node_id, state });

@@ -1,5 +1,6 @@
 //! The memory budgets of a shard, sized by its [`ShardPlan`], and their metrics.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use config::plan::ShardPlan;
@@ -7,6 +8,7 @@ use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::metrics::{Collector, Family, Kind};
 
 use super::pace::Pace;
+use super::share::Share;
 use crate::limits::{
     ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_READS_BYTES_MIN, MQTT_RECORDS_PER_TURN,
     REQUESTS_AT_DISK_MAX,
@@ -23,6 +25,8 @@ const SMALL_RESPONSES_SHIFT: u32 = 3;
 pub struct ShardBudgets {
     /// The numbers, for rooms that keep their own account.
     pub plan: ShardPlan,
+    /// What transforms have taken.
+    share: Cell<Share>,
     /// Requests from the socket until their answer is written. Used up: sockets are not read.
     pub requests: Rc<MemoryBudget>,
     /// What requests that fit a read buffer may take beyond that: clients that send large ones
@@ -82,6 +86,7 @@ impl ShardBudgets {
         let small_answers_bytes = plan.responses_bytes >> SMALL_RESPONSES_SHIFT;
         Self {
             plan,
+            share: Cell::default(),
             requests: MemoryBudget::new("requests", plan.requests_bytes - small_bytes),
             small_requests: MemoryBudget::new("small_requests", small_bytes),
             long_polls: MemoryBudget::new("long_polls", plan.requests_bytes >> 1),
@@ -138,6 +143,15 @@ impl ShardBudgets {
         }
     }
 
+    /// Lends a share of the requests' and responses' memory to transforms.
+    pub(super) fn set_share(&self, share: Share) {
+        self.share.set(share);
+        let reserves = [&self.small_requests, &self.small_responses];
+        for budget in self.elastic().into_iter().chain(reserves) {
+            budget.set_lent_bytes(budget.limit_bytes() - share.rest_of(budget.limit_bytes()));
+        }
+    }
+
     /// The large budgets for which clients wait, and are not refused.
     fn elastic(&self) -> [&Rc<MemoryBudget>; 5] {
         [
@@ -170,13 +184,17 @@ impl ShardBudgets {
         ];
         for budget in all.into_iter().filter(|budget| budget.limit_bytes() > 0) {
             let labels = [("budget", budget.name())];
-            collector.number(&LIMIT, &labels, budget.limit_bytes());
+            collector.number(&LIMIT, &labels, budget.own_bytes());
             collector.number(&USED, &labels, budget.used_bytes());
             collector.number(&HIGH_WATER, &labels, budget.high_water_bytes());
             collector.number(&WAITS, &labels, budget.waits());
         }
         collector.number(&TIGHT, &[], u64::from(self.requests.is_tight()));
         for (name, bytes) in self.plan.self_accounted() {
+            let bytes = match name {
+                "partitions" | "mqtt" => self.share.get().rest_of(bytes),
+                _ => bytes,
+            };
             collector.number(&PLAN, &[("budget", name)], bytes);
         }
     }

@@ -18,6 +18,7 @@ pub mod failure;
 pub mod pace;
 mod pressure;
 pub mod service;
+pub mod share;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -106,6 +107,8 @@ pub struct Process {
     pub connections_max: u64,
     /// MQTT connections that are open at once at most.
     pub mqtt_connections_max: u64,
+    /// What transforms take from the limits on partitions and MQTT connections.
+    pub transform_share: share::CurrentShare,
     /// Whether `mqtt.topics.max` was reached when an MQTT client last wanted another topic.
     pub mqtt_topics_full: AtomicBool,
     /// Open connections per client address, where that is limited.

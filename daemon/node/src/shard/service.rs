@@ -66,9 +66,9 @@ pub trait Service: 'static {
     /// The shard has applied a change of the catalog.
     fn handle_catalog_changed(&self) {}
 
-    /// Whether clients' batches for this topic go to [`Self::handle_ingest`]. It is asked for every
-    /// batch.
-    fn transforms_ingest(&self, _shard: &Rc<Shard>, _topic: &str) -> bool {
+    /// Whether clients' batches for this partition go to [`Self::handle_ingest`]. It is asked for
+    /// every batch.
+    fn transforms_ingest(&self, _shard: &Rc<Shard>, _partition: &Partition) -> bool {
         false
     }
 

@@ -275,7 +275,8 @@ impl ShardState {
 pub fn partitions_max(shard: &Shard) -> usize {
     let fitting = shard.budgets().plan.partitions_max();
     let all = fitting.saturating_mul(u64::from(shard.shard_count()));
-    usize::try_from(all).unwrap_or(usize::MAX)
+    let left = shard.process().transform_share.get().rest_of(all);
+    usize::try_from(left).unwrap_or(usize::MAX)
 }
 
 fn registration(shard: &Shard) -> NodeRegistration {

@@ -1,0 +1,47 @@
+"""Transforms take their memory from the other budgets, and only while they are deployed."""
+
+import pytest
+
+from support import Broker, wait_until
+from support.transforms import deploy
+
+LENDERS = ("requests", "small_requests", "responses", "small_responses", "partitions", "mqtt")
+SHARE = "sluice_transform_memory_share_bytes"
+
+
+def budgets(broker):
+    metrics = broker.metrics()
+    families = ("sluice_memory_budget_limit_bytes", "sluice_memory_plan_bytes")
+    return sum(metrics.total(family, budget=name) for family in families for name in LENDERS)
+
+
+def create(broker, partitions):
+    return broker.cli("topic", "create", "wide", "--partitions", partitions, check=False)
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_the_other_budgets_shrink_by_the_share_and_get_it_back(tmp_path, shards):
+    with Broker(tmp_path, {"memory": "130M", "shards": shards}) as broker:
+        planned = budgets(broker)
+        for name, limit in (("small", "4Mi"), ("large", "30M")):
+            deploy(broker, name, "probe", f"-i {name} --on ingest --memory {limit}")
+            share = broker.metrics().total(SHARE)
+            assert share >= broker.metrics().total("sluice_transform_memory_used_bytes") > 0
+            assert planned - budgets(broker) == pytest.approx(share, rel=0.01)
+        assert share == 130_000_000 / 4
+        broker.kill()
+        broker.start()
+        wait_until(lambda: planned - budgets(broker) >= share, "the share after a restart")
+        assert "is limited to" in create(broker, 8000).stderr
+        for name in ("small", "large"):
+            broker.cli("transform", "delete", name)
+        assert (budgets(broker), broker.metrics().total(SHARE)) == (planned, 0)
+
+
+def test_a_transform_is_refused_if_the_partitions_need_its_memory(tmp_path):
+    with Broker(tmp_path, {"memory": "48Mi", "shards": 1}) as broker:
+        assert create(broker, 2000).returncode == 0
+        refused = deploy(broker, "t", "probe", "-i wide --on ingest", check=False)
+        assert refused.returncode != 0 and "but there are 2000" in refused.stderr
+        broker.cli("topic", "delete", "wide")
+        deploy(broker, "t", "probe", "-i wide --on ingest")
