@@ -48,6 +48,8 @@ def test_the_package_has_the_binary_its_manual_and_completions(target, tmp_path)
     assert (tmp_path / "tree/DEBIAN/conffiles").read_text() == "/etc/sluice/sluice.toml\n"
     assert "memory" in run("zcat", usr / "share/man/man1/sluice-start.1.gz")
     assert "Permission is hereby" in run("zcat", usr / "share/doc/sluice/third-party-licenses.gz")
+    for name in ("sluice-alerts.yml", "sluice-dashboard.json"):
+        assert "sluice_fleet_" in (usr / "share/sluice/monitoring" / name).read_text()
     for path in (
         "bash-completion/completions/sluice",
         "zsh/vendor-completions/_sluice",

@@ -39,7 +39,7 @@ pub use batching::{Batching, BuildFault, Built, Timestamps};
 pub use dead_letter::DEAD_LETTER_SUFFIX;
 pub use downlink::{Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics};
 pub use link::creation::TopicSettings;
-pub use mirror::{Mirror, SourceStart};
+pub use mirror::{CLOCK_HEADER, Mirror, STATUS_TOPIC, SourceStart, StatusRecord};
 pub use naming::{SiteSpelling, near_miss};
 pub use options::{Login, Options, PartitionMapping, TargetName};
 pub use origin::{Origin, Site, incarnation_of};

@@ -183,3 +183,11 @@ pub const WARNINGS_PER_KIND_MAX: usize = 8;
 
 const _: () = assert!(BATCH_BYTES_DEFAULT < REQUEST_BYTES_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX < RESPONSE_BYTES_MAX);
+
+/// Partitions of a status topic that a mirror creates. They spread the connections of a fleet.
+pub const STATUS_PARTITIONS: i32 = 6;
+
+/// First and longest pause before a status record that failed is tried again. The next record does
+/// not wait for it.
+pub const STATUS_RETRY_PAUSE: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(3600));

@@ -61,6 +61,8 @@ pub(crate) enum Purpose {
     Produce(Vec<(LaneKey, i64)>, Passage),
     /// An empty Produce request.
     Probe(LaneKey),
+    /// The gateway's status record.
+    Status,
     Describe(LaneKey),
     ListOffsets(LaneKey),
     TailFetch(LaneKey),
@@ -313,6 +315,7 @@ impl Link {
             Purpose::ProducerId(_)
             | Purpose::Produce(..)
             | Purpose::Probe(_)
+            | Purpose::Status
             | Purpose::Describe(_)
             | Purpose::ListOffsets(_)
             | Purpose::TailFetch(_)

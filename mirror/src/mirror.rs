@@ -29,6 +29,7 @@ use crate::warnings::{Kind, Limit};
 
 mod answers;
 mod drive;
+mod heartbeat;
 mod place;
 mod range;
 mod report;
@@ -36,6 +37,8 @@ mod send;
 mod survey;
 mod unplaced;
 
+use heartbeat::Heartbeat;
+pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
 use unplaced::Unplaced;
 
 /// A source partition to forward.
@@ -86,6 +89,7 @@ pub struct Mirror {
     outputs: VecDeque<Output>,
     schedule: Schedule,
     pace: Pace,
+    heartbeat: Heartbeat,
     /// The centre has asked that no batch leaves before this time.
     throttled_until: Duration,
     was_month_spent: bool,
@@ -128,6 +132,7 @@ impl Mirror {
             schedule: Schedule::new(&options, usage),
             pace: Pace::new(options.rate_bytes_per_second),
             throttled_until: Duration::ZERO,
+            heartbeat: Heartbeat::default(),
             was_month_spent: false,
             counted_bytes: 0,
             options,
@@ -497,8 +502,11 @@ impl Mirror {
         };
         let watchdog = is_wanted.then(|| self.progressed_at + self.options.watchdog);
         let usage = self.schedule.poll_timeout();
-        let all = [lanes, link, gate, watchdog, usage].into_iter().flatten();
-        all.filter(|at| *at > self.last_timeout).min()
+        let all = [lanes, link, gate, watchdog, usage, self.heartbeat.retry_at];
+        all.into_iter()
+            .flatten()
+            .filter(|at| *at > self.last_timeout)
+            .min()
     }
 
     /// First offset of a source partition that may not be removed; `None` if it is not forwarded.
@@ -579,6 +587,7 @@ impl Mirror {
     pub fn is_wanted(&self) -> bool {
         !self.is_paused
             && (self.lanes.values().any(Lane::wants_link)
+                || self.heartbeat.wants_link()
                 || self.unplaced.values().any(Unplaced::has_records))
     }
 
@@ -622,6 +631,7 @@ impl Mirror {
                         self.counters.retries += 1;
                     }
                 }
+                Purpose::Status => self.heartbeat.handle_lost(),
                 Purpose::Probe(key) => {
                     if let Some(lane) = self.lanes.get_mut(&key) {
                         lane.probe = Probe::None;

@@ -86,6 +86,7 @@ pub(crate) enum Kind {
     Gap,
     Loop,
     Caller,
+    Status,
     Limit(Limit),
 }
 

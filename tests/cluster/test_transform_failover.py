@@ -81,7 +81,9 @@ def test_a_leader_that_missed_the_deployment_stores_nothing_untransformed(make_c
 
     def leads_both():
         cluster.ask("ElectLeaders", 2, helper, election_type=0, topic_partitions=None)
-        return all(cluster.partitions(one, stale)[0].leader == stale.node_id for one in (raw, plain))
+        return all(
+            cluster.partitions(one, stale)[0].leader == stale.node_id for one in (raw, plain)
+        )
 
     wait_until(leads_both, f"{stale} to lead")
     for topic in (raw, plain):

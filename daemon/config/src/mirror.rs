@@ -23,7 +23,7 @@ use super::tls_files::TlsFiles;
 use super::value::{self, boolean, broker_addresses, clean, list, one_of, path, size, unless};
 
 /// Every key of a mirror.
-const KEYS: [&str; 38] = [
+const KEYS: [&str; 40] = [
     "name",
     "bootstrap",
     "topics",
@@ -39,6 +39,8 @@ const KEYS: [&str; 38] = [
     "windows",
     "keep.after.mirrored.ms",
     "when.full",
+    "status.interval",
+    "status.topic",
     "security.protocol",
     "sasl.mechanism",
     "sasl.username",
@@ -147,6 +149,10 @@ pub struct MirrorConfig {
     pub keep_after_mirrored: Duration,
     /// `when.full`: whether unmirrored records may go for lack of room.
     pub drops_oldest: bool,
+    /// `status.interval`; `None` sends no status records.
+    pub status_interval: Option<Duration>,
+    /// `status.topic`
+    pub status_topic: String,
     /// `downlink.*`
     pub downlink: DownlinkConfig,
     /// What any mirror brings from its centre: it is not forwarded.
@@ -231,6 +237,8 @@ impl Default for MirrorConfig {
             windows: Vec::new(),
             keep_after_mirrored: mirror::limits::KEEP_DEFAULT,
             drops_oldest: true,
+            status_interval: None,
+            status_topic: mirror::STATUS_TOPIC.to_owned(),
             downlink: DownlinkConfig::default(),
             brought: Vec::new(),
         }
@@ -358,6 +366,11 @@ impl MirrorConfig {
             "month.bytes.max" => {
                 self.month_bytes_max = unless("off", value, |text| size(text, 1 << 20, u64::MAX))?;
             }
+            "status.interval" => {
+                let parse = |text: &str| value::duration(text, value::TimeUnit::Seconds, 1, 86_400);
+                self.status_interval = unless("off", value, parse)?.map(Duration::from_secs);
+            }
+            "status.topic" => self.status_topic = status_topic(clean(value))?,
             "when.full" => {
                 self.drops_oldest = one_of(value, &[("drop_oldest", true), ("reject", false)])?;
             }
@@ -484,6 +497,18 @@ impl MirrorConfig {
             false => matches(pattern, topic),
         })?;
         Some(u8::try_from(place).unwrap_or(u8::MAX))
+    }
+}
+
+/// A legal topic name. It takes no `{site}`: the whole fleet shares the topic.
+fn status_topic(name: &str) -> Result<String, Option<String>> {
+    let is_legal = |one: char| one.is_ascii_alphanumeric() || matches!(one, '.' | '_' | '-');
+    match (1..=249).contains(&name.len()) && name.chars().all(is_legal) {
+        true => Ok(name.to_owned()),
+        false => Err(expected(
+            "a topic name of letters, digits, `.`, `_` and `-`",
+            name,
+        )),
     }
 }
 

@@ -10,6 +10,7 @@
 mod connection;
 pub(crate) mod control;
 mod downlink;
+mod fleet;
 mod forward;
 mod holds;
 pub(crate) mod limits;
@@ -139,6 +140,10 @@ impl MirrorService {
                     drop(monoio::spawn(Rc::clone(&runner).run_timers()));
                     if shard.is_clustered() {
                         drop(monoio::spawn(poll(Rc::clone(&shard), Rc::clone(&runner))));
+                    }
+                    if let Some(interval) = config.status_interval.filter(|_| shard.id() == 0) {
+                        let reports = fleet::run(Rc::clone(&shard), Rc::clone(&runner), interval);
+                        drop(monoio::spawn(reports));
                     }
                     service.start_downlink(&shard, &runner, spelling, is_paused);
                     service.runners.borrow_mut().push(runner);

@@ -16,6 +16,14 @@ const MESSAGE_BYTES_DEFAULT: u32 = 1_048_588;
 /// Added to the source's `max.message.bytes` for the mirror's headers and another codec's framing.
 const MESSAGE_BYTES_MARGIN: u32 = 16 << 10;
 
+/// The configs of the topic of status records. The centre's clock tells which gateways are silent,
+/// and small segments are compacted soon, so that a reader finds little more than the last records.
+const STATUS_CONFIGS: [(&str, &str); 3] = [
+    ("cleanup.policy", "compact"),
+    ("message.timestamp.type", "LogAppendTime"),
+    ("segment.bytes", "16777216"),
+];
+
 /// What a target topic inherits from its source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicSettings {
@@ -48,6 +56,7 @@ impl From<&TopicConfig> for TopicSettings {
 #[derive(Debug, Default)]
 pub(crate) struct Creation {
     settings: BTreeMap<String, TopicSettings>,
+    status_topic: Option<String>,
     /// By target: the configs that the centre has refused.
     refused: BTreeMap<String, Vec<&'static str>>,
 }
@@ -67,9 +76,18 @@ impl Creation {
         }
     }
 
+    /// Names the topic of the status records.
+    pub(crate) fn set_status_topic(&mut self, topic: &str) {
+        self.status_topic = Some(topic.to_owned());
+    }
+
     fn wanted(&self, target: &str) -> Vec<(&'static str, String)> {
-        let settings = self.settings.get(target).copied().unwrap_or_default();
+        let mut settings = self.settings.get(target).copied().unwrap_or_default();
         let mut all = Vec::new();
+        if self.status_topic.as_deref() == Some(target) {
+            all.extend(STATUS_CONFIGS.map(|(name, value)| (name, value.to_owned())));
+            settings = TopicSettings::default();
+        }
         all.extend(
             settings
                 .compaction

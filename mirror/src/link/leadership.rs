@@ -34,6 +34,7 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
         | Purpose::Token
         | Purpose::Identity
         | Purpose::Metadata
+        | Purpose::Status
         | Purpose::CreateTopics => false,
     }
 }

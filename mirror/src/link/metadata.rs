@@ -427,6 +427,15 @@ impl Metadata {
         self.wanted.remove(topic);
     }
 
+    /// As [`Metadata::unwant`], and all that is known of the topic is dropped.
+    pub(crate) fn forget(&mut self, topic: &str) {
+        self.unwant(topic);
+        self.missing.remove(topic);
+        self.needed.remove(topic);
+        self.topics.remove(topic);
+        self.faults.remove(topic);
+    }
+
     /// A topic, if it is known.
     pub(crate) fn topic(&self, name: &str) -> Option<&TopicInfo> {
         self.topics.get(name)

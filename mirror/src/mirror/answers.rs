@@ -27,6 +27,7 @@ impl Mirror {
                 self.pace.handle_answered(now, *load);
                 self.handle_produced(now, batches, &answer.read()?);
             }
+            Purpose::Status => self.handle_status_response(now, &answer.read()?),
             Purpose::Probe(key) => self.with_lane(*key, |_, lane| {
                 if lane.probe == Probe::Sent {
                     lane.probe = Probe::Answered;

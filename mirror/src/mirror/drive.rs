@@ -18,6 +18,7 @@ impl Mirror {
         self.last_now = *now;
         self.settle_usage(now);
         self.write_starts(now);
+        self.prepare_status(now);
         let is_wanted = self.settle_wanted(now);
         let is_month_spent = self.schedule.is_month_spent(now);
         if is_month_spent && !self.was_month_spent {
@@ -45,6 +46,7 @@ impl Mirror {
             }
             self.lanes.insert(key, lane);
         }
+        self.pump_status(now);
         self.pump(now);
         self.settle_usage(now);
     }

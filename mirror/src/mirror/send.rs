@@ -217,7 +217,7 @@ impl Mirror {
     }
 }
 
-fn produce_request(topic_data: Vec<TopicProduceData<'_>>) -> ProduceRequest<'_> {
+pub(super) fn produce_request(topic_data: Vec<TopicProduceData<'_>>) -> ProduceRequest<'_> {
     ProduceRequest {
         transactional_id: None,
         acks: -1,

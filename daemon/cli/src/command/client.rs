@@ -16,6 +16,7 @@ use super::acl::AclCommand;
 use super::cluster::ClusterCommand;
 use super::consume::ConsumeArguments;
 use super::demo::DemoArguments;
+use super::fleet::FleetCommand;
 use super::group::GroupCommand;
 use super::mirror::MirrorCommand;
 use super::mqtt::MqttCommand;
@@ -51,6 +52,9 @@ pub enum ClientCommand {
     /// Show, pause and resume the mirrors to remote clusters
     #[command(subcommand)]
     Mirror(MirrorCommand),
+    /// Show the gateways that report to a central cluster
+    #[command(subcommand)]
+    Fleet(FleetCommand),
     /// Show a mirror through an outage, or with --nodes 3 a cluster through a failover
     Demo(DemoArguments),
     /// Show MQTT clients and rules, and set passwords
@@ -137,6 +141,7 @@ pub fn run(command: &ClientCommand) -> ExitCode {
         ClientCommand::Group(group) => group.run(),
         ClientCommand::Cluster(cluster) => cluster.run(),
         ClientCommand::Mirror(mirror) => mirror.run(),
+        ClientCommand::Fleet(fleet) => fleet.run(),
         ClientCommand::Demo(demo) => demo.run(),
         ClientCommand::Mqtt(mqtt) => mqtt.run(),
         ClientCommand::Transform(transform) => transform.run(),

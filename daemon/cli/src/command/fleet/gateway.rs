@@ -1,0 +1,156 @@
+//! One gateway as its last status record describes it.
+//!
+//! Layout            `docs/formats/fleet-status.md`.
+
+use kafka_lite::record_batch::Record;
+use serde_json::Value;
+
+/// Characters that are kept of each text. Any gateway may write anything.
+const TEXT_CHARS_MAX: usize = 200;
+
+/// Larger values are no status records.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
+/// Offset of a clock that is worth a warning. It includes the record's time on a slow link.
+const CLOCK_OFFSET_SECONDS_MAX: u64 = 120;
+
+/// Uptime below which the writes of the start would dominate a daily rate.
+const WEAR_UPTIME_SECONDS_MIN: u64 = 600;
+
+/// How a gateway is, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum State {
+    Silent,
+    Error,
+    Warning,
+    Ok,
+}
+
+impl State {
+    pub(super) const ALL: [Self; 4] = [Self::Silent, Self::Error, Self::Warning, Self::Ok];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Silent => "silent",
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Ok => "ok",
+        }
+    }
+}
+
+/// A single gateway, or one node of a cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Gateway {
+    pub(super) site: String,
+    pub(super) node: u32,
+    /// The record's timestamp, which the centre has set.
+    pub(super) seen_ms: i64,
+    pub(super) version: String,
+    health: State,
+    reported_problem: Option<String>,
+    ttl_seconds: u64,
+    pub(super) uptime_seconds: Option<u64>,
+    pub(super) lag_records: Option<u64>,
+    pub(super) lag_seconds: Option<u64>,
+    pub(super) missing_records: Option<u64>,
+    pub(super) month_bytes: Option<u64>,
+    pub(super) disk_bytes: Option<u64>,
+    pub(super) disk_free_bytes: Option<u64>,
+    pub(super) written_bytes: Option<u64>,
+    /// Positive if its clock is ahead of the centre's.
+    pub(super) clock_offset_seconds: Option<i64>,
+    pub(super) is_clock_synchronized: Option<bool>,
+}
+
+/// The site and the node of a record's key.
+pub(super) fn decode_key(key: &[u8]) -> Option<(String, u32)> {
+    let (site, node) = std::str::from_utf8(key).ok()?.rsplit_once('/')?;
+    Some((plain(site), node.parse().ok()?))
+}
+
+/// Bounded text without the characters that would steer a terminal.
+fn plain(text: &str) -> String {
+    let replace = |one: char| if one.is_control() { '\u{fffd}' } else { one };
+    text.chars().take(TEXT_CHARS_MAX).map(replace).collect()
+}
+
+impl Gateway {
+    /// `None` if the record is not a status record of format 1.
+    pub(super) fn decode(record: &Record<'_>) -> Option<Self> {
+        let (site, node) = decode_key(record.key?)?;
+        let bytes = record.value.filter(|one| one.len() <= VALUE_BYTES_MAX)?;
+        let value: Value = serde_json::from_slice(bytes).ok()?;
+        let number = |field: &str| value.get(field).and_then(Value::as_u64);
+        let text = |field: &str| value.get(field).and_then(Value::as_str).map(plain);
+        if number("v") != Some(1) {
+            return None;
+        }
+        let mut headers = record.headers;
+        let clock = headers.find(|header| header.key == mirror::CLOCK_HEADER);
+        let clock = clock.and_then(|header| std::str::from_utf8(header.value?).ok());
+        let clock_ms = clock.and_then(|clock| clock.parse::<i64>().ok());
+        let offset_ms = clock_ms.map(|clock_ms| clock_ms.saturating_sub(record.timestamp));
+        Some(Self {
+            site,
+            node,
+            seen_ms: record.timestamp,
+            version: text("version")?,
+            health: match text("health")?.as_str() {
+                "ok" => State::Ok,
+                "error" => State::Error,
+                _ => State::Warning,
+            },
+            reported_problem: text("problem"),
+            ttl_seconds: number("ttl")?,
+            uptime_seconds: number("uptime"),
+            lag_records: number("lag"),
+            lag_seconds: number("lag_age"),
+            missing_records: number("lost"),
+            month_bytes: number("month"),
+            disk_bytes: number("disk"),
+            disk_free_bytes: number("free"),
+            written_bytes: number("written"),
+            clock_offset_seconds: offset_ms.map(|ms| ms.saturating_add(500).div_euclid(1000)),
+            is_clock_synchronized: value.get("ntp").and_then(Value::as_bool),
+        })
+    }
+
+    pub(super) fn age_seconds(&self, now_ms: i64) -> u64 {
+        u64::try_from(now_ms.saturating_sub(self.seen_ms).div_euclid(1000)).unwrap_or(0)
+    }
+
+    pub(super) fn state(&self, now_ms: i64) -> State {
+        if self.age_seconds(now_ms) > self.ttl_seconds {
+            return State::Silent;
+        }
+        match self.wrong_clock_seconds() {
+            Some(_) => self.health.min(State::Warning),
+            None => self.health,
+        }
+    }
+
+    /// The last that is known, also of a silent gateway.
+    pub(super) fn problem(&self) -> Option<String> {
+        let of_clock = |seconds: u64| format!("the clock is off by {}", super::short(seconds));
+        let reported = self.reported_problem.clone();
+        reported.or_else(|| self.wrong_clock_seconds().map(of_clock))
+    }
+
+    fn wrong_clock_seconds(&self) -> Option<u64> {
+        let seconds = self.clock_offset_seconds?.unsigned_abs();
+        (seconds > CLOCK_OFFSET_SECONDS_MAX).then_some(seconds)
+    }
+
+    pub(super) fn disk_percent(&self) -> Option<u64> {
+        let used = self.disk_bytes?.saturating_sub(self.disk_free_bytes?);
+        used.saturating_mul(100).checked_div(self.disk_bytes?)
+    }
+
+    /// The mean since the gateway's process started.
+    pub(super) fn written_bytes_per_day(&self) -> Option<u64> {
+        let uptime = self.uptime_seconds?;
+        let per_second = self.written_bytes?.checked_div(uptime)?;
+        (uptime >= WEAR_UPTIME_SECONDS_MIN).then(|| per_second.saturating_mul(86_400))
+    }
+}

@@ -1,0 +1,182 @@
+//! `sluice fleet`: the gateways that send status records to a central cluster.
+
+mod gateway;
+mod metrics;
+mod reader;
+mod serve;
+
+use clap::{Args, Subcommand};
+use config::HostPort;
+use config::value::{Protocol, listen_address};
+use serde_json::{Value, json};
+
+use self::gateway::{Gateway, State};
+use self::reader::Fleet;
+use super::client::{CommandError, TableOptions, topic_name};
+use super::complain;
+use super::output::{Format, Table};
+use super::time::{now_ms, rfc3339};
+
+/// What `--serve` takes.
+const EXPORTER: Protocol = Protocol {
+    schemes: &["http"],
+    port: 9645,
+};
+
+const HELP: &str = "\
+A gateway appears here once its [[mirror]] has status.interval.
+
+Examples:
+  sluice fleet status --brokers kafka.example.com:9092
+  sluice fleet status --output json | jq -r '.[] | select(.state == \"silent\") | .site'
+  sluice fleet status --serve 127.0.0.1:9645";
+
+const TEXT_COLUMNS: &[&str] = &[
+    "SITE",
+    "NODE",
+    "STATE",
+    "SEEN",
+    "VERSION",
+    "LAG",
+    "LAG-AGE",
+    "DISK",
+    "WRITTEN/DAY",
+    "PROBLEM",
+];
+
+const JSON_COLUMNS: &[&str] = &[
+    "site",
+    "node",
+    "state",
+    "problem",
+    "last_seen",
+    "age_seconds",
+    "version",
+    "uptime_seconds",
+    "lag_records",
+    "lag_seconds",
+    "missing_records",
+    "month_bytes",
+    "disk_bytes",
+    "disk_free_bytes",
+    "written_bytes_per_day",
+    "clock_offset_seconds",
+    "clock_synchronized",
+];
+
+/// The commands on a fleet.
+#[derive(Debug, Subcommand)]
+pub enum FleetCommand {
+    /// List all gateways, the worst first, or serve them as Prometheus metrics
+    Status(StatusArguments),
+}
+
+/// Arguments of `sluice fleet status`.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct StatusArguments {
+    /// The topic of the status records
+    #[arg(long, default_value = mirror::STATUS_TOPIC, value_parser = topic_name)]
+    topic: String,
+    /// Keep running, and serve /metrics at this address
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_parser = |text: &str| listen_address(text, EXPORTER)
+    )]
+    serve: Option<HostPort>,
+    #[command(flatten)]
+    options: TableOptions,
+}
+
+impl FleetCommand {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let Self::Status(arguments) = self;
+        match &arguments.serve {
+            Some(address) => serve::run(arguments, address),
+            None => arguments.list(),
+        }
+    }
+}
+
+impl StatusArguments {
+    fn list(&self) -> Result<(), CommandError> {
+        let (mut fleet, topic) = (Fleet::default(), &self.topic);
+        if !fleet.read(&mut self.options.connect()?, topic)? {
+            complain(format_args!(
+                "topic {topic} does not exist; set status.interval in the [[mirror]] of a gateway"
+            ));
+        }
+        if fleet.skipped_records > 0 {
+            let count = fleet.skipped_records;
+            complain(format_args!(
+                "skipped {count} records of topic {topic} that are not status records of format 1"
+            ));
+        }
+        let (now_ms, is_text) = (now_ms(), self.options.output == Format::Text);
+        let mut table = Table::new(if is_text { TEXT_COLUMNS } else { JSON_COLUMNS });
+        let gateways = fleet.worst_first(now_ms);
+        for gateway in &gateways {
+            table.push(match is_text {
+                true => text_row(gateway, now_ms),
+                false => json_row(gateway, now_ms),
+            });
+        }
+        self.options.output().table(&table)?;
+        if is_text && !gateways.is_empty() {
+            let counts = State::ALL.map(|state| {
+                let count = gateways.iter().filter(|one| one.state(now_ms) == state);
+                format!("{} {}", count.count(), state.name())
+            });
+            super::show(format_args!("\n{}\n", counts.join(", ")));
+        }
+        Ok(())
+    }
+}
+
+fn text_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
+    let rounded = |bytes: u64| format!("{} MB", bytes.div_ceil(1_000_000));
+    vec![
+        json!(gateway.site),
+        json!(gateway.node),
+        json!(gateway.state(now_ms).name()),
+        json!(format!("{} ago", short(gateway.age_seconds(now_ms)))),
+        json!(gateway.version),
+        json!(gateway.lag_records),
+        json!(gateway.lag_seconds.map(short)),
+        json!(gateway.disk_percent().map(|used| format!("{used}%"))),
+        json!(gateway.written_bytes_per_day().map(rounded)),
+        json!(gateway.problem()),
+    ]
+}
+
+fn json_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
+    vec![
+        json!(gateway.site),
+        json!(gateway.node),
+        json!(gateway.state(now_ms).name()),
+        json!(gateway.problem()),
+        json!(rfc3339(gateway.seen_ms)),
+        json!(gateway.age_seconds(now_ms)),
+        json!(gateway.version),
+        json!(gateway.uptime_seconds),
+        json!(gateway.lag_records),
+        json!(gateway.lag_seconds),
+        json!(gateway.missing_records),
+        json!(gateway.month_bytes),
+        json!(gateway.disk_bytes),
+        json!(gateway.disk_free_bytes),
+        json!(gateway.written_bytes_per_day()),
+        json!(gateway.clock_offset_seconds),
+        json!(gateway.is_clock_synchronized),
+    ]
+}
+
+/// A time in the largest unit of which it has two.
+fn short(seconds: u64) -> String {
+    let mut units = [(86_400_u64, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+    let (size, unit) = units
+        .find(|(size, _)| seconds >= 2 * *size)
+        .unwrap_or((1, 's'));
+    format!("{}{unit}", seconds.div_euclid(size))
+}

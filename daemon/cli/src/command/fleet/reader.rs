@@ -1,0 +1,110 @@
+//! The last status record of each gateway, read from the fleet's topic.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Uuid;
+
+use super::gateway::{Gateway, decode_key};
+use crate::client::fetch::{Delivery, Fetcher, Position, Verdict};
+use crate::client::offsets::{TopicPartition, Wanted, list_same};
+use crate::client::{ClientError, Cluster};
+
+/// Gateways that are kept in memory. The records of further ones count as skipped.
+const GATEWAYS_MAX: usize = 1_000_000;
+
+/// What has been read of the topic.
+#[derive(Debug, Default)]
+pub(super) struct Fleet {
+    /// By site and node, with the partition that the record came from.
+    gateways: BTreeMap<(String, u32), (i32, Gateway)>,
+    /// Records that could not be used.
+    pub(super) skipped_records: u64,
+    topic_id: Uuid,
+    next_offsets: BTreeMap<TopicPartition, i64>,
+}
+
+impl Fleet {
+    /// Reads what is new, up to the present end. Returns whether the topic exists.
+    pub(super) fn read(&mut self, cluster: &mut Cluster, name: &str) -> Result<bool, ClientError> {
+        let names = [name.to_owned()];
+        let listed = cluster.topics(Some(names.as_slice()), false)?;
+        if listed
+            .iter()
+            .all(|one| one.error == ErrorCode::UnknownTopicOrPartition)
+        {
+            *self = Self::default();
+            return Ok(false);
+        }
+        let topic = cluster.topic(name, false)?;
+        let partitions = topic.partitions.iter();
+        let partitions = Vec::from_iter(partitions.map(|one| TopicPartition::new(name, one.id)));
+        let starts = list_same(cluster, &partitions, Wanted::Start)?;
+        let ends = list_same(cluster, &partitions, Wanted::End)?;
+        let has_shrunk = self
+            .next_offsets
+            .iter()
+            .any(|(one, next)| ends.get(one) < Some(next));
+        if has_shrunk || self.topic_id != cluster.topic_id(name) {
+            *self = Self::default();
+            self.topic_id = cluster.topic_id(name);
+        }
+        let positions = starts.into_iter().map(|(partition, start)| {
+            let next = self
+                .next_offsets
+                .get(&partition)
+                .map_or(start, |next| start.max(*next));
+            let position = Position {
+                next,
+                first_wanted: next,
+                end: ends.get(&partition).copied(),
+                end_time: None,
+            };
+            (partition, position)
+        });
+        let mut fetcher = Fetcher::new(true);
+        fetcher.assign(positions.collect());
+        while !fetcher.is_done() {
+            fetcher.poll::<ClientError>(cluster, &mut |_, delivery| {
+                self.take(delivery);
+                Ok(Verdict::More)
+            })?;
+        }
+        self.next_offsets = ends;
+        Ok(true)
+    }
+
+    fn take(&mut self, delivery: &Delivery<'_>) {
+        let (record, partition) = (delivery.record, delivery.source.partition);
+        let Some(key) = record.key.and_then(decode_key) else {
+            self.skipped_records += 1;
+            return;
+        };
+        let known = self.gateways.get(&key);
+        // When the topic grows, a gateway moves and leaves an old record in another partition.
+        if known.is_some_and(|(at, one)| *at != partition && one.seen_ms > record.timestamp) {
+            return;
+        }
+        let has_space = known.is_some() || self.gateways.len() < GATEWAYS_MAX;
+        if record.value.is_none() {
+            self.gateways.remove(&key);
+        } else if let Some(gateway) = Gateway::decode(record).filter(|_| has_space) {
+            self.gateways.insert(key, (partition, gateway));
+        } else {
+            self.skipped_records += 1;
+        }
+    }
+
+    /// By state, then by lag, then by name.
+    pub(super) fn worst_first(&self, now_ms: i64) -> Vec<&Gateway> {
+        let mut all = Vec::from_iter(self.gateways.values().map(|(_, gateway)| gateway));
+        all.sort_by_key(|one| {
+            (
+                one.state(now_ms),
+                Reverse((one.lag_seconds, one.lag_records)),
+            )
+        });
+        all
+    }
+}

@@ -1,0 +1,175 @@
+//! The status record of a gateway, on its way to the fleet's topic at the centre.
+//!
+//! What it is        one slot: a newer record replaces one that has not left. Nothing is stored,
+//!                   and a duplicate does no harm, so there is no producer id and no intent.
+//! Invariants        1. it obeys the pause, the windows, the rate and the monthly cap. 2. a status
+//!                      topic that cannot be used delays no lane.
+//! Layout            `docs/formats/fleet-status.md`.
+
+use std::time::Duration;
+
+use kafka_lite::api::produce::{PartitionProduceData, ProduceResponse, TopicProduceData};
+use kafka_lite::partitioner::partition_of;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
+
+use super::Mirror;
+use super::send::produce_request;
+use crate::backoff::Backoff;
+use crate::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE};
+use crate::link::Purpose;
+use crate::schedule::Gate;
+use crate::time::Now;
+use crate::warnings::Kind;
+
+/// The default topic of status records.
+pub const STATUS_TOPIC: &str = "sluice-fleet";
+
+/// The header with the gateway's wall clock when the record left, as decimal ms since 1970.
+pub const CLOCK_HEADER: &[u8] = b"clock";
+
+/// What a gateway says of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StatusRecord {
+    /// The topic at the centre.
+    pub topic: String,
+    /// Names the gateway.
+    pub key: Vec<u8>,
+    /// Its state.
+    pub value: Vec<u8>,
+}
+
+/// The records that the centre has not acknowledged.
+#[derive(Debug, Default)]
+pub(super) struct Heartbeat {
+    waiting: Option<StatusRecord>,
+    sent: Option<StatusRecord>,
+    /// After a failure: when the waiting record is tried again.
+    pub(super) retry_at: Option<Duration>,
+    retry: Backoff,
+}
+
+impl Heartbeat {
+    pub(super) fn wants_link(&self) -> bool {
+        self.waiting.is_some() && self.retry_at.is_none()
+    }
+
+    /// The record that was sent did not arrive, or may not have.
+    pub(super) fn handle_lost(&mut self) {
+        let sent = self.sent.take();
+        self.waiting = self.waiting.take().or(sent);
+    }
+}
+
+impl Mirror {
+    /// Sends a status record as soon as the link may be used.
+    pub fn send_status(&mut self, now: &Now, record: StatusRecord) {
+        self.link.metadata.creation.set_status_topic(&record.topic);
+        self.heartbeat.waiting = Some(record);
+        self.heartbeat.retry_at = None;
+        self.drive(now);
+    }
+
+    /// Ends a pause that is over, and has the topic looked up.
+    pub(super) fn prepare_status(&mut self, now: &Now) {
+        let heartbeat = &mut self.heartbeat;
+        heartbeat.retry_at = heartbeat.retry_at.filter(|at| *at > now.monotonic);
+        if let (Some(record), None) = (&heartbeat.waiting, heartbeat.retry_at) {
+            self.link.metadata.want(&record.topic, STATUS_PARTITIONS);
+            self.link.metadata.need(&record.topic);
+        }
+    }
+
+    /// Sends the waiting record if the leader of its partition is known and connected.
+    pub(super) fn pump_status(&mut self, now: &Now) {
+        let is_free = self.heartbeat.wants_link() && self.heartbeat.sent.is_none();
+        if !is_free || self.gate(now) != Gate::Open || !self.link.metadata.is_current() {
+            return;
+        }
+        let Some(record) = self.heartbeat.waiting.clone() else {
+            return;
+        };
+        match self.try_send_status(now, &record) {
+            Ok(true) => self.heartbeat.sent = self.heartbeat.waiting.take(),
+            Ok(false) => {}
+            Err(reason) => self.fail_status(now, &record.topic, &reason),
+        }
+    }
+
+    fn try_send_status(&mut self, now: &Now, record: &StatusRecord) -> Result<bool, String> {
+        let (metadata, topic) = (&self.link.metadata, record.topic.as_str());
+        if let Some(fault) = metadata.fault(topic) {
+            return Err(fault.to_owned());
+        }
+        let Some(info) = metadata.topic(topic) else {
+            return Ok(false);
+        };
+        let count = i32::try_from(info.leaders.len()).unwrap_or(i32::MAX);
+        let (topic_id, index) = (info.topic_id, partition_of(&record.key, count.max(1)));
+        let leader = metadata.leader(topic, index);
+        let leader = leader.ok_or_else(|| format!("partition {index} has no leader"))?;
+        let Some(connection) = self.link.connection_to(now, &leader) else {
+            return Ok(false);
+        };
+        let batch = build_batch(now, record)?;
+        let mut data = TopicProduceData {
+            name: topic.into(),
+            topic_id,
+            ..TopicProduceData::default()
+        };
+        let records = Some(batch.as_slice());
+        data.partition_data
+            .push(PartitionProduceData { index, records });
+        let request = produce_request(vec![data]);
+        let before = self.link.sent_bytes;
+        let sent = self.link.send(now, connection, &request, Purpose::Status);
+        self.schedule.spend(now, self.link.sent_bytes - before);
+        Ok(sent.is_ok())
+    }
+
+    pub(super) fn handle_status_response(&mut self, now: &Now, response: &ProduceResponse<'_>) {
+        let topics = response.responses.iter();
+        let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
+        let reason = match partitions.next().map(|partition| partition.error_code) {
+            Some(code) if code.is_none() => {
+                self.heartbeat.sent = None;
+                return self.heartbeat.retry.reset();
+            }
+            Some(code) => code.name(),
+            None => "the response omits the partition",
+        };
+        if let Some(topic) = self.heartbeat.sent.as_ref().map(|one| one.topic.clone()) {
+            self.heartbeat.handle_lost();
+            self.fail_status(now, &topic, reason);
+        }
+    }
+
+    /// Warns and pauses. The topic is looked up anew afterwards, and not at all until then.
+    fn fail_status(&mut self, now: &Now, topic: &str, reason: &str) {
+        let text = format!("failed to send the status record to topic {topic}: {reason}");
+        self.link.warnings.warn(now, Kind::Status, &text);
+        let (first, longest) = STATUS_RETRY_PAUSE;
+        let pause = self.heartbeat.retry.fail(&mut self.random, first, longest);
+        self.heartbeat.retry_at = Some(now.monotonic + pause);
+        // A hub may also forward the status records of its own gateways.
+        let mut unplaced = self.unplaced.values();
+        let is_target = self.lanes.values().any(|lane| lane.target_topic == topic)
+            || unplaced.any(|one| self.options.target_of(&one.start.topic) == topic);
+        match is_target {
+            true => self.link.metadata.mark_stale_later(now, &mut self.random),
+            false => self.link.metadata.forget(topic),
+        }
+    }
+}
+
+fn build_batch(now: &Now, record: &StatusRecord) -> Result<Vec<u8>, String> {
+    let clock = now.wall_ms.to_string();
+    let headers = [RecordHeader {
+        key: CLOCK_HEADER,
+        value: Some(clock.as_bytes()),
+    }];
+    let (key, value) = (record.key.as_slice(), record.value.as_slice());
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let added = builder.append(now.wall_ms, Some(key), Some(value), &headers);
+    let batch = added.and_then(|()| builder.finish());
+    batch.map_err(|error| error.to_string())
+}

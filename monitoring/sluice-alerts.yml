@@ -1,0 +1,180 @@
+# Prometheus alert rules for Sluice. Add this file to `rule_files`; see docs/fleet.md.
+groups:
+  # From `sluice fleet status --serve`.
+  - name: sluice-fleet
+    rules:
+      - alert: SluiceFleetExporterBlind
+        expr: sluice_fleet_centre_up == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The fleet exporter cannot read the status topic"
+          description: "No gateway alert can fire. The standard error of `sluice fleet status --serve` has the cause."
+      - alert: SluiceGatewaySilent
+        expr: sluice_fleet_gateway_state == 3
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.site }}/{{ $labels.node }} is silent"
+          description: "It is down, its link is down, its mirror is paused, or its monthly cap is used up."
+      - alert: SluiceGatewayError
+        expr: sluice_fleet_gateway_state == 2
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.site }}/{{ $labels.node }} refuses records"
+          description: "`sluice fleet status` shows the problem."
+      - alert: SluiceGatewayWarning
+        expr: sluice_fleet_gateway_state == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.site }}/{{ $labels.node }} reports a problem"
+          description: "`sluice fleet status` shows the problem."
+      - alert: SluiceGatewayLostRecords
+        expr: increase(sluice_fleet_missing_records_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.site }}/{{ $labels.node }} has lost records that the centre does not have"
+          description: "They were deleted during an outage, or the centre lost them. See `sluice mirror status`."
+      - alert: SluiceGatewayDiskLow
+        expr: sluice_fleet_disk_free_bytes / sluice_fleet_disk_bytes < 0.05
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.site }}/{{ $labels.node }} has less than 5 % of its disk free"
+          description: "Lower the retention or storage.bytes.max, or remove other files."
+
+  # From brokers that Prometheus scrapes directly.
+  - name: sluice-broker
+    rules:
+      - alert: SluiceDiskFull
+        expr: max without (shard) (sluice_disk_full) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses records because its disk is full"
+          description: "Free space or lower the retention. `sluice status` names the limit."
+      - alert: SluiceDiskFailed
+        expr: max without (shard) (sluice_journal_failed) == 1 or max without (shard) (sluice_disk_read_only) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its disk"
+          description: "Check the kernel log and the storage device."
+      - alert: SluicePartitionsStopped
+        expr: sum without (shard) (sluice_partitions_stopped) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has stopped partitions"
+          description: "Corruption or a disk failure. The log names the files."
+      - alert: SluiceShardSilent
+        expr: sluice_shards_silent > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A shard of {{ $labels.instance }} does not respond"
+          description: "Collect `sluice support-bundle` and restart the broker."
+      - alert: SluiceRestarting
+        expr: changes(sluice_start_time_seconds[1h]) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} restarts repeatedly"
+          description: "The log has the reason for each exit."
+      - alert: SluiceFlushSlow
+        expr: histogram_quantile(0.99, sum without (shard) (rate(sluice_disk_durable_write_seconds_bucket[15m]))) > 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Flushes of {{ $labels.instance }} take more than a second"
+          description: "That is the first sign of a failing card. Run `sluice doctor`."
+      - alert: SluiceMemoryTight
+        expr: max without (shard) (sluice_memory_tight) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} stays near its memory limit"
+          description: "Clients are slowed down. Raise `memory` or reduce the load."
+      - alert: SluiceLimitReached
+        expr: sum without (shard) (increase(sluice_limit_reached_total[15m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps reaching the limit {{ $labels.limit }}"
+          description: "The log names the key to change."
+      - alert: SluiceNoQuorum
+        expr: max without (shard) (sluice_cluster_quorum) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not reach a majority of its cluster"
+          description: "See `sluice cluster health`."
+      - alert: SluicePartitionsLeaderless
+        expr: max without (shard) (sluice_partitions_leaderless) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} knows partitions without a leader"
+          description: "See `sluice cluster health`."
+      - alert: SluicePartitionsUnderReplicated
+        expr: sum without (shard) (sluice_partitions_under_replicated) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} leads under-replicated partitions"
+          description: "See `sluice cluster health`."
+      - alert: SluiceMirrorLinkDown
+        expr: max without (shard) (sluice_mirror_link_state{state="down"}) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} of {{ $labels.instance }} does not reach the centre"
+          description: "`sluice mirror status` shows the last failure."
+      - alert: SluiceMirrorBehind
+        expr: max without (shard) (sluice_mirror_oldest_unmirrored_age_seconds) > 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} of {{ $labels.instance }} is more than an hour behind"
+          description: "See `sluice mirror status`. Raise the threshold for mirrors with windows."
+      - alert: SluiceMirrorLostRecords
+        expr: sum without (shard) (increase(sluice_mirror_missing_records_total[1h])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} of {{ $labels.instance }} has lost records"
+          description: "They were deleted during an outage, or the centre lost them."
+      - alert: SluiceMirrorDeadLetters
+        expr: sum without (shard) (increase(sluice_mirror_dead_letters_total[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} of {{ $labels.instance }} has new dead letters"
+          description: "Remove the cause at the centre, then run `sluice mirror retry`."
+      - alert: SluiceTransformStalled
+        expr: max without (shard) (sluice_transform_stalled) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Transform {{ $labels.transform }} of {{ $labels.instance }} is stalled"
+          description: "`sluice transform list` shows the fault."
