@@ -80,23 +80,25 @@ def test_a_leader_that_missed_the_deployment_stores_nothing_untransformed(make_c
     cluster.drop([controller], [stale])
 
     def leads_both():
+        # The node itself may still believe in its old leadership.
         cluster.ask("ElectLeaders", 2, helper, election_type=0, topic_partitions=None)
         return all(
-            cluster.partitions(one, stale)[0].leader == stale.node_id for one in (raw, plain)
+            cluster.partitions(one, helper)[0].leader == stale.node_id for one in (raw, plain)
         )
 
     wait_until(leads_both, f"{stale} to lead")
     for topic in (raw, plain):
         cluster.leader(topic, among=[stale])
     record = batch(records_of(['{"ssn":"secret-value"}']))
-    assert "redact" not in listed(stale)
     with Connection(stale.bootstrap) as connection:
         assert connection.produce(plain, 0, batch(records_of(["goes on"]))) == 0
-        assert connection.try_produce(raw, 0, record).error_code != 0
+        assert "redact" not in listed(stale)
+        # It waits until the controller has moved to a node within reach, or is refused.
+        accepted = int(connection.try_produce(raw, 0, record).error_code == 0)
     cluster.heal()
     wait_until(lambda: listed(stale).get("redact", {}).get("state") == "running", "the catalog")
     cluster.produce(raw, 0, record)
-    assert texts(cluster.read(raw)) == ['{"ssn":null}']
+    assert texts(cluster.read(raw)) == ['{"ssn":null}'] * (1 + accepted)
     assert not any(is_stored(node, "secret-value") for node in cluster.nodes)
 
 

@@ -10,9 +10,9 @@ SHARE = "sluice_transform_memory_share_bytes"
 
 
 def budgets(broker):
-    metrics = broker.metrics()
     families = ("sluice_memory_budget_limit_bytes", "sluice_memory_plan_bytes")
-    return sum(metrics.total(family, budget=name) for family in families for name in LENDERS)
+    samples = [one for one in broker.metrics().samples if one.name in families]
+    return sum(one.value for one in samples if one.labels["budget"] in LENDERS)
 
 
 def create(broker, partitions):
