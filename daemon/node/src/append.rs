@@ -218,7 +218,7 @@ fn append_on_owner(shard: &Rc<Shard>, append: Append, observer: Rc<dyn AppendObs
                 Some(service) if incoming.partition.is_ready() => {
                     service.handle_ingest(shard, incoming)
                 }
-                Some(_) => incoming.refuse(AppendFault::code(ErrorCode::NotLeaderOrFollower)),
+                Some(_) => incoming.refuse_as_follower(),
             }
         }
         None => {
