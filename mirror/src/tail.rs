@@ -68,6 +68,8 @@ pub(crate) struct Tail {
     pub(crate) is_asked: bool,
     /// The producer id is of no use any more, whatever the scan says.
     pub(crate) must_renew: bool,
+    /// A later batch was acknowledged before an earlier one, and the scan looks for that one.
+    pub(crate) is_of_records: bool,
     /// The centre had acknowledged batches of the producer and does not know it any more.
     pub(crate) is_forgotten: bool,
     /// Records that the centre had acknowledged and does not have any more.
@@ -93,6 +95,7 @@ impl Tail {
             question: Question::Describe,
             is_asked: false,
             must_renew: false,
+            is_of_records: false,
             is_forgotten: false,
             lost_records: 0,
             appended_sequence: None,
@@ -109,6 +112,7 @@ impl Tail {
     pub(crate) fn of_records(progress: &Progress) -> Self {
         let mut tail = Self::new(true);
         tail.must_renew = true;
+        tail.is_of_records = true;
         tail.begin_scan(progress);
         tail
     }

@@ -260,6 +260,11 @@ impl Mirror {
                 self.progressed_at = now.monotonic;
             }
         }
+        if tail.is_of_records && !is_unknown && !lane.has_overtaken() && !lane.has_landed() {
+            // The earlier batch was stored in spite of its error, so the sequences have no gap.
+            // Under a new producer id the centre would also take a deposed leader's late copies.
+            return lane.enter_placing();
+        }
         let undeliverable = lane.undeliverable_records();
         let is_split = lane.must_recut || undeliverable.is_some_and(|records| records > 1);
         let is_recognised = !must_renew && !is_split && !lane.may_be_forgotten(now);
