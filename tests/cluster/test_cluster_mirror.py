@@ -1,5 +1,6 @@
 """A mirror and a downlink on three nodes, judged by a consumer at the centre."""
 
+import contextlib
 import json
 import struct
 import time
@@ -179,6 +180,43 @@ def test_a_gateway_with_a_mirror_half_way_grows_into_a_cluster(make_cluster):
     first.kill()
     fill(site, "events", 20)
     assert_once_and_in_order(site, centre)
+
+
+def test_a_replica_does_not_compact_unmirrored_records_that_it_has_copied(make_cluster):
+    centre = single_centre(make_cluster)
+    site = make_cluster(start=False)
+    first, seeds = site.nodes[0], site.nodes[0].seeds
+    for node in site.nodes:
+        node.tables = mirror_table(centre)
+    first.seeds = []
+    site.start(first)
+    wait_until(lambda: first.admin("POST", "/mirrors/hq/pause")[0] == 200, "the pause")
+    # The second topic is not mirrored, and shows when compaction has run.
+    topics = ("events", "local")
+    configs = {"cleanup.policy": "compact,delete", "segment.bytes": 65536}
+    for topic in topics:
+        site.create_topic(topic, 1, configs=configs | {"min.compaction.lag.ms": 3_600_000})
+        for _ in range(20):
+            site.produce(topic, 0, batch([Record(b"key", bytes(30_000), time.time_ns() // 10**6)]))
+        # New replicas get a trimmed log as a copy.
+        site.cli("topic", "trim", topic, "--offset", 1)
+    first.stop()
+    first.seeds = seeds
+    site.start()
+    for topic in (*topics, "__sluice_mirror"):
+        site.wait_for_partitions(topic, lambda one: len(one.in_sync) == 3, "three replicas")
+    for topic in topics:
+        site.cli("topic", "alter", topic, "--set", "min.compaction.lag.ms=0")
+    first.kill()
+
+    def is_compacted():
+        with contextlib.suppress(FileNotFoundError):
+            return all(len(node.stored_batches("local", 0)) < 10 for node in site.live())
+
+    wait_until(is_compacted, "the compaction of the other topic")
+    assert site.live()[0].admin("POST", "/mirrors/hq/resume")[0] == 200
+    wait_until(lambda: cursors(site) == {0: 20}, "the mirror")
+    assert len(centre.read("events")) == 19
 
 
 def test_a_node_with_other_mirror_settings_is_reported(make_cluster):

@@ -56,7 +56,7 @@ impl MirrorService {
         let configs = shard.config().mirrors.iter().filter(wants);
         // A follower knows only the floor, which its leader keeps below what is held.
         let unknown = match partition.replica().has_peers() && !partition.is_ready() {
-            true => partition.replica().compactable_end(),
+            true => partition.replica().floor_offset(),
             false => 0,
         };
         let unknown = unknown.max(partition.log().log_start_offset());

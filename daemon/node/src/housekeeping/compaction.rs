@@ -18,7 +18,7 @@ use storage::{CompactionRequest, LogKey};
 use tracing::{info, warn};
 
 use super::cursors::{COMPACTED, Cursor};
-use super::{is_kept_whole, is_sound, wall_clock};
+use super::{holds, is_kept_whole, is_sound, wall_clock};
 use crate::limits::{
     COMPACTION_BYTES_PER_SECOND, COMPACTION_CHECK_INTERVAL, COMPACTION_RETRY_PAUSE,
 };
@@ -82,6 +82,12 @@ impl Cleaner {
     }
 
     fn plan(&self, partition: &Partition, end_offset: i64) -> Option<CompactionPlan> {
+        // Every replica must be able to rebuild the batches that a leader has sent to a centre.
+        let held = partition
+            .replica()
+            .has_peers()
+            .then(|| holds::hold_from(&self.shard, partition));
+        let end_offset = end_offset.min(held.flatten().unwrap_or(i64::MAX));
         let segments = partition.log().segments();
         let clean_end = self.clean_ends.get(&partition.log().key());
         let facts = CompactionFacts {

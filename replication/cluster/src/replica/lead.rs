@@ -183,8 +183,14 @@ impl<H: Host> Replica<H> {
         let (settings, now) = (&self.shared.settings, self.shared.now());
         let held = self.observer().and_then(|observer| observer.hold_from());
         let held = held.map(|offset| {
-            self.log
-                .with_side_table(|table| table.index_of_offset(offset))
+            let index = self
+                .log
+                .with_side_table(|table| table.index_of_offset(offset));
+            match index < self.log.dense_start() {
+                // After a copy: side entries may be pruned there, which makes the index too high.
+                true => offset.unsigned_abs() + 1,
+                false => index,
+            }
         });
         let (raft, mut leading) = (self.raft.borrow(), self.leading.borrow_mut());
         let commit = raft.commit_index().0;

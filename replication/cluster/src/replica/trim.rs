@@ -183,6 +183,13 @@ impl<H: Host> Replica<H> {
         }
     }
 
+    /// The floor as an offset. No leader holds a record below it. After a copy it may be lower than
+    /// [`Self::compactable_end`], which then covers all that was copied.
+    pub fn floor_offset(&self) -> i64 {
+        let index = self.trimming.floor.get().min(self.durable_index());
+        self.end_offset_of(index)
+    }
+
     fn compactable_index(&self) -> u64 {
         let index = self.trimming.floor.get().min(self.durable_index());
         index.max(self.log.dense_start() - 1)

@@ -65,6 +65,10 @@ enum Mistake {
     IgnoresIntents,
     /// A leader holds nothing back from retention until its claim is answered.
     HoldsOnlyAfterClaim,
+    /// A follower compacts all that it has received as a copy.
+    CompactsCopies,
+    /// The leader of the state partition stores writes that its keeper refuses.
+    StoresRefusedWrites,
 }
 
 /// What a run with a mirror has beside the cluster.
@@ -127,7 +131,8 @@ pub(crate) fn start(world: &Rc<World>, process: &Rc<Process>) {
     }
 }
 
-/// The first offset that retention and compaction must leave, by the daemon's rules.
+/// The first offset that retention and compaction must leave, by the daemon's rules. Unlike the
+/// daemon it also holds back the compaction of a lone replica, so that every record must arrive.
 pub(crate) fn hold_from(world: &World, hosted: &Hosted) -> Option<i64> {
     let mirroring = world.mirroring.as_ref();
     let mirroring = mirroring.filter(|_| hosted.partition < STATE_PARTITION)?;
@@ -138,7 +143,8 @@ pub(crate) fn hold_from(world: &World, hosted: &Hosted) -> Option<i64> {
     }
     let replica = &hosted.replica;
     let floor = match replica.has_peers() && replica.leadership().is_none() {
-        true => replica.compactable_end(),
+        true if mirroring.mistake == Some(Mistake::CompactsCopies) => replica.compactable_end(),
+        true => replica.floor_offset(),
         false => 0,
     };
     Some(floor.max(replica.log().log_start_offset()))
@@ -245,10 +251,15 @@ fn check_state(world: &World) {
             let is_of_claimant = claim == Some(&progress.leader_epoch);
             assert!(is_of_claimant, "[fence] {progress:?} after claim {claim:?}");
             // Errors of the centre may force a new id, with or without a failover.
-            if !progress.in_flight.is_empty() && !has_faulty_centre {
-                let first = *producers.entry(lane).or_insert(progress.producer);
-                let is_same = first == progress.producer;
-                assert!(is_same, "[producer id] {progress:?} after {first:?}");
+            if !progress.in_flight.is_empty()
+                && let Some(last) = producers.insert(lane, progress.producer)
+                && last != progress.producer
+            {
+                assert!(
+                    has_faulty_centre,
+                    "[producer id] {progress:?} after {last:?}"
+                );
+                world.count("new producer ids");
             }
         }
     }
@@ -302,6 +313,8 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
     for (mistake, check, first) in [
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 0),
+        (Mistake::CompactsCopies, "[mirror loss]", 19),
+        (Mistake::StoresRefusedWrites, "[fence]", 7),
     ] {
         let found = (first..first + 200).find(|seed| {
             let failure = simulate(*seed, Some(mistake), false).failure;

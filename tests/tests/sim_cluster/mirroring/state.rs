@@ -15,7 +15,7 @@ use kafka_lite::record_batch::{
 use mirror::{Admitted, Sender, StateKeeper, StateRecord, StateRequest, StateResponse};
 
 use super::runner::{Runner, writer};
-use super::{Mirroring, STATE_PARTITION};
+use super::{Mirroring, Mistake, STATE_PARTITION};
 use crate::node::Hosted;
 use crate::producer::Batch;
 use crate::scenario::ms;
@@ -192,7 +192,15 @@ impl Led {
         if call.term != self.leadership.term || !self.is_current() {
             return None;
         }
-        match self.with_keeper(|keeper| keeper.admit(world.now(), call.sender, &call.request)) {
+        let admit =
+            |keeper: &mut StateKeeper| keeper.admit(world.now(), call.sender, &call.request);
+        let mut admitted = self.with_keeper(admit);
+        if Mirroring::of(world).mistake == Some(Mistake::StoresRefusedWrites)
+            && let StateRequest::Write(record) = &call.request
+        {
+            admitted = Admitted::Store(record.clone());
+        }
+        match admitted {
             Admitted::Refused => {
                 world.report("refused state writes", call.sender);
                 return None;
