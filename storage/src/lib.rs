@@ -12,6 +12,7 @@ mod checkpoint;
 pub mod compaction;
 pub mod disk;
 pub mod disk_budget;
+mod disk_pacer;
 pub mod engine;
 pub mod error;
 mod errors;
@@ -41,7 +42,7 @@ pub use errors::{AppendError, ChangeError, OpenError, ReadError};
 pub use events::LogEvents;
 pub use journal::JournalStats;
 pub use log_key::LogKey;
-pub use options::{LogConfig, Options};
+pub use options::{CommitInterval, LogConfig, Options};
 pub use partition::{
     AppendedEntry, CompactionRequest, Entry, Install, LogRead, Manifest, ManifestError,
     PartitionLog, SegmentFacts, join_parts,

@@ -62,6 +62,41 @@ pub const DISK_RESERVE_DIVISOR: u64 = 50;
 /// Largest commit of the journal in bytes on any device; a bigger one only delays the next.
 pub const COMMIT_BYTES_MAXIMUM: u32 = 1024 * 1024;
 
+/// Mean time of a flush from which a disk counts as slow: commits gather and background work is
+/// paced. Timers have a resolution of 1 ms, so a shorter wait would cost more than it saves.
+pub const SLOW_FLUSH_TIME: Duration = Duration::from_millis(1);
+
+/// Commits in the moving average of their time. A throttled disk completes dozens of writes at once
+/// and then stalls, so that only the mean over as many is meaningful.
+pub const COMMIT_TIME_SAMPLES: u32 = 32;
+
+/// Longest time that one commit counts in that average: a stall says little about the next commit.
+pub const COMMIT_TIME_SAMPLE_MAX: Duration = Duration::from_millis(100);
+
+/// Longest time that a commit gathers appends, however slow the disk is.
+pub const GATHER_TIME_MAX: Duration = Duration::from_millis(20);
+
+/// Most commits that go without gathering after attempts that gained nothing.
+pub const GATHER_BACKOFF_COMMITS_MAX: u32 = 32;
+
+/// Least time between two commits on an SD card or eMMC, so that records share flash pages.
+pub const CARD_COMMIT_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Consecutive commits without an arrival during the write after which the producers are taken to
+/// wait for their acknowledgements. [`CARD_COMMIT_INTERVAL`] would then only slow them down.
+pub const LOCKSTEP_COMMITS: u32 = 16;
+
+/// Bytes that take about as long as a flush, on a card (10 MB/s, 5 ms) as on eMMC (40 MB/s,
+/// 1.5 ms). It is also the smallest piece of paced background work.
+pub const FLUSH_EQUIVALENT_BYTES: usize = 64 * 1024;
+
+/// Pieces of paced background work are multiples of this many bytes: a large flash page.
+pub const PACED_PIECE_STEP_BYTES: usize = 16 * 1024;
+
+/// Background operations after the last commit with records that are still paced: a second or two
+/// on a card. After them the producers count as idle.
+pub const PACED_TURNS_AFTER_COMMIT: u32 = 256;
+
 /// Append buffers fill slowly when half of them took this long: the next quarter then takes half of
 /// it, which is enough to write back.
 pub const SLOW_FILL_TIME: Duration = Duration::from_secs(10);

@@ -7,6 +7,18 @@ use kafka_lite::producer::ProducerTableOptions;
 use crate::limits;
 use crate::segment::StoreOptions;
 
+/// When the journal starts a commit: `storage.commit.interval.ms`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitInterval {
+    /// Follows the measured time of a commit and the arrival of appends.
+    Auto {
+        /// The disk is known to be an SD card or eMMC, whose wear is limited however fast it is.
+        is_card: bool,
+    },
+    /// Minimum time between the starts of two commits; zero for none.
+    Fixed(Duration),
+}
+
 /// Settings of one engine (one shard); sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -20,8 +32,8 @@ pub struct Options {
     pub commit_bytes: u32,
     /// Commits in flight at once, 1 or 2.
     pub commits_in_flight: usize,
-    /// Minimum pause between the starts of two commits; zero for none.
-    pub commit_interval: Duration,
+    /// When a commit starts.
+    pub commit_interval: CommitInterval,
     /// Batches of at least this size go straight into the segment.
     pub direct_bytes: usize,
     /// Bytes of direct appends that may wait or be in flight.
@@ -62,7 +74,7 @@ impl Options {
             ring_file_bytes: 8 * 1024 * 1024,
             commit_bytes: 256 * 1024,
             commits_in_flight: 1,
-            commit_interval: Duration::ZERO,
+            commit_interval: CommitInterval::Auto { is_card: false },
             direct_bytes: 64 * 1024,
             bulk_bytes: 8 * 1024 * 1024,
             append_buffer_bytes: 16 * 1024 * 1024,

@@ -225,6 +225,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
     let process = Process {
         memory_bytes: sizes.shards_memory_bytes,
         disk_bytes: prepared.disk_bytes,
+        is_on_card: prepared.is_on_card,
         disk_use: DiskUse::default(),
         open_files: sizes.open_files,
         advertised,

@@ -56,6 +56,7 @@ pub(super) struct Prepared {
     pub(super) endpoint: Option<Arc<Endpoint>>,
     pub(super) data: DataDirectory,
     pub(super) disk_bytes: u64,
+    pub(super) is_on_card: bool,
     pub(super) abilities: Abilities,
 }
 
@@ -117,6 +118,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         endpoint,
         data,
         disk_bytes,
+        is_on_card: device.is_card,
         abilities,
     })
 }
@@ -225,9 +227,6 @@ fn tell_last_stop(data: &DataDirectory) {
 
 /// Settings that the operator leaves to the disk.
 fn choose_by_device(config: &mut Config, device: Device) {
-    config
-        .storage_commit_interval
-        .get_or_insert_with(|| device.commit_interval());
     if config.segment_bytes_automatic {
         let bytes = device.segment_bytes().to_string();
         let configs = &mut config.broker_configs;

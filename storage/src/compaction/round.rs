@@ -160,8 +160,11 @@ async fn fill_map<D: Disk, C: Clock>(
     for segment in job.closed.iter().filter(is_dirty) {
         let reader = store.reader(directory, segment).await?;
         let start = reader.lookup(plan.first_dirty_offset).await?;
-        let mut stream =
-            BatchStream::new(&reader, start.map_or(segment.size_bytes, |found| found.0));
+        let mut stream = BatchStream::new(
+            &reader,
+            store.pacer(),
+            start.map_or(segment.size_bytes, |found| found.0),
+        );
         while let Some((_, bytes)) = stream.next().await? {
             let Ok(batch) = BatchView::new(&bytes) else {
                 continue;
@@ -311,7 +314,7 @@ impl<D: Disk> Group<'_, D> {
         pace: &mut Pace<C>,
     ) -> Result<bool, SegmentError> {
         let reader = self.store.reader(self.directory, source).await?;
-        let mut stream = BatchStream::new(&reader, 0);
+        let mut stream = BatchStream::new(&reader, self.store.pacer(), 0);
         let mut changed = false;
         while let Some((position, bytes)) = stream.next().await? {
             pace.spend(bytes.len() as u64 * 2).await;

@@ -4,13 +4,15 @@ use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
 
 use crate::disk::Disk;
+use crate::disk_pacer::DiskPacer;
 use crate::limits::SCAN_WINDOW_BYTES;
 use crate::segment::{SegmentError, SegmentReader};
 
-/// Walks a segment in pieces of [`SCAN_WINDOW_BYTES`], or of one batch where that is larger.
+/// Walks a segment in paced pieces of up to [`SCAN_WINDOW_BYTES`], or of one larger batch.
 #[derive(Debug)]
 pub(crate) struct BatchStream<'a, D: Disk> {
     reader: &'a SegmentReader<D>,
+    pacer: &'a DiskPacer,
     position: u32,
     /// Smallest base offset of the next batch.
     offset_min: i64,
@@ -18,9 +20,10 @@ pub(crate) struct BatchStream<'a, D: Disk> {
 }
 
 impl<'a, D: Disk> BatchStream<'a, D> {
-    pub(crate) fn new(reader: &'a SegmentReader<D>, position: u32) -> Self {
+    pub(crate) fn new(reader: &'a SegmentReader<D>, pacer: &'a DiskPacer, position: u32) -> Self {
         Self {
             reader,
+            pacer,
             position,
             offset_min: i64::MIN,
             bytes: Bytes::new(),
@@ -32,14 +35,15 @@ impl<'a, D: Disk> BatchStream<'a, D> {
     /// # Errors
     /// [`SegmentError::Corrupt`] for a header, an offset or a CRC that is wrong.
     pub(crate) async fn next(&mut self) -> Result<Option<(u32, Bytes)>, SegmentError> {
-        let mut wanted = SCAN_WINDOW_BYTES;
         loop {
             let size = match self.whole_batch() {
                 Some(size) => size,
                 None if self.position >= self.reader.end_position() => return Ok(None),
                 None => {
+                    let _disk_turn = self.pacer.turn().await;
                     let size = self.reader.batch_size_at(self.position).await?;
-                    wanted = wanted.max(size);
+                    let piece = self.pacer.limit_bytes(SCAN_WINDOW_BYTES as usize);
+                    let wanted = u32::try_from(piece).unwrap_or(SCAN_WINDOW_BYTES).max(size);
                     self.bytes = self.reader.read(self.position, wanted).await?;
                     continue;
                 }

@@ -10,6 +10,7 @@ use kafka_lite::record_batch::BatchHeader;
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, OpenMode, Resize};
+use crate::disk_pacer::DiskPacer;
 use crate::index::SegmentIndex;
 use crate::limits::{SCAN_WINDOW_BYTES, SEGMENT_BLOCK_BYTES};
 use crate::segment::{FileKind, SegmentStore, file_path};
@@ -18,7 +19,10 @@ use crate::segment::{FileKind, SegmentStore, file_path};
 pub(crate) struct CleanedWriter<D: Disk> {
     disk: D,
     file: D::File,
+    pacer: DiskPacer,
     buffer: AlignedBuffer,
+    /// Bytes at which the buffer is written; whole blocks.
+    piece_bytes: usize,
     written: u64,
     size_bytes: u32,
     index: SegmentIndex,
@@ -53,6 +57,8 @@ impl<D: Disk> CleanedWriter<D> {
             disk,
             file,
             buffer: AlignedBuffer::with_capacity(SCAN_WINDOW_BYTES as usize),
+            pacer: store.pacer().clone(),
+            piece_bytes: store.pacer().limit_bytes(SCAN_WINDOW_BYTES as usize),
             written: 0,
             size_bytes: 0,
             index: SegmentIndex::new(base_offset, store.index_interval_bytes()),
@@ -75,10 +81,11 @@ impl<D: Disk> CleanedWriter<D> {
         self.size_bytes += u32::try_from(bytes.len()).unwrap_or(u32::MAX - self.size_bytes);
         let mut rest = bytes;
         while !rest.is_empty() {
-            let (now, later) = rest.split_at(rest.len().min(self.buffer.remaining()));
+            let missing_bytes = self.piece_bytes - self.buffer.len();
+            let (now, later) = rest.split_at(rest.len().min(missing_bytes));
             self.buffer.extend_from_slice(now);
             rest = later;
-            if self.buffer.remaining() == 0 {
+            if self.buffer.len() == self.piece_bytes {
                 self.flush().await?;
             }
         }
@@ -90,6 +97,7 @@ impl<D: Disk> CleanedWriter<D> {
         self.buffer.pad_to(SEGMENT_BLOCK_BYTES as usize);
         self.flush().await?;
         let length = Resize::SetLength(u64::from(self.size_bytes));
+        let _disk_turn = self.pacer.turn().await;
         self.disk.resize(&self.file, length).await?;
         self.disk.sync(&self.file).await?;
         self.index.note_largest_timestamp();
@@ -103,6 +111,8 @@ impl<D: Disk> CleanedWriter<D> {
         if self.buffer.is_empty() {
             return Ok(());
         }
+        let _disk_turn = self.pacer.turn().await;
+        self.piece_bytes = self.pacer.limit_bytes(SCAN_WINDOW_BYTES as usize);
         let buffer = std::mem::replace(&mut self.buffer, AlignedBuffer::with_capacity(0));
         let length = buffer.len() as u64;
         let (result, mut buffer) = self.disk.write(&self.file, self.written, buffer).await;

@@ -335,6 +335,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
 
     async fn shutdown_within(&self, time_max: Duration) -> Result<(), DiskError> {
         self.shared.closing.set(true);
+        self.shared.update_pacing();
         self.shared.journal.ring_changed.notify();
         let finished = self.shared.finish(time_max).await;
         self.shared.stop();

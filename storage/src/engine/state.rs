@@ -103,7 +103,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let now = clock.now();
         let producers = ProducerBudget::new(&options, now);
         let budget = DiskBudget::new(options.disk_limit_bytes);
-        let store = SegmentStore::new(disk.clone(), budget, options.store_options());
+        let pacer = journal.pacer.clone();
+        let store = SegmentStore::with_pacer(disk.clone(), budget, options.store_options(), pacer);
         Self {
             cache: RefCell::new(BatchCache::new(options.cache_bytes)),
             read_points: RefCell::default(),
@@ -447,6 +448,7 @@ impl<D: Disk, C: Clock> CommitSink for EngineState<D, C> {
         for release in releases {
             self.release(*release);
         }
+        self.update_pacing();
         if self.write_back_goal().is_some() {
             self.write_back.notify();
         }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint};
 use crate::disk::{Clock, Disk, DiskError};
+use crate::disk_pacer::Backlog;
 use crate::engine::EngineState;
 use crate::journal::format::JournalEntry;
 use crate::journal::ring::Ring;
@@ -110,6 +111,23 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         // A checkpoint alone: nothing has to be written for it.
         let checkpoint = self.is_checkpoint_due().then_some(0);
         ring_goal.max(memory_goal).or(checkpoint)
+    }
+
+    /// Tells the pacer how urgent write-back is.
+    pub(crate) fn update_pacing(&self) {
+        let (buffered, budget) = (self.buffered().0, self.options.append_buffer_bytes);
+        let is_ring_short = self
+            .journal
+            .with_ring(|ring| ring.free_bytes() + ring.growth_bytes() < ring.total_bytes() >> 2);
+        let is_urgent = is_ring_short || self.closing.get() || self.shortages.is_any();
+        let backlog = if is_urgent || buffered > budget - (budget >> 3) {
+            Backlog::Critical
+        } else if buffered > self.buffered_bytes_wanted() + (budget >> 2) {
+            Backlog::High
+        } else {
+            Backlog::Low
+        };
+        self.journal.pacer.set_backlog(backlog);
     }
 
     /// Bytes in append buffers that write-back leaves alone: half of what there may be, and three

@@ -22,6 +22,8 @@ pub(super) struct Commit {
     pub(super) buffer: AlignedBuffer,
     pub(super) releases: Vec<Release>,
     pub(super) entries: u32,
+    /// Calls of [`Journal::add`] that it serves; appends that share an entry count separately.
+    pub(super) waiters: u32,
     /// Somebody waits for it; a commit that only carries appends whose topic does not ask for a
     /// flush stays open until then.
     pub(super) is_urgent: bool,
@@ -55,6 +57,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         must_fit: bool,
     ) -> Result<u64, JournalBusy> {
         let number = self.collect(slot, entry, release, must_fit)?;
+        self.state.borrow_mut().open.waiters += 1;
         self.hurry();
         Ok(number)
     }
@@ -128,6 +131,7 @@ impl Commit {
             buffer,
             releases,
             entries: 0,
+            waiters: 0,
             is_urgent: false,
             has_batches: false,
             last_append: None,

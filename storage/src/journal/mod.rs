@@ -9,8 +9,8 @@
 //!                   2. after a failed write nothing more is released (the journal is poisoned).
 //!                   3. entries of one commit keep the order in which they were added.
 //! Source            docs/formats/journal.md.
-//! Reading order     `commit.rs` (forming), `writer.rs`, `release.rs`, `ring_keeper.rs`; then
-//!                   `format.rs`, `mask.rs`, `ring.rs`, `scan.rs`.
+//! Reading order     `commit.rs` (forming), `scheduler.rs`, `writer.rs`, `release.rs`,
+//!                   `ring_keeper.rs`; then `format.rs`, `mask.rs`, `ring.rs`, `scan.rs`.
 
 mod commit;
 pub(crate) mod format;
@@ -19,6 +19,7 @@ mod release;
 pub(crate) mod ring;
 mod ring_keeper;
 pub(crate) mod scan;
+mod scheduler;
 mod writer;
 
 use std::cell::{Cell, RefCell};
@@ -30,11 +31,14 @@ pub(crate) use ring_keeper::{RING_MODE, create_ring_file, ring_path, zero_piece}
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Clock, Disk, DiskError};
+use crate::disk_pacer::DiskPacer;
 use crate::journal::commit::Commit;
 use crate::journal::release::InFlight;
 use crate::journal::ring::{ReplayPoint, Ring};
+use crate::journal::scheduler::CommitScheduler;
 use crate::limits;
 use crate::notify::Changes;
+use crate::options::CommitInterval;
 
 /// Where the journal stands after recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +55,7 @@ pub(crate) struct JournalShape {
     pub(crate) directory: String,
     pub(crate) block_bytes: u32,
     pub(crate) commit_bytes: u32,
-    pub(crate) commit_interval: Duration,
+    pub(crate) commit_interval: CommitInterval,
     pub(crate) ring_file_bytes: u64,
     pub(crate) store_nothing: bool,
 }
@@ -84,7 +88,7 @@ struct State<F> {
     ring: Ring<F>,
     spare_buffers: Vec<AlignedBuffer>,
     spare_releases: Vec<Vec<Release>>,
-    last_start: Option<Duration>,
+    scheduler: CommitScheduler,
     /// When a commit with record batches began last.
     last_batches_at: Option<Duration>,
     poisoned: Option<DiskError>,
@@ -106,6 +110,8 @@ pub(crate) struct Journal<D: Disk, C: Clock> {
     released: Changes,
     /// The ring has changed: zeros, files, or freed commits.
     pub(crate) ring_changed: Changes,
+    /// Keeps background work out of the way of commits.
+    pub(crate) pacer: DiskPacer,
     commit_hook: Cell<Option<fn(Duration)>>,
     /// When it was told last that the ring cannot grow.
     growth_told_at: Cell<Option<Duration>>,
@@ -135,7 +141,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 ring,
                 spare_buffers: Vec::new(),
                 spare_releases: Vec::new(),
-                last_start: None,
+                scheduler: CommitScheduler::new(shape.commit_interval),
                 last_batches_at: None,
                 poisoned: None,
                 stopping: false,
@@ -145,6 +151,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             work: Changes::default(),
             released: Changes::default(),
             ring_changed: Changes::default(),
+            pacer: DiskPacer::new(),
             commit_hook: Cell::new(None),
             growth_told_at: Cell::new(None),
         }

@@ -57,7 +57,10 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             return Ok(false);
         }
         if let Some((file, from, end, index)) = self.with_ring(Ring::wants_zeros) {
-            let to = zero_piece(&self.disk, &file, from, end).await?;
+            let to = match self.open_for_paced_zeros(index).await {
+                Some(unsynced) => self.zero_paced(&unsynced, from, end).await?,
+                None => zero_piece(&self.disk, &file, from, end).await?,
+            };
             self.state.borrow_mut().ring.set_zeroed(index, to);
             self.ring_changed.notify();
             return Ok(true);
@@ -69,6 +72,33 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             return Ok(true);
         }
         Ok(false)
+    }
+
+    /// A handle without a flush per write, since each flush of new zeros costs a transaction of the
+    /// file system. `None` if nothing is paced, or if there is no descriptor for it.
+    async fn open_for_paced_zeros(&self, index: u32) -> Option<D::File> {
+        self.pacer.piece_bytes()?;
+        let mode = OpenMode {
+            durable: false,
+            ..RING_MODE
+        };
+        let path = ring_path(&self.shape.directory, index);
+        self.disk.open(&path, mode).await.ok()
+    }
+
+    /// As [`zero_piece`], in several writes between the commits and one sync.
+    async fn zero_paced(&self, file: &D::File, from: u64, end: u64) -> Result<u64, DiskError> {
+        let end = end.min(from + u64::from(limits::ZERO_CHUNK_BYTES));
+        let mut position = from;
+        while position < end {
+            let _turn = self.pacer.turn().await;
+            let bytes = self.pacer.limit_bytes(limits::ZERO_CHUNK_BYTES as usize);
+            let piece_end = end.min(position + bytes as u64);
+            position = zero_piece(&self.disk, file, position, piece_end).await?;
+        }
+        let _turn = self.pacer.turn().await;
+        self.disk.sync(file).await?;
+        Ok(end)
     }
 }
 

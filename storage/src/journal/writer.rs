@@ -9,9 +9,12 @@ use std::time::Duration;
 
 use super::format::{COMMIT_HEADER_BYTES, CommitHeader, seal_commit};
 use super::release::{CommitSink, InFlight};
+use super::scheduler::Decision;
 use super::{Journal, State, commit_capacity};
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Clock, Disk};
+use crate::notify::run_first;
+use crate::options::CommitInterval;
 
 enum Step<F> {
     Idle,
@@ -23,6 +26,8 @@ enum Step<F> {
         position: u64,
         buffer: AlignedBuffer,
         number: u64,
+        waiters: u32,
+        has_batches: bool,
     },
     Nothing {
         number: u64,
@@ -38,7 +43,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             let (work_seen, ring_seen) = (self.work.seen(), self.ring_changed.seen());
             match self.next_step() {
                 Step::Idle => self.work.after(work_seen).await,
-                Step::Pause(pause) => self.clock.sleep(pause).await,
+                Step::Pause(pause) => self.pause(pause, work_seen).await,
                 Step::RingFull => self.ring_changed.after(ring_seen).await,
                 Step::Stop => return,
                 Step::Nothing { number, buffer } => {
@@ -49,13 +54,40 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                     position,
                     buffer,
                     number,
+                    waiters,
+                    has_batches,
                 } => {
                     let started = self.clock.now();
+                    self.pacer.handle_commit_started();
                     let (result, buffer) = self.disk.write(&file, position, buffer).await;
                     let took = self.clock.now().saturating_sub(started);
+                    self.pacer.handle_commit_finished();
+                    self.measure(took, buffer.len(), waiters, has_batches);
                     self.finish(number, buffer, result, took, sink);
                 }
             }
+        }
+    }
+
+    /// Lets the open commit gather. Only a fixed interval does not depend on what arrives.
+    async fn pause(&self, pause: Duration, work_seen: u64) {
+        let sleep = self.clock.sleep(pause);
+        match self.shape.commit_interval {
+            CommitInterval::Fixed(_) => sleep.await,
+            CommitInterval::Auto { .. } => run_first(sleep, self.work.after(work_seen)).await,
+        }
+    }
+
+    /// Reports a finished write to the scheduler and, if it carried records, to the pacer.
+    fn measure(&self, took: Duration, bytes: usize, waiters: u32, has_batches: bool) {
+        let mut state = self.state.borrow_mut();
+        let queued = state.open.waiters;
+        state
+            .scheduler
+            .handle_finished(took, bytes, waiters, queued);
+        if has_batches {
+            let is_disk_slow = state.scheduler.is_disk_slow();
+            self.pacer.handle_records_committed(bytes, is_disk_slow);
         }
     }
 
@@ -76,8 +108,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             if !is_due {
                 return Step::Idle;
             }
-            if let Some(pause) = self.pause_before_commit(&state) {
-                return Step::Pause(pause);
+            if let Some(wait) = self.wait_before_commit(&mut state) {
+                return wait;
             }
         }
         if self.shape.store_nothing {
@@ -86,14 +118,17 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         self.take_commit(&mut state)
     }
 
-    fn pause_before_commit(&self, state: &State<D::File>) -> Option<Duration> {
-        let interval = self.shape.commit_interval;
-        if interval.is_zero() || state.stopping {
+    fn wait_before_commit(&self, state: &mut State<D::File>) -> Option<Step<D::File>> {
+        if state.stopping || self.shape.store_nothing {
             return None;
         }
-        let due = state.last_start? + interval;
-        let pause = due.saturating_sub(self.clock.now());
-        (!pause.is_zero()).then_some(pause)
+        let (now, is_writing) = (self.clock.now(), !state.in_flight.is_empty());
+        match state.scheduler.decide(now, state.open.waiters, is_writing) {
+            Decision::Write => None,
+            Decision::WaitUntil(due) => Some(Step::Pause(due.saturating_sub(now))),
+            // The writer of that commit takes the next step.
+            Decision::WaitForCommit => Some(Step::Idle),
+        }
     }
 
     fn take_commit(&self, state: &mut State<D::File>) -> Step<D::File> {
@@ -127,7 +162,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         state.next_number += 1;
         state.stats.entry_bytes += entry_bytes as u64;
         let now = self.clock.now();
-        state.last_start = Some(now);
+        state.scheduler.handle_started(now, commit.waiters);
         if commit.has_batches {
             state.last_batches_at = Some(now);
         }
@@ -141,6 +176,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             position: place.position,
             buffer: commit.buffer,
             number,
+            waiters: commit.waiters,
+            has_batches: commit.has_batches,
         }
     }
 }
@@ -151,6 +188,7 @@ impl<F> State<F> {
         let number = self.next_number;
         self.next_number += 1;
         self.open.entries = 0;
+        self.open.waiters = 0;
         self.open.is_urgent = false;
         let releases = std::mem::replace(
             &mut self.open.releases,

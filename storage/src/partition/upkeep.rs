@@ -68,6 +68,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         Ok(shared.sync_log(&self.log).await?)
     }
 
+    /// Call before each step of background work that would read or write `bytes_max` bytes. While
+    /// producers commit to a slow disk, it waits for a gap between their commits and returns a
+    /// smaller size for the step. Otherwise it returns `bytes_max` at once.
+    pub async fn pace_background(&self, bytes_max: usize) -> usize {
+        let pacer = self.shared.store.pacer();
+        drop(pacer.turn().await);
+        pacer.limit_bytes(bytes_max)
+    }
+
     /// Reads about `bytes_max` bytes again from the batch that holds `offset`, or from the log's
     /// start if that is later; `None` when no segment has any more. Damage halts the log.
     ///
@@ -136,7 +145,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             }
             self.verify_epoch(&reader, position, header)
         };
+        let disk_turn = store.pacer().turn().await;
         let step = scrub_step(&reader, offset, bytes_max, check).await?;
+        drop(disk_turn);
         if let Some(closed) = closed.filter(|_| !has_gate && !reader.index_agrees(&batches)) {
             self.repair_index(closed).await;
         }

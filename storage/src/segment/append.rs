@@ -57,7 +57,7 @@ impl<D: Disk> Segment<D> {
             // For the sync below: after the write, a file that cannot be opened would be too late.
             self.writer(Durability::OnSync).await?;
         }
-        let written = self.write_pieces(&file, start, pieces).await;
+        let written = self.write_pieces(&file, start, pieces, durability).await;
         if let Err(error) = written {
             self.note_failed_write(&error);
             return Err(error.into());
@@ -88,6 +88,7 @@ impl<D: Disk> Segment<D> {
         if self.state.borrow().durable_position == self.end_position() {
             return Ok(());
         }
+        let _disk_turn = self.store.pacer().turn().await;
         self.sync_writes().await
     }
 

@@ -22,23 +22,30 @@ use crate::segment::{Durability, Segment};
 const BLOCK_BYTES: usize = SEGMENT_BLOCK_BYTES as usize;
 
 impl<D: Disk> Segment<D> {
-    /// Writes the pieces to the file from `start` on.
+    /// Writes the pieces to the file from `start` on. No producer waits for a write that is durable
+    /// only on sync, so it is paced.
     pub(super) async fn write_pieces(
         &self,
         file: &D::File,
         start: u32,
         pieces: &[Bytes],
+        durability: Durability,
     ) -> Result<(), DiskError> {
         let mut kept = self.tail_block(start).await?;
         let position = u64::from(start) - kept.len() as u64;
         let slices = || iter::once(kept.as_slice()).chain(pieces.iter().map(AsRef::as_ref));
         let total_bytes = slices().map(<[u8]>::len).sum();
-        let (part_bytes, at_once) = self.part_shape();
+        let is_background = durability == Durability::OnSync;
+        let (part_bytes, at_once) = self.part_shape(is_background);
         let failure = RefCell::new(None);
         let starts = iter::successors(Some(0), |from| Some(from + part_bytes));
         let parts = starts.take_while(|from| *from < total_bytes).map(|from| {
             let failure = &failure;
             async move {
+                let _disk_turn = match is_background {
+                    true => self.store.pacer().turn().await,
+                    false => None,
+                };
                 let (mut buffer, permit) = self.store.staging().take(self.store.disk()).await;
                 fill(&mut buffer, slices(), from..from + part_bytes);
                 buffer.pad_to(BLOCK_BYTES);
@@ -67,8 +74,11 @@ impl<D: Disk> Segment<D> {
     }
 
     /// Bytes of one write, and how many of them are under way at once.
-    fn part_shape(&self) -> (usize, usize) {
+    fn part_shape(&self, is_background: bool) -> (usize, usize) {
         let buffer_bytes = self.store.staging().buffer_bytes();
+        if is_background && let Some(piece_bytes) = self.store.pacer().piece_bytes() {
+            return (buffer_bytes.min(piece_bytes), 1);
+        }
         match self.beside_small.get() {
             true => (buffer_bytes.min(PART_BYTES_BESIDE_SMALL), 1),
             false => (buffer_bytes, PARTS_AT_ONCE),

@@ -13,6 +13,7 @@ use std::rc::Rc;
 
 use crate::disk::{Disk, DiskError, OpenMode};
 use crate::disk_budget::DiskBudget;
+use crate::disk_pacer::DiskPacer;
 use crate::index::{ActiveIndexes, SegmentIndex};
 use crate::lru::Lru;
 use crate::permits::{Permit, Permits};
@@ -74,6 +75,7 @@ struct Shared<D: Disk> {
     options: StoreOptions,
     staging: StagingPool,
     budget: DiskBudget,
+    pacer: DiskPacer,
     files: RefCell<Lru<SegmentKey, D::File>>,
     indexes: RefCell<Lru<SegmentKey, Rc<RefCell<SegmentIndex>>>>,
     active_indexes: RefCell<ActiveIndexes>,
@@ -113,6 +115,16 @@ impl<D: Disk> std::fmt::Debug for SegmentStore<D> {
 impl<D: Disk> SegmentStore<D> {
     /// A store on `disk` that takes space from `budget`.
     pub fn new(disk: D, budget: DiskBudget, options: StoreOptions) -> Self {
+        Self::with_pacer(disk, budget, options, DiskPacer::new())
+    }
+
+    /// The same for a store whose background work shares the disk with a journal.
+    pub(crate) fn with_pacer(
+        disk: D,
+        budget: DiskBudget,
+        options: StoreOptions,
+        pacer: DiskPacer,
+    ) -> Self {
         let buffer_bytes = (options.staging_buffer_bytes as usize)
             .next_multiple_of(4096)
             .max(8192);
@@ -121,6 +133,7 @@ impl<D: Disk> SegmentStore<D> {
             options,
             staging: StagingPool::new(buffer_bytes, options.staging_buffer_count),
             budget,
+            pacer,
             files: RefCell::new(Lru::new(options.open_files_max.max(1))),
             indexes: RefCell::new(Lru::new(options.index_cache_bytes)),
             active_indexes: RefCell::new(ActiveIndexes::new(
@@ -266,6 +279,10 @@ impl<D: Disk> SegmentStore<D> {
     pub fn index_cache_bytes(&self) -> (u64, u64) {
         let indexes = self.0.indexes.borrow();
         (indexes.cost(), indexes.cost_max())
+    }
+
+    pub(crate) fn pacer(&self) -> &DiskPacer {
+        &self.0.pacer
     }
 
     pub(crate) fn staging(&self) -> &StagingPool {

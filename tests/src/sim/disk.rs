@@ -29,6 +29,9 @@ use super::executor::Executor;
 use super::random::Random;
 
 mod medium;
+mod model;
+
+pub use model::DiskModel;
 
 /// What becomes of writes that were not safe when the power went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +122,17 @@ impl SimDisk {
     /// From now on each operation takes up to a second.
     pub fn set_slow(&self, is_slow: bool) {
         self.world.borrow_mut().is_slow = is_slow;
+    }
+
+    /// From now on operations take the time of this kind of disk.
+    pub fn set_model(&self, model: DiskModel) {
+        self.world.borrow_mut().model = Some(model);
+    }
+
+    /// A disk with a model begins no further operation for so long.
+    pub fn stall(&self, time: Duration) {
+        let mut world = self.world.borrow_mut();
+        world.busy_until = world.busy_until.max(self.executor.now()) + time;
     }
 
     /// Figures so far.
@@ -225,8 +239,19 @@ impl SimDisk {
         }
     }
 
-    /// The time an operation takes.
-    async fn take_time(&self) {
+    /// The time an operation takes that moves `bytes`.
+    async fn take_time(&self, bytes: usize, flushes: bool) {
+        let model = self.world.borrow().model;
+        if let Some(model) = model {
+            let now = self.executor.now();
+            let end = {
+                let mut world = self.world.borrow_mut();
+                let time = model.time(bytes, flushes, world.random.draw());
+                world.busy_until = world.busy_until.max(now) + time;
+                world.busy_until
+            };
+            return self.executor.sleep(end - now).await;
+        }
         let micros = {
             let mut world = self.world.borrow_mut();
             let micros = 20 + world.random.draw() % 400;
@@ -291,7 +316,7 @@ impl SimDisk {
             return Err(failed("change names", &format!("{change:?}")));
         }
         let number = self.world.borrow_mut().begin_name_change(change.clone());
-        self.take_time().await;
+        self.take_time(0, false).await;
         let mut world = self.world.borrow_mut();
         world.names_in_doubt.remove(&number);
         change_name(&mut world.names, &change);
@@ -349,7 +374,7 @@ impl Disk for SimDisk {
             file.path
         );
         self.start();
-        self.take_time().await;
+        self.take_time(length_bytes as usize, false).await;
         let world = self.world.borrow();
         buffer.clear();
         let Some(inode) = world.inodes.get(&file.inode) else {
@@ -390,7 +415,7 @@ impl Disk for SimDisk {
             };
             (number, fails, is_full)
         };
-        self.take_time().await;
+        self.take_time(buffer.len(), file.mode.durable).await;
         if is_full {
             return (Err(full("write", &file.path)), buffer);
         }
@@ -425,7 +450,7 @@ impl Disk for SimDisk {
             completed.map(|change| change.number).collect()
         };
         let fails = strikes(&mut self.world.borrow_mut().faults.fail_sync);
-        self.take_time().await;
+        self.take_time(0, true).await;
         let mut world = self.world.borrow_mut();
         let Some(inode) = world.inodes.get_mut(&file.inode) else {
             return Ok(());
@@ -458,7 +483,7 @@ impl Disk for SimDisk {
             return Err(full("reserve", &file.path));
         }
         let number = self.world.borrow_mut().begin_change(file.inode, what);
-        self.take_time().await;
+        self.take_time(0, false).await;
         let mut world = self.world.borrow_mut();
         if let Some(inode) = world.inodes.get_mut(&file.inode) {
             inode.complete(number);
@@ -506,7 +531,7 @@ impl Disk for SimDisk {
 
     async fn list(&self, directory: &str) -> Result<Vec<DirectoryEntry>, DiskError> {
         self.start();
-        self.take_time().await;
+        self.take_time(0, false).await;
         let world = self.world.borrow();
         let prefix = if directory.is_empty() {
             String::new()

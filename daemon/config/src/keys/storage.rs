@@ -39,7 +39,7 @@ pub(super) static KEYS: &[Key] = &[
         default: "auto",
         value: "DURATION",
         help: "Minimum interval between journal flushes, 0 to 1000 ms: a longer one reduces \
-               flash wear and adds latency; auto is 5 ms on SD cards and eMMC, else 0",
+               flash wear and adds latency; auto follows the measured flush time",
         apply: |config, text| {
             let parsed = unless("auto", text, |text| milliseconds(text, 0, 1000));
             let interval = parsed.map(|ms| ms.map(Duration::from_millis));

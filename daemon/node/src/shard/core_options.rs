@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kafka_lite::catalog::Catalog;
 use kafka_lite::topic_config::ConfigMap;
-use storage::Options;
+use storage::{CommitInterval, Options};
 
 use super::Shard;
 use super::engine_plan::{EngineFacts, engine_sizes};
@@ -26,9 +26,14 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         has_mirrors: !process.config.mirrors.is_empty(),
         has_peers: shard.is_clustered(),
     });
+    let auto = CommitInterval::Auto {
+        is_card: process.is_on_card,
+    };
     Options {
         disk_limit_bytes: config.storage_bytes_max,
-        commit_interval: config.storage_commit_interval.unwrap_or_default(),
+        commit_interval: config
+            .storage_commit_interval
+            .map_or(auto, CommitInterval::Fixed),
         producer_expiration: Duration::from_millis(u64::try_from(expiration_ms).unwrap_or(0)),
         store_nothing: config.storage_discard,
         ..sizes

@@ -99,6 +99,8 @@ pub struct Process {
     pub memory_bytes: u64,
     /// Size of the disk that the data directory is on, in bytes.
     pub disk_bytes: u64,
+    /// Whether that disk is known to be an SD card or eMMC.
+    pub is_on_card: bool,
     /// Bytes that the segments of all shards take.
     pub disk_use: DiskUse,
     /// Descriptors that the process may open.

@@ -6,7 +6,6 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::blocking;
 
@@ -19,10 +18,6 @@ const SEGMENT_BYTES_SMALL: u32 = 16 * 1024 * 1024;
 /// Segments on a large disk, in bytes: closing one costs half a dozen flushes, which at a gigabyte
 /// per second is a third of the time with the small size.
 const SEGMENT_BYTES_LARGE: u32 = 128 * 1024 * 1024;
-
-/// Least time between two commits on a card: a few records share a block, so that the card wears
-/// less.
-const CARD_COMMIT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The device of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,15 +51,6 @@ impl Device {
             SEGMENT_BYTES_LARGE
         }
     }
-
-    /// `storage.commit.interval.ms` when the operator names none.
-    pub fn commit_interval(&self) -> Duration {
-        if self.is_card {
-            CARD_COMMIT_INTERVAL
-        } else {
-            Duration::ZERO
-        }
-    }
 }
 
 /// Place in /sys of the block device that `directory` lies on.
@@ -89,10 +75,9 @@ mod tests {
     use super::{Device, is_card_path};
     use crate::test_directory::TestDirectory;
     use std::path::Path;
-    use std::time::Duration;
 
     #[test]
-    fn cards_wait_a_little_and_large_disks_have_large_segments() {
+    fn cards_are_recognised_and_large_disks_have_large_segments() {
         let card = "/sys/devices/platform/emmc2bus/fe340000.mmc/mmc_host/mmc0/mmc0:aaaa/block/\
                     mmcblk0/mmcblk0p2";
         assert!(is_card_path(Path::new(card)));
@@ -105,10 +90,8 @@ mod tests {
         };
         let gateway = device(32_000_000_000, true);
         assert_eq!(gateway.segment_bytes(), 16 << 20);
-        assert_eq!(gateway.commit_interval(), Duration::from_millis(5));
         let server = device(2_000_000_000_000, false);
         assert_eq!(server.segment_bytes(), 128 << 20);
-        assert_eq!(server.commit_interval(), Duration::ZERO);
     }
 
     #[test]

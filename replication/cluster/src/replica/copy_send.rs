@@ -141,11 +141,12 @@ impl<H: Host> Replica<H> {
         let (settings, end) = (&self.shared.settings, manifest.end_offset());
         let (mut offset, mut sequence, mut sent_bytes) = (0, 0, 0);
         loop {
+            let chunk_bytes = self.log.pace_background(settings.copy_chunk_bytes).await;
             offset = self.log.log_start_offset().max(offset);
             if offset >= end {
                 break;
             }
-            let read = self.log.read(offset, end, settings.copy_chunk_bytes, true);
+            let read = self.log.read(offset, end, chunk_bytes, true);
             let pieces = match read.await {
                 Ok(pieces) => join_parts(pieces),
                 Err(ReadError::OutOfRange { start, .. }) if start > offset => continue,

@@ -446,7 +446,7 @@ fn a_deleted_log_leaves_no_file_and_stays_deleted() {
 fn a_commit_interval_collects() {
     let disk = MemoryDisk::new();
     let options = Options {
-        commit_interval: Duration::from_millis(5),
+        commit_interval: crate::CommitInterval::Fixed(Duration::from_millis(5)),
         ..small_ring()
     };
     let mut harness = Harness::open(&disk, options);

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
-use super::{Counts, Faults, Loss};
+use super::{Counts, DiskModel, Faults, Loss};
 use crate::sim::random::Random;
 
 pub(super) struct World {
@@ -17,6 +18,9 @@ pub(super) struct World {
     pub(super) counts: Counts,
     pub(super) faults: Faults,
     pub(super) is_slow: bool,
+    pub(super) model: Option<DiskModel>,
+    /// When a disk with a model has served all requests so far.
+    pub(super) busy_until: Duration,
 }
 
 #[derive(Clone, Default)]
@@ -63,6 +67,8 @@ impl World {
             counts: Counts::default(),
             faults: Faults::default(),
             is_slow: false,
+            model: None,
+            busy_until: Duration::ZERO,
         }
     }
 

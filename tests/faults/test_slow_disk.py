@@ -1,0 +1,60 @@
+"""On a slow disk, leader and followers gather the producers' records into shared commits."""
+
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from fault_disk import FaultDisk, why_not
+from support.cluster import Cluster
+from support.kafka import Connection, Record, batch
+
+PRODUCERS = 8
+ROUNDS = 50
+FLUSH_MICROSECONDS = 40_000
+
+
+def produce_rounds(bootstrap: str) -> None:
+    """Each producer keeps one record in flight."""
+    records = batch([Record(None, b"x" * 200, -1)])
+
+    def produce(_: int) -> None:
+        with Connection(bootstrap) as connection:
+            for _ in range(ROUNDS):
+                connection.produce("sensors", 0, records)
+
+    with ThreadPoolExecutor(PRODUCERS) as pool:
+        list(pool.map(produce, range(PRODUCERS)))
+
+
+def commits(cluster: Cluster) -> list[float]:
+    return [node.metrics().total("sluice_storage_journal_commits_total") for node in cluster.nodes]
+
+
+@pytest.mark.timed
+def test_every_node_commits_about_once_for_all_producers(tmp_path: Path) -> None:
+    if reason := why_not():
+        pytest.skip(reason)
+    with contextlib.ExitStack() as stack:
+        cluster, disks = Cluster(tmp_path / "cluster", 3, {"shards": 1}), []
+        for node in cluster.nodes:
+            directory = tmp_path / f"disk-{len(disks)}"
+            directory.mkdir()
+            disks.append(FaultDisk(directory))
+            stack.callback(disks[-1].detach)
+            node.data_dir = disks[-1].mount / "data"
+            node.settings["data.dir"] = str(node.data_dir)
+        stack.enter_context(cluster)
+        cluster.create_topic("sensors", 1, 3)
+        leader = cluster.leader("sensors").bootstrap
+        for disk in disks:
+            disk.tell(f"slow {FLUSH_MICROSECONDS} 0 0")
+        # The nodes learn that their disks have become slow.
+        produce_rounds(leader)
+        before = commits(cluster)
+        produce_rounds(leader)
+        added = [now - earlier for now, earlier in zip(commits(cluster), before, strict=True)]
+    print(f"{added} commits for {ROUNDS} rounds")
+    # Without gathering the producers split into groups, and a round takes two commits or more.
+    assert max(added) < 1.5 * ROUNDS
