@@ -193,6 +193,8 @@ impl<T> MailReceiver<T> {
                 .mailbox
                 .dirty
                 .get(word)
+                // Most words are empty, and a load leaves their cache line shared.
+                .filter(|word| word.load(Ordering::Relaxed) != 0)
                 .map_or(0, |word| word.swap(0, Ordering::Acquire));
             while bits != 0 {
                 let bit = usize::try_from(bits.trailing_zeros()).unwrap_or(0);
@@ -250,7 +252,7 @@ impl<T> MailReceiver<T> {
 
     /// Where the ring stands in `rings`; rings made since the last look are taken over first.
     fn place_of(&mut self, index: usize) -> Option<usize> {
-        let known = self.rings.iter().position(|ring| ring.index == index);
+        let known = self.find(index);
         if known.is_some() {
             return known;
         }
@@ -261,7 +263,13 @@ impl<T> MailReceiver<T> {
             .unwrap_or_else(PoisonError::into_inner);
         self.rings.append(&mut new_rings);
         drop(new_rings);
-        self.rings.iter().position(|ring| ring.index == index)
+        self.rings.sort_unstable_by_key(|ring| ring.index);
+        self.find(index)
+    }
+
+    fn find(&self, index: usize) -> Option<usize> {
+        let found = self.rings.binary_search_by_key(&index, |ring| ring.index);
+        found.ok()
     }
 }
 

@@ -60,6 +60,10 @@ use crate::shard_thread::{self, ShardStart};
 /// Arenas of the allocator with little memory: one, so that freed memory is found again by all.
 const ARENAS: i32 = 1;
 
+/// Shards up to which the process keeps [`ARENAS`]. More get an arena each, since an arena has one
+/// lock, for which they would all contend.
+const SHARED_ARENA_SHARDS_MAX: u16 = 4;
+
 /// Allocations from this size on come from the kernel and go back to it, in bytes.
 const MMAP_THRESHOLD_BYTES: i32 = 4 * 1024 * 1024;
 
@@ -122,6 +126,14 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     served?;
     info!("stopped");
     Ok(())
+}
+
+/// Must be called before a second thread allocates: the C library then fixes the number of arenas.
+fn tune_allocator_for(shards: u16) {
+    if shards > SHARED_ARENA_SHARDS_MAX {
+        let arenas = ARENAS + i32::from(shards);
+        system_memory::tune_allocator(arenas, MMAP_THRESHOLD_BYTES, TRIM_THRESHOLD_BYTES);
+    }
 }
 
 /// The signals that stop the broker and, under a service manager, the one that reloads.

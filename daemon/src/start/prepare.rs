@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use cli::command::show;
 use config::check::check_memory;
+use config::limits::SMALL_MEMORY_BYTES;
 use config::listener::exposures;
 use config::load::{self, Flags};
 use config::warnings::{ignored_files, warnings};
@@ -74,6 +75,9 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     let mut config = load_config(flags)?;
     let loaded = config.clone();
     let sizes = choose_sizes(&config);
+    if sizes.memory_bytes > SMALL_MEMORY_BYTES {
+        super::tune_allocator_for(sizes.shards);
+    }
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
     check_named_files(&config).map_err(usage)?;

@@ -14,6 +14,10 @@ use storage::Options;
 /// Least bytes of one file of a journal's ring.
 const RING_FILE_BYTES_MIN: u64 = 256 * 1024;
 
+/// Bytes of one ring file of every shard together, unless that leaves a shard less than a gateway
+/// has. The shards share one disk, and each fills two files with zeros at its first start.
+const RING_FILE_BYTES_ALL_SHARDS: u64 = 256 * 1024 * 1024;
+
 /// Share of the disk that all journals together may take, as a divisor.
 const RING_DISK_DIVISOR: u64 = 16;
 
@@ -105,7 +109,9 @@ fn ring(facts: &EngineFacts, base: &Options) -> (u64, u64) {
     let files = base.ring_files as u64 * u64::from(facts.shards.max(1));
     let share = facts.disk_bytes.div_euclid(RING_DISK_DIVISOR);
     let fitting = share.div_euclid(files).max(RING_FILE_BYTES_MIN);
-    let file_bytes = fitting.min(base.ring_file_bytes);
+    let per_shard = RING_FILE_BYTES_ALL_SHARDS.div_euclid(u64::from(facts.shards.max(1)));
+    let per_shard = per_shard.max(Options::gateway(0).ring_file_bytes);
+    let file_bytes = fitting.min(per_shard).min(base.ring_file_bytes);
     (file_bytes, file_bytes.div_euclid(4))
 }
 
@@ -187,6 +193,20 @@ mod tests {
             assert!(rings * 16 <= disk_bytes, "{facts:?}: {rings}");
             assert!(u64::from(options.commit_bytes) * 2 <= options.ring_file_bytes);
         }
+    }
+
+    #[test]
+    fn many_shards_have_smaller_journals() {
+        let file_mebibytes = [1, 4, 16, 64].map(|shards| {
+            let facts = EngineFacts {
+                shards,
+                disk_bytes: 1 << 40,
+                memory_bytes: 64 << 30,
+                ..GATEWAY
+            };
+            engine_sizes(&facts).ring_file_bytes >> 20
+        });
+        assert_eq!(file_mebibytes, [64, 64, 16, 8]);
     }
 
     #[test]
