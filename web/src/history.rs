@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{DAY_POINT_SECONDS, DAY_POINTS, HOUR_POINTS};
+use crate::limits::{DAY_POINT_SECONDS, DAY_POINTS, HOUR_POINTS, WARM_UP_SECONDS};
 
 const _: () = assert!((HOUR_POINTS + DAY_POINTS + 2) * size_of::<Point>() <= 100_000);
 
@@ -49,7 +49,7 @@ pub struct Gauges {
     pub link: Link,
     /// Resident memory.
     pub memory_bytes: u64,
-    /// Segments on the disk.
+    /// The size of all logs.
     pub disk_bytes: u64,
 }
 
@@ -79,6 +79,8 @@ pub struct Intake {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     last: Option<(f64, Counters)>,
+    /// The end of the first minute, and the bytes written until then.
+    warmed_up: Option<(f64, u64)>,
     hour: VecDeque<Point>,
     /// The newest point grows until it covers [`DAY_POINT_SECONDS`].
     day: VecDeque<Point>,
@@ -146,6 +148,9 @@ impl History {
             counters: totals.combine(before, u64::saturating_sub),
             gauges,
         };
+        if end >= WARM_UP_SECONDS {
+            self.warmed_up.get_or_insert((end, totals.written_bytes));
+        }
         push(&mut self.hour, point, HOUR_POINTS);
         match self.day.back_mut() {
             Some(open) if open.seconds < DAY_POINT_SECONDS => *open = open.merge(point),
@@ -175,6 +180,18 @@ impl History {
     #[must_use]
     pub fn total(&self) -> Option<Point> {
         self.points(true).into_iter().reduce(Point::merge)
+    }
+
+    /// Bytes written per second, and the seconds that this is the average of: up to a day, without
+    /// the first minute.
+    #[must_use]
+    pub fn write_rate(&self) -> Option<(f64, f64)> {
+        let ((start, before), (end, totals), day) = (self.warmed_up?, self.last?, self.total()?);
+        let (bytes, seconds) = match end - start < day.seconds {
+            true => (totals.written_bytes.saturating_sub(before), end - start),
+            false => (day.counters.written_bytes, day.seconds),
+        };
+        (seconds > 0.0).then(|| (bytes as f64 / seconds, seconds))
     }
 
     /// The rates at which records arrive.
@@ -207,6 +224,7 @@ mod tests {
             let totals = Counters {
                 records: 1000 + 3 * now,
                 record_bytes: 50 * now,
+                written_bytes: 7 * now + now.min(20) * 1_000_000,
                 ..Counters::default()
             };
             let link = if now == outage_at {
@@ -249,6 +267,15 @@ mod tests {
                 .count()
         };
         assert_eq!((outages(true), outages(false)), (1, 0));
+    }
+
+    #[test]
+    fn the_allocation_of_the_journal_is_not_taken_for_wear() {
+        let rates = [60, 600, 200_000].map(|seconds| run(10, seconds, 0).write_rate());
+        assert_eq!(
+            rates.map(|rate| rate.map(|(bytes, _)| bytes)),
+            [None, Some(7.0), Some(7.0)]
+        );
     }
 
     #[test]

@@ -17,6 +17,9 @@ pub const DAY_POINT_SECONDS: f64 = 300.0;
 /// Points of the last day.
 pub const DAY_POINTS: usize = 288;
 
+/// Seconds after the start whose writes predict nothing, because the journal is being allocated.
+pub const WARM_UP_SECONDS: f64 = 60.0;
+
 /// Rows of a table; the rest is on further pages.
 pub const ROWS_MAX: usize = 100;
 

@@ -18,8 +18,10 @@ pub fn render(context: &Context, report: &Value) -> String {
             @let id = member.get("node_id");
             tr {
                 td { "node " (member.number("node_id")) @if id == report.get("node_id") { small { "this one" } } }
-                td { (badge(if !member.is("up") { "down" } else if member.is("draining") { "stopping" } else { "up" })) }
-                td { @if id == report.get("controller") { "controller" } @else if member.is("voter") { "voter" } }
+                td { (badge(state(member))) }
+                td { @if id == report.get("controller") { "controller" } @else if member.is("voter") { "voter" }
+                    @if !["", "data"].contains(&member.text("role")) { small { (member.text("role")) } }
+                }
                 td { (member.text("kafka")) }
                 td { (member.text("rack")) }
                 (member.cell("leaders")) (member.cell("replicas"))
@@ -46,4 +48,13 @@ pub fn render(context: &Context, report: &Value) -> String {
         }
     };
     context.page("Cluster", "Cluster", REFRESH_SECONDS, &content)
+}
+
+fn state(member: &Value) -> &str {
+    match member.text("state") {
+        _ if !member.is("up") => "down",
+        _ if member.is("draining") => "stopping",
+        "active" => "up",
+        other => other,
+    }
 }

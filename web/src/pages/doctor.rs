@@ -15,7 +15,7 @@ pub fn render(context: &Context, last: Option<(f64, &[Finding])>, is_running: bo
                 h1 { "Doctor" }
                 div.actions {
                     @if is_running {
-                        span.note { "checking…" }
+                        a href="/ui/doctor" { "checking…" }
                     } @else if let Some((seconds, _)) = last {
                         span.note { "checked " (duration(seconds)) " ago" }
                         (context.action("Check again", "doctor", &[]))

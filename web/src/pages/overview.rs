@@ -37,6 +37,8 @@ pub struct Overview {
 struct Period {
     points: Vec<Point>,
     span: f64,
+    /// The time at its right end.
+    end: f64,
 }
 
 /// The page.
@@ -76,9 +78,9 @@ fn figures(overview: &Overview) -> Markup {
         mirrors,
         ..
     } = overview;
-    let total = overview.history.total();
-    let written = total.map(|day| bytes(day.rate(day.counters.written_bytes) * 86_400.0));
-    let basis = total.map(|day| format!("at the rate of the last {}", duration(day.seconds)));
+    let wear = overview.history.write_rate();
+    let written = wear.map(|(rate, _)| bytes(rate * 86_400.0));
+    let basis = wear.map(|(_, seconds)| format!("at the rate of the last {}", duration(seconds)));
     let lasts = disk.lasts_seconds(intake.bytes_per_second).map(duration);
     let remaining = bytes(disk.remaining_bytes() as f64);
     let lasts_remark = match mirrors.is_empty() {
@@ -91,7 +93,7 @@ fn figures(overview: &Overview) -> Markup {
         (backlog(mirrors))
         (figure("Disk lasts", lasts.as_deref().unwrap_or("–"), &lasts_remark))
         (figure("Flash writes a day", written.as_deref().unwrap_or("–"),
-            basis.as_deref().unwrap_or("after the first sample")))
+            basis.as_deref().unwrap_or("known after two minutes")))
         @for (mirror, cap) in mirrors { (month(mirror, *cap)) }
     }
 }
@@ -137,8 +139,10 @@ impl Period {
         let ends = points.first().zip(points.last());
         let covered = ends.map_or(0.0, |(first, last)| last.end - first.end);
         let span = SPANS.into_iter().find(|span| *span >= covered);
+        let end = points.last().map_or(0.0, |last| last.end);
         Self {
             points,
+            end,
             span: span.unwrap_or(covered),
         }
     }
@@ -149,20 +153,27 @@ impl Period {
             counters.flush_microseconds as f64 / 1000.0 / counters.flushes.max(1) as f64
         };
         let memory = format!("of {}", bytes(overview.memory_bytes as f64));
-        let free = format!("and {} free", bytes(overview.disk.usable_bytes as f64));
+        let free = format!("of logs, {} free", bytes(overview.disk.usable_bytes as f64));
+        // An interval without a flush has no flush time.
+        let points = self
+            .points
+            .iter()
+            .filter(|one| one.counters.flushes > 0)
+            .copied()
+            .collect();
+        let flushed = Self { points, ..*self };
         html! {
             (self.line("Records in", "a second", short, |one| one.rate(one.counters.records)))
             (self.line("Mirror lag", "records", short, |one| one.gauges.lag_records as f64))
             (self.link(!overview.mirrors.is_empty()))
-            (self.line("Flush time", "on average", |ms| format!("{} ms", rounded(ms)), flush))
+            (flushed.line("Flush time", "on average", |ms| format!("{} ms", rounded(ms)), flush))
             (self.line("Memory", &memory, bytes, |one| one.gauges.memory_bytes as f64))
             (self.line("Disk", &free, bytes, |one| one.gauges.disk_bytes as f64))
         }
     }
 
     fn x(&self, time: f64) -> f64 {
-        let now = self.points.last().map_or(time, |last| last.end);
-        (1.0 - (now - time) / self.span).max(0.0)
+        (1.0 - (self.end - time) / self.span).max(0.0)
     }
 
     fn frame(&self) -> Plot {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Instant;
 
+use node::shard::control::NoAnswer;
 use runtime::metrics::{Sample, Value};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -33,7 +34,9 @@ pub(in crate::admin) fn start_sampling(admin: &Arc<Admin>) {
 async fn sample(admin: Arc<Admin>) {
     let (started, divisor) = (Instant::now(), admin.process.config.timeout_divisor());
     loop {
-        record(started, &admin.samples().await);
+        if let Ok(disk_bytes) = log_bytes(&admin).await {
+            record(started, &admin.samples().await, disk_bytes);
+        }
         sleep(SAMPLE_INTERVAL / divisor).await;
         if history().is_idle() {
             let rest = IDLE_SAMPLE_INTERVAL.saturating_sub(SAMPLE_INTERVAL) / divisor;
@@ -42,7 +45,23 @@ async fn sample(admin: Arc<Admin>) {
     }
 }
 
-fn record(started: Instant, samples: &[Sample]) {
+/// Unlike the size of the segments, this includes the records that are only in the journal.
+async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
+    let mut bytes = 0;
+    for id in admin.control.shards() {
+        let of_shard = admin.control.ask(id, |shard| {
+            let partitions = shard.state().partitions().all();
+            partitions
+                .iter()
+                .map(|one| one.log().size_bytes())
+                .sum::<u64>()
+        });
+        bytes += of_shard.await?;
+    }
+    Ok(bytes)
+}
+
+fn record(started: Instant, samples: &[Sample], disk_bytes: u64) {
     let total = |name: &str| total(samples, name);
     // The counters of a silent shard are missing from the totals.
     if total("sluice_shards_silent") > 0 {
@@ -68,7 +87,7 @@ fn record(started: Instant, samples: &[Sample]) {
             .max()
             .unwrap_or_default(),
         memory_bytes: total("sluice_resident_memory_bytes"),
-        disk_bytes: total("sluice_storage_segment_bytes"),
+        disk_bytes,
     };
     history().handle_sample(started.elapsed(), totals, gauges);
 }
