@@ -10,6 +10,7 @@ from playwright.sync_api import expect
 from mqtt_client import PUBACK, Client
 from support import wait_until
 from support.page import SECTIONS, commit
+from support.secure import PASSWORD, Site
 from support.transforms import produce, read, texts
 
 MARKUP = '"><img id=planted src=x onerror=alert(1)><script>alert(2)</script>'
@@ -103,3 +104,16 @@ def test_another_site_can_neither_post_nor_read(broker, page):
     expect(page.locator("body")).to_contain_text("other web sites are refused")
     assert read(broker, "boiler") == []
     assert page.goto(f"http://rebound.example:{broker.admin_port}/ui/topics").status == 403
+
+
+def test_a_user_logs_in_over_tls_and_acts(tmp_path, page):
+    with Site(tmp_path) as site:
+        site.add_user("root")
+        site.cli("topic", "create", "boiler")
+        login = {"username": "root", "password": PASSWORD}
+        tab = page.context.browser.new_page(http_credentials=login, ignore_https_errors=True)
+        tab.goto(f"https://{site.address('admin')}/ui/records?topic=boiler")
+        tab.get_by_text("Produce a test record").click()
+        tab.get_by_label("Value").fill("with a login")
+        tab.get_by_role("button", name="Produce").click()
+        expect(tab.locator("#records")).to_contain_text("with a login")
