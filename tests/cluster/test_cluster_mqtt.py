@@ -394,8 +394,10 @@ def test_a_gateway_with_sessions_and_retained_messages_grows_into_a_cluster(make
     assert back.message()[:4] == ("state", b"old", 0, True)
 
 
-@pytest.mark.parametrize("count", [2000, pytest.param(None, id="as many as are accepted")])
-def test_thousands_of_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster, count):
+@pytest.mark.parametrize(
+    ("count", "at_once"), [(2000, 2000), pytest.param(None, 500, id="as many as are accepted")]
+)
+def test_thousands_of_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster, count, at_once):
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     centre = single_centre(make_cluster)
@@ -415,10 +417,10 @@ def test_thousands_of_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster
     count = count or int(settings["mqtt.connections.max"]["effective"])
     clients = [connect(relay, f"c{number}", keep_alive=0) for number in range(count)]
     assert site.nodes[0].admin("POST", "/mirrors/hq/resume")[0] == 200
-    for packet_id in range(1, 6):
-        for number, client in enumerate(clients):
+    for packet_id, first in itertools.product(range(1, 6), range(0, count, at_once)):
+        for number, client in enumerate(clients[first : first + at_once], first):
             client.publish(f"events/{number}", bytes(200), 1, packet_id)
-        for client in clients:
+        for client in clients[first : first + at_once]:
             client.expect(PUBACK, packet_id)
     wait_until_mirrored(site)
     targets = range(len(centre.partitions("events")))

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-/// The default `mqtt.connections.max` in a cluster, in percent of a single node's. A relayed client
-/// takes about 15 kB, so the full number would exceed the memory limit. Others are refused.
-pub(crate) const MQTT_CLUSTER_CONNECTIONS_PERCENT: u64 = 60;
-
 /// A client above its quota is not read, in steps of this length: shorter than the shortest keep
 /// alive, which starts again at each.
 pub(crate) const MQTT_THROTTLE_STEP: Duration = Duration::from_millis(500);

@@ -53,7 +53,6 @@ use crate::admin;
 use crate::admin::Admin;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
 use crate::mqtt_bridge;
-use crate::mqtt_server::limits::MQTT_CLUSTER_CONNECTIONS_PERCENT;
 use crate::service_manager::{self, StatusLine, watchdog};
 use crate::shard_thread::{self, ShardStart};
 
@@ -249,13 +248,9 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         connections_max: config
             .max_connections
             .unwrap_or_else(|| of_all(plan.connections_max())),
-        mqtt_connections_max: config.mqtt_connections_max.unwrap_or_else(|| {
-            let alone = of_all(plan.mqtt_connections_max());
-            match config.cluster {
-                Some(_) => (alone * MQTT_CLUSTER_CONNECTIONS_PERCENT).div_euclid(100),
-                None => alone,
-            }
-        }),
+        mqtt_connections_max: config
+            .mqtt_connections_max
+            .unwrap_or_else(|| of_all(plan.mqtt_connections_max())),
         transform_share: node::shard::share::CurrentShare::default(),
         mqtt_topics_full: AtomicBool::default(),
         address_counts: Mutex::default(),
