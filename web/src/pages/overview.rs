@@ -61,6 +61,9 @@ pub fn render(context: &Context, overview: &Overview) -> String {
         }
         div #history data-live {
             div.plots { (period.plots(overview)) }
+            @if is_day {
+                p.note { "Each point has the highest lag and the worst link state of five minutes." }
+            }
             div.heading {
                 h2 { "Checks" }
                 span.note { "up " (duration(overview.uptime_seconds as f64)) }
