@@ -2,18 +2,21 @@
 
 import itertools
 import os
+import time
 
 import pytest
 from confluent_kafka import Producer
-from test_cluster_mirror import make_site, single_centre, wait_until_mirrored
+from test_cluster_mirror import make_site, mirror_table, single_centre, wait_until_mirrored
 from test_cluster_mqtt import connect, home, publish
 from test_protocol import lead_from_preferred
 
-from support import PATIENCE_SECONDS, wait_until
+from support import PATIENCE_SECONDS, Broker, wait_until
 from support.kafka import Connection, batch
-from support.transforms import deploy, is_stored, listed, records_of, texts
+from support.network import CLIENTS
+from support.transforms import deploy, is_stored, listed, read, records_of, texts
 
 PARTITIONS = 3
+SECRET = '{"ssn":"secret-value"}'
 
 
 @pytest.mark.default
@@ -54,13 +57,15 @@ def test_outputs_stand_once_and_in_order_over_failovers(make_cluster, seeded):
     assert not any(is_stored(node, "secret-value") for node in cluster.nodes)
 
 
-def test_a_leader_that_missed_the_deployment_stores_nothing_untransformed(make_cluster):
-    cluster = make_cluster(namespaces=True)
+def make_stale_leader(cluster, flags, value=None):
+    """Deploys `redact` while a node is cut off, and makes that node lead its input and one more."""
     controller = cluster.node(cluster.metadata().controller_id)
     helper, stale = cluster.others(controller)
     topics = [f"raw{number}" for number in range(10)]
     for topic in topics:
         cluster.create_topic(topic, replicas=[stale.node_id, helper.node_id, controller.node_id])
+        if value:
+            cluster.produce(topic, 0, batch(records_of([value])))
 
     def fail_over():
         cluster.network.heal()
@@ -73,7 +78,7 @@ def test_a_leader_that_missed_the_deployment_stores_nothing_untransformed(make_c
         return found[:2] if len(found) > 1 else None
 
     raw, plain = wait_until(fail_over, "two topics that the controller's node does not lead")
-    deploy(helper, "redact", "redact", f"-i {raw} --on ingest")
+    deploy(helper, "redact", "redact", f"-i {raw} {flags}")
     # The node reaches the leader of these topics again, but not the controller.
     cluster.network.heal()
     cluster.drop([stale], [controller])
@@ -81,7 +86,8 @@ def test_a_leader_that_missed_the_deployment_stores_nothing_untransformed(make_c
 
     def leads_both():
         # The node itself may still believe in its old leadership.
-        cluster.ask("ElectLeaders", 2, helper, election_type=0, topic_partitions=None)
+        wanted = [{"topic": one, "partitions": [0]} for one in (raw, plain)]
+        cluster.ask("ElectLeaders", 2, helper, election_type=0, topic_partitions=wanted)
         return all(
             cluster.partitions(one, helper)[0].leader == stale.node_id for one in (raw, plain)
         )
@@ -89,7 +95,32 @@ def test_a_leader_that_missed_the_deployment_stores_nothing_untransformed(make_c
     wait_until(leads_both, f"{stale} to lead")
     for topic in (raw, plain):
         cluster.leader(topic, among=[stale])
-    record = batch(records_of(['{"ssn":"secret-value"}']))
+    return stale, raw, plain
+
+
+def test_a_leader_that_missed_the_deployment_mirrors_nothing_untransformed(make_cluster, tmp_path):
+    cluster = make_cluster(start=False, namespaces=True)
+    host = cluster.network.address(CLIENTS)
+    centre = Broker(tmp_path / "centre", {"mqtt.anonymous": True}, host=host)
+    for node in cluster.nodes:
+        node.tables = mirror_table(centre, topics=["raw*"])
+    cluster.start()
+    # The node must reach the mirror's state, though not the controller.
+    cluster.wait_until_in_sync("__sluice_mirror")
+    helper = cluster.others(cluster.node(cluster.metadata().controller_id))[0]
+    cluster.cli("cluster", "transfer", "__sluice_mirror", "--to", helper.node_id)
+    # The centre is down until the node leads, so this record still waits for the mirror.
+    _, raw, _ = make_stale_leader(cluster, "--on mirror --mirror hq", SECRET)
+    with centre:
+        time.sleep(5)
+        cluster.heal()
+        assert texts(wait_until(lambda: read(centre, raw), "the record")) == ['{"ssn":null}']
+
+
+def test_a_leader_that_missed_the_deployment_stores_nothing_untransformed(make_cluster):
+    cluster = make_cluster(namespaces=True)
+    stale, raw, plain = make_stale_leader(cluster, "--on ingest")
+    record = batch(records_of([SECRET]))
     with Connection(stale.bootstrap) as connection:
         assert connection.produce(plain, 0, batch(records_of(["goes on"]))) == 0
         assert "redact" not in listed(stale)

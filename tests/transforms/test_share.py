@@ -1,7 +1,10 @@
 """Transforms take their memory from the other budgets, and only while they are deployed."""
 
+import contextlib
+
 import pytest
 
+from mqtt_client import Client, Closed
 from support import Broker, wait_until
 from support.transforms import deploy
 
@@ -45,3 +48,21 @@ def test_a_transform_is_refused_if_the_partitions_need_its_memory(tmp_path):
         assert refused.returncode != 0 and "but there are 2000" in refused.stderr
         broker.cli("topic", "delete", "wide")
         deploy(broker, "t", "probe", "-i wide --on ingest")
+
+
+def test_mqtt_connections_give_their_part_and_get_it_back(tmp_path):
+    with Broker(tmp_path, {"memory": "48Mi", "shards": 1}) as broker:
+        clients = []
+
+        def connect_up_to(count):
+            with contextlib.suppress(Closed, OSError):
+                while len(clients) < count and (one := Client(broker.mqtt_port, "")).code == 0:
+                    clients.append(one)
+            return len(clients)
+
+        deploy(broker, "t", "probe", "-i raw --on ingest")
+        assert 100 < connect_up_to(700) < 700
+        broker.cli("transform", "delete", "t")
+        assert connect_up_to(700) == 700
+        refused = deploy(broker, "t", "probe", "-i raw --on ingest", check=False)
+        assert "MQTT connections, but there are 700" in refused.stderr
