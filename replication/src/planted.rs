@@ -66,6 +66,12 @@ pub enum Bug {
     RepairEndsAtCommit,
     /// A replica votes although recovery found that it has lost entries.
     VotesWithLostEntries,
+    /// A witness drops records that a data node still lacks.
+    WitnessDropsCommitted,
+    /// A witness passes its own log start on to the data nodes.
+    WitnessSharesLogStart,
+    /// A witness that is elected serves clients.
+    WitnessServes,
 }
 
 thread_local! {

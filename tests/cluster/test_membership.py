@@ -208,4 +208,5 @@ def test_a_copy_from_before_the_growth_is_refused_when_the_others_return(make_cl
     cluster.start(first)
     cluster.start(*cluster.others(first))
     wait_until(lambda: "belongs to another data directory" in first.log(), "the refusal")
-    assert cluster.brokers(cluster.nodes[1]) == {2, 3}
+    # All brokers are listed until the two have elected a controller.
+    wait_until(lambda: cluster.brokers(cluster.nodes[1]) == {2, 3}, "two brokers")

@@ -35,6 +35,8 @@ class Broker:
         self.host = host
         # Put before the command, for example to enter a network namespace.
         self.prefix: list[str] = []
+        # Another build than the one under test.
+        self.program: Path | None = None
         directory.mkdir(parents=True, exist_ok=True)
         self.data_dir = directory / "data"
         self.config_file = directory / "sluice.toml"
@@ -80,9 +82,10 @@ class Broker:
         """Starts the process without waiting for it."""
         if self.process is not None and self.process.poll() is None:
             raise AssertionError("the broker is already running")
+        program = self.program or binary()
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
-                [*self.prefix, binary(), "start", "--config", self.write_config(), *flags],
+                [*self.prefix, program, "start", "--config", self.write_config(), *flags],
                 env=environment(variables),
                 stdin=subprocess.DEVNULL,
                 stdout=log,

@@ -17,6 +17,9 @@ use crate::{Config, HostPort};
 /// The keys that mean nothing without `cluster.seeds`.
 const DEPENDENT_KEYS: [&str; 3] = ["rpc.listen", "rpc.advertise", "cluster.secret.file"];
 
+/// Default memory of a witness in bytes.
+const WITNESS_MEMORY_BYTES: u64 = 64_000_000;
+
 /// How a node finds and trusts the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterConfig {
@@ -125,6 +128,12 @@ pub fn is_unspecified(address: &HostPort) -> bool {
 /// Checks the cluster keys and applies what a cluster changes in the other keys. `is_set` tells
 /// whether the operator has set a key.
 pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Result<(), Fault> {
+    if config.is_witness && config.cluster.is_none() {
+        return Err(Fault {
+            key: "cluster.witness",
+            reason: "a witness needs a cluster; list the nodes with --seeds".to_owned(),
+        });
+    }
     let Some(cluster) = &mut config.cluster else {
         // `cluster.seeds = off` turns all of them off.
         let stray = DEPENDENT_KEYS.into_iter().find(|key| is_set(key));
@@ -140,7 +149,7 @@ pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Resu
     cluster.check_addresses()?;
     // With a Kafka listener of their own for clients, kafka.listen is the operator's way in.
     let is_kafka = |one: &ListenerConfig| one.protocol == ListenerProtocol::Kafka;
-    if cluster.is_local() || config.listeners.iter().any(is_kafka) {
+    if cluster.is_local() || config.is_witness || config.listeners.iter().any(is_kafka) {
         return Ok(());
     }
     // Every node sends clients to the other nodes, so all must be reachable from other machines.
@@ -161,6 +170,24 @@ pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Resu
         });
     }
     Ok(())
+}
+
+/// Takes from a witness's configuration all that serves clients, so that it can share a file with
+/// the data nodes.
+pub(crate) fn reduce_to_witness(config: &mut Config) {
+    config.memory_bytes.get_or_insert(WITNESS_MEMORY_BYTES);
+    // A full witness frees space shard by shard.
+    config.shards = Some(1);
+    config.kafka_listen = HostPort {
+        host: "127.0.0.1".to_owned(),
+        port: 0,
+    };
+    (config.mqtt_listen, config.mqtt_websocket_listen) = (None, None);
+    let is_admin = |one: &ListenerConfig| one.protocol == ListenerProtocol::Admin;
+    config.listeners.retain(is_admin);
+    config.mirrors.clear();
+    config.mqtt_bridges.clear();
+    config.transforms.clear();
 }
 
 #[cfg(test)]
@@ -209,6 +236,11 @@ mod tests {
     fn what_cannot_form_a_cluster_is_refused_with_its_key() {
         let with = |line: &str| format!("{REMOTE}{line}");
         for (text, key, cause) in [
+            (
+                "cluster.witness = true".to_owned(),
+                "cluster.witness",
+                "--seeds",
+            ),
             ("rpc.listen = \"a:1\"".to_owned(), "rpc.listen", "--seeds"),
             (
                 "cluster.seeds = \"a\"".to_owned(),

@@ -84,6 +84,12 @@ pub struct Config {
     pub node_id: u32,
     /// `cluster.seeds` and the keys that depend on it; `None` is a single node.
     pub cluster: Option<cluster::ClusterConfig>,
+    /// `cluster.witness`
+    pub is_witness: bool,
+    /// `cluster.two.voters`
+    pub has_two_voters: bool,
+    /// `cluster.protocol.version`; `None` is the newest.
+    pub protocol_version_max: Option<u16>,
     /// `broker.rack`
     pub rack: Option<String>,
     /// `shards`; `None` chooses.

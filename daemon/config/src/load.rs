@@ -289,6 +289,9 @@ impl Values {
         config.transforms = self.transforms;
         check_declared(&config).map_err(ConfigError)?;
         check_listeners(&config).map_err(ConfigError)?;
+        if config.is_witness {
+            cluster::reduce_to_witness(&mut config);
+        }
         Ok(config)
     }
 }

@@ -14,6 +14,7 @@ mod mirrors;
 mod moves;
 mod mqtt;
 mod page;
+mod recovery;
 mod transforms;
 mod transport;
 
@@ -111,6 +112,10 @@ pub(crate) fn start(
         .route("/config", get(process_info::configuration))
         .route("/cluster", get(cluster::status))
         .merge(moves::routes())
+        .route(
+            "/cluster/recovery",
+            get(recovery::describe).post(recovery::carry_out),
+        )
         .route("/mqtt", get(mqtt::status))
         .route("/mirrors", get(mirrors::status))
         .route("/mirrors/{name}/pause", post(mirrors::pause))

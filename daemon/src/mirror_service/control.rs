@@ -67,7 +67,7 @@ pub(crate) async fn status(shard: &Rc<Shard>) -> Value {
         return json!({ "mirrors": own });
     }
     let (mut nodes, mut missing) = (vec![(shard.node_id(), own)], Vec::new());
-    for (node, response) in peers::call_others(shard, Status, MIRROR_CONTROL_TIMEOUT).await {
+    for (node, response) in call_data_nodes(shard, Status).await {
         let payload = response.ok().map(|((), payload)| payload);
         match payload.and_then(|payload| serde_json::from_slice(&payload).ok()) {
             Some(mirrors) => nodes.push((node, mirrors)),
@@ -95,7 +95,7 @@ pub(crate) async fn set_paused(shard: &Rc<Shard>, mirror: &str, is_paused: bool)
 /// Errors: why not, for the operator.
 pub(crate) async fn retry(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, String> {
     let mut retried = retry_node(shard, retry.clone()).await?;
-    for (node, response) in peers::call_others(shard, retry, MIRROR_CONTROL_TIMEOUT).await {
+    for (node, response) in call_data_nodes(shard, retry).await {
         match response {
             Ok((part, _)) => retried.extend(part.map_err(|why| format!("node {node}: {why}"))?),
             // A node that is down leads nothing.
@@ -104,6 +104,16 @@ pub(crate) async fn retry(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, St
         }
     }
     Ok(retried)
+}
+
+/// Calls the other nodes, except for a witness, which has no mirrors.
+async fn call_data_nodes<C: Call + Clone>(
+    shard: &Rc<Shard>,
+    request: C,
+) -> Vec<(i32, Result<(C::Response, Bytes), peers::CallError>)> {
+    let mut outcomes = peers::call_others(shard, request, MIRROR_CONTROL_TIMEOUT).await;
+    outcomes.retain(|(node, _)| !shard.catalog().is_witness(*node));
+    outcomes
 }
 
 async fn pause_node(shard: &Rc<Shard>, pause: Pause) {

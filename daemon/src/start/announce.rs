@@ -20,6 +20,9 @@ pub(super) fn announce(
     sizes: &Sizes,
     process: &Process,
 ) {
+    if config.is_witness {
+        return announce_witness(config, listeners, sizes, process);
+    }
     let driver = driver.name();
     let advertised = super::advertised(config, kafka);
     info!(
@@ -76,6 +79,24 @@ pub(super) fn announce(
         text.push_str(&format!("WARNING: {DISCARD}.\n"));
     }
     show(text);
+}
+
+fn announce_witness(config: &Config, listeners: &Listeners, sizes: &Sizes, process: &Process) {
+    info!(memory_bytes = sizes.memory_bytes, "started as a witness");
+    let mut text = format!(
+        "Sluice {} is up as a witness, and serves no clients.\n",
+        env!("CARGO_PKG_VERSION")
+    );
+    if let Some(Ok(admin)) = listeners.admin.as_ref().map(TcpListener::local_addr) {
+        text.push_str(&format!("  Admin   http://{admin}/metrics\n"));
+    }
+    text.extend(listeners.tables.iter().map(Bound::line));
+    text.push_str(&cluster_lines(process));
+    text.push_str(&configuration_lines(config));
+    show(format_args!(
+        "{text}  Data    {}\n",
+        config.data_dir.display()
+    ));
 }
 
 const DISCARD: &str = "storage.discard is on: records are acknowledged and NOT stored";

@@ -123,6 +123,7 @@ fn join_request(
         },
         is_id_required: named.is_some(),
         replicas_max: u32::try_from(replicas_max).unwrap_or(u32::MAX),
+        is_witness: config.is_witness,
     }
 }
 
@@ -178,6 +179,9 @@ impl Visitor<'_> {
         if identity.founder.is_some() {
             return Ok(identity.clone());
         }
+        if self.config.is_witness {
+            return Err(self.refusal("it holds data; start a witness on an empty directory"));
+        }
         info!(
             cluster_id,
             "converting the data directory to format 2, for a cluster"
@@ -204,6 +208,12 @@ impl Visitor<'_> {
                 request.registration.node_id = preferred_node_id(incarnation, &seeds);
             }
             match next_step(incarnation, &seeds) {
+                NextStep::Found if request.is_witness => {
+                    return Err(usage(
+                        "cluster.seeds: a witness cannot found the cluster; list a data node first"
+                            .to_owned(),
+                    ));
+                }
                 NextStep::Found => {
                     let node_id = request.registration.node_id.cast_unsigned();
                     let identity = Identity::of_founder(
@@ -239,7 +249,7 @@ impl Visitor<'_> {
         positions: &[usize],
         request: &JoinRequest,
     ) -> Result<Option<Identity>, NotStarted> {
-        let (cluster, visit) = (self.cluster, Visit::Join(request.clone()));
+        let (cluster, visit) = (self.cluster, Visit::join(request.clone()));
         let mut reasons = Vec::new();
         for address in positions.iter().filter_map(|one| cluster.seeds.get(*one)) {
             for seed in self.ask(std::slice::from_ref(address), &visit, JOIN_TIMEOUT) {
@@ -281,7 +291,7 @@ impl Visitor<'_> {
         let (sender, responses) = mpsc::channel();
         let mut seeds = Vec::new();
         for (position, address) in addresses.iter().cloned().enumerate() {
-            let (endpoint, request) = (Arc::clone(self.endpoint), visit.encode());
+            let (endpoint, request) = (Arc::clone(self.endpoint), visit.encode_with_versions());
             let (name, sender) = (address.to_string(), sender.clone());
             let spawned = thread::Builder::new().spawn(move || {
                 let response = endpoint.visit(&address, &request, timeout);

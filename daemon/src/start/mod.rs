@@ -106,7 +106,10 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
                 .map(|one| Arc::clone(&one.listener))
                 .collect(),
         },
-        serving: format!("Serving Kafka on {}", prepared.kafka_address),
+        serving: match prepared.config.is_witness {
+            true => "Serving as a witness".to_owned(),
+            false => format!("Serving Kafka on {}", prepared.kafka_address),
+        },
     });
     let admin = Admin {
         process: Arc::clone(&process),
@@ -343,7 +346,10 @@ async fn serve(
     let admin_listener = listeners.admin.take();
     let tables = std::mem::take(&mut listeners.tables);
     let (control, admin) = (Arc::clone(&admin.control), Arc::new(admin));
-    accept(&control, kafka, listeners).await?;
+    match process.config.is_witness {
+        true => drop(kafka),
+        false => accept(&control, kafka, listeners).await?,
+    }
     listeners::serve(tables, &admin, &process.config).await?;
     let bridges = mqtt_bridge::start(&admin.bridges, &control, process.endpoint.is_some());
     let serving = admin::serve_mqtt_status(&admin).await;
@@ -456,6 +462,10 @@ async fn wait_for_signal(signals: &AsyncFd<StopSignals>) -> std::io::Result<()> 
 }
 
 fn advertised(config: &Config, kafka: SocketAddr) -> HostPort {
+    if config.is_witness {
+        // No client is ever sent there.
+        return config.kafka_listen.clone();
+    }
     if let Some(advertised) = &config.kafka_advertise {
         return advertised.clone();
     }

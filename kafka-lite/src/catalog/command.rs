@@ -9,6 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::roles::NodeRole;
 use crate::topic_config::{ConfigEdit, ConfigMap};
 
 /// Topic id, a random UUID.
@@ -195,5 +196,17 @@ pub enum Command {
         node_id: i32,
         /// What it is from now on.
         availability: Availability,
+    },
+    /// Raises the protocol version, once all members read the new one.
+    SetProtocolVersion {
+        /// The new version.
+        version: u16,
+    },
+    /// Gives a node a role.
+    SetRole {
+        /// Its id.
+        node_id: i32,
+        /// `None` makes it an ordinary member.
+        role: Option<NodeRole>,
     },
 }

@@ -8,6 +8,7 @@
 //! Source            our own; postcard 1 wire format.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -22,7 +23,9 @@ use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::Catalog;
 use crate::topic_config::ConfigMap;
 
-const COMMAND_VERSION: u8 = 1;
+/// A command starts with the protocol version that introduced it, so that an older release can
+/// tell it from corruption.
+const COMMAND_VERSIONS: RangeInclusive<u8> = 1..=2;
 const MAGIC: [u8; 4] = *b"SLCT";
 const SNAPSHOT_VERSION: u16 = 1;
 /// A snapshot in which [`Additions`] follow the content.
@@ -66,7 +69,8 @@ impl Command {
     /// # Errors
     /// [`CatalogFormatError::Malformed`] when memory runs out; nothing else is known.
     pub fn encode(&self) -> Result<Vec<u8>, CatalogFormatError> {
-        postcard::to_extend(self, vec![COMMAND_VERSION]).map_err(malformed)
+        let version = u8::try_from(self.protocol_version()).map_err(malformed)?;
+        postcard::to_extend(self, vec![version]).map_err(malformed)
     }
 
     /// Decodes a command of the controller's log.
@@ -78,7 +82,7 @@ impl Command {
         let (version, body) = bytes
             .split_first()
             .ok_or_else(|| malformed("empty input"))?;
-        if *version != COMMAND_VERSION {
+        if !COMMAND_VERSIONS.contains(version) {
             return Err(CatalogFormatError::Version {
                 got: u16::from(*version),
             });

@@ -17,6 +17,7 @@ mod entries;
 mod load;
 mod moves;
 mod plan;
+mod roles;
 mod shelf;
 mod snapshot;
 pub mod state;
@@ -32,6 +33,7 @@ pub use command::{
 pub use encode::CatalogFormatError;
 pub use moves::Move;
 pub use plan::{CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
+pub use roles::NodeRole;
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
 pub use topic_name::{

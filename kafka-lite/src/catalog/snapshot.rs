@@ -278,7 +278,7 @@ impl CatalogSnapshot {
     }
 
     /// Returns the replication factor of a topic whose creator names none: the configured one, or
-    /// else 3 from three nodes on and 1 before.
+    /// else 3 from three nodes on, 2 with a standby or partner, and 1 before.
     #[must_use]
     pub fn default_replication_factor(&self, topic: &str, layers: &ConfigLayers<'_>) -> usize {
         let name = if is_internal(topic) {
@@ -289,6 +289,9 @@ impl CatalogSnapshot {
         let is_configured = layers.static_broker.contains_key(name);
         if !is_configured && self.staying_nodes().count() >= limits::CLUSTER_REPLICATION_FACTOR {
             return limits::CLUSTER_REPLICATION_FACTOR;
+        }
+        if !is_configured && self.second_node().is_some() {
+            return 2;
         }
         usize::try_from(layers.broker_number(name)).unwrap_or(1)
     }

@@ -220,6 +220,14 @@ impl Catalog {
             } => self.set_availability(*node_id, *availability),
             Command::SetNodeState { node_id, state } => self.set_node_state(*node_id, *state),
             Command::RemoveNode { node_id } => self.remove_node(*node_id),
+            Command::SetProtocolVersion { version } => {
+                self.change().set_protocol_version(*version);
+                Ok(Applied::EntryChanged)
+            }
+            Command::SetRole { node_id, role } => {
+                self.change().set_role(*node_id, *role);
+                Ok(Applied::EntryChanged)
+            }
         };
         applied.unwrap_or_else(Applied::Rejected)
     }
@@ -406,7 +414,7 @@ impl Catalog {
             partitions: Arc::from(partitions),
             configs: Arc::new(configs.clone()),
             partitions_made_at: self.current.version,
-            founders: Arc::default(),
+            founders: self.with_new_founders(&Arc::default(), 0, partitions),
             moves: None,
         });
         self.note_name(&topic.name);
@@ -456,14 +464,37 @@ impl Catalog {
         self.load.count_partitions(partitions, 1);
         self.change().partitions_count += partitions.len();
         let version = self.current.version;
+        let founders = self.with_new_founders(&topic.founders, first_partition, partitions);
         let topic = self.replace(&topic, |topic| {
             topic.partitions = all;
+            topic.founders = founders;
             topic.partitions_made_at = version;
         });
         Ok(Applied::PartitionsCreated {
             topic,
             first_partition,
         })
+    }
+
+    /// A standby is no founder of new partitions, so they elect a leader while it is down.
+    fn with_new_founders(
+        &self,
+        founders: &Arc<BTreeMap<u32, Box<[i32]>>>,
+        first_partition: u32,
+        partitions: &[PartitionAssignment],
+    ) -> Arc<BTreeMap<u32, Box<[i32]>>> {
+        let mut founders = Arc::clone(founders);
+        let Some(standby) = self.current.standby() else {
+            return founders;
+        };
+        for (index, partition) in (first_partition..).zip(partitions) {
+            if partition.replicas.len() > 1 {
+                let nodes = partition.replicas.iter().map(|replica| replica.node_id);
+                let voters = nodes.filter(|node_id| *node_id != standby).collect();
+                Arc::make_mut(&mut founders).insert(index, voters);
+            }
+        }
+        founders
     }
 
     fn alter_topic_configs(

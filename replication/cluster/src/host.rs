@@ -157,6 +157,15 @@ impl Members {
     }
 }
 
+/// The nodes that are no ordinary members of their groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Roles {
+    /// They vote and never serve.
+    pub witnesses: Vec<NodeId>,
+    /// It is a learner in every group that is wanted on another node too.
+    pub standby: Option<NodeId>,
+}
+
 /// What a replica is opened with.
 #[derive(Clone, Debug)]
 pub struct GroupOptions {
@@ -168,6 +177,8 @@ pub struct GroupOptions {
     pub log_config: LogConfig,
     /// Followers learn of each commit at once, instead of with the next append or heartbeat.
     pub announces_commit: bool,
+    /// A witness keeps all of this log too.
+    pub is_kept_whole: bool,
 }
 
 /// Identity and timing of the replicas of one shard.
@@ -177,6 +188,11 @@ pub struct Settings {
     pub node: NodeId,
     /// False for a broker that runs alone: it has no timers and stores no replication state.
     pub is_clustered: bool,
+    /// This node keeps only the records that a data node lacks, and serves none.
+    pub is_witness: bool,
+    /// A witness that lacks more than this many entries of those that all data nodes have is not
+    /// sent them.
+    pub witness_skip_entries: u64,
     /// Seed of the election timeouts; it must differ between nodes.
     pub seed: u64,
     /// Shortest time without a leader before an election, in ms, unless the leader's node is known
@@ -207,6 +223,8 @@ impl Settings {
         Self {
             node,
             is_clustered: true,
+            is_witness: false,
+            witness_skip_entries: 10_000,
             seed: u64::from(node.0),
             election_timeout_ms: 1_500,
             heartbeat_interval_ms: 150,

@@ -16,7 +16,7 @@ mod signal;
 pub use groups::{GroupStats, Groups};
 pub use host::{
     Event, GroupOptions, Host, LeaderStatus, Leadership, Members, Moving, Observer, Outcome,
-    Refusal, Settings,
+    Refusal, Roles, Settings,
 };
 pub use message::{GroupFrame, GroupHeader};
 pub use replica::{

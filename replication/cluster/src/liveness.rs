@@ -72,6 +72,11 @@ impl Liveness {
         watched.is_some_and(|watched| watched.source.process_id != process_id)
     }
 
+    /// The nodes that are up.
+    pub fn nodes_up(&self) -> Vec<i32> {
+        self.up.keys().copied().collect()
+    }
+
     /// Notes a beat, and returns the changes of its sender in order.
     pub fn handle_beat(&mut self, source: BeatSource, beat: Beat, now: Duration) -> Vec<Change> {
         let mut changes = Vec::new();

@@ -77,7 +77,8 @@ pub enum GroupMessage {
 pub struct SenderState {
     /// Its log start offset, or a higher one that it knows a leader has decided.
     pub log_start: i64,
-    /// The index up to which replicas may compact, inclusive.
+    /// The index up to which replicas may compact, inclusive. To a witness: up to which all data
+    /// nodes have the log.
     pub floor: u64,
     /// It drops entries: its disk is full, or its log has failed.
     pub is_full: bool,

@@ -11,7 +11,7 @@ use super::{HardStateStorage, Leading, NEVER, Raft, State, Votes};
 use crate::limits::TERM_MAX;
 use crate::progress::Progress;
 use crate::quorum::{VoteResult, vote_result};
-use crate::{EntryId, LogIndex, Message, NodeId, SideEntryKind, Term, planted};
+use crate::{EntryId, LogIndex, Message, NodeId, SideEntryKind, Term, VoterSet, planted};
 
 impl Votes {
     fn record(&mut self, node: NodeId, granted: bool) {
@@ -57,6 +57,7 @@ impl Raft {
             State::Candidate {
                 votes: Votes::default(),
                 transfer,
+                is_forced: false,
             },
             None,
         );
@@ -66,7 +67,15 @@ impl Raft {
     /// Continues a campaign whose term and vote are persisted.
     pub(super) fn handle_candidacy_persisted(&mut self, now: u64) {
         let node = self.node;
-        let State::Candidate { votes, transfer } = &mut self.state else {
+        if self.is_forced() {
+            self.lead(now);
+            self.append_voters(now, VoterSet::sole(node));
+            return;
+        }
+        let State::Candidate {
+            votes, transfer, ..
+        } = &mut self.state
+        else {
             return;
         };
         votes.record(node, true);

@@ -79,7 +79,7 @@ impl Raft {
         }
     }
 
-    fn append_voters(&mut self, now: u64, set: VoterSet) -> Proposed {
+    pub(super) fn append_voters(&mut self, now: u64, set: VoterSet) -> Proposed {
         let first_index = self.append_side_entry(SideEntryKind::Voters(set.clone()));
         self.voters.push(VotersEntry {
             index: first_index,

@@ -11,6 +11,7 @@ mod append_entries;
 mod commit;
 mod election;
 mod follow;
+mod force;
 mod install;
 mod invariants;
 mod membership;
@@ -131,7 +132,12 @@ enum HardStateStorage {
 enum State {
     Follower,
     PreCandidate(Votes),
-    Candidate { votes: Votes, transfer: bool },
+    Candidate {
+        votes: Votes,
+        transfer: bool,
+        /// It needs no other vote.
+        is_forced: bool,
+    },
     Leader(Box<Leading>),
 }
 

@@ -37,6 +37,7 @@ mod producer;
 mod scenario;
 mod signal;
 mod story;
+mod two_gateways;
 mod world;
 
 const DEFAULT_SEEDS: Range<u64> = 0..16;

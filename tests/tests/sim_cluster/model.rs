@@ -97,6 +97,8 @@ pub(crate) struct PartitionModel {
     deleted_in: BTreeMap<u32, i64>,
     /// Highest log start that anybody has asked for.
     pub(crate) start_allowed: i64,
+    /// This node's log start is its own.
+    pub(crate) witness: Option<usize>,
     pub(crate) next_sequences: BTreeMap<usize, i32>,
     leaders: BTreeMap<u32, usize>,
     promised: Vec<Promised>,
@@ -192,6 +194,28 @@ impl PartitionModel {
         self.handle_flushed(node, log, log.log_end_offset());
     }
 
+    /// Makes a survivor's flushed log the history. Returns how many committed records are lost.
+    pub(crate) fn keep_only(&mut self, node: usize, log: &SimLog) -> i64 {
+        let before = self.committed_end();
+        let end = before.min(log.log_end_offset());
+        let differs =
+            |offset: &i64| term_at(log, *offset) != self.record_at(*offset).map(|one| one.term);
+        let kept = (log.log_start_offset()..end).find(differs).unwrap_or(end);
+        self.committed.truncate(usize::try_from(kept).unwrap());
+        self.next_sequences.clear();
+        for record in &self.committed {
+            *self
+                .next_sequences
+                .entry(record.batch.producer)
+                .or_default() += 1;
+        }
+        self.committed_in.clear();
+        self.commit_indices.clear();
+        self.deleted_in.clear();
+        self.handle_flushed(node, log, log.log_end_offset());
+        before - kept
+    }
+
     /// Raft's leader completeness: whoever wins an election has all that was committed before.
     pub(crate) fn check_raft(&mut self, node: usize, raft: &Raft) {
         if raft.role() != Role::Leader {
@@ -223,7 +247,7 @@ impl PartitionModel {
             "[bounds] p{number} n{node} went back from {old} to {new}"
         );
         assert!(
-            new.log_start <= self.start_allowed,
+            new.log_start <= self.start_allowed || self.witness == Some(node),
             "[loss] p{number} n{node}: the log starts at {}, nobody asked for more than {}",
             new.log_start,
             self.start_allowed

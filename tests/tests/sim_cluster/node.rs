@@ -136,7 +136,7 @@ impl Node {
 
     /// Starts a process whenever the last one has ended.
     pub(crate) async fn supervise(&self, world: &Rc<World>) {
-        loop {
+        while !world.site.is_barred(self.number) {
             let executor = world.executor.new_process(world.spread_ms(1_000_000));
             let disk = match self.ending.replace(Ending::Kill) {
                 Ending::Kill => self.disk().after_exit(&executor),
@@ -193,6 +193,8 @@ async fn start(world: Rc<World>, number: usize) {
     };
     let settings = Settings {
         is_clustered: world.is_clustered.get(),
+        is_witness: world.site.witness == Some(number),
+        witness_skip_entries: 20,
         ..world.scenario.cluster_settings(number, id)
     };
     let groups = Groups::new(host, executor.clone(), settings);
@@ -244,6 +246,7 @@ async fn start(world: Rc<World>, number: usize) {
 
 impl Process {
     pub(crate) fn apply_catalog(&self, world: &Rc<World>) {
+        self.groups.set_roles(world.site.roles());
         for partition in 0..world.placements.len() {
             self.apply_placement(world, partition);
         }
@@ -367,6 +370,7 @@ impl Hosted {
             self.replica
                 .with_raft(|raft| model.borrow_mut().check_raft(self.node, raft));
         }
+        world.site.check_change(world, self, &old, &new);
         let committed_before = model.borrow().committed_end();
         let log = self.replica.log();
         model.borrow_mut().check_change(self.node, log, &old, &new);
@@ -536,7 +540,8 @@ impl Observer for Listener {
             Event::Installed => {
                 self.handle_replaced(&world);
                 let is_needed = world.scenario.may_need_copies(self.partition)
-                    || world.corruption.was_hit(self.partition, self.node);
+                    || world.corruption.was_hit(self.partition, self.node)
+ || world.site.witness == Some(self.node);
                 assert!(
                     is_needed,
                     "[needless copy] p{} n{}",

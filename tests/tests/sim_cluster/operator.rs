@@ -91,7 +91,7 @@ fn move_replicas(world: &Rc<World>, partition: usize) {
 }
 
 /// Changes the catalog. Each node applies the change in its own time.
-fn place(world: &Rc<World>, partition: usize, placement: Placement) {
+pub(crate) fn place(world: &Rc<World>, partition: usize, placement: Placement) {
     world.note(format_args!("p{partition} is wanted on {placement:?}"));
     *world.placements[partition].borrow_mut() = placement;
     world.catalog_version.set(world.catalog_version.get() + 1);

@@ -86,6 +86,13 @@ impl Producer {
         self.acknowledged.get()
     }
 
+    /// Gives up the batches in flight, and goes on with `sequence`.
+    pub(crate) fn restart(&self, sequence: i32) {
+        self.window.borrow_mut().clear();
+        self.next_sequence.set(sequence);
+        self.acknowledged.set(0);
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.window.borrow().is_empty()
     }

@@ -146,6 +146,7 @@ impl Scenario {
                 ..log_config()
             },
             announces_commit: plan.announces_commit,
+            is_kept_whole: false,
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{audit, faults, operator};
 
 /// The time that a healed cluster has for each step. It is virtual, so a busy machine cannot
 /// exceed it.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// From the death of a sleeping leader to the next: one silent second, and a few elections.
 const FAILOVER_MAX: Duration = Duration::from_secs(8);
 
@@ -76,7 +76,7 @@ async fn heal(world: &World) {
 }
 
 /// Waits until each producer of the chosen partitions has `count` more batches acknowledged.
-async fn produce_more(
+pub(crate) async fn produce_more(
     world: &World,
     patience: Duration,
     count: u64,
@@ -99,7 +99,7 @@ async fn produce_more(
     world.is_loaded.set(false);
 }
 
-async fn converge(world: &World) {
+pub(crate) async fn converge(world: &World) {
     wait_until(world, PATIENCE, "all batches are acknowledged", || {
         world.producers.iter().all(|producer| producer.is_idle())
     })
@@ -140,7 +140,8 @@ fn is_converged(world: &World, partition: usize) -> bool {
         view.voters == wanted
             && hosted.waiting.get() == 0
             && hosted.replica.leader() == Some(node_id(leader.node))
-            && (view.log_start, view.next_index) == (leading.log_start, leading.next_index)
+            && (view.log_start == leading.log_start || hosted.replica.is_witness())
+            && view.next_index == leading.next_index
             && view.high_watermark == leading.log_end
     };
     status.is_some_and(|status| wanted.voters().iter().all(|id| status.in_sync.contains(id)))

@@ -21,6 +21,7 @@ use crate::node::Node;
 use crate::operator::Placement;
 use crate::producer::{Producer, Response};
 use crate::scenario::Scenario;
+use crate::two_gateways::Site;
 
 /// Events at one instant above which some task is spinning.
 const EVENTS_PER_INSTANT_MAX: u64 = 50_000;
@@ -30,6 +31,7 @@ pub(crate) type Counters = BTreeMap<&'static str, u64>;
 
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
+    pub(crate) site: Site,
     pub(crate) nodes: Vec<Node>,
     pub(crate) links: Vec<Link>,
     pub(crate) models: Vec<RefCell<PartitionModel>>,
@@ -58,12 +60,17 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(seed: u64, is_traced: bool) -> Rc<Self> {
-        let scenario = Scenario::new(seed);
+        Self::of(Scenario::new(seed), is_traced)
+    }
+
+    pub(crate) fn of(scenario: Scenario, is_traced: bool) -> Rc<Self> {
+        let seed = scenario.seed;
         let executor = Executor::new(seed);
         let (nodes, plans) = (scenario.nodes, &scenario.partitions);
         let models = (0..plans.len()).map(|number| PartitionModel::new(number, nodes));
         let placements = plans.iter().map(|plan| Placement::of(&plan.founders));
         Rc::new(Self {
+            site: Site::default(),
             nodes: (0..nodes)
                 .map(|number| Node::new(number, seed, &executor))
                 .collect(),

@@ -7,6 +7,7 @@ use super::admin_client::{AdminOptions, cells};
 use super::client::{CommandError, TableOptions};
 use super::cluster_moves::MoveCommand;
 use super::output::{Format, Output, Report, Table};
+use super::recover::RecoverArguments;
 use crate::client::ClientError;
 
 const EXAMPLES: &str = "\
@@ -19,20 +20,36 @@ Examples:
   sluice cluster members
   sluice cluster health --admin gateway-2:9644 --output json";
 
-const MEMBER_TITLES: [&str; 10] = [
+const MEMBER_TITLES: [&str; 12] = [
     "ID", "KAFKA", "RPC", "RACK", "UP", "DRAINING", "VOTER", "REPLICAS", "LEADERS", "STATE",
+    "ROLE", "PROTOCOL",
 ];
-const MEMBER_NAMES: [&str; 10] = [
-    "node_id", "kafka", "rpc", "rack", "up", "draining", "voter", "replicas", "leaders", "state",
+const MEMBER_NAMES: [&str; 12] = [
+    "node_id",
+    "kafka",
+    "rpc",
+    "rack",
+    "up",
+    "draining",
+    "voter",
+    "replicas",
+    "leaders",
+    "state",
+    "role",
+    "protocol_version",
 ];
 
 /// The fields of `health`, and where they stand in the response of `/cluster`.
-const HEALTH_FIELDS: [(&str, &str); 11] = [
+const HEALTH_FIELDS: [(&str, &str); 15] = [
     ("HEALTHY", "/health/healthy"),
     ("CLUSTER-ID", "/cluster_id"),
     ("SEEN-FROM", "/node_id"),
     ("CONTROLLER", "/controller"),
     ("HAS-QUORUM", "/health/has_quorum"),
+    ("PROTOCOL-VERSION", "/protocol_version"),
+    ("SURVIVES", "/health/survives"),
+    ("FAILURES-TOLERATED", "/health/failures_tolerated"),
+    ("CRITICAL-NODES", "/health/critical_nodes"),
     ("NODES-DOWN", "/health/nodes_down"),
     ("PARTITIONS", "/health/partitions"),
     ("LEADERLESS", "/health/leaderless"),
@@ -57,6 +74,10 @@ pub enum ClusterCommand {
     /// The commands that move replicas and leaderships.
     #[command(flatten)]
     Move(MoveCommand),
+    /// After the loss of a majority, make one node a cluster again; records may be lost
+    Recover(RecoverArguments),
+    /// Make the standby of two nodes the only member; the newest records may be lost
+    Promote(RecoverArguments),
 }
 
 /// Arguments of the commands that ask one node's admin listener.
@@ -85,6 +106,7 @@ impl ClusterCommand {
             Self::Members(arguments) => arguments.members(),
             Self::Health(arguments) => arguments.health(),
             Self::Move(command) => command.run(),
+            Self::Recover(arguments) | Self::Promote(arguments) => arguments.run(),
         }
     }
 }

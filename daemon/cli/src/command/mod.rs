@@ -23,6 +23,7 @@ pub mod mqtt;
 mod output;
 pub mod produce;
 mod progress;
+mod recover;
 mod secret;
 mod time;
 pub mod tls;

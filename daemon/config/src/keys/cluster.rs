@@ -1,7 +1,7 @@
 //! Keys of a cluster. `cluster.seeds` comes first: the others complete what it creates.
 
 use super::Key;
-use super::values::{set, unless};
+use super::values::{boolean, number, set, unless};
 use crate::cluster::{ClusterConfig, is_unspecified};
 use crate::value::{RPC, clean, expected, listen_address, path, url};
 use crate::{Config, HostPort};
@@ -34,6 +34,36 @@ pub(super) static KEYS: &[Key] = &[
             let file = unless("off", text, path)?;
             change(config, |cluster| cluster.secret_file = file);
             Ok(())
+        },
+    },
+    Key {
+        name: "cluster.witness",
+        flag: Some("witness"),
+        default: "false",
+        value: "true|false",
+        help: "Be the third voter of two gateways: serve no clients, keep only the records that one \
+               of them lacks, and use 64 MB unless memory is set",
+        apply: |config, text| set(&mut config.is_witness, boolean(text)),
+    },
+    Key {
+        name: "cluster.two.voters",
+        flag: Some("two-voters"),
+        default: "false",
+        value: "true|false",
+        help: "In a cluster of two nodes, acknowledge only what both have; either failure then \
+               stops writes. Otherwise the second node is a standby",
+        apply: |config, text| set(&mut config.has_two_voters, boolean(text)),
+    },
+    Key {
+        name: "cluster.protocol.version",
+        flag: None,
+        default: "auto",
+        value: "NUMBER|auto",
+        help: "Keeps the cluster from raising its protocol version above this, so that an upgrade \
+               can be rolled back; auto raises it when all nodes are upgraded",
+        apply: |config, text| {
+            let version = unless("auto", text, |text| number(text, 1, u16::MAX));
+            set(&mut config.protocol_version_max, version)
         },
     },
     Key {

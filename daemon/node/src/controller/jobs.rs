@@ -119,6 +119,9 @@ impl Controller {
                 self.wait_until_applied(end, deadline()).await;
                 return Ok(commands);
             }
+            if !self.catalog.borrow().view().is_readable_by_all(&commands) {
+                return Err(ErrorCode::UnsupportedVersion);
+            }
             if self
                 .forward(shard, offset, build_batch(shard, &commands)?)
                 .await?

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use cluster::Members;
 use cluster::control::{
     Admission, Claim, JoinRequest, Visit, VisitResponse, admit, check_claim, controller_members,
-    predecessor,
+    next_protocol_version, predecessor, version_refusal, witness_obstacle,
 };
 use kafka_lite::catalog::{Catalog, Command, NodeRegistration, NodeState};
 use replication::NodeId;
@@ -20,6 +20,7 @@ use tracing::{info, warn};
 use super::jobs::Job;
 use super::{Controller, PlanContext, change, explain};
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
+use crate::peers;
 use crate::shard::Shard;
 
 /// Pause between two attempts to register.
@@ -55,12 +56,18 @@ impl Controller {
         let Some(starts) = self.count_start(&shard).await else {
             return;
         };
+        let offered = peers::offered_version(&shard, shard.node_id());
         let plan = move |catalog: &Catalog, context: &PlanContext| {
             let state = NodeState {
                 replicas_max: u32::try_from(context.partitions_max).unwrap_or(u32::MAX),
                 starts,
             };
             let (node_id, mut commands) = (context.node_id, register(catalog, &registration));
+            // A founder chooses the version before it admits anybody.
+            let if_own = |node| offered.filter(|_| node == node_id);
+            if let Some(version) = next_protocol_version(catalog.view(), node_id, if_own) {
+                commands.push(Command::SetProtocolVersion { version });
+            }
             if catalog.view().node_state(node_id) != Some(state) {
                 commands.push(Command::SetNodeState { node_id, state });
             }
@@ -92,6 +99,7 @@ impl Controller {
             self.progress.set(Some(Progress {
                 starts,
                 controller_offset: self.applied.get(),
+                is_recovering: false,
             }));
         }
         let is_stored = self.store_progress(shard, |progress| progress.starts = starts + 1);
@@ -166,14 +174,20 @@ fn register(catalog: &Catalog, registration: &NodeRegistration) -> Vec<Command> 
 /// Responds to a node that is starting.
 pub(super) async fn handle_visit(shard: Rc<Shard>, request: Vec<u8>) -> Vec<u8> {
     let cluster_id = shard.process().identity.cluster_id.clone();
+    let unreadable = version_refusal(&shard.catalog(), Visit::versions_of(&request));
     let response = match Visit::decode(&request) {
         None => VisitResponse::Unavailable("it runs another release".to_owned()),
-        Some(Visit::Join(request)) => handle_join(&shard, request).await,
+        Some(Visit::Join(request) | Visit::JoinWitness(request)) => match unreadable {
+            Some(reason) => VisitResponse::Refused(reason),
+            None => handle_join(&shard, request).await,
+        },
         Some(Visit::Rebuild(request)) => crate::repair::handle_rebuild(&shard, request).await,
         Some(Visit::Status(claim)) => {
             let own = claim.filter(|claim| claim.cluster_id == cluster_id);
-            match own.and_then(|claim| check_claim(&shard.catalog(), &claim).err()) {
-                Some(refusal) => VisitResponse::Refused(refusal.to_string()),
+            let unreadable = unreadable.filter(|_| own.is_some());
+            let refusal = own.and_then(|claim| check_claim(&shard.catalog(), &claim).err());
+            match refusal.map(|refusal| refusal.to_string()).or(unreadable) {
+                Some(reason) => VisitResponse::Refused(reason),
                 None => VisitResponse::Member { cluster_id },
             }
         }
@@ -190,6 +204,12 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
     // The founder's id and limit must be in the catalog before any other node's.
     if shard.catalog().node_state(shard.node_id()).is_none() {
         return VisitResponse::Unavailable("still starting".to_owned());
+    }
+    if shard.controller().is_some_and(|one| one.is_recovering()) {
+        return VisitResponse::Unavailable("a recovery is in progress".to_owned());
+    }
+    if let Some(response) = witness_obstacle(&shard.catalog(), &request) {
+        return response;
     }
     let admitted = change(shard, move |catalog, context| {
         let replaced = predecessor(catalog.view(), &request.registration);

@@ -14,6 +14,8 @@ mod jobs;
 mod membership;
 mod operations;
 mod quorum;
+mod recovery;
+mod roles;
 mod topics;
 
 use std::cell::{Cell, RefCell};
@@ -41,6 +43,8 @@ pub(crate) use self::membership::wait_until_listed;
 pub(crate) use self::operations::finish_removals;
 pub use self::operations::{OperationError, copy_progress, operate};
 pub(crate) use self::quorum::serve;
+pub use self::recovery::{RecoveredPartition, RecoveryReport, describe_recovery, recover};
+pub(crate) use self::roles::overflowed_witnesses;
 pub use self::topics::{ensure_internal_topic, ensure_offsets_topic, ensure_partitions};
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
 use crate::partition::{LogEngine, Partition};
@@ -89,6 +93,8 @@ pub(crate) struct Controller {
     /// What a member stores; `None` on a single node, and while the file is corrupt.
     progress: Cell<Option<Progress>>,
     is_storing: Cell<bool>,
+    /// This node is becoming a cluster of its own.
+    is_recovering: Cell<bool>,
     /// The newest block of producer ids in the log that names this node.
     last_block: Cell<Option<Range<i64>>>,
     producer_ids: RefCell<ProducerIds>,
@@ -170,6 +176,11 @@ pub fn catch_up(shard: &Rc<Shard>) -> impl Future<Output = Result<(), ErrorCode>
 pub fn explain(code: ErrorCode) -> Option<&'static str> {
     if code == ErrorCode::NotController {
         return Some("This broker cannot reach a majority of the cluster; nothing was changed.");
+    }
+    if code == ErrorCode::UnsupportedVersion {
+        return Some(
+            "This needs a newer protocol version; upgrade all nodes of the cluster first.",
+        );
     }
     (code == ErrorCode::RequestTimedOut)
         .then_some("The change was not confirmed in time; it may still take effect.")
@@ -261,6 +272,7 @@ impl Controller {
             is_appending: Cell::new(false),
             progress: Cell::new(progress),
             is_storing: Cell::new(false),
+            is_recovering: Cell::new(progress.is_some_and(|one| one.is_recovering)),
             last_block: Cell::new(None),
             producer_ids: RefCell::new(ProducerIds::new()),
             deleted: RefCell::default(),
@@ -280,7 +292,18 @@ impl Controller {
         drop(monoio::spawn(Rc::clone(self).follow(Rc::clone(shard))));
         let registered = Rc::clone(self).register_member(Rc::clone(shard), registration);
         drop(monoio::spawn(registered));
+        let following = Rc::clone(self).follow_cluster_state(Rc::clone(shard));
+        drop(monoio::spawn(following));
+        if self.is_recovering.get() {
+            let recovering = Rc::clone(self).complete_recovery(Rc::clone(shard));
+            drop(monoio::spawn(recovering));
+        }
         peers::serve_visits(shard, membership::handle_visit);
+    }
+
+    /// Why this node must not start with its `cluster.witness`, if so.
+    pub(crate) fn role_mismatch(&self, shard: &Shard) -> Option<String> {
+        roles::role_mismatch(shard, &self.snapshot())
     }
 
     /// The catalog as it is.

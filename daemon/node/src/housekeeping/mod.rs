@@ -37,8 +37,11 @@ use crate::shard::Shard;
 /// Starts the tasks of a shard that is open.
 pub fn start(shard: &Rc<Shard>) {
     drop(monoio::spawn(retention::run(Rc::clone(shard))));
-    drop(monoio::spawn(compaction::run(Rc::clone(shard))));
-    drop(monoio::spawn(room::run(Rc::clone(shard))));
+    // A witness's replicas drop records by themselves.
+    if !shard.config().is_witness {
+        drop(monoio::spawn(compaction::run(Rc::clone(shard))));
+        drop(monoio::spawn(room::run(Rc::clone(shard))));
+    }
     if shard.is_clustered() {
         drop(monoio::spawn(log_start_requests::run(Rc::clone(shard))));
     }

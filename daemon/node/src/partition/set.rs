@@ -30,6 +30,7 @@ impl PartitionSet {
     pub(crate) fn new(shard: &Shard) -> Rc<Self> {
         let settings = Settings {
             is_clustered: shard.is_clustered(),
+            is_witness: shard.config().is_witness,
             ..Settings::new(NodeId(shard.node_id().unsigned_abs()))
         };
         Rc::new(Self {

@@ -64,6 +64,10 @@ impl Watch {
         self.liveness.borrow().is_taken(card.node, card.process_id)
     }
 
+    pub(super) fn nodes_up(&self) -> Vec<i32> {
+        self.liveness.borrow().nodes_up()
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         self.is_draining.get()
     }
@@ -273,6 +277,9 @@ pub(super) async fn receive(
     let receiving = async {
         loop {
             let beat: Beat = within(BEAT_LINK_IDLE_MAX, link.reader.message()).await?;
+            if is_barred(shard, card.node) {
+                return Ok(());
+            }
             let changes = liveness
                 .borrow_mut()
                 .handle_beat(source, beat, shard.clock().now());
@@ -290,6 +297,13 @@ pub(super) async fn receive(
         report(shard, card, change);
     }
     result
+}
+
+/// A link for beats outlasts an outage, in which its node may have been barred.
+fn is_barred(shard: &Shard, node: i32) -> bool {
+    let catalog = shard.state().try_catalog();
+    shard.controller().is_some_and(|one| one.is_recovering())
+        || catalog.is_some_and(|catalog| catalog.is_removed(node))
 }
 
 fn report(shard: &Rc<Shard>, card: &NodeCard, change: Change) {

@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster::control::MembershipRefusal;
 use cluster::link::{Greeting, GreetingResponse, Lane, NodeCard, Preamble, Refusal};
 use config::HostPort;
 use monoio::net::TcpStream;
@@ -70,9 +71,26 @@ pub(super) async fn dial(
     }
     if let Some(refusal) = refusal.or_else(|| greeting.card.negotiate(&card).err()) {
         rejections::report_refusal(refusal, &greeting.card, &card, address);
+        if refusal == Refusal::Removed {
+            stop_if_barred(shard, card.node);
+        }
         return Err(DialError::Refused(refusal));
     }
     Ok((link, card))
+}
+
+/// Ends a node that was removed while it ran: after a recovery elsewhere it may still lead, and
+/// acknowledge records that the cluster never gets. A node that this one has removed has no say.
+fn stop_if_barred(shard: &Shard, by: i32) {
+    let catalog = shard.state().try_catalog();
+    if catalog.is_some_and(|catalog| !catalog.is_removed(by))
+        && !shard.controller().is_some_and(|one| one.is_recovering())
+    {
+        let refusal = MembershipRefusal::Removed(shard.node_id());
+        let directory = shard.config().data_dir.display();
+        let line = format!("data directory {directory}: {refusal}");
+        shard.process().failure.note(line);
+    }
 }
 
 async fn greet(

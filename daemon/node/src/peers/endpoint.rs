@@ -5,8 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddr
 use std::sync::atomic::AtomicU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use cluster::control::offered_versions;
 use cluster::leaders::LeaderTable;
-use cluster::link::{NodeCard, VERSIONS};
+use cluster::link::{NodeCard, Versions};
 use config::cluster::{ClusterConfig, is_unspecified};
 use config::{HostPort, machine_name};
 
@@ -60,7 +61,7 @@ impl Endpoint {
     /// What this node says about itself in a greeting.
     pub(super) fn card(&self, shard: &Shard) -> NodeCard {
         NodeCard {
-            versions: VERSIONS,
+            versions: own_versions(shard),
             cluster_id: shard.process().identity.cluster_id.clone(),
             node: shard.node_id(),
             process_id: self.process_id,
@@ -74,6 +75,13 @@ impl Endpoint {
     pub(crate) fn leaders(&self) -> MutexGuard<'_, LeaderTable> {
         self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The protocol versions that this node offers.
+pub(super) fn own_versions(shard: &Shard) -> Versions {
+    let catalog = shard.state().try_catalog();
+    let agreed = catalog.map_or(1, |catalog| catalog.protocol_version());
+    offered_versions(agreed, shard.config().protocol_version_max)
 }
 
 fn advertised(config: &ClusterConfig, bound: SocketAddr) -> io::Result<HostPort> {

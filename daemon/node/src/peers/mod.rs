@@ -23,6 +23,7 @@ mod outbound;
 mod rejections;
 mod session;
 pub mod status;
+mod survival;
 mod tls;
 mod tunnel;
 mod visit;
@@ -91,6 +92,19 @@ pub fn is_up(shard: &Shard, node: i32) -> bool {
     node == shard.node_id() || shard.peers().outbound(node).is_some()
 }
 
+/// The other nodes whose beats arrive; only shard 0 knows.
+pub(crate) fn nodes_up(shard: &Shard) -> impl Iterator<Item = i32> {
+    shard.peers().watch.nodes_up().into_iter()
+}
+
+/// The newest protocol version that a node offers; `None` while it is down.
+pub(crate) fn offered_version(shard: &Shard, node: i32) -> Option<u16> {
+    if node == shard.node_id() {
+        return Some(endpoint::own_versions(shard).max);
+    }
+    Some(shard.peers().session(node)?.card.versions.max)
+}
+
 /// Starts the links of a shard whose log engine is open. The node meets the others once all its
 /// shards have done so.
 pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {
@@ -106,6 +120,11 @@ pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {
         let first = Rc::clone(shard);
         spawn(shard, async move {
             first.peers().watch.all_open.taken().await;
+            // During a recovery no node may be heard, and it is the controller that sees to that.
+            let progress = first.disk().load_progress().await.ok().flatten();
+            while progress.is_some_and(|one| one.is_recovering) && first.controller().is_none() {
+                monoio::time::sleep(POLL_INTERVAL).await;
+            }
             let accepting = listener::run(Rc::clone(&first), Arc::clone(&endpoint), listener);
             drop(monoio::spawn(accepting));
             beats::run(first, endpoint).await;

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use config::HostPort;
-use kafka_lite::catalog::{Availability, CatalogSnapshot};
+use kafka_lite::catalog::{Availability, CatalogSnapshot, NodeRole};
 use serde::Serialize;
 use storage::disk::Clock;
 
 use super::limits::LISTED_PARTITIONS_MAX;
-use super::{beats, is_up, session};
+pub use super::survival::Survival;
+use super::{beats, is_up, offered_version, session, survival};
 use crate::route::{self, CONTROLLER_KEY};
 use crate::shard::Shard;
 
@@ -23,6 +24,8 @@ pub struct ClusterReport {
     pub clustered: bool,
     /// The node that leads the controller's log.
     pub controller: Option<i32>,
+    /// The protocol version that all members read.
+    pub protocol_version: u16,
     /// All nodes of the catalog.
     pub members: Vec<Member>,
     /// What is wrong.
@@ -50,6 +53,10 @@ pub struct Member {
     pub state: &'static str,
     /// It votes for the controller.
     pub voter: bool,
+    /// `data`, `witness`, `standby` or `partner`.
+    pub role: &'static str,
+    /// The newest protocol version that it offers; `None` while it is down.
+    pub protocol_version: Option<u16>,
     /// Partitions that are assigned to it.
     pub replicas: usize,
     /// Partitions that it leads.
@@ -77,6 +84,9 @@ pub struct Health {
     pub under_replicated_partitions: Vec<String>,
     /// One sentence for each kind of problem.
     pub problems: Vec<String>,
+    /// Which further failures the cluster survives.
+    #[serde(flatten)]
+    pub survival: Survival,
 }
 
 /// Why this node is not ready, as far as the cluster is concerned. Only shard 0 knows.
@@ -112,7 +122,7 @@ fn missing_quorum(shard: &Shard) -> Option<String> {
     })
 }
 
-fn controller_voters(shard: &Shard) -> Vec<i32> {
+pub(super) fn controller_voters(shard: &Shard) -> Vec<i32> {
     let Some(replica) = shard.state().groups().get(CONTROLLER_KEY) else {
         return Vec::new();
     };
@@ -124,7 +134,7 @@ fn controller_voters(shard: &Shard) -> Vec<i32> {
     })
 }
 
-fn list(nodes: &[i32]) -> String {
+pub(super) fn list(nodes: &[i32]) -> String {
     let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
     nodes.join(", ")
 }
@@ -156,12 +166,15 @@ pub fn report(shard: &Shard) -> ClusterReport {
     health.problems.extend(unfinished_changes(&catalog));
     let repair = crate::repair::report(shard);
     health.problems.extend(repair.problem());
+    health.problems.extend(survival::problems(&catalog));
+    health.survival = survival::survival(shard, &catalog);
     health.healthy = health.problems.is_empty();
     ClusterReport {
         cluster_id: shard.process().identity.cluster_id.clone(),
         node_id: shard.node_id(),
         clustered: shard.is_clustered(),
         controller,
+        protocol_version: catalog.protocol_version(),
         members: members.into_values().collect(),
         health,
         repair,
@@ -206,6 +219,8 @@ fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
                 Availability::Removing => "removing",
             },
             voter: voters.contains(id),
+            role: catalog.role(*id).map_or("data", NodeRole::name),
+            protocol_version: offered_version(shard, *id),
             replicas: 0,
             leaders: 0,
         };

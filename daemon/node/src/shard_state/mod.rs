@@ -139,7 +139,7 @@ impl ShardState {
         for service in shard.services() {
             service.start(shard);
         }
-        if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
+        if shard.is_clustered() && shard.id() == CONTROLLER_SHARD && !shard.config().is_witness {
             drop(monoio::spawn(shared_settings::register(Rc::clone(shard))));
         }
         if !shard.config().storage_discard {
@@ -170,7 +170,7 @@ impl ShardState {
         Ok(())
     }
 
-    async fn open_controller(&self, shard: &Rc<Shard>) -> Result<(), String> {
+    async fn open_controller(&self, shard: &Rc<Shard>) -> Result<(), NotOpened> {
         let context = PlanContext {
             node_id: shard.node_id(),
             static_configs: Arc::clone(&self.static_configs),
@@ -178,6 +178,13 @@ impl ShardState {
             nodes_down: Vec::new(),
         };
         let controller = Controller::open(shard, self.engine(), context).await?;
+        if let Some(line) = controller.role_mismatch(shard) {
+            return Err(NotOpened {
+                line,
+                is_final: true,
+                is_corrupt: false,
+            });
+        }
         let snapshot = controller.snapshot();
         for target in 0..shard.shard_count() {
             let snapshot = Arc::clone(&snapshot);
@@ -209,6 +216,11 @@ impl ShardState {
         if let Err(error) = engine.shutdown().await {
             warn!(%error, "the log engine failed during shutdown; acknowledged records are safe");
         }
+    }
+
+    /// Whether all that the first catalog places here is open.
+    pub(crate) fn is_open(&self) -> bool {
+        self.opening.is_taken()
     }
 
     /// The log engine.

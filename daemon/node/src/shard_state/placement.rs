@@ -9,6 +9,7 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use cluster::control::roles;
 use cluster::{GroupOptions, Members};
 use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
@@ -26,6 +27,7 @@ impl ShardState {
     /// Opens every partition that the catalog places on this shard.
     pub(super) async fn open_placed(&self, shard: &Rc<Shard>) {
         let catalog = self.catalog();
+        self.groups().set_roles(roles(&catalog));
         let mut opened = Vec::new();
         for topic in catalog.topics() {
             opened.extend(self.open_partitions(shard, &catalog, topic, 0));
@@ -75,6 +77,7 @@ impl ShardState {
                     wanted: Members::of_partition(topic, index, shard.node_id()),
                     log_config,
                     announces_commit: false,
+                    is_kept_whole: false,
                 };
                 let opened = self.open_partition(shard, log, options, Arc::clone(&config));
                 opened.inspect_err(|reason| error!("{reason}")).ok()
@@ -122,6 +125,7 @@ impl ShardState {
                 ..LogConfig::default()
             },
             announces_commit: true,
+            is_kept_whole: true,
         };
         self.open_partition(shard, log, options, config)
     }
@@ -187,6 +191,7 @@ impl ShardState {
         applied: &[Applied],
     ) {
         let version = snapshot.version();
+        self.groups().set_roles(roles(&snapshot));
         self.receive_catalog(snapshot);
         for change in applied {
             match change {

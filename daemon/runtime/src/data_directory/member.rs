@@ -18,6 +18,8 @@ pub struct Progress {
     pub starts: u64,
     /// The controller's log is committed up to this offset, exclusive.
     pub controller_offset: i64,
+    /// The operator has made this node a cluster of its own, and that is not complete.
+    pub is_recovering: bool,
 }
 
 impl Progress {
@@ -38,8 +40,14 @@ impl Progress {
         let Self {
             starts,
             controller_offset,
+            is_recovering,
         } = self;
-        let body = format!("starts={starts}\ncontroller.offset={controller_offset}\n");
+        let recovering = if is_recovering {
+            "recovering=true\n"
+        } else {
+            ""
+        };
+        let body = format!("starts={starts}\ncontroller.offset={controller_offset}\n{recovering}");
         replace_file(root, PROGRESS_NEW, PROGRESS, &with_checksum(&body))
     }
 
@@ -49,6 +57,7 @@ impl Progress {
         Some(Self {
             starts: field("starts=")?.parse().ok()?,
             controller_offset: field("controller.offset=")?.parse().ok()?,
+            is_recovering: field("recovering=") == Some("true"),
         })
     }
 }
@@ -89,6 +98,7 @@ mod tests {
         let progress = Progress {
             starts: 3,
             controller_offset: 17,
+            is_recovering: true,
         };
         progress.store(root).unwrap();
         assert_eq!(Progress::load(root).unwrap(), Some(progress));

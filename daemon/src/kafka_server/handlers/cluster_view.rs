@@ -94,6 +94,13 @@ impl PartitionView {
             replicas,
         }
     }
+
+    /// Clients do not see a witness, which is never among the live nodes.
+    pub(super) fn without(mut self, witnesses: &[i32]) -> Self {
+        self.replicas.retain(|node| !witnesses.contains(node));
+        self.offline.retain(|node| !witnesses.contains(node));
+        self
+    }
 }
 
 /// The replicas that clients see: as in Kafka, those that a partition is leaving follow its target.
@@ -136,9 +143,11 @@ pub(super) fn broker(shard: &Shard, client: &Connection, node_id: i32) -> Option
     })
 }
 
-/// This node and the registered ones, in rising order.
+/// This node and the registered ones that serve clients, in rising order.
 fn known_nodes(shard: &Shard) -> Vec<i32> {
-    let mut nodes: Vec<i32> = shard.catalog().nodes().keys().copied().collect();
+    let catalog = shard.catalog();
+    let mut nodes: Vec<i32> = catalog.nodes().keys().copied().collect();
+    nodes.retain(|node| !catalog.is_witness(*node));
     if let Err(position) = nodes.binary_search(&shard.node_id()) {
         nodes.insert(position, shard.node_id());
     }

@@ -153,6 +153,7 @@ async fn response<'a>(
         .collect();
     let mut leaders = leaders(shard, &topics).await.into_iter();
     let live = live_nodes(shard);
+    let witnesses: Vec<i32> = shard.catalog().witnesses().collect();
     let topics = on_page
         .into_iter()
         .map(|(entry, range)| match &entry.topic {
@@ -163,7 +164,7 @@ async fn response<'a>(
                     name: Some(entry.name.as_str().into()),
                     topic_id: Uuid(topic.topic_id),
                     is_internal: topic.is_internal(),
-                    partitions: partitions(&live, topic, leaders, range),
+                    partitions: partitions(&live, &witnesses, topic, leaders, range),
                     topic_authorized_operations: TOPIC_OPERATIONS,
                     ..DescribeTopicPartitionsResponseTopic::default()
                 }
@@ -197,6 +198,7 @@ fn missing(name: &str) -> DescribeTopicPartitionsResponseTopic<'_> {
 
 fn partitions(
     live: &[i32],
+    witnesses: &[i32],
     topic: &Topic,
     leaders: Vec<Option<Leader>>,
     range: Range<usize>,
@@ -206,7 +208,7 @@ fn partitions(
     on_page
         .map(|(index, (assignment, leader))| {
             let assignment = with_leaving(topic, index, assignment);
-            let view = PartitionView::new(&assignment, leader, live);
+            let view = PartitionView::new(&assignment, leader, live).without(witnesses);
             DescribeTopicPartitionsResponsePartition {
                 error_code: view.error_code,
                 partition_index: index,

@@ -188,9 +188,10 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
         .collect();
     let mut leaders = leaders(shard, &topics).await.into_iter();
     let live = live_nodes(shard);
+    let witnesses: Vec<i32> = shard.catalog().witnesses().collect();
     let mut topic = |found| {
         response_topic(found, &question, |topic| {
-            response_partitions(&live, topic, leaders.next().unwrap_or_default())
+            response_partitions(&live, &witnesses, topic, leaders.next().unwrap_or_default())
         })
     };
     let topics: Vec<MetadataResponseTopic<'_>> = found.iter().map(&mut topic).collect();
@@ -339,6 +340,7 @@ fn response_topic<'a>(
 
 fn response_partitions(
     live: &[i32],
+    witnesses: &[i32],
     topic: &Topic,
     leaders: Vec<Option<Leader>>,
 ) -> Vec<MetadataResponsePartition> {
@@ -346,7 +348,7 @@ fn response_partitions(
     partitions
         .map(|(index, (assignment, leader))| {
             let assignment = with_leaving(topic, index, assignment);
-            let view = PartitionView::new(&assignment, leader, live);
+            let view = PartitionView::new(&assignment, leader, live).without(witnesses);
             MetadataResponsePartition {
                 error_code: view.error_code,
                 partition_index: index,

@@ -3,7 +3,8 @@
 //! Rules             in this order: nodes that are up, nodes that are not drained, racks that the
 //!                   partition does not have yet, the fewest replicas. A node at its limit is never
 //!                   chosen. Preferred leaders are spread within the topic first, then over all
-//!                   topics.
+//!                   topics. A witness is chosen last and joins every pair of replicas; neither it
+//!                   nor a standby is a preferred leader.
 //! Source            Kafka 4.3 `StripedReplicaPlacer`. A replica lives on exactly one shard.
 
 use std::collections::BTreeMap;
@@ -67,8 +68,10 @@ impl Planner<'_> {
             let node = self.next_node(&replicas)?;
             replicas.push(self.replica_on(node));
         }
+        self.add_witness(&mut replicas)?;
         let rank = |(_, replica): &(usize, &Replica)| {
             (
+                self.never_leads(replica.node_id),
                 self.nodes_down.contains(&replica.node_id),
                 self.view().availability(replica.node_id),
                 leaders.get(&replica.node_id).copied().unwrap_or(0),
@@ -85,6 +88,29 @@ impl Planner<'_> {
         Ok(assignment)
     }
 
+    fn never_leads(&self, node_id: i32) -> bool {
+        self.view().is_witness(node_id) || self.view().standby() == Some(node_id)
+    }
+
+    /// Gives a pair of replicas the witness as its third voter, if there is one. Clients do not see
+    /// the witness, so they ask for two replicas.
+    fn add_witness(&self, replicas: &mut Vec<Replica>) -> Result<(), CatalogFault> {
+        let view = self.view();
+        let has_witness = replicas.iter().any(|one| view.is_witness(one.node_id));
+        let witness = view
+            .witnesses()
+            .filter(|id| view.availability(*id) != Availability::Removing)
+            .min_by_key(|id| self.nodes_down.contains(id));
+        if let Some(witness) = witness.and_then(|node_id| view.nodes().get(&node_id))
+            && replicas.len() == 2
+            && !has_witness
+        {
+            self.check_node_limit(witness.node_id)?;
+            replicas.push(self.replica_on(witness));
+        }
+        Ok(())
+    }
+
     /// The best node for one more replica of a partition that has `chosen`.
     fn next_node(&self, chosen: &[Replica]) -> Result<&Node, CatalogFault> {
         let nodes = self.view().nodes();
@@ -96,6 +122,7 @@ impl Planner<'_> {
         };
         let rank = |node: &&Node| {
             (
+                self.never_leads(node.node_id),
                 self.limit_reached(node.node_id).is_some(),
                 self.nodes_down.contains(&node.node_id),
                 self.view().availability(node.node_id),
@@ -195,6 +222,15 @@ impl Planner<'_> {
                 replicas.push(self.replica_on(node));
             }
         }
+        let mut witnesses = (0..)
+            .zip(node_ids)
+            .filter(|(_, id)| self.view().is_witness(**id));
+        if let Some((_, witness)) = witnesses.find(|(place, _)| *place == 0 || node_ids.len() < 3) {
+            return Err(refusal(format!(
+                "Broker {witness} is a witness: it needs two other replicas, and cannot be the first."
+            )));
+        }
+        self.add_witness(&mut replicas)?;
         let replicas = replicas.into_boxed_slice();
         Ok(PartitionAssignment { replicas })
     }

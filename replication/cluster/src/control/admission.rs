@@ -2,7 +2,7 @@
 //! the third replica of every topic, or its share.
 
 use kafka_lite::catalog::{
-    Availability, Catalog, CatalogSnapshot, Command, NodeRegistration, NodeState, Planner,
+    Availability, Catalog, CatalogSnapshot, Command, NodeRegistration, NodeRole, NodeState, Planner,
 };
 use kafka_lite::limits::CLUSTER_REPLICATION_FACTOR;
 use kafka_lite::topic_config::ConfigMap;
@@ -155,6 +155,16 @@ pub fn admit(
         }),
         Command::SetNodeState { node_id, state },
     ];
+    // The replacement of a standby or partner is one too.
+    let inherited = admission.replaces.and_then(|replaced| view.role(replaced));
+    let inherited = inherited.filter(|role| *role != NodeRole::Witness);
+    let role = request
+        .is_witness
+        .then_some(NodeRole::Witness)
+        .or(inherited);
+    if role.is_some() {
+        admission.commands.push(Command::SetRole { node_id, role });
+    }
     if let Some(node_id) = admission.replaces {
         admission.commands.push(Command::SetAvailability {
             node_id,
@@ -197,7 +207,7 @@ fn choose_id(
 
 /// Raises every topic to its default replication factor, the internal ones first and regardless of
 /// the nodes' limits.
-fn grow(mut catalog: Catalog, static_configs: &ConfigMap, admission: &mut Admission) {
+pub(super) fn grow(mut catalog: Catalog, static_configs: &ConfigMap, admission: &mut Admission) {
     for command in &admission.commands {
         catalog.apply(command);
     }
@@ -212,9 +222,13 @@ fn grow(mut catalog: Catalog, static_configs: &ConfigMap, admission: &mut Admiss
         }
         let factor = admitted.default_replication_factor(&topic.name, &layers);
         let mut leave = |reason| admission.not_raised.push((topic.name.to_string(), reason));
-        match planner.raise_replicas(topic, factor.min(CLUSTER_REPLICATION_FACTOR)) {
+        let reachable = admitted
+            .staying_nodes()
+            .count()
+            .min(CLUSTER_REPLICATION_FACTOR);
+        match planner.raise_replicas(topic, factor.min(reachable)) {
             Ok(command) => {
-                if factor < CLUSTER_REPLICATION_FACTOR {
+                if factor < reachable {
                     leave(format!("The configured replication factor is {factor}."));
                 }
                 if let Some(command) = command {

@@ -5,12 +5,17 @@
 //! Invariants        1. among empty directories at most one founds a cluster.
 //!                   2. a directory never changes its cluster or its node id.
 //!                   3. a node id belongs to one directory, also after that one is lost.
-//! Reading order     `visit`, `founding`, `admission`, `voters`, `operations`.
+//! Reading order     `visit`, `founding`, `admission`, `voters`, `operations`; then `roles`,
+//!                   `upgrade`, `recovery`.
 
 mod admission;
 mod founding;
 mod operations;
 mod rebuild;
+mod recovery;
+mod roles;
+mod tolerance;
+mod upgrade;
 mod visit;
 mod voters;
 
@@ -18,10 +23,16 @@ mod voters;
 mod move_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod two_node_tests;
 
 pub use admission::{Admission, MembershipRefusal, admit, check_claim, predecessor};
 pub use founding::{NextStep, Seed, next_step, preferred_node_id};
 pub use operations::{Operation, Plan, finish_removals, plan_operation};
 pub use rebuild::{Rebuild, RebuildRequest, plan_rebuild};
+pub use recovery::plan_recovery;
+pub use roles::{plan_roles, roles, witness_obstacle};
+pub use tolerance::{Group, Tolerance};
+pub use upgrade::{next_protocol_version, offered_versions, version_refusal};
 pub use visit::{Claim, Incarnation, JoinRequest, Visit, VisitResponse};
 pub use voters::{ControllerMembers, NODES_MAX, controller_members};

@@ -96,6 +96,7 @@ pub(super) fn request(directory: u8, node_id: i32, is_id_required: bool) -> Join
         },
         is_id_required,
         replicas_max: 10,
+        is_witness: false,
     }
 }
 
@@ -192,7 +193,7 @@ fn a_directory_that_went_back_was_replaced_or_was_removed_is_refused() {
 }
 
 /// One node with 4 partitions of offsets, and topics of 5, 2 and 1 partitions.
-fn single_node_with_topics() -> Catalog {
+pub(super) fn single_node_with_topics() -> Catalog {
     let mut catalog = cluster(1);
     let none = ConfigMap::new();
     let mut planner = Planner::new(&catalog, catalog.view().layers(1, &none));
@@ -213,7 +214,7 @@ fn single_node_with_topics() -> Catalog {
     catalog
 }
 
-fn factors(catalog: &Catalog) -> [usize; 4] {
+pub(super) fn factors(catalog: &Catalog) -> [usize; 4] {
     [OFFSETS_TOPIC, "A", "b", "c"].map(|name| {
         let topic = catalog.view().topic(name).unwrap();
         assert_eq!(topic.founders(0), [1]);

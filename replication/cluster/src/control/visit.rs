@@ -6,6 +6,7 @@ use kafka_lite::catalog::NodeRegistration;
 use serde::{Deserialize, Serialize};
 
 use super::rebuild::{Rebuild, RebuildRequest};
+use crate::link::{VERSIONS, Versions};
 
 /// Identity of a data directory: a wiped one gets another.
 pub type Incarnation = [u8; 16];
@@ -19,6 +20,9 @@ pub enum Visit {
     Join(JoinRequest),
     /// Asks whether the cluster can do without the visitor's corrupt data directory.
     Rebuild(RebuildRequest),
+    /// Asks for admission of a witness. A release without witnesses cannot decode it, and so never
+    /// admits one as a data node.
+    JoinWitness(JoinRequest),
 }
 
 /// What a data directory says about itself.
@@ -43,6 +47,9 @@ pub struct JoinRequest {
     pub is_id_required: bool,
     /// Replicas that its memory allows.
     pub replicas_max: u32,
+    /// It is a witness. On the wire, the kind of the visit says so.
+    #[serde(skip)]
+    pub is_witness: bool,
 }
 
 /// The response to a [`Visit`].
@@ -80,6 +87,25 @@ pub enum VisitResponse {
 }
 
 impl Visit {
+    /// The request for admission.
+    pub fn join(request: JoinRequest) -> Self {
+        match request.is_witness {
+            true => Self::JoinWitness(request),
+            false => Self::Join(request),
+        }
+    }
+
+    /// The bytes on the wire, followed by the visitor's protocol versions.
+    pub fn encode_with_versions(&self) -> Vec<u8> {
+        postcard::to_extend(&VERSIONS, self.encode()).unwrap_or_default()
+    }
+
+    /// The protocol versions of the sender of a visit. Version 1 did not send them.
+    pub fn versions_of(bytes: &[u8]) -> Versions {
+        let decoded = postcard::from_bytes::<(Self, Versions)>(bytes);
+        decoded.map_or(Versions { min: 1, max: 1 }, |(_, versions)| versions)
+    }
+
     /// The bytes on the wire.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, Vec::new()).unwrap_or_default()
@@ -87,7 +113,11 @@ impl Visit {
 
     /// `None` for bytes that this release does not know.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+        let mut visit: Self = postcard::from_bytes(bytes).ok()?;
+        if let Self::JoinWitness(request) = &mut visit {
+            request.is_witness = true;
+        }
+        Some(visit)
     }
 }
 

@@ -49,6 +49,13 @@ pub(crate) const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one write may wait for space before the replica counts as full.
 pub(crate) const WRITE_BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time between a witness's checks of its disk. While that is full, writes may wait for it.
+pub(crate) const WITNESS_SPACE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Largest segment on a witness in bytes. Only whole segments are removed, so each busy partition
+/// keeps up to this much that no node needs.
+pub(crate) const WITNESS_SEGMENT_BYTES: u32 = 4 << 20;
+
 /// Copies that one shard sends at once. Each holds one chunk in memory.
 pub(crate) const COPIES_MAX: usize = 3;
 

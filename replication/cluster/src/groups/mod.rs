@@ -5,6 +5,7 @@
 //! they wake on a message, an append, or a change in a peer's liveness.
 
 pub(crate) mod limits;
+mod roles;
 pub(crate) mod shared;
 pub(crate) mod throttle;
 
@@ -60,6 +61,10 @@ impl<H: Host> Groups<H> {
         if settings.is_clustered {
             let timers = run_timers(Rc::downgrade(&groups), Rc::clone(&groups.shared));
             groups.shared.host.spawn(Box::pin(timers));
+        }
+        if settings.is_witness {
+            let freeing = roles::free_space(Rc::downgrade(&groups), Rc::clone(&groups.shared));
+            groups.shared.host.spawn(Box::pin(freeing));
         }
         groups
     }

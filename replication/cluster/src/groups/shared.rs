@@ -10,7 +10,7 @@ use storage::disk::Clock;
 
 use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING_INTERVAL};
 use super::throttle::Throttle;
-use crate::host::{Host, Settings};
+use crate::host::{Host, Roles, Settings};
 use crate::message::GroupHeader;
 use crate::replica::Replica;
 use crate::signal::Signal;
@@ -32,6 +32,8 @@ pub(crate) struct Shared<H: Host> {
     pub(crate) catalog_version: Cell<u64>,
     /// Until when the disk of a node, which may be this one, counts as failing.
     pub(super) failing_disks: RefCell<BTreeMap<NodeId, Duration>>,
+    pub(crate) roles: RefCell<Roles>,
+    pub(super) overflow_count: Cell<u64>,
     pub(crate) copies_started: Cell<u64>,
     pub(crate) copies_running: Cell<usize>,
     pub(crate) copy_ended: Signal,
@@ -65,6 +67,8 @@ impl<H: Host> Shared<H> {
             throttle: Throttle::new(settings.copy_bytes_per_second),
             catalog_version: Cell::new(0),
             failing_disks: RefCell::default(),
+            roles: RefCell::default(),
+            overflow_count: Cell::new(0),
             copies_started: Cell::new(0),
             copies_running: Cell::new(0),
             copy_ended: Signal::default(),
@@ -102,6 +106,17 @@ impl<H: Host> Shared<H> {
     /// A node with a failing disk counts as drained too.
     pub(crate) fn is_drained(&self, node: NodeId) -> bool {
         self.drained_nodes.borrow().contains(&node) || self.is_disk_failing(node)
+    }
+
+    pub(crate) fn is_witness(&self, node: NodeId) -> bool {
+        match node == self.settings.node {
+            true => self.settings.is_witness,
+            false => self.roles.borrow().witnesses.contains(&node),
+        }
+    }
+
+    pub(crate) fn is_standby(&self, node: NodeId) -> bool {
+        self.roles.borrow().standby == Some(node)
     }
 
     pub(crate) fn is_peer_draining(&self, node: NodeId) -> bool {

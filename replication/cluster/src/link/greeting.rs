@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::Lane;
 
 /// The protocol versions of this release.
-pub const VERSIONS: Versions = Versions { min: 1, max: 1 };
+pub const VERSIONS: Versions = Versions { min: 1, max: 2 };
 
 /// A range of protocol versions, inclusive. A link uses the highest that both ends have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

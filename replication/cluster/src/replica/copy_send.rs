@@ -18,6 +18,9 @@ use crate::groups::limits::{COPIES_MAX, COPY_FAILURE_PAUSE, COPY_RETRY_INTERVAL,
 use crate::host::Host;
 use crate::message::{CopyId, GroupFrame, GroupMessage};
 
+const INCOMPLETE: &str =
+    "this witness no longer has the records that the follower lacks; only the other data node has";
+
 /// A copy to one follower.
 pub(super) struct Sending {
     id: CopyId,
@@ -124,6 +127,9 @@ impl<H: Host> Replica<H> {
         if !self.is_copy_needed(to, id) || !self.shared.is_up(to) || self.is_log_diverged() {
             return Err(Aborted::Obsolete);
         }
+        if !self.is_complete() {
+            return Err(failed(INCOMPLETE));
+        }
         let last_index = match self.with_copy(to, id, |copy| copy.is_repair) {
             Some(true) => self.repair_end(to, || self.is_copy_needed(to, id)).await,
             Some(false) | None => Some(self.applied_index.get()),
@@ -139,7 +145,11 @@ impl<H: Host> Replica<H> {
             voters: Box::new(voters.ok_or(Aborted::Obsolete)?),
         };
         let (settings, end) = (&self.shared.settings, manifest.end_offset());
-        let (mut offset, mut sequence, mut sent_bytes) = (0, 0, 0);
+        if self.is_witness_replica(to) {
+            // It lacks these entries, so they were committed without it.
+            manifest.raise_log_start(end);
+        }
+        let (mut offset, mut sequence, mut sent_bytes) = (manifest.log_start_offset(), 0, 0);
         loop {
             let chunk_bytes = self.log.pace_background(settings.copy_chunk_bytes).await;
             offset = self.log.log_start_offset().max(offset);
@@ -166,6 +176,9 @@ impl<H: Host> Replica<H> {
         if self.log.log_start_offset() > end {
             // Retention has overtaken the copy; the next one starts further on.
             return Err(Aborted::Obsolete);
+        }
+        if !self.is_complete() {
+            return Err(failed(INCOMPLETE));
         }
         manifest.raise_log_start(self.log.log_start_offset());
         let payload = vec![manifest.encode().into()];

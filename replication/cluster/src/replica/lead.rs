@@ -131,12 +131,13 @@ impl<H: Host> Replica<H> {
         count
     }
 
-    /// Visits the other voters that are in sync.
+    /// Visits the other voters that are in sync, and a standby that is.
     fn for_each_in_sync(&self, visit: impl FnMut(&Follower)) {
         let (raft, leading) = (self.raft.borrow(), self.leading.borrow());
         let followers = leading.iter().flat_map(|leading| &leading.followers);
+        let counts = |node| raft.voters().set.is_voter(node) || self.shared.is_standby(node);
         followers
-            .filter(|one| one.is_in_sync && raft.voters().set.is_voter(one.node))
+            .filter(|one| one.is_in_sync && counts(one.node))
             .for_each(visit);
     }
 
@@ -164,6 +165,9 @@ impl<H: Host> Replica<H> {
 
     /// The periodic duties of a leader.
     pub(crate) fn maintain(&self) {
+        if self.is_witness() {
+            return self.hand_over_from_witness();
+        }
         if self.leadership.get().is_none() || !self.shared.settings.is_clustered {
             return;
         }
@@ -222,6 +226,9 @@ impl<H: Host> Replica<H> {
             if follower.is_full || !self.shared.is_up(node) || self.shared.is_peer_draining(node) {
                 return;
             }
+            if self.shared.is_witness(node) || self.shared.is_standby(node) {
+                return;
+            }
             let rank = wanted.voters.iter().position(|one| *one == node);
             let candidate = (
                 self.shared.is_drained(node),
@@ -240,6 +247,7 @@ impl<H: Host> Replica<H> {
         let has_lasted = |since: Duration, limit| now.saturating_sub(since) >= limit;
         let full_since = self.engine.full_since().filter(|_| self.is_full());
         if self.shared.is_draining.get()
+            || self.shared.settings.is_witness
             || full_since.is_some_and(|since| has_lasted(since, FULL_DISK_TIMEOUT))
         {
             return Some(successor);
@@ -291,7 +299,7 @@ impl<H: Host> Replica<H> {
     /// New members join as learners. When all wanted voters have caught up, one change makes the
     /// set the wanted one.
     fn next_voter_set(&self) -> Option<VoterSet> {
-        let (raft, wanted) = (self.raft.borrow(), self.wanted.borrow());
+        let (raft, wanted) = (self.raft.borrow(), self.wanted_with_standby());
         let current = &raft.voters().set;
         let is_same = |now: &[NodeId], wanted: &[NodeId]| {
             now.len() == wanted.len() && wanted.iter().all(|node| now.contains(node))

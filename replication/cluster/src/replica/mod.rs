@@ -19,8 +19,10 @@ mod receive;
 mod recover;
 mod repair;
 mod send;
+mod standby;
 mod timers;
 mod trim;
+mod witness;
 mod write;
 
 use std::cell::{Cell, RefCell};
@@ -44,6 +46,7 @@ use self::trim::Trimming;
 pub use self::trim::{CompactionPermit, DeleteError};
 use self::write::{Write, Writes};
 use crate::groups::GroupStats;
+use crate::groups::limits::WITNESS_SEGMENT_BYTES;
 use crate::groups::shared::Shared;
 use crate::host::{Event, GroupOptions, Host, Leadership, Members, Observer, Refusal};
 use crate::message::{StoredVoters, encode_side};
@@ -66,6 +69,7 @@ pub struct Replica<H: Host> {
     /// The highest catalog version in any voter set that this replica has seen.
     voters_version: Cell<u64>,
     announces_commit: bool,
+    is_kept_whole: bool,
     /// The voter set in force has a member other than this node.
     has_peers: Cell<bool>,
     /// Nothing is replicated before this index is flushed. Entries below it may have been committed
@@ -135,6 +139,7 @@ impl<H: Host> Replica<H> {
             wanted: RefCell::new(options.wanted),
             voters_version: Cell::new(log.with_side_table(recover::voters_version)),
             announces_commit: options.announces_commit,
+            is_kept_whole: options.is_kept_whole,
             has_peers: Cell::new(has_peers(&raft)),
             shared_from: Cell::new(0),
             raft: RefCell::new(raft),
@@ -321,7 +326,8 @@ impl<H: Host> Replica<H> {
         let raft = self.raft.borrow();
         let is_ready = raft.is_ready_leader()
             || planted!(ReadyBeforeFirstCommit) && raft.role() == Role::Leader;
-        (is_ready && !self.is_stopped()).then(|| stored_term(raft.term()))
+        let may_serve = !self.is_witness() || planted!(WitnessServes);
+        (is_ready && may_serve && !self.is_stopped()).then(|| stored_term(raft.term()))
     }
 
     fn update_leadership(&self) {
@@ -428,6 +434,9 @@ impl<H: Host> Replica<H> {
         if self.has_peers.get() && !planted!(FlushMessagesWithPeers) {
             // Raft's safety depends on every acknowledgement meaning a flush.
             config.flush_messages = 1;
+        }
+        if self.is_witness() {
+            config.segment_bytes = config.segment_bytes.min(WITNESS_SEGMENT_BYTES);
         }
         self.log.apply_config(config);
     }

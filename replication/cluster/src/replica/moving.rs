@@ -100,7 +100,7 @@ impl<H: Host> Replica<H> {
         let Some(moving) = self.moving() else {
             return true;
         };
-        let (raft, wanted) = (self.raft.borrow(), self.wanted.borrow());
+        let (raft, wanted) = (self.raft.borrow(), self.wanted_with_standby());
         let current = raft.voters();
         let is_recorded = voters_version(&self.log) >= moving.started_at;
         let may_vote = |node: &NodeId| {
@@ -118,7 +118,7 @@ impl<H: Host> Replica<H> {
     /// The move and the term, if this replica leads and the target is its committed voter set.
     pub fn completed_move(&self) -> Option<(Moving, u32)> {
         let (moving, leadership) = (self.moving()?, self.leadership.get()?);
-        let (raft, wanted) = (self.raft.borrow(), self.wanted.borrow());
+        let (raft, wanted) = (self.raft.borrow(), self.wanted_with_standby());
         let current = raft.voters();
         let is_complete = current.index <= raft.commit_index()
             && !current.set.is_joint()

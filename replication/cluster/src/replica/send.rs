@@ -46,7 +46,7 @@ impl<H: Host> Replica<H> {
         } else if let Message::InstallRequest(_) = &message {
             self.start_copy(to);
         } else {
-            let state = self.sender_state();
+            let state = self.sender_state(to);
             self.send_control(to, GroupMessage::Raft { message, state });
         }
     }
@@ -60,10 +60,14 @@ impl<H: Host> Replica<H> {
         GroupHeader { group, message }
     }
 
-    pub(super) fn sender_state(&self) -> SenderState {
+    pub(super) fn sender_state(&self, to: NodeId) -> SenderState {
+        let floor = match self.is_witness() || self.is_witness_replica(to) {
+            true => self.witness_floor(),
+            false => self.trimming.floor.get(),
+        };
         SenderState {
             log_start: self.decided_log_start(),
-            floor: self.trimming.floor.get(),
+            floor,
             is_full: self.is_full() || self.awaits_repair(),
         }
     }
@@ -75,6 +79,9 @@ impl<H: Host> Replica<H> {
         }
         let is_replicating = self.raft.borrow().is_replicating(to);
         let first = request.entries.first_index().0;
+        if !is_replicating && self.skips_entries(to, first) {
+            return self.start_copy(to);
+        }
         let last = match is_replicating {
             true => request.entries.last_index().0,
             false => first - 1,
@@ -199,7 +206,7 @@ impl<H: Host> Replica<H> {
         sides.retain(|side| side.index <= last);
         let header = self.header(GroupMessage::Append {
             request,
-            state: self.sender_state(),
+            state: self.sender_state(to),
             sides,
             overlap: batches.overlap,
         });

@@ -63,6 +63,7 @@ impl<H: Host> Replica<H> {
         if self.is_stopped() {
             return self.announce_failure();
         }
+        self.sweep_witness();
         let floor = self.trimming.floor.get();
         self.maintain();
         if self.has_peers.get() && self.trimming.floor.get() > floor {
@@ -140,7 +141,7 @@ impl<H: Host> Replica<H> {
                 term: raft.term(),
                 commit_index: LogIndex::ZERO,
             };
-            let state = self.sender_state();
+            let state = self.sender_state(node);
             self.shared
                 .queue_control(node, self.header(GroupMessage::Raft { message, state }));
         }
@@ -161,11 +162,13 @@ impl<H: Host> Replica<H> {
         self.run_raft_timers();
     }
 
-    /// How many of the wanted voters that `counts` are preferred to this one.
+    /// How many of the wanted voters that `counts` are preferred to this one. A witness is last.
     fn rank(&self, counts: impl Fn(NodeId) -> bool) -> u32 {
         let wanted = self.wanted.borrow();
         let own = self.shared.settings.node;
-        let preferred = wanted.voters.iter().take_while(|node| **node != own);
+        let data_nodes = wanted.voters.iter();
+        let data_nodes = data_nodes.filter(|node| !self.shared.is_witness(**node));
+        let preferred = data_nodes.take_while(|node| **node != own);
         let count = preferred.filter(|node| counts(**node)).count();
         u32::try_from(count).unwrap_or(0)
     }

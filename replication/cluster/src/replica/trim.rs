@@ -36,6 +36,10 @@ impl Trimming {
         self.start.set(self.start.get().max(offset));
     }
 
+    pub(super) fn limit_start(&self, offset: i64) {
+        self.start.set(self.start.get().min(offset));
+    }
+
     pub(super) fn raise_floor(&self, index: u64) {
         self.floor.set(self.floor.get().max(index));
     }
@@ -90,7 +94,9 @@ impl<H: Host> Replica<H> {
         if self.leadership.get().is_none() {
             return Ok(());
         }
-        self.move_log_start(offset.min(self.durable_end())).await
+        let offset = offset.min(self.durable_end());
+        self.note_log_start_for_witness(offset);
+        self.move_log_start(offset).await
     }
 
     /// Deletes the committed records below `offset`, so that no later leader serves them.
@@ -132,7 +138,7 @@ impl<H: Host> Replica<H> {
             || trimming.copies.get() > 0
             || self.receiving.borrow().is_some()
             || self.is_log_diverged();
-        if is_busy || self.is_stopped() {
+        if is_busy || self.is_stopped() || self.is_witness() {
             return None;
         }
         let mut permit = CompactionPermit {
@@ -224,7 +230,7 @@ impl<H: Host> Replica<H> {
     }
 
     /// The highest log start in the notes at `after + 1..=last`; 0 if there is none.
-    fn noted_log_start(&self, after: u64, last: u64) -> i64 {
+    pub(super) fn noted_log_start(&self, after: u64, last: u64) -> i64 {
         self.log.with_side_table(|table| {
             let newest_first = table.entries().iter().rev();
             let notes = newest_first
@@ -241,8 +247,11 @@ impl<H: Host> Replica<H> {
         })
     }
 
-    /// The log start that this replica has, or is about to have.
+    /// The log start that this replica has, or is about to have. A witness's own is no decision.
     pub(super) fn decided_log_start(&self) -> i64 {
+        if self.is_witness() && !planted!(WitnessSharesLogStart) {
+            return self.trimming.start.get();
+        }
         self.trimming.start.get().max(self.log.log_start_offset())
     }
 
@@ -254,6 +263,7 @@ impl<H: Host> Replica<H> {
     /// Moves the log start towards what a leader has decided.
     pub(super) fn follow_log_start(&self) {
         if !self.is_log_start_pending()
+            || self.is_witness()
             || self.durable_end() <= self.log.log_start_offset()
             || self.trimming.is_start_moving.replace(true)
         {
@@ -273,11 +283,11 @@ impl<H: Host> Replica<H> {
         });
     }
 
-    fn durable_end(&self) -> i64 {
+    pub(super) fn durable_end(&self) -> i64 {
         self.end_offset_of(self.durable_index())
     }
 
-    async fn move_log_start(&self, offset: i64) -> Result<(), ChangeError> {
+    pub(super) async fn move_log_start(&self, offset: i64) -> Result<(), ChangeError> {
         let moved = self.log.set_log_start_offset(offset).await;
         if self.shared.settings.is_clustered {
             self.forget_trimmed();

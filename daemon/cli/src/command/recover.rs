@@ -1,0 +1,64 @@
+//! `sluice cluster recover` and `sluice cluster promote`
+
+use clap::Args;
+use serde_json::Value;
+
+use super::admin_client::{AdminOptions, cells};
+use super::client::CommandError;
+use super::output::{Format, Output, Report, Table};
+use crate::client::ClientError;
+
+const HELP: &str = "\
+Run it against the data node that was up last. Without --force it only shows what may be lost.
+All other nodes must be down. They can return only with empty data directories.
+
+Examples:
+  sluice cluster recover --admin gateway-2:9644
+  sluice cluster promote --admin gateway-2:9644 --force";
+
+const ALSO_LOST: &str =
+    "changes of topics, users and group offsets that this node has not received";
+
+/// Arguments of both commands.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct RecoverArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Give up what only the other nodes hold, and bar them
+    #[arg(long)]
+    force: bool,
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+impl RecoverArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        // Printed first: a recovery goes on if its response does not arrive.
+        let plan = self.admin.ask_json("/cluster/recovery")?;
+        let mut table = Table::new(&["PARTITION", "END-OFFSET", "MAY-BE-LOST"]);
+        let partitions = plan.get("partitions").and_then(Value::as_array);
+        for partition in partitions.into_iter().flatten() {
+            table.push(cells(
+                partition,
+                &["partition", "end_offset", "may_be_lost"],
+            ));
+        }
+        let report = Report::default()
+            .field("SURVIVOR", plan.get("node_id").cloned())
+            .field("BARRED-NODES", plan.get("barred").cloned())
+            .field("MAY-ALSO-BE-LOST", ALSO_LOST)
+            .table("PARTITIONS", table);
+        Output::new(self.output).report(&report)?;
+        if !self.force {
+            let line = "nothing was changed; add --force to accept this loss and bar those nodes";
+            return Err(ClientError::Other(line.to_owned()).into());
+        }
+        self.admin.ask("POST", "/cluster/recovery")?;
+        if self.output == Format::Text {
+            super::show("\nThis node is now the only member. Add nodes with empty directories.\n");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,39 @@
+//! The catalog of a survivor that becomes a cluster of its own.
+
+use kafka_lite::catalog::{CatalogSnapshot, Command, PartitionAssignment, Replica};
+
+/// Blocks of producer ids that are skipped. The lost nodes may have given out ids that the survivor
+/// has not heard of, and a new producer with such an id would have its batches taken for retries.
+const SKIPPED_PRODUCER_ID_BLOCKS: usize = 256;
+
+/// Moves every partition to the survivor alone and removes all other nodes, which bars their data
+/// directories. A partition that had no replica there starts again empty. Empty if that is done.
+pub fn plan_recovery(catalog: &CatalogSnapshot, survivor: i32) -> Vec<Command> {
+    let others = catalog.nodes().keys().filter(|id| **id != survivor);
+    let removals: Vec<Command> = others
+        .map(|id| Command::RemoveNode { node_id: *id })
+        .collect();
+    if removals.is_empty() {
+        return removals;
+    }
+    let alone = |assignment: &PartitionAssignment| {
+        let own = assignment
+            .replicas
+            .iter()
+            .find(|one| one.node_id == survivor);
+        let replica = Replica {
+            node_id: survivor,
+            shard: own.map_or(0, |own| own.shard),
+        };
+        PartitionAssignment {
+            replicas: Box::new([replica]),
+        }
+    };
+    let moves = catalog.topics().map(|topic| Command::SetReplicas {
+        topic_id: topic.topic_id,
+        partitions: (0..).zip(topic.partitions.iter().map(alone)).collect(),
+    });
+    let skip = Command::AllocateProducerIds { node_id: survivor };
+    let skips = std::iter::repeat_n(skip, SKIPPED_PRODUCER_ID_BLOCKS);
+    moves.chain(removals).chain(skips).collect()
+}

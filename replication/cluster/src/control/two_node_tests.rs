@@ -1,0 +1,178 @@
+//! Tests of protocol versions, roles, recovery and tolerated failures.
+
+use kafka_lite::catalog::{Applied, Catalog, Command, NewTopic, NodeRole, Planner};
+use kafka_lite::topic_config::ConfigMap;
+
+use super::tests::{cluster, factors, join, request, single_node_with_topics};
+use super::*;
+use crate::link::{VERSIONS, Versions};
+
+const RAISE: Command = Command::SetProtocolVersion { version: 2 };
+
+fn apply(catalog: &mut Catalog, commands: &[Command]) {
+    assert!(catalog.view().is_readable_by_all(commands));
+    for command in commands {
+        assert_eq!(
+            Command::decode(&command.encode().unwrap()).as_ref(),
+            Ok(command)
+        );
+        assert!(!matches!(catalog.apply(command), Applied::Rejected(_)));
+    }
+    catalog.check_invariants();
+}
+
+fn large(node: u8, is_witness: bool) -> JoinRequest {
+    JoinRequest {
+        replicas_max: 1_000,
+        is_witness,
+        ..request(node, node.into(), true)
+    }
+}
+
+/// Node 1 with topics, and node 2 in this role.
+fn pair(role: NodeRole) -> Catalog {
+    let (mut catalog, none) = (single_node_with_topics(), ConfigMap::new());
+    join(&mut catalog, &none, &large(2, false)).unwrap();
+    assert!(
+        plan_roles(&catalog, &none, 1, true, role)
+            .commands
+            .is_empty()
+    );
+    apply(&mut catalog, &[RAISE]);
+    assert!(
+        plan_roles(&catalog, &none, 2, false, role)
+            .commands
+            .is_empty()
+    );
+    let plan = plan_roles(&catalog, &none, 1, true, role);
+    apply(&mut catalog, &plan.commands);
+    catalog
+}
+
+/// Creates a topic of two partitions, and returns their nodes.
+fn create(catalog: &mut Catalog, name: &str, replication_factor: i16) -> Vec<Vec<i32>> {
+    let none = ConfigMap::new();
+    let topic = NewTopic {
+        name,
+        partitions_count: 2,
+        replication_factor,
+        assignments: &[],
+        configs: &[],
+    };
+    let mut planner = Planner::new(catalog, catalog.view().layers(1, &none));
+    let command = planner.create_topic(&topic, [name.as_bytes()[0]; 16]);
+    apply(catalog, &[command.unwrap()]);
+    let partitions = catalog.view().topic(name).unwrap().partitions.iter();
+    partitions
+        .map(|one| one.replicas.iter().map(|replica| replica.node_id).collect())
+        .collect()
+}
+
+#[test]
+fn the_version_rises_only_while_all_members_are_up_and_offer_it() {
+    let mut catalog = cluster(3);
+    let next = |catalog: &Catalog, third| {
+        next_protocol_version(
+            catalog.view(),
+            1,
+            |id| if id == 3 { third } else { Some(2) },
+        )
+    };
+    let found = [None, Some(1), Some(2), Some(3)].map(|third| next(&catalog, third));
+    assert_eq!(found, [None, None, Some(2), Some(2)]);
+    let role = Command::SetRole {
+        node_id: 3,
+        role: None,
+    };
+    assert_eq!(role.encode().unwrap(), [2, 15, 6, 0]);
+    assert!(!catalog.view().is_readable_by_all(&[role.clone(), RAISE]));
+    let old = Visit::versions_of(&Visit::Status(None).encode());
+    assert_eq!(version_refusal(catalog.view(), old), None);
+    apply(&mut catalog, &[RAISE, role]);
+    assert_eq!(next(&catalog, Some(2)), None);
+    assert!(version_refusal(catalog.view(), old).is_some());
+    let new = Visit::versions_of(&Visit::Status(None).encode_with_versions());
+    assert_eq!(
+        (new, version_refusal(catalog.view(), new)),
+        (VERSIONS, None)
+    );
+    assert_eq!(offered_versions(1, Some(1)), old);
+    assert_eq!(offered_versions(2, Some(1)), Versions { min: 2, max: 2 });
+}
+
+#[test]
+fn a_standby_gets_every_topic_and_neither_votes_nor_leads() {
+    let mut catalog = pair(NodeRole::Standby);
+    assert_eq!(factors(&catalog), [2; 4]);
+    assert_eq!(create(&mut catalog, "x", -1), [[1, 2], [1, 2]]);
+    assert_eq!(create(&mut catalog, "y", 1), [[1], [1]]);
+    assert_eq!(catalog.view().topic("x").unwrap().founders(1), [1]);
+    assert_eq!(controller_members(catalog.view(), 2).voters, [1]);
+    let none = ConfigMap::new();
+    let planned =
+        |catalog: &Catalog, own, role| plan_roles(catalog, &none, own, true, role).commands;
+    assert_eq!(planned(&catalog, 2, NodeRole::Partner), []);
+    assert_eq!(planned(&catalog, 1, NodeRole::Partner).len(), 1);
+    join(&mut catalog, &none, &large(3, false)).unwrap();
+    assert_eq!(
+        (catalog.view().standby(), factors(&catalog)),
+        (None, [3; 4])
+    );
+    let ended = planned(&catalog, 1, NodeRole::Standby);
+    apply(&mut catalog, &ended);
+    assert_eq!(catalog.view().assigned_roles().count(), 0);
+}
+
+#[test]
+fn a_partner_votes_for_the_controller_too() {
+    let mut catalog = pair(NodeRole::Partner);
+    assert_eq!(controller_members(catalog.view(), 1).voters, [1, 2]);
+    create(&mut catalog, "x", -1);
+    assert_eq!(catalog.view().topic("x").unwrap().founders(0).len(), 2);
+}
+
+#[test]
+fn a_witness_joins_third_and_is_only_ever_a_third_replica() {
+    let early = witness_obstacle(cluster(1).view(), &large(3, true));
+    assert!(matches!(early, Some(VisitResponse::Unavailable(_))));
+    let mut catalog = pair(NodeRole::Standby);
+    let visit = Visit::join(large(3, true));
+    assert_eq!(Visit::decode(&visit.encode_with_versions()), Some(visit));
+    assert_eq!(witness_obstacle(catalog.view(), &large(3, true)), None);
+    join(&mut catalog, &ConfigMap::new(), &large(3, true)).unwrap();
+    assert_eq!(factors(&catalog), [3; 4]);
+    for (name, factor, length) in [("x", -1, 3), ("y", 2, 3), ("z", 1, 1)] {
+        for nodes in create(&mut catalog, name, factor) {
+            assert!(nodes.len() == length && nodes[0] != 3, "{nodes:?}");
+        }
+    }
+    let mut second = large(4, true);
+    second.registration.rpc_port += 1;
+    let refused = witness_obstacle(catalog.view(), &second);
+    assert!(matches!(refused, Some(VisitResponse::Refused(_))));
+}
+
+#[test]
+fn recovery_leaves_one_node_with_all_partitions() {
+    let mut catalog = cluster(3);
+    create(&mut catalog, "x", 3);
+    create(&mut catalog, "y", 1);
+    let commands = plan_recovery(catalog.view(), 2);
+    apply(&mut catalog, &commands);
+    assert_eq!(catalog.replicas_on_node(2), 4);
+    assert!(catalog.view().is_removed(1) && catalog.view().is_removed(3));
+    assert_eq!(plan_recovery(catalog.view(), 2), []);
+}
+
+#[test]
+fn the_weakest_group_decides_what_is_survived() {
+    let mut tolerance = Tolerance::default();
+    let mut add = |voters: &[i32], in_sync: &[i32]| {
+        tolerance.add(Group { voters, in_sync });
+        (tolerance.failures(), tolerance.critical_nodes())
+    };
+    assert_eq!(add(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]), (2, vec![]));
+    assert_eq!(add(&[1, 2, 3], &[1, 2, 3]), (1, vec![]));
+    assert_eq!(add(&[4], &[4, 5]), (0, vec![4]));
+    assert_eq!(add(&[1, 2, 3], &[1, 3]), (0, vec![1, 3, 4]));
+}

@@ -1,0 +1,142 @@
+//! Two data nodes and a witness. After the usual faults come the two outages that it exists for.
+
+use std::rc::Rc;
+
+use replication::planted::{Bug, plant};
+use tests::sim::disk::Loss;
+
+use super::run_seeds;
+use crate::model::View;
+use crate::node::{Ending, Hosted};
+use crate::scenario::{Scenario, ms};
+use crate::story::{self, PATIENCE, converge, produce_more, wait_until};
+use crate::world::World;
+use crate::{Run, play};
+
+const WITNESS: usize = 2;
+
+fn simulate(seed: u64, is_traced: bool) -> Run {
+    let mut scenario = Scenario::new(seed);
+    (scenario.nodes, scenario.moves_replicas) = (3, false);
+    let founders = [vec![0, 1, WITNESS], vec![1, WITNESS, 0], vec![0]];
+    for (plan, founders) in scenario.partitions.iter_mut().zip(founders) {
+        plan.founders = founders;
+    }
+    let mut world = World::of(scenario, is_traced);
+    Rc::get_mut(&mut world).unwrap().site.witness = Some(WITNESS);
+    for model in &world.models {
+        model.borrow_mut().witness = Some(WITNESS);
+    }
+    play(&world, run(world.clone()))
+}
+
+/// A witness never serves, and drops only what both data nodes have had, unless it is full.
+pub(super) fn check(world: &World, hosted: &Hosted, old: &View, new: &View) {
+    assert!(!new.is_ready, "[roles] {hosted:?} is a witness and {new}");
+    if new.leads && !old.leads {
+        world.count("elected witnesses");
+    }
+    let is_install = new.log_start > old.log_end;
+    if old.next_index == 0 || new.log_start == old.log_start || is_install {
+        return;
+    }
+    let log_ends = world.site.log_ends.borrow();
+    let end_of = |node| {
+        log_ends
+            .get(&(hosted.partition, node))
+            .copied()
+            .unwrap_or(0)
+    };
+    let deleted = world.models[hosted.partition].borrow().start_allowed;
+    if new.log_start <= end_of(0).min(end_of(1)).max(deleted) {
+        return world.count("trimmed witnesses");
+    }
+    assert!(
+        hosted.replica.engine().full_since().is_some(),
+        "[loss] {hosted:?} is a witness and drops what a data node lacks: {new}"
+    );
+}
+
+async fn run(world: Rc<World>) {
+    story::run(world.clone()).await;
+    let first = world.between(0, 1);
+    take_turns(&world, first, 1 - first).await;
+    overflow(&world, first).await;
+    wait_until(&world, PATIENCE, "the witness keeps no records", || {
+        let mut views = (0..world.models.len())
+            .map(|partition| world.nodes[WITNESS].hosted(partition).unwrap().view());
+        views.all(|view| view.log_start == view.log_end)
+    })
+    .await;
+}
+
+fn set_cut_off(world: &World, node: usize, is_cut_off: bool) {
+    for other in (0..world.nodes.len()).filter(|other| *other != node) {
+        world.link(node, other).set_blocked(is_cut_off);
+        world.link(other, node).set_blocked(is_cut_off);
+        world.reset(node, other);
+    }
+}
+
+/// One data node misses records; then the other one and the witness's memory are lost. Only the
+/// witness's disk can bring the first up to date.
+async fn take_turns(world: &World, first: usize, second: usize) {
+    set_cut_off(world, first, true);
+    produce_more(world, PATIENCE * 4, 30, |_| true).await;
+    world.sleep(ms(2500)).await;
+    set_cut_off(world, second, true);
+    world.nodes[WITNESS].crash(Ending::PowerCut(Loss::Torn), ms(100));
+    set_cut_off(world, first, false);
+    produce_more(world, PATIENCE, 3, |_| true).await;
+    world.count("catch-ups from the witness");
+    set_cut_off(world, second, false);
+    converge(world).await;
+}
+
+/// A long outage fills the witness. Writes go on, and it knows until when there is a single copy.
+async fn overflow(world: &World, absent: usize) {
+    let process = world.nodes[WITNESS].process().unwrap();
+    let (groups, before) = (&process.groups, process.groups.overflow_count());
+    world.sleep(ms(3000)).await;
+    set_cut_off(world, absent, true);
+    world.nodes[WITNESS].disk().leave_room(Some(60_000));
+    world.is_loaded.set(true);
+    wait_until(world, PATIENCE * 10, "the witness overflows", || {
+        groups.overflow_count() > before && groups.may_lack_needed_records()
+    })
+    .await;
+    produce_more(world, PATIENCE * 4, 30, |_| true).await;
+    world.count("full witnesses");
+    world.nodes[WITNESS].disk().leave_room(None);
+    set_cut_off(world, absent, false);
+    converge(world).await;
+    wait_until(world, PATIENCE, "two copies", || {
+        !groups.may_lack_needed_records()
+    })
+    .await;
+}
+
+#[test]
+fn two_data_nodes_and_a_witness_lose_nothing() {
+    run_seeds(
+        simulate,
+        &["elected witnesses", "trimmed witnesses", "full witnesses"],
+    );
+}
+
+#[test]
+fn the_planted_bugs_of_a_witness_are_found() {
+    for (bug, check) in [
+        (Bug::WitnessDropsCommitted, "[loss]"),
+        (Bug::WitnessSharesLogStart, "[loss]"),
+        (Bug::WitnessServes, "[roles]"),
+    ] {
+        plant(Some(bug));
+        let found = (0..20).find_map(|seed| simulate(seed, false).failure);
+        plant(None);
+        assert!(
+            found.as_ref().is_some_and(|one| one.contains(check)),
+            "{bug:?}: {found:?}"
+        );
+    }
+}
