@@ -60,7 +60,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             ..CompactionFigures::default()
         };
         remove_unfinished(&self.shared.disk, &directory).await?;
-        let active_producers = self.checkpoint_producers().await?;
+        let active_producers = self.checkpoint_producers(request.plan.end_offset).await?;
         if is_replaced() {
             return Ok(stopped);
         }
@@ -112,14 +112,36 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// The last offset of each producer. A rewritten segment no longer has every batch of a
     /// producer's window, so the window must stand in a checkpoint before.
-    async fn checkpoint_producers(&self) -> Result<BTreeMap<i64, i64>, ChangeError> {
-        let last_offsets = self.with_producers(|table| table.last_offsets().collect());
+    async fn checkpoint_producers(&self, end: i64) -> Result<BTreeMap<i64, i64>, ChangeError> {
+        let last_offsets = self.last_committed_offsets(end).await?;
         if self.with_producers(ProducerTable::is_empty) {
             return Ok(last_offsets);
         }
         let _turn = self.shared.write_back_gate.enter().await;
         self.shared.checkpoint(false).await?;
         Ok(last_offsets)
+    }
+
+    /// Where each producer's last committed batch ends; all below `end` are committed. A truncation
+    /// may remove the later ones, and the producer's sequence is then rebuilt from that batch.
+    async fn last_committed_offsets(&self, end: i64) -> Result<BTreeMap<i64, i64>, ChangeError> {
+        if self.log.state.borrow().replica.commit_index == 0 {
+            // Without peers nothing is truncated.
+            return Ok(self.with_producers(|table| table.last_offsets().collect()));
+        }
+        self.log.wait_for_rewrite().await;
+        let (seen, next_index) = (self.log.rewrites(), self.commit_index() + 1);
+        let end = end.max(self.with_side_table(|table| table.offset_of_index(next_index)));
+        let mut producers = self.with_producers(ProducerTable::clone);
+        let lost = producers.lost_by_truncation(end);
+        producers.handle_truncated(end);
+        let found = self.shared.find_last_batches(&self.log, lost, end).await;
+        if self.log.was_rewritten(seen) {
+            return Err(ChangeError::Closed);
+        }
+        let found = found?.into_iter();
+        let found = found.map(|header| (header.producer_id, header.last_offset()));
+        Ok(producers.last_offsets().chain(found).collect())
     }
 }
 
