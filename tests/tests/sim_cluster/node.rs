@@ -541,7 +541,7 @@ impl Observer for Listener {
                 self.handle_replaced(&world);
                 let is_needed = world.scenario.may_need_copies(self.partition)
                     || world.corruption.was_hit(self.partition, self.node)
- || world.site.witness == Some(self.node);
+                    || world.site.witness == Some(self.node);
                 assert!(
                     is_needed,
                     "[needless copy] p{} n{}",

@@ -103,7 +103,9 @@ fn check(shard: &Shard) -> Result<(), String> {
         return Err("a recovery is in progress; see the node's log".to_owned());
     }
     if let Some(failure) = shard.controller().and_then(|one| one.partition.failure()) {
-        return Err(format!("the controller's log on this node has failed: {failure}"));
+        return Err(format!(
+            "the controller's log on this node has failed: {failure}"
+        ));
     }
     if shard.config().is_witness {
         return Err("this node is a witness and lacks most records; ask a data node".to_owned());

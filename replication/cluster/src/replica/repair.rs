@@ -138,6 +138,10 @@ impl<H: Host> Replica<H> {
             (raft.log().last_index(), is_quorum)
         };
         let is_safe = || {
+            if self.is_witness_replica(to) {
+                // Its copy has no batches, so the data nodes must have them all.
+                return self.witness_floor() >= last_index.0;
+            }
             self.applied_index.get() >= last_index.0
                 || is_quorum && self.raft.borrow().log().persisted_index() >= last_index
         };
