@@ -31,7 +31,7 @@ const REQUIRED: [&str; 5] = [
 
 thread_local! {
     /// Whether the runs on this thread have corruption.
-    static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
+    pub(crate) static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// What a run has corrupted.

@@ -125,6 +125,13 @@ fn two_data_nodes_and_a_witness_lose_nothing() {
 }
 
 #[test]
+fn corrupt_files_are_repaired_beside_a_witness() {
+    crate::corruption::IS_ENABLED.set(true);
+    run_seeds(simulate, &["full witnesses"]);
+    crate::corruption::IS_ENABLED.set(false);
+}
+
+#[test]
 fn the_planted_bugs_of_a_witness_are_found() {
     for (bug, check) in [
         (Bug::WitnessDropsCommitted, "[loss]"),
