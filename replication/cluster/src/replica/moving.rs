@@ -120,7 +120,13 @@ impl<H: Host> Replica<H> {
         let (moving, leadership) = (self.moving()?, self.leadership.get()?);
         let (raft, wanted) = (self.raft.borrow(), self.wanted_with_standby());
         let current = raft.voters();
+        // A new standby abstains, and follows no leader once the move is over, until it has this.
+        let has_set = |node: &NodeId| {
+            let mut peers = raft.peers();
+            peers.any(|peer| peer.node == *node && peer.match_index >= current.index)
+        };
         let is_complete = current.index <= raft.commit_index()
+            && wanted.learners.iter().all(has_set)
             && !current.set.is_joint()
             && current.set.members().len() == wanted.voters.len() + wanted.learners.len()
             && wanted.voters.iter().all(|node| current.set.is_voter(*node))
