@@ -38,6 +38,10 @@ pub(crate) async fn read_and_compare(world: &World, hosted: &Hosted, from: i64) 
         let model = world.models[hosted.partition].borrow();
         next = compare_batches(&model, &name, &bytes, next, &mut found);
     }
+    if hosted.is_closed.get() {
+        // The partition has left the node, and its log is being deleted.
+        return false;
+    }
     found.retain(|offset| *offset < end);
     let model = world.models[hosted.partition].borrow();
     if !world.scenario.partitions[hosted.partition].is_compacted {

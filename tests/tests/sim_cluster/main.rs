@@ -28,6 +28,7 @@ mod full_disk;
 mod housekeeping;
 mod mirroring;
 mod model;
+mod moves;
 mod network;
 mod node;
 mod operator;

@@ -80,6 +80,8 @@ struct Promised {
     vote: Option<usize>,
     /// Latest term and vote that its storage has flushed.
     flushed_vote: (u32, Option<i32>),
+    /// The partition has moved off the node, so the whole log may go.
+    may_be_deleted: bool,
 }
 
 #[derive(Default)]
@@ -183,11 +185,32 @@ impl PartitionModel {
         *start = offset.max(*start);
     }
 
+    pub(crate) fn allow_deletion(&mut self, node: usize) {
+        self.promised[node].may_be_deleted = true;
+    }
+
+    /// `node` starts with a new log. Returns whether it has deleted an earlier one.
+    pub(crate) fn forget(&mut self, node: usize) -> bool {
+        let was_deleted = self.promised[node].may_be_deleted;
+        if was_deleted {
+            self.promised[node] = Promised::default();
+            for proposal in self.proposals.values_mut() {
+                proposal.flushed_on.retain(|holder| *holder != node);
+            }
+        }
+        was_deleted
+    }
+
     /// Checks a log that a new process has recovered. All of it counts as flushed.
     pub(crate) fn check_recovered(&mut self, node: usize, log: Option<&SimLog>) {
         let end = self.promised[node].end;
         let Some(log) = log else {
-            return assert!(end == 0, "[loss] p{} n{node}: no log", self.number);
+            let may_be_deleted = self.promised[node].may_be_deleted;
+            return assert!(
+                end == 0 || may_be_deleted,
+                "[loss] p{} n{node}: no log",
+                self.number
+            );
         };
         self.check_retained(node, log);
         self.handle_vote_flushed(node, log.hard_state());

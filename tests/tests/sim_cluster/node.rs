@@ -5,7 +5,7 @@ use std::fmt;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use cluster::{Event, Groups, Host, Observer, Outcome, Replica, Settings};
+use cluster::{Event, Groups, Host, Members, Observer, Outcome, Replica, Settings};
 use replication::Raft;
 use storage::disk::Clock;
 use storage::{AppendError, Engine, LogEvents, PartitionLog};
@@ -235,7 +235,10 @@ async fn start(world: Rc<World>, number: usize) {
         model.borrow_mut().check_recovered(number, log.as_ref());
     }
     if settings.is_clustered {
-        process.apply_catalog(&world);
+        match world.moves {
+            Some(_) => crate::moves::start(&world, &process),
+            None => process.apply_catalog(&world),
+        }
         world.reset_all(number);
         peers::start(&world, &process);
         mirroring::start(&world, &process);
@@ -267,6 +270,10 @@ impl Process {
         if !is_founder && !is_wanted && self.engine.log(log_key(partition)).is_none() {
             return;
         }
+        self.open(world, partition, placement.members());
+    }
+
+    pub(crate) fn open(&self, world: &Rc<World>, partition: usize, wanted: Members) {
         let log = self
             .engine
             .create_log(log_key(partition), "sim", log_config());
@@ -277,7 +284,7 @@ impl Process {
             leads: Cell::new(false),
         });
         let observer: Rc<dyn Observer> = listener.clone();
-        let options = world.scenario.group_options(partition, placement.members());
+        let options = world.scenario.group_options(partition, wanted);
         let opened = self
             .groups
             .open(&self.engine, log, options, Rc::downgrade(&observer));
@@ -471,7 +478,9 @@ impl StorageEvents {
 impl LogEvents for StorageEvents {
     fn handle_persisted(&self, slot: u32, last_index: u64, term: u32) {
         self.with_process(|world, process| {
-            let log = process.engine.log_by_slot(slot).unwrap();
+            let Some(log) = process.engine.log_by_slot(slot) else {
+                return;
+            };
             let end = log.with_side_table(|table| table.offset_of_index(last_index + 1));
             let model = &world.models[usize::try_from(log.key().partition).unwrap()];
             model.borrow_mut().handle_flushed(self.node, &log, end);
@@ -481,7 +490,9 @@ impl LogEvents for StorageEvents {
 
     fn handle_hard_state_persisted(&self, slot: u32, term: u32, vote: Option<i32>) {
         self.with_process(|world, process| {
-            let log = process.engine.log_by_slot(slot).unwrap();
+            let Some(log) = process.engine.log_by_slot(slot) else {
+                return;
+            };
             let model = &world.models[usize::try_from(log.key().partition).unwrap()];
             model
                 .borrow_mut()

@@ -16,6 +16,7 @@ use crate::corruption::Corruption;
 use crate::faults::Trap;
 use crate::mirroring::Mirroring;
 use crate::model::PartitionModel;
+use crate::moves::Moves;
 use crate::network::Link;
 use crate::node::Node;
 use crate::operator::Placement;
@@ -38,6 +39,8 @@ pub(crate) struct World {
     /// What the catalog says of each partition. Nodes learn of it late.
     pub(crate) placements: Vec<RefCell<Placement>>,
     pub(crate) catalog_version: Cell<u64>,
+    /// Only in the runs with the real catalog.
+    pub(crate) moves: Option<Moves>,
     /// False while one node runs alone.
     pub(crate) is_clustered: Cell<bool>,
     pub(crate) producers: Vec<Producer>,
@@ -78,6 +81,7 @@ impl World {
             models: models.map(RefCell::new).collect(),
             placements: placements.map(RefCell::new).collect(),
             catalog_version: Cell::new(1),
+            moves: None,
             is_clustered: Cell::new(false),
             producers: (0..plans.len() * 2)
                 .map(|number| Producer::new(number, number % plans.len()))
