@@ -12,6 +12,7 @@ import pytest
 from support import wait_until
 from support.history_workload import HistoryWorkload
 from support.kafka import Connection, Record, batch
+from support.two_gateways import WitnessedCluster, roles, wait_for_health
 
 RATE = "leader.replication.throttled.rate"
 LARGE = batch([Record(None, bytes(100_000), 1_750_000_000_000)])
@@ -128,6 +129,36 @@ def test_every_node_is_replaced_in_turn(make_cluster, tmp_path, is_named, shards
     first = 1001 if is_named else 4
     assert [node.node_id for node in cluster.nodes] == [first + 3, first + 1, first + 2]
     cluster.assert_replicas_identical("history")
+
+
+def test_two_gateways_and_their_witness_are_replaced_in_turn(make_cluster, tmp_path):
+    cluster = make_cluster(kind=WitnessedCluster)
+    cluster.create_topic("history", partitions=4)
+    assert "never leads" in refusal(cluster, "transfer", "history", "--to", 3)
+    with HistoryWorkload(cluster, "history") as workload:
+        for node in cluster.nodes:
+            workload.wait_for_progress()
+            replace(cluster, node)
+            node.node_id = report(node)["node_id"]
+            for via in cluster.nodes:
+                wait_until(lambda via=via, new=node.node_id: new in roles(via), "the new member")
+                wait_for_health(via, healthy=True, failures_tolerated=1)
+        assert roles(cluster.nodes[0]) == {1001: "data", 1002: "data", 1003: "witness"}
+        cluster.cli("cluster", "rebalance")
+        assert {one.replicas[0] for one in cluster.partitions("history")} == {1001, 1002}
+        print(workload.judge(tmp_path))
+
+
+def test_a_standby_is_replaced_by_a_standby(make_cluster):
+    cluster = make_cluster(2)
+    first, second = cluster.nodes
+    wait_until(lambda: roles(first) == {1: "data", 2: "standby"}, "a standby")
+    cluster.create_topic("events")
+    cluster.produce("events", 0, LARGE)
+    replace(cluster, second)
+    second.node_id = 1001
+    wait_until(lambda: roles(first) == {1: "data", 1001: "standby"}, "another standby")
+    cluster.assert_replicas_identical("events")
 
 
 def test_a_replacement_that_dies_before_it_is_filled_is_replaced_too(make_cluster):

@@ -223,6 +223,7 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
             &request,
             &context.nodes_down,
         )
+        .map(|admission| without_unreadable(catalog, admission))
         .map_err(|refusal| VisitResponse::Refused(refusal.to_string()));
         let commands = admission.as_ref().map(|one| one.commands.clone());
         (commands.unwrap_or_default(), admission)
@@ -243,6 +244,17 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
             VisitResponse::Unavailable(reason.to_owned())
         }
     }
+}
+
+/// During a rolling upgrade a node joins without the moves, which older nodes cannot read.
+fn without_unreadable(catalog: &Catalog, mut admission: Admission) -> Admission {
+    let version = catalog.view().protocol_version();
+    if !catalog.view().is_readable_by_all(&admission.commands) {
+        let commands = &mut admission.commands;
+        commands.retain(|command| command.protocol_version() <= version);
+        admission.replaces = None;
+    }
+    admission
 }
 
 fn log_admission(admission: &Admission) {

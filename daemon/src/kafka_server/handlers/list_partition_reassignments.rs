@@ -10,7 +10,7 @@ use kafka_lite::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
-use kafka_lite::catalog::{Move, Topic};
+use kafka_lite::catalog::{CatalogSnapshot, Move, Topic};
 use node::controller;
 use node::shard::Shard;
 
@@ -47,7 +47,7 @@ fn build(shard: &Shard, request: &RequestContext) -> Built {
         let partitions: Vec<_> = topic
             .moves()
             .filter(|(index, _)| body.topics.is_none() || named.contains(&(&*topic.name, *index)))
-            .map(|(index, moving)| describe(topic, index, moving))
+            .map(|(index, moving)| describe(&catalog, topic, index, moving))
             .collect();
         if !partitions.is_empty() {
             let name = topic.name.to_string().into();
@@ -58,9 +58,17 @@ fn build(shard: &Shard, request: &RequestContext) -> Built {
     Ok(request.encode(&response))
 }
 
-fn describe(topic: &Topic, index: i32, moving: &Move) -> OngoingPartitionReassignment {
-    let replicas: Vec<i32> = topic.holders(index).map(|one| one.node_id).collect();
-    let removing_replicas: Vec<i32> = moving.leaving.iter().map(|one| one.node_id).collect();
+fn describe(
+    catalog: &CatalogSnapshot,
+    topic: &Topic,
+    index: i32,
+    moving: &Move,
+) -> OngoingPartitionReassignment {
+    let mut replicas: Vec<i32> = topic.holders(index).map(|one| one.node_id).collect();
+    let mut removing_replicas: Vec<i32> = moving.leaving.iter().map(|one| one.node_id).collect();
+    // Clients do not see a witness.
+    replicas.retain(|node| !catalog.is_witness(*node));
+    removing_replicas.retain(|node| !catalog.is_witness(*node));
     let is_added = |node: &i32| moving.is_new(*node) && !removing_replicas.contains(node);
     OngoingPartitionReassignment {
         partition_index: index,

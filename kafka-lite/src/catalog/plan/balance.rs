@@ -3,6 +3,7 @@
 //! Invariants        1. no move puts a replica on a node that is down, drained or at its limit,
 //!                      except that a replacement takes over everything from its predecessor.
 //!                   2. balancing never puts more replicas of a partition into one rack.
+//!                   3. balancing moves nothing to or from a witness, and nothing to a standby.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -99,6 +100,7 @@ impl<'a> Planner<'a> {
     fn is_available(&self, node_id: i32) -> bool {
         self.view().availability(node_id) == Availability::Active
             && !self.nodes_down.contains(&node_id)
+            && !self.never_leads(node_id)
     }
 
     /// How many replicas of the partition, except the one at `position`, share a node's rack.
@@ -127,7 +129,9 @@ impl<'a> Planner<'a> {
     fn move_one_replica(&mut self, draft: &mut Draft<'a>, is_from_fullest_shard: bool) -> bool {
         let load = |node_id| self.load.replicas_on_node(node_id);
         let option = |(position, donor): (usize, &Replica)| {
-            if is_from_fullest_shard && !self.is_on_fullest_shard(*donor) {
+            if self.view().is_witness(donor.node_id)
+                || is_from_fullest_shard && !self.is_on_fullest_shard(*donor)
+            {
                 return None;
             }
             let receiver = self.best_receiver(draft, position)?;

@@ -88,7 +88,7 @@ impl Planner<'_> {
         Ok(assignment)
     }
 
-    fn never_leads(&self, node_id: i32) -> bool {
+    pub(super) fn never_leads(&self, node_id: i32) -> bool {
         self.view().is_witness(node_id) || self.view().standby() == Some(node_id)
     }
 

@@ -208,6 +208,9 @@ impl Draft<'_> {
     /// Says how many of `voters` are up, unless they are a majority. A drained node may be switched
     /// off at any time, so `active_only` does not count it.
     fn missing_majority(&self, voters: &[i32], active_only: bool) -> Option<String> {
+        let standby = self.catalog.view().standby().filter(|_| voters.len() > 1);
+        let mut voters = voters.to_vec();
+        voters.retain(|voter| Some(*voter) != standby);
         let is_active = |voter| self.catalog.view().availability(voter) == Availability::Active;
         let is_down =
             |voter: &&i32| self.nodes_down.contains(voter) || active_only && !is_active(**voter);
@@ -227,6 +230,11 @@ impl Draft<'_> {
         }
         if view.availability(to) != Availability::Active {
             return Err(format!("node {to} is drained or being removed"));
+        }
+        if view.is_witness(to) || view.standby() == Some(to) {
+            return Err(format!(
+                "node {to} is a witness or a standby, and never leads"
+            ));
         }
         let topic = view.topic(name);
         let topic = topic.ok_or_else(|| format!("topic {name} does not exist"))?;

@@ -1,6 +1,6 @@
 //! The catalog of a survivor that becomes a cluster of its own.
 
-use kafka_lite::catalog::{CatalogSnapshot, Command, PartitionAssignment, Replica};
+use kafka_lite::catalog::{CatalogSnapshot, Command, PartitionAssignment, Replica, Topic};
 
 /// Blocks of producer ids that are skipped. The lost nodes may have given out ids that the survivor
 /// has not heard of, and a new producer with such an id would have its batches taken for retries.
@@ -16,11 +16,10 @@ pub fn plan_recovery(catalog: &CatalogSnapshot, survivor: i32) -> Vec<Command> {
     if removals.is_empty() {
         return removals;
     }
-    let alone = |assignment: &PartitionAssignment| {
-        let own = assignment
-            .replicas
-            .iter()
-            .find(|one| one.node_id == survivor);
+    let alone = |topic: &Topic, index: u32| {
+        // A replica that the partition was leaving still has its log.
+        let mut holders = topic.holders(index.cast_signed());
+        let own = holders.find(|one| one.node_id == survivor);
         let replica = Replica {
             node_id: survivor,
             shard: own.map_or(0, |own| own.shard),
@@ -31,7 +30,10 @@ pub fn plan_recovery(catalog: &CatalogSnapshot, survivor: i32) -> Vec<Command> {
     };
     let moves = catalog.topics().map(|topic| Command::SetReplicas {
         topic_id: topic.topic_id,
-        partitions: (0..).zip(topic.partitions.iter().map(alone)).collect(),
+        partitions: (0..)
+            .take(topic.partitions.len())
+            .map(|index| (index, alone(topic, index)))
+            .collect(),
     });
     let skip = Command::AllocateProducerIds { node_id: survivor };
     let skips = std::iter::repeat_n(skip, SKIPPED_PRODUCER_ID_BLOCKS);
