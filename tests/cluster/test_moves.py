@@ -94,7 +94,17 @@ def refusal(cluster, *arguments):
 
 
 @pytest.mark.default
-def test_an_empty_node_with_the_same_configuration_replaces_a_dead_one(make_cluster, tmp_path):
+def test_an_empty_node_with_the_same_configuration_replaces_a_dead_one(make_cluster):
+    cluster = make_cluster()
+    cluster.create_topic("events")
+    cluster.produce("events", 0, LARGE)
+    replace(cluster, cluster.nodes[0])
+    wait_until_whole(cluster)
+    assert sorted(cluster.partitions("events")[0].replicas) == [2, 3, 1001]
+    cluster.assert_replicas_identical("events")
+
+
+def test_a_replacement_under_load_restores_the_tolerance_of_a_failure(make_cluster, tmp_path):
     cluster = make_cluster()
     cluster.create_topic("history", partitions=3)
     founder, second, _ = cluster.nodes
@@ -241,7 +251,6 @@ def test_a_node_in_a_new_rack_gets_a_replica_of_every_partition(make_cluster):
     assert found == {1: 3, 2: 3, 3: 6, 4: 6}
 
 
-@pytest.mark.default
 def test_three_nodes_move_leaders_and_refuse_what_costs_a_majority(make_cluster):
     cluster = make_cluster()
     cluster.create_topic("events", partitions=3)

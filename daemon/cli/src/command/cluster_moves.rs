@@ -187,7 +187,7 @@ impl StartOptions {
             if timeout.is_some_and(|timeout| started_at.elapsed() > timeout) {
                 return Err(ClientError::Other(format!(
                     "{remaining} partition(s) still have another leader; they follow once the new \
-                     one has been in sync for five minutes"
+                     one is in sync"
                 ))
                 .into());
             }

@@ -18,6 +18,8 @@ pub(super) struct Leading {
     term: u32,
     /// When it was elected, or last tried to hand over to the preferred replica.
     stable_since: Duration,
+    /// The preferred replica takes over as soon as it is in sync.
+    pub(super) is_return_due: bool,
     pub(super) followers: Vec<Follower>,
 }
 
@@ -92,6 +94,7 @@ impl<H: Host> Replica<H> {
             Box::new(Leading {
                 term,
                 stable_since: self.shared.now(),
+                is_return_due: false,
                 followers: Vec::new(),
             })
         });
@@ -262,10 +265,11 @@ impl<H: Host> Replica<H> {
         let mut leading = self.leading.borrow_mut();
         let leading = leading.as_mut()?;
         let is_due = self.wanted.borrow().voters.first() == Some(&successor)
-            && has_lasted(leading.stable_since, delay)
-            && has_lasted(self.shared.up_since(successor)?, delay);
+            && (leading.is_return_due
+                || has_lasted(leading.stable_since, delay)
+                    && has_lasted(self.shared.up_since(successor)?, delay));
         is_due.then(|| {
-            leading.stable_since = now;
+            (leading.stable_since, leading.is_return_due) = (now, false);
             successor
         })
     }

@@ -134,16 +134,13 @@ impl<H: Host> Replica<H> {
         is_complete.then_some((moving, leadership.term))
     }
 
-    /// Hands the leadership to the preferred replica if that is in sync and not drained.
+    /// Hands the leadership to the preferred replica once that is in sync, without the usual delay.
     pub fn transfer_to_preferred(&self) {
-        let preferred = self.wanted.borrow().voters.first().copied();
-        if let Some(to) = self.successor()
-            && Some(to) == preferred
-            && !self.shared.is_drained(to)
-        {
-            // If this fails, the leadership has ended anyway.
-            let _outcome: Result<(), _> = self.transfer_leadership(to);
+        let is_preferred = self.wanted.borrow().voters.first() == Some(&self.shared.settings.node);
+        if let Some(leading) = self.leading.borrow_mut().as_mut() {
+            leading.is_return_due = !is_preferred;
         }
+        self.maintain();
     }
 
     /// How far the wanted voters that do not vote yet have come; zeros unless this replica leads.
