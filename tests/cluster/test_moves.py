@@ -307,6 +307,20 @@ def test_a_partition_returns_to_nodes_that_have_deleted_it(make_cluster, tmp_pat
         print(workload.judge(tmp_path))
 
 
+def test_a_partition_that_has_returned_survives_a_kill(make_cluster):
+    cluster = make_cluster()
+    cluster.create_topic("events", replicas=[1])
+    cluster.produce("events", 0, LARGE)
+    first = cluster.nodes[0]
+    for node_id in (2, 1):
+        assert reassign(cluster, "events", [node_id]) == 0
+        wait_until(lambda: not reassignments(cluster), "the end of the move")
+    first.kill()
+    cluster.start(first)
+    assert first.stored_batches("events", 0)
+    assert len(cluster.read("events")) == 1
+
+
 def test_kafkas_apis_answer_as_kafka_does(make_cluster):
     cluster = make_cluster(settings={RATE: 1000})
     cluster.create_topic("events", replicas=[1])

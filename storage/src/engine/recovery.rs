@@ -7,7 +7,7 @@
 //! Source            docs/formats/journal.md "Recovery"; decision 2026-11-23 "one gateway".
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use crate::checkpoint::{Checkpoint, CheckpointError, LogCheckpoint, checkpoint_path};
@@ -200,7 +200,12 @@ async fn build_logs<D: Disk, C: Clock>(
         .logs
         .values()
         .flat_map(ReplayedLog::other_directories);
-    for directory in leftovers.chain(replay.obsolete) {
+    // A key is created again only after its earlier files are gone, and then has the same paths.
+    let mut obsolete: BTreeSet<String> = replay.obsolete.into_iter().collect();
+    for log in replay.logs.values() {
+        obsolete.remove(&log.directory());
+    }
+    for directory in leftovers.chain(obsolete) {
         remove_log_files(&shared.disk, &directory).await?;
     }
     let is_clean = replay.is_clean;

@@ -443,6 +443,25 @@ fn a_deleted_log_leaves_no_file_and_stays_deleted() {
 }
 
 #[test]
+fn replaying_a_deletion_spares_a_later_log_of_the_same_key() {
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::open(&disk, small_ring());
+    append(&new_log(&harness, 1), batch(1, 100, 1));
+    harness.settle();
+    let engine = harness.engine.clone();
+    harness.run(engine.delete_log(key(1))).unwrap();
+    let log = new_log(&harness, 1);
+    append(&log, batch(1, 70_000, 2));
+    harness.settle();
+    let stored = read_all(&mut harness, &log, 0);
+    disk.lose_power();
+    let mut harness = Harness::open(&disk, small_ring());
+    let log = harness.engine.log(key(1)).unwrap();
+    assert_eq!(log.log_end_offset(), 1);
+    assert_eq!(read_all(&mut harness, &log, 0), stored);
+}
+
+#[test]
 fn a_commit_interval_collects() {
     let disk = MemoryDisk::new();
     let options = Options {
