@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use kafka_lite::api::alter_user_scram_credentials::AlterUserScramCredentialsRequest;
 use kafka_lite::api::{Request, Response};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
@@ -164,14 +165,7 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
         Request::DeleteAcls(body) => {
             each(&body.filters, |one| change("Acl", acls::deletion(one), "filter"))
         }
-        Request::AlterUserScramCredentials(body) => {
-            let name = |code| Hash::from_code(code).map_or("unknown", Hash::mechanism);
-            let deleted = body.deletions.iter().map(|one| (&one.name, "delete", one.mechanism));
-            let set = body.upsertions.iter().map(|one| (&one.name, "set", one.mechanism));
-            let all = deleted.chain(set);
-            all.map(|(user, verb, code)| change("User", user, format!("{verb} {}", name(code))))
-                .collect()
-        }
+        Request::AlterUserScramCredentials(body) => of_credentials(body),
         Request::AlterClientQuotas(body) if !body.validate_only => each(&body.entries, |entry| {
             let values = entry.ops.iter().map(|one| {
                 setting(&one.key, (!one.remove).then(|| one.value.get().to_string()).as_deref())
@@ -221,6 +215,21 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
         | Request::ListConfigResources(_)
         | Request::DescribeTopicPartitions(_) => Vec::new(),
     }
+}
+
+fn of_credentials(body: &AlterUserScramCredentialsRequest<'_>) -> Vec<Change> {
+    let name = |code| Hash::from_code(code).map_or("unknown", Hash::mechanism);
+    let deleted = body
+        .deletions
+        .iter()
+        .map(|one| (&one.name, "delete", one.mechanism));
+    let set = body
+        .upsertions
+        .iter()
+        .map(|one| (&one.name, "set", one.mechanism));
+    let all = deleted.chain(set);
+    all.map(|(user, verb, code)| change("User", user, format!("{verb} {}", name(code))))
+        .collect()
 }
 
 fn each<T, R>(items: &[T], describe: impl FnMut(&T) -> R) -> Vec<R> {

@@ -18,6 +18,7 @@ use runtime::data_directory::Progress;
 use tracing::{info, warn};
 
 use super::jobs::Job;
+use super::operations::version_without;
 use super::{Controller, PlanContext, change, explain};
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
 use crate::peers;
@@ -174,12 +175,13 @@ fn register(catalog: &Catalog, registration: &NodeRegistration) -> Vec<Command> 
 /// Responds to a node that is starting.
 pub(super) async fn handle_visit(shard: Rc<Shard>, request: Vec<u8>) -> Vec<u8> {
     let cluster_id = shard.process().identity.cluster_id.clone();
-    let unreadable = version_refusal(&shard.catalog(), Visit::versions_of(&request));
+    let versions = Visit::versions_of(&request);
+    let unreadable = version_refusal(&shard.catalog(), versions);
     let response = match Visit::decode(&request) {
         None => VisitResponse::Unavailable("it runs another release".to_owned()),
         Some(Visit::Join(request) | Visit::JoinWitness(request)) => match unreadable {
             Some(reason) => VisitResponse::Refused(reason),
-            None => handle_join(&shard, request).await,
+            None => handle_join(&shard, request, versions.max).await,
         },
         Some(Visit::Rebuild(request)) => crate::repair::handle_rebuild(&shard, request).await,
         Some(Visit::Status(claim)) => {
@@ -198,7 +200,7 @@ pub(super) async fn handle_visit(shard: Rc<Shard>, request: Vec<u8>) -> Vec<u8> 
     response.encode()
 }
 
-async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
+async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, offered: u16) -> VisitResponse {
     let identity = &shard.process().identity;
     let founder = identity.founder.unwrap_or(identity.node_id).cast_signed();
     // The founder's id and limit must be in the catalog before any other node's.
@@ -211,6 +213,9 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
     if let Some(response) = witness_obstacle(&shard.catalog(), &request) {
         return response;
     }
+    let raised = predecessor(&shard.catalog(), &request.registration)
+        .and_then(|replaced| version_without(shard, replaced))
+        .filter(|version| *version <= offered);
     let admitted = change(shard, move |catalog, context| {
         let replaced = predecessor(catalog.view(), &request.registration);
         if let Some(node_id) = replaced.filter(|one| !context.nodes_down.contains(one)) {
@@ -223,7 +228,7 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
             &request,
             &context.nodes_down,
         )
-        .map(|admission| without_unreadable(catalog, admission))
+        .map(|admission| make_readable(catalog, admission, raised))
         .map_err(|refusal| VisitResponse::Refused(refusal.to_string()));
         let commands = admission.as_ref().map(|one| one.commands.clone());
         (commands.unwrap_or_default(), admission)
@@ -246,8 +251,13 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
     }
 }
 
-/// During a rolling upgrade a node joins without the moves, which older nodes cannot read.
-fn without_unreadable(catalog: &Catalog, mut admission: Admission) -> Admission {
+/// During a rolling upgrade, a replacement raises the protocol version if only its predecessor has
+/// held that back. Any other node joins without the moves, which older nodes cannot read.
+fn make_readable(catalog: &Catalog, mut admission: Admission, raised: Option<u16>) -> Admission {
+    if let Some(version) = raised.filter(|_| admission.replaces.is_some()) {
+        let raise = Command::SetProtocolVersion { version };
+        admission.commands.insert(0, raise);
+    }
     let version = catalog.view().protocol_version();
     if !catalog.view().is_readable_by_all(&admission.commands) {
         let commands = &mut admission.commands;

@@ -166,7 +166,7 @@ fn a_node_is_removed_only_without_replicas_and_never_returns() {
         planner.reassign("t", 0, &[1])
     });
     catalog.apply(&moved.unwrap());
-    let partitions = vec![crate::catalog::FinishedMove {
+    let partitions = vec![FinishedMove {
         partition: 0,
         changed_at: catalog.view().version(),
         term: 1,
