@@ -104,6 +104,8 @@ fn shards_of(command: &Command) -> Vec<u16> {
         | Command::MoveReplicas { .. }
         | Command::FinishMoves { .. }
         | Command::SetAvailability { .. }
+        | Command::SetProtocolVersion { .. }
+        | Command::SetRole { .. }
         | Command::AllocateProducerIds { .. } => Vec::new(),
     }
 }
