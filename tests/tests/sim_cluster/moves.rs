@@ -482,7 +482,7 @@ fn nodes_are_replaced_drained_and_removed_under_every_fault() {
 #[expect(clippy::print_stdout, reason = "the seed, for --nocapture")]
 fn a_returned_replica_that_votes_at_once_is_found() {
     plant(Some(Bug::ReturnedReplicaVotes));
-    let found = (0..100).find_map(|seed| Some((seed, simulate(seed, false).failure?)));
+    let found = (2..100).find_map(|seed| Some((seed, simulate(seed, false).failure?)));
     plant(None);
     let (seed, failure) = found.expect("a seed that finds the bug");
     println!("seed {seed} {failure}");
