@@ -189,6 +189,7 @@ def test_every_admin_route_needs_a_login_and_a_rule(site):
     routes = []
     for rest in source.split(".route(")[1:]:
         path, handlers = re.match(r'\s*"([^"]+)",\s*(\S+)', rest).groups()
+        handlers = handlers.replace("on(both", "get().post()")
         methods = re.findall(r"\b(get|post|put|delete|patch)\(", handlers)
         assert methods, path
         routes += [(path, method) for method in methods]
