@@ -21,6 +21,7 @@ impl Config {
 
     /// Checksums of the mirror and of the MQTT settings that decide where records go, what is kept
     /// and whether clients log in. Credentials, files and tuning may differ between nodes.
+    /// A change of what they cover needs a new `SPACE` in the node's `shared_settings`.
     pub fn shared_checksums(&self) -> [u32; 2] {
         let mirrors = self.mirrors.iter().map(|one| {
             let routing = (&one.name, &one.site, &one.topics, &one.target, one.mapping);

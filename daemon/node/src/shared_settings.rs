@@ -13,7 +13,9 @@ use crate::controller;
 use crate::shard::Shard;
 
 /// The catalog's entries: the key is a node id in decimal, the value two big-endian CRC-32C.
-const SPACE: &str = "settings";
+/// Raise the number when the checksums cover something else: during a rolling upgrade, each build
+/// then compares only its own kind.
+const SPACE: &str = "settings-2";
 
 /// What the checksums are of, in their order.
 const PARTS: [&str; 2] = ["mirror", "MQTT"];
