@@ -38,6 +38,7 @@ def test_an_open_listener_and_other_sites_get_no_records_and_no_actions(tmp_path
             refused = request(port, path)
             assert "secret" not in refused.body and "without a login" in refused.text, path
         assert request(port, "/transforms/any/logs").status == 403
+        assert "checking" not in request(port, "/ui/doctor").text.lower()
         assert request(port, "/ui/topics").rows[1][0] == "raw"
         for action in ACTIONS:
             assert request(port, f"/ui/actions/{action}?topic=raw&name=x", {}).status == 403
@@ -51,7 +52,10 @@ def test_an_open_listener_and_other_sites_get_no_records_and_no_actions(tmp_path
             assert request(broker.admin_port, action, {}, headers).status == 403, headers
         for path in ["/", *RECORD_PAGES, "/transforms/any/logs"]:
             assert request(broker.admin_port, path, headers=rebound).status == 403, path
-        assert request(broker.admin_port, "/metrics", headers=rebound).status == 200
+        browser = rebound | {"Accept-Language": "en"}
+        for path, for_browsers in [("/config", 403), ("/mqtt", 403), ("/metrics", 200)]:
+            assert request(broker.admin_port, path, headers=browser).status == for_browsers, path
+            assert request(broker.admin_port, path, headers=rebound).status == 200, path
         assert len(read(broker, "raw")) == 1
         assert "default-src 'none'" in get(broker, "/").headers["Content-Security-Policy"]
 

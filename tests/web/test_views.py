@@ -138,6 +138,28 @@ def test_a_mirror_is_watched_paused_and_its_dead_letters_are_retried(tmp_path):
             assert re.search(r"Disk lasts [\dover]", get(gateway, "/", range="day").text)
 
 
+def test_a_used_cap_and_lost_records_need_attention(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
+        mirror += 'month.bytes.max = "1MiB"\ncompression = "none"\nbatch.bytes = 20000\n'
+        with Broker(tmp_path / "gateway", tables=mirror) as gateway:
+            gateway.cli("topic", "create", "raw")
+            wait_until(lambda: "<circle" in get(gateway, "/").body, "the first sample")
+            for _ in range(200):
+                produce(gateway, "raw", ["x" * 10_000])
+            shows(gateway, "/", "Needs attention: mirror hq: stopped")
+            gateway.cli("topic", "trim", "raw", "--offset", 190)
+            shows(gateway, "/", "records were lost in the last day")
+            assert re.search(r"; \d+ lost", get(gateway, "/").text)
+
+
+def test_a_tail_that_reads_far_back_is_updated_rarely(broker):
+    broker.cli("topic", "create", "raw")
+    produce(broker, "raw", ["x"] * 20_000, key=b"here")
+    for key, seconds in [("here", 2), ("absent", 30)]:
+        assert f'data-refresh="{seconds}"' in get(broker, "/ui/records", topic="raw", key=key).body
+
+
 def test_a_transform_is_paused_and_its_log_is_shown(broker):
     broker.cli("topic", "create", "raw")
     deploy(broker, "probe", "probe", "-i raw -o out")

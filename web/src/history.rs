@@ -38,6 +38,8 @@ pub struct Counters {
     pub flushes: u64,
     /// Their total time.
     pub flush_microseconds: u64,
+    /// Records that were deleted before a mirror sent them, or that the centre lost.
+    pub lost_records: u64,
 }
 
 /// Values at one moment, or the highest during a [`Point`].
@@ -73,6 +75,8 @@ pub struct Intake {
     pub records_per_second: f64,
     /// The average of up to a day.
     pub bytes_per_second: f64,
+    /// Whether a mirror has lost records in that time.
+    pub has_losses: bool,
 }
 
 /// The two rings.
@@ -106,6 +110,7 @@ impl Counters {
             written_bytes: with(self.written_bytes, other.written_bytes),
             flushes: with(self.flushes, other.flushes),
             flush_microseconds: with(self.flush_microseconds, other.flush_microseconds),
+            lost_records: with(self.lost_records, other.lost_records),
         }
     }
 }
@@ -142,12 +147,16 @@ impl History {
             self.hour.reserve_exact(HOUR_POINTS);
             return self.day.reserve_exact(DAY_POINTS);
         };
-        let point = Point {
+        let mut point = Point {
             end,
             seconds: end - start,
             counters: totals.combine(before, u64::saturating_sub),
             gauges,
         };
+        if self.hour.is_empty() {
+            // The mirrors have just loaded their stored count.
+            point.counters.lost_records = 0;
+        }
         if end >= WARM_UP_SECONDS {
             self.warmed_up.get_or_insert((end, totals.written_bytes));
         }
@@ -201,6 +210,7 @@ impl History {
         Intake {
             records_per_second: last.map_or(0.0, |one| one.rate(one.counters.records)),
             bytes_per_second: total.map_or(0.0, |one| one.rate(one.counters.record_bytes)),
+            has_losses: total.is_some_and(|one| one.counters.lost_records > 0),
         }
     }
 }

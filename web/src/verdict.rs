@@ -59,16 +59,38 @@ impl Status {
 }
 
 impl Finding {
-    /// A warning if a mirror has used its monthly cap. It then waits, which `sluice status` takes
-    /// for normal, as it is outside a time window.
+    /// A warning from 90 % of a mirror's monthly cap on. The mirror stops a little below the cap
+    /// and then waits, which `sluice status` takes for normal, as it is outside a time window.
     #[must_use]
-    pub fn of_month(mirror: &str, used_bytes: u64, cap_bytes: u64) -> Option<Self> {
-        (used_bytes >= cap_bytes).then(|| Self {
-            name: format!("mirror {mirror}"),
+    pub fn of_month(mirror: &Value, cap_bytes: u64) -> Option<Self> {
+        let (used, cap) = (mirror.get("month_bytes")?.as_f64()?, cap_bytes as f64);
+        let state = match mirror.get("link")?.as_str()? {
+            "waiting" => "stopped",
+            _ => "near its cap",
+        };
+        let name = format!("mirror {}", mirror.get("name")?.as_str()?);
+        let share = format!(
+            "{} of the month's {}",
+            units::bytes(used),
+            units::bytes(cap)
+        );
+        (used >= 0.9 * cap).then(|| Self {
+            name,
             status: Status::Warning,
-            detail: format!("the month's {} are used", units::bytes(cap_bytes as f64)),
+            detail: format!("{state}, {share} are used"),
             advice: Some("raise month.bytes.max, or records wait for the next month".to_owned()),
         })
+    }
+
+    /// The warning for a day in which records were lost on their way to the centre.
+    #[must_use]
+    pub fn of_losses() -> Self {
+        Self {
+            name: "mirrors".to_owned(),
+            status: Status::Warning,
+            detail: "records were lost in the last day and are missing at the centre".to_owned(),
+            advice: Some("see Mirrors; to outlast an outage, raise storage.bytes.max".to_owned()),
+        }
     }
 
     /// A warning for each transform in the JSON of `GET /transforms` that is paused or stalled.
@@ -107,6 +129,11 @@ impl Finding {
             (Some("sluice mirror resume"), _) => "resume it under Mirrors",
             (Some("sluice cluster health"), _) => "see Cluster, and start the nodes that are down",
             (Some(advice), _) => advice,
+            (None, Some("mirror"))
+                if self.detail.starts_with("up") || self.detail.starts_with("idle") =>
+            {
+                "fix the cause at the centre, then retry any dead letters under Mirrors"
+            }
             (None, Some("mirror" | "downlink")) => {
                 "check the uplink and the centre; Doctor tests both"
             }

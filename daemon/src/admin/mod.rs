@@ -155,7 +155,16 @@ pub(crate) fn start(
 }
 
 /// Browsers let any page post to this machine, and say which one it was.
-async fn refuse_pages(request: Request, next: Next) -> Response {
+async fn refuse_pages(
+    Extension(site): Extension<Arc<page::Site>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // Some monitors name themselves as browsers do.
+    let is_monitoring = ["/healthz", "/readyz", "/metrics"].contains(&request.uri().path());
+    if !is_monitoring && let Err(refusal) = site.allow_browser(request.headers()) {
+        return refusal.into_response();
+    }
     if request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
         return (
             StatusCode::FORBIDDEN,

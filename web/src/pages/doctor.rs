@@ -3,6 +3,7 @@
 use maud::html;
 
 use super::{Context, empty, findings};
+use crate::guard::OPEN_LISTENER;
 use crate::units::duration;
 use crate::verdict::Finding;
 
@@ -24,6 +25,8 @@ pub fn render(context: &Context, last: Option<(f64, &[Finding])>, is_running: bo
             }
             @if let Some((_, all)) = last {
                 (findings(all))
+            } @else if context.is_open {
+                p.banner.warning { (OPEN_LISTENER) }
             } @else {
                 (empty("Checking", &html! { "The machine, the configuration and the remote clusters." }))
             }

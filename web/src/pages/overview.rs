@@ -104,14 +104,19 @@ fn figures(overview: &Overview) -> Markup {
 fn backlog(mirrors: &[(Value, Option<u64>)]) -> Markup {
     const LABEL: &str = "Not yet at the centre";
     let all = |name| mirrors.iter().map(move |(mirror, _)| mirror.number(name));
-    let remark = match (
+    let mut remark = match (
         all("lag_records").sum::<u64>(),
         all("oldest_unmirrored_age_seconds").max(),
     ) {
         (_, None) => return figure(LABEL, "–", "no mirror is configured"),
-        (0, _) => "the centre has every record".to_owned(),
+        (0, _) => "no record is waiting".to_owned(),
         (_, Some(age)) => format!("records, the oldest {} old", duration(age as f64)),
     };
+    for (name, fate) in [("missing_records", "lost"), ("dead_letters", "refused")] {
+        if let count @ 1.. = all(name).sum::<u64>() {
+            remark = format!("{remark}; {} {fate}", crate::units::count(count));
+        }
+    }
     figure(
         LABEL,
         &crate::units::count(all("lag_records").sum::<u64>()),

@@ -20,6 +20,12 @@ const PATH: &str = "/ui/records";
 /// Seconds between two updates of the live tail.
 const TAIL_SECONDS: u32 = 2;
 
+/// Seconds between two updates of a tail that reads far back, as for a key that no record has.
+const SLOW_TAIL_SECONDS: u32 = 30;
+
+/// Offsets that a tail may examine and still be updated at the full rate.
+const TAIL_OFFSETS_MAX: i64 = 10_000;
+
 /// Numeric fields that are offered for the plot.
 const SUGGESTED_FIELDS_MAX: usize = 12;
 
@@ -91,6 +97,16 @@ impl Request {
 }
 
 impl Results {
+    /// Whether a search back has examined many offsets, or has reached its bounds.
+    fn is_costly(&self) -> bool {
+        let (mut offsets, mut is_cut) = (0, false);
+        for (_, found, is_full) in &self.partitions {
+            offsets += found.searched.end - found.searched.start;
+            is_cut |= !is_full && found.searched.start > found.stored.start;
+        }
+        is_cut || offsets > TAIL_OFFSETS_MAX
+    }
+
     /// Merges the result of one partition by time. Each partition keeps the order of its offsets.
     pub fn add(&mut self, request: &Request, partition: i32, mut found: Found) {
         let mut rows = std::mem::take(&mut found.rows);
@@ -129,7 +145,16 @@ pub fn browser(
     may_produce: bool,
 ) -> String {
     let topic = context.query.text("topic");
-    let is_tail = request.start == Start::Before(i64::MAX) && results.is_ok();
+    let seconds = match results
+        .ok()
+        .filter(|_| request.start == Start::Before(i64::MAX))
+    {
+        Some((list, plot)) if plot.iter().chain([list]).any(Results::is_costly) => {
+            SLOW_TAIL_SECONDS
+        }
+        Some(_) => TAIL_SECONDS,
+        None => 0,
+    };
     let content = html! {
         (topics::heading(topic, PATH))
         @match results {
@@ -147,12 +172,7 @@ pub fn browser(
             }
         }
     };
-    context.page(
-        "Topics",
-        topic,
-        if is_tail { TAIL_SECONDS } else { 0 },
-        &content,
-    )
+    context.page("Topics", topic, seconds, &content)
 }
 
 fn search_form(query: &Query) -> Markup {

@@ -81,13 +81,10 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
     let transforms = responses.routes.get("/transforms");
     let mut own_findings = transforms.map(Finding::of_transforms).unwrap_or_default();
     let number = |status: &Value, name: &str| status.get(name).and_then(Value::as_u64).unwrap_or(0);
-    own_findings.extend(mirrors.iter().filter_map(|(status, cap)| {
-        Finding::of_month(
-            status.get("name")?.as_str()?,
-            number(status, "month_bytes"),
-            (*cap)?,
-        )
-    }));
+    let caps = mirrors.iter();
+    own_findings.extend(caps.filter_map(|(status, cap)| Finding::of_month(status, (*cap)?)));
+    let has_losses = rates.iter().any(|(_, one)| one.has_losses);
+    own_findings.extend(has_losses.then(Finding::of_losses));
     let process = &visit.admin.process;
     let (directory, reserve) = (
         process.config.data_dir.clone(),
@@ -111,6 +108,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         findings,
         history: history().clone(),
         intake: Intake {
+            has_losses,
             records_per_second: rates
                 .iter()
                 .map(|(_, one)| one.records_per_second)
@@ -147,7 +145,8 @@ pub(super) async fn doctor(visit: &mut Visit) -> Result<String, Refusal> {
         .last
         .as_ref()
         .map(|(ended, _)| ended.elapsed());
-    if age.is_none_or(|age| age > DOCTOR_AGE_MAX) {
+    // It writes to the disk and uses the uplink, which is not for anybody on the network to start.
+    if !visit.context.is_open && age.is_none_or(|age| age > DOCTOR_AGE_MAX) {
         run_doctor(visit).await?;
     }
     let state = doctor_state();

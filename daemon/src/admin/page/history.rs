@@ -71,6 +71,7 @@ fn record(started: Instant, samples: &[Sample], disk_bytes: u64) {
         records: total("sluice_produced_records_total"),
         record_bytes: total("sluice_produced_bytes_total"),
         written_bytes: total("sluice_disk_written_bytes_total"),
+        lost_records: total("sluice_mirror_missing_records_total"),
         flushes: total("sluice_storage_journal_commits_total"),
         flush_microseconds: total("sluice_storage_journal_commit_microseconds_total"),
     };

@@ -114,6 +114,20 @@ impl Site {
         })
     }
 
+    /// Refuses DNS rebinding on the JSON routes. Only browsers are checked, so that other clients
+    /// may use any name. A script can replace a browser's `Accept-Language`, but not remove it.
+    ///
+    /// Errors: the response that refuses the request.
+    pub(super) fn allow_browser(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let agent = headers.get(header::USER_AGENT);
+        let is_browser = headers.contains_key(header::ACCEPT_LANGUAGE)
+            || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+        match source(headers).check_host(self.exposure, &self.own_names) {
+            Err(reason) if is_browser => Err((StatusCode::FORBIDDEN, reason + "\n")),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
     /// For a route outside the page that may return the contents of records.
     ///
     /// Errors: the response that refuses the request.
