@@ -11,6 +11,7 @@ from support.history_workload import CLIENT_SETTINGS, HistoryWorkload
 from support.kafka import Connection, Record, batch
 
 TOPIC = "history"
+NOT_LEADER_OR_FOLLOWER = 6
 CYCLES = int(os.environ.get("CLUSTER_CYCLES", 12))
 
 
@@ -122,6 +123,24 @@ def test_all_faults_in_random_order(make_cluster, seeded, tmp_path, count, shard
     faults = FAULTS * max(1, CYCLES // 3)
     seeded.shuffle(faults)
     run_faults(cluster, faults, seeded, tmp_path)
+
+
+def test_a_leader_that_is_cut_off_does_not_call_a_later_epoch_unknown(make_cluster):
+    """That response would make a consumer that has read from its successor reset its position."""
+    cluster = make_cluster(namespaces=True)
+    cluster.create_topic(TOPIC)
+    leader = cluster.leader(TOPIC)
+    epoch = cluster.partitions(TOPIC, leader)[0].epoch
+    wanted = {"partition": 0, "current_leader_epoch": -1, "leader_epoch": epoch + 1}
+    fields = {"replica_id": -1, "topics": [{"topic": TOPIC, "partitions": [wanted]}]}
+
+    def ask():
+        result = cluster.ask("OffsetForLeaderEpoch", 3, leader, **fields).topics[0].partitions[0]
+        return result.error_code, result.end_offset
+
+    assert ask() == (0, -1)
+    cluster.isolate(leader)
+    assert ask() == (NOT_LEADER_OR_FOLLOWER, -1)
 
 
 def test_a_minority_takes_no_writes_and_its_clients_find_the_majority(make_cluster):
