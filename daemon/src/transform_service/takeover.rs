@@ -100,7 +100,9 @@ impl Takeovers {
         {
             return known.unconfirmed_since;
         }
-        let unconfirmed_since = partition.replica().has_peers().then(|| shard.clock().now());
+        // A build of protocol version 1 does not report, and must not stop writes in an upgrade.
+        let must_ask = partition.replica().has_peers() && shard.catalog().protocol_version() > 1;
+        let unconfirmed_since = must_ask.then(|| shard.clock().now());
         let takeover = Takeover {
             term,
             unconfirmed_since,
