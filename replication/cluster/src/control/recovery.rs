@@ -1,6 +1,8 @@
 //! The catalog of a survivor that becomes a cluster of its own.
 
-use kafka_lite::catalog::{CatalogSnapshot, Command, PartitionAssignment, Replica, Topic};
+use kafka_lite::catalog::{
+    Availability, CatalogSnapshot, Command, PartitionAssignment, Replica, Topic,
+};
 
 /// Blocks of producer ids that are skipped. The lost nodes may have given out ids that the survivor
 /// has not heard of, and a new producer with such an id would have its batches taken for retries.
@@ -37,5 +39,22 @@ pub fn plan_recovery(catalog: &CatalogSnapshot, survivor: i32) -> Vec<Command> {
     });
     let skip = Command::AllocateProducerIds { node_id: survivor };
     let skips = std::iter::repeat_n(skip, SKIPPED_PRODUCER_ID_BLOCKS);
-    moves.chain(removals).chain(skips).collect()
+    let resets = reset_survivor(catalog, survivor);
+    resets.chain(moves).chain(removals).chain(skips).collect()
+}
+
+/// Makes the survivor an ordinary, active member. One that stayed a standby would become the
+/// standby of the next node to join, which is empty. A cluster of version 1 needs neither command.
+fn reset_survivor(catalog: &CatalogSnapshot, node_id: i32) -> impl Iterator<Item = Command> {
+    let has_role = catalog.assigned_roles().any(|(id, _)| id == node_id);
+    let role = has_role.then_some(Command::SetRole {
+        node_id,
+        role: None,
+    });
+    let is_inactive = catalog.availability(node_id) != Availability::Active;
+    let availability = is_inactive.then_some(Command::SetAvailability {
+        node_id,
+        availability: Availability::Active,
+    });
+    role.into_iter().chain(availability)
 }
