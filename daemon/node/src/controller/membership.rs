@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use cluster::Members;
 use cluster::control::{
     Admission, Claim, JoinRequest, Visit, VisitResponse, admit, check_claim, controller_members,
-    next_protocol_version, predecessor, version_refusal, witness_obstacle,
+    next_protocol_version, predecessor, raise_version_for_removal, version_refusal,
+    witness_obstacle,
 };
 use kafka_lite::catalog::{Catalog, Command, NodeRegistration, NodeState};
 use replication::NodeId;
@@ -18,7 +19,6 @@ use runtime::data_directory::Progress;
 use tracing::{info, warn};
 
 use super::jobs::Job;
-use super::operations::version_without;
 use super::{Controller, PlanContext, change, explain};
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
 use crate::peers;
@@ -200,7 +200,8 @@ pub(super) async fn handle_visit(shard: Rc<Shard>, request: Vec<u8>) -> Vec<u8> 
     response.encode()
 }
 
-async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, offered: u16) -> VisitResponse {
+/// `version_max` is the newest protocol version of the visitor's release.
+async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, version_max: u16) -> VisitResponse {
     let identity = &shard.process().identity;
     let founder = identity.founder.unwrap_or(identity.node_id).cast_signed();
     // The founder's id and limit must be in the catalog before any other node's.
@@ -213,9 +214,7 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, offered: u16) -> V
     if let Some(response) = witness_obstacle(&shard.catalog(), &request) {
         return response;
     }
-    let raised = predecessor(&shard.catalog(), &request.registration)
-        .and_then(|replaced| version_without(shard, replaced))
-        .filter(|version| *version <= offered);
+    let offers = peers::offered_versions(shard);
     let admitted = change(shard, move |catalog, context| {
         let replaced = predecessor(catalog.view(), &request.registration);
         if let Some(node_id) = replaced.filter(|one| !context.nodes_down.contains(one)) {
@@ -228,12 +227,24 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, offered: u16) -> V
             &request,
             &context.nodes_down,
         )
-        .map(|admission| make_readable(catalog, admission, raised))
+        .map(|mut admission| {
+            if let Some(node_id) = admission.replaces {
+                let offered = |node: i32| offers.get(&node).map(|one| version_max.min(*one));
+                let commands = &mut admission.commands;
+                raise_version_for_removal(catalog.view(), node_id, offered, commands);
+            }
+            without_unreadable(catalog, admission)
+        })
         .map_err(|refusal| VisitResponse::Refused(refusal.to_string()));
         let commands = admission.as_ref().map(|one| one.commands.clone());
         (commands.unwrap_or_default(), admission)
     });
-    match admitted.await {
+    let admitted = admitted.await;
+    // A recovery that began meanwhile bars the new id too. The node asks again and gets another.
+    if shard.controller().is_some_and(|one| one.is_recovering()) {
+        return VisitResponse::Unavailable("a recovery is in progress".to_owned());
+    }
+    match admitted {
         Ok(Ok(admission)) => {
             log_admission(&admission);
             VisitResponse::Admitted {
@@ -251,13 +262,8 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, offered: u16) -> V
     }
 }
 
-/// During a rolling upgrade, a replacement raises the protocol version if only its predecessor has
-/// held that back. Any other node joins without the moves, which older nodes cannot read.
-fn make_readable(catalog: &Catalog, mut admission: Admission, raised: Option<u16>) -> Admission {
-    if let Some(version) = raised.filter(|_| admission.replaces.is_some()) {
-        let raise = Command::SetProtocolVersion { version };
-        admission.commands.insert(0, raise);
-    }
+/// During a rolling upgrade a node joins without the moves, which older nodes cannot read.
+fn without_unreadable(catalog: &Catalog, mut admission: Admission) -> Admission {
     let version = catalog.view().protocol_version();
     if !catalog.view().is_readable_by_all(&admission.commands) {
         let commands = &mut admission.commands;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::CopyProgress;
-use cluster::control::{self, Operation, Plan, next_protocol_version, plan_operation};
+use cluster::control::{self, Operation, Plan, plan_operation, raise_version_for_removal};
 use kafka_lite::catalog::Command;
 use kafka_lite::error_code::ErrorCode;
 use serde::{Deserialize, Serialize};
@@ -45,14 +45,7 @@ pub async fn operate(shard: &Rc<Shard>, operation: Operation) -> Result<Plan, Op
                       command to another node with --admin";
         return Err(OperationError::Refused(reason.to_owned()));
     }
-    let planned = operation.clone();
-    let raised = match &operation {
-        Operation::Remove(node_id) => version_without(shard, *node_id),
-        Operation::Drain(_)
-        | Operation::Undrain(_)
-        | Operation::Rebalance
-        | Operation::Transfer { .. } => None,
-    };
+    let (planned, offers) = (operation.clone(), peers::offered_versions(shard));
     let plan = change(shard, move |catalog, context| {
         let plan = plan_operation(
             catalog,
@@ -60,24 +53,18 @@ pub async fn operate(shard: &Rc<Shard>, operation: Operation) -> Result<Plan, Op
             &context.nodes_down,
             &planned,
         );
-        let raise = raised.map(|version| Command::SetProtocolVersion { version });
-        let commands: Result<Vec<Command>, _> =
-            (plan.as_ref()).map(|plan| raise.into_iter().chain(plan.commands.clone()).collect());
-        (commands.unwrap_or_default(), plan)
+        let commands = plan.as_ref().map(|plan| plan.commands.clone());
+        let mut commands = commands.unwrap_or_default();
+        if let Operation::Remove(node_id) = &planned {
+            let offered = |node: i32| offers.get(&node).copied();
+            raise_version_for_removal(catalog.view(), *node_id, offered, &mut commands);
+        }
+        (commands, plan)
     });
     let plan = plan.await.map_err(OperationError::Unavailable)?;
     let plan = plan.map_err(OperationError::Refused)?;
     info!(?operation, "started an operation on the cluster");
     Ok(plan)
-}
-
-/// The higher protocol version that all members offer, apart from `leaving` if that is down. A dead
-/// node would otherwise hold back the version that its own removal needs.
-pub(super) fn version_without(shard: &Shard, leaving: i32) -> Option<u16> {
-    next_protocol_version(&shard.catalog(), shard.node_id(), |node_id| {
-        let offered = peers::offered_version(shard, node_id);
-        offered.or_else(|| (node_id == leaving).then_some(u16::MAX))
-    })
 }
 
 /// Bars the nodes that have no replica and no vote left, if this node leads the controller.

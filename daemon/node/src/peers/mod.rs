@@ -105,6 +105,15 @@ pub(crate) fn offered_version(shard: &Shard, node: i32) -> Option<u16> {
     Some(shard.peers().session(node)?.card.versions.max)
 }
 
+/// [`offered_version`] of all members at this moment, for a plan that is made later.
+pub(crate) fn offered_versions(shard: &Shard) -> BTreeMap<i32, u16> {
+    let catalog = shard.state().try_catalog();
+    let members = catalog.iter().flat_map(|one| one.nodes().keys().copied());
+    members
+        .filter_map(|node| Some((node, offered_version(shard, node)?)))
+        .collect()
+}
+
 /// Starts the links of a shard whose log engine is open. The node meets the others once all its
 /// shards have done so.
 pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {

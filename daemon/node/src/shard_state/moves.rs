@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use cluster::control::replaced_peers;
 use cluster::voters_version;
 use kafka_lite::catalog::{
     Applied, Availability, Catalog, CatalogSnapshot, Command, FinishedMove, Topic, TopicId,
@@ -114,6 +115,7 @@ fn has_work(catalog: &CatalogSnapshot) -> bool {
 async fn watch(shard: Rc<Shard>) {
     while has_work(&shard.catalog()) && !shard.is_stopping() {
         monoio::time::sleep(CHECK_INTERVAL).await;
+        continue_without_replaced(&shard);
         finish_moves(&shard).await;
         if shard.id() == CONTROLLER_SHARD {
             controller::finish_removals(&shard).await;
@@ -130,6 +132,20 @@ pub(crate) fn moving_partitions(shard: &Shard) -> Vec<Rc<Partition>> {
         indexes.filter_map(move |index| partitions.get(Uuid(topic.topic_id), index))
     });
     moving.collect()
+}
+
+/// Lets each partition go on whose only other voter was replaced.
+fn continue_without_replaced(shard: &Shard) {
+    let catalog = shard.catalog();
+    for partition in moving_partitions(shard) {
+        let Some(topic) = catalog.topic_by_id(&partition.topic_id().0) else {
+            continue;
+        };
+        for lost in replaced_peers(&catalog, topic, partition.index(), shard.node_id()) {
+            let replica = partition.replica();
+            replica.continue_without(NodeId(lost.unsigned_abs()));
+        }
+    }
 }
 
 /// Records the moves that this shard's leaders have completed, and then gives those partitions to

@@ -2,7 +2,8 @@
 //! the third replica of every topic, or its share.
 
 use kafka_lite::catalog::{
-    Availability, Catalog, CatalogSnapshot, Command, NodeRegistration, NodeRole, NodeState, Planner,
+    Availability, Catalog, CatalogSnapshot, Command, NodeRegistration, NodeRole, NodeState,
+    Planner, Topic,
 };
 use kafka_lite::limits::CLUSTER_REPLICATION_FACTOR;
 use kafka_lite::topic_config::ConfigMap;
@@ -103,6 +104,26 @@ pub fn predecessor(catalog: &CatalogSnapshot, wanted: &NodeRegistration) -> Opti
     staying.or_else(|| catalog.nodes().keys().copied().find(is_replaced))
 }
 
+/// The replaced nodes whose vote `own` may do without, if it is one of the two replicas that a
+/// moving partition had. A node that is itself being removed gets none, so that two voters never
+/// both go on alone.
+pub fn replaced_peers(catalog: &CatalogSnapshot, topic: &Topic, index: i32, own: i32) -> Vec<i32> {
+    let is_removing = |node_id| catalog.availability(node_id) == Availability::Removing;
+    let is_replaced = |node_id: &i32| {
+        // Another directory has registered at its address.
+        let node = catalog.nodes().get(node_id);
+        is_removing(*node_id) && node.is_some_and(|node| predecessor(catalog, node).is_some())
+    };
+    let moving = topic.moving(index).filter(|moving| {
+        moving.from.len() == 2
+            && !moving.is_new(own)
+            && !is_removing(own)
+            && !catalog.is_witness(own)
+    });
+    let leaving = moving.into_iter().flat_map(|moving| &moving.leaving);
+    leaving.map(|one| one.node_id).filter(is_replaced).collect()
+}
+
 /// Plans the admission of an empty directory, with the replicas that it gets. `static_configs` are
 /// those of the node that plans. The caller has checked that the [`predecessor`] is down.
 ///
@@ -181,6 +202,11 @@ pub fn admit(
     if let Some(replaced) = admission.replaces {
         let evacuation = planner.evacuate(replaced, Some(node_id));
         admission.commands.extend(evacuation.commands);
+        // A node that was being removed has nothing left to inherit.
+        let was_removed = view.availability(replaced) == Availability::Removing;
+        if was_removed && others + 1 == CLUSTER_REPLICATION_FACTOR {
+            grow(catalog.clone(), static_configs, &mut admission);
+        }
     } else if others >= CLUSTER_REPLICATION_FACTOR {
         admission.commands.extend(planner.rebalance());
     } else if others + 1 == CLUSTER_REPLICATION_FACTOR {

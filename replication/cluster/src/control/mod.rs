@@ -26,13 +26,17 @@ mod tests;
 #[cfg(test)]
 mod two_node_tests;
 
-pub use admission::{Admission, MembershipRefusal, admit, check_claim, predecessor};
+pub use admission::{
+    Admission, MembershipRefusal, admit, check_claim, predecessor, replaced_peers,
+};
 pub use founding::{NextStep, Seed, next_step, preferred_node_id};
 pub use operations::{Operation, Plan, finish_removals, plan_operation};
 pub use rebuild::{Rebuild, RebuildRequest, plan_rebuild};
 pub use recovery::plan_recovery;
 pub use roles::{plan_roles, roles, witness_obstacle};
 pub use tolerance::{Group, Tolerance};
-pub use upgrade::{next_protocol_version, offered_versions, version_refusal};
+pub use upgrade::{
+    next_protocol_version, offered_versions, raise_version_for_removal, version_refusal,
+};
 pub use visit::{Claim, Incarnation, JoinRequest, Visit, VisitResponse};
 pub use voters::{ControllerMembers, NODES_MAX, controller_members};

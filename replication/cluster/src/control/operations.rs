@@ -3,7 +3,9 @@
 //! Invariant         no accepted operation leaves a partition or the controller without a majority
 //!                   of nodes that are up.
 
-use kafka_lite::catalog::{Availability, Catalog, CatalogSnapshot, Command, Planner};
+use kafka_lite::catalog::{
+    Availability, Catalog, CatalogSnapshot, Command, PartitionAssignment, Planner,
+};
 use kafka_lite::topic_config::ConfigMap;
 
 use super::voters::controller_members;
@@ -122,6 +124,13 @@ impl Draft<'_> {
             Availability::Removing if availability == Availability::Drained => {
                 return Err(format!("node {node_id} is already being removed"));
             }
+            // Balancing gives a witness nothing, so it would stay without replicas.
+            Availability::Removing if view.is_witness(node_id) => {
+                return Err(format!(
+                    "the removal of witness {node_id} cannot be cancelled; start it on an empty \
+                     data directory to add it again"
+                ));
+            }
             Availability::Active | Availability::Drained | Availability::Removing => {
                 self.push(vec![Command::SetAvailability {
                     node_id,
@@ -136,6 +145,9 @@ impl Draft<'_> {
     fn vacate(&mut self, node_id: i32, to: Availability, founder: i32) -> Result<(), String> {
         let before = self.catalog.snapshot();
         self.set_availability(node_id, to)?;
+        if to == Availability::Removing && before.is_witness(node_id) {
+            self.drop_witness_replicas(node_id);
+        }
         let evacuation = self.planner().evacuate(node_id, None);
         if let Some((topic, index)) = evacuation.staying.first()
             && to == Availability::Removing
@@ -151,6 +163,28 @@ impl Draft<'_> {
         self.push(evacuation.commands);
         self.check_partitions(&before, node_id)?;
         self.check_controller(&before, node_id, founder)
+    }
+
+    /// Takes a witness out of the partitions that all other nodes have already.
+    fn drop_witness_replicas(&mut self, witness: i32) {
+        let view = self.catalog.snapshot();
+        for topic in view.topics_by_name() {
+            let mut partitions = Vec::new();
+            for (index, current) in (0..).zip(topic.partitions.iter()) {
+                if current.has_node(witness) && view.staying_nodes().all(|id| current.has_node(id))
+                {
+                    let others = current.replicas.iter().filter(|one| one.node_id != witness);
+                    let replicas = others.copied().collect();
+                    partitions.push((index, PartitionAssignment { replicas }));
+                }
+            }
+            if !partitions.is_empty() {
+                self.push(vec![Command::MoveReplicas {
+                    topic_id: topic.topic_id,
+                    partitions,
+                }]);
+            }
+        }
     }
 
     fn check_partitions(&self, before: &CatalogSnapshot, node_id: i32) -> Result<(), String> {

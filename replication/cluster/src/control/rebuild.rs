@@ -3,8 +3,10 @@
 //! These files hold the node's terms and votes, so it must never return under its identity. Giving
 //! up the directory is safe only while the other nodes serve everything without it.
 
-use kafka_lite::catalog::{CatalogSnapshot, Topic};
+use kafka_lite::catalog::{CatalogSnapshot, Replica, Topic};
 use serde::{Deserialize, Serialize};
+
+use super::upgrade::{MOVES_VERSION, version_without};
 
 /// Bytes of topic names in a response; a visit's frame takes 64 KiB.
 const NAME_BYTES_MAX: usize = 32 * 1024;
@@ -23,13 +25,14 @@ pub struct RebuildRequest {
 /// The permission to give up a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuild {
-    /// Topics with a partition that has no majority without the node, whose files must be kept.
-    /// `None` if they are too many to list: all files are kept then.
+    /// Topics with a partition that is moving or has no majority without the node, whose files must
+    /// be kept. `None` if they are too many to list: all files are kept then.
     pub kept_topics: Option<Vec<String>>,
 }
 
 /// Decides about a request on a node whose catalog is current. `in_sync` gives the in-sync replicas
-/// of a partition, or none if it has no leader.
+/// of a partition, or none if it has no leader. `offered` gives the newest protocol version of a
+/// member, or `None` if it is down.
 ///
 /// # Errors
 /// What the visitor has to wait for.
@@ -37,6 +40,7 @@ pub fn plan_rebuild(
     catalog: &CatalogSnapshot,
     request: &RebuildRequest,
     in_sync: impl Fn(&Topic, i32) -> Vec<i32>,
+    offered: impl Fn(i32) -> Option<u16>,
 ) -> Result<Rebuild, String> {
     let is_visitor = |id: &i32| {
         let node = catalog.nodes().get(id);
@@ -44,26 +48,36 @@ pub fn plan_rebuild(
             node.rpc_host == request.rpc_host && node.rpc_port == request.rpc_port
         })
     };
-    if !catalog.nodes().keys().any(is_visitor) {
+    let Some(visitor) = catalog.nodes().keys().copied().find(is_visitor) else {
         return Err("no member has this node's RPC address".to_owned());
+    };
+    if version_without(catalog, visitor, offered) < MOVES_VERSION {
+        return Err(format!(
+            "a rebuild needs protocol version {MOVES_VERSION}; all other nodes must be up, \
+             upgraded and not held back by cluster.protocol.version"
+        ));
     }
     let mut kept = Vec::new();
     for topic in catalog.topics_by_name() {
         let mut is_kept = false;
         for (index, assignment) in (0..).zip(topic.partitions.iter()) {
-            let count = assignment.replicas.len();
-            let nodes = assignment.replicas.iter().map(|replica| replica.node_id);
-            let others = nodes.filter(|id| !is_visitor(id)).count();
-            if others == count {
+            if !topic.holders(index).any(|one| is_visitor(&one.node_id)) {
                 continue;
             }
+            // The catalog does not say how far a move has come, so any holder may be a voter.
+            let moving = topic.moving(index);
+            let voters = moving.map_or(&assignment.replicas, |one| &one.from);
+            let has_majority = |replicas: &[Replica], counts: &dyn Fn(i32) -> bool| {
+                let others = replicas.iter().filter(|one| !is_visitor(&one.node_id));
+                2 * others.filter(|one| counts(one.node_id)).count() > replicas.len()
+            };
+            let can_do_without =
+                has_majority(voters, &|_| true) && has_majority(&assignment.replicas, &|_| true);
             let healthy = in_sync(topic, index);
-            let healthy = healthy.iter().filter(|id| !is_visitor(id)).count();
-            if 2 * others <= count {
-                is_kept = true;
-            } else if 2 * healthy <= count {
+            if can_do_without && !has_majority(voters, &|id| healthy.contains(&id)) {
                 return Err(format!("{}-{index} has no majority in sync", topic.name));
             }
+            is_kept |= !can_do_without || moving.is_some();
         }
         if is_kept {
             kept.push(topic.name.to_string());

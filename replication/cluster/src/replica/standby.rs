@@ -1,6 +1,6 @@
 //! The second of two nodes as a learner, and the takeover of a group whose majority is lost.
 
-use replication::Role;
+use replication::{NodeId, Role};
 
 use super::Replica;
 use crate::host::{Event, Host, Members};
@@ -23,6 +23,31 @@ impl<H: Host> Replica<H> {
             self.emit(Event::StatusChanged);
             self.maintain();
         }
+    }
+
+    /// Goes on alone if the voters are this replica and `lost`, which never returns.
+    ///
+    /// Nothing is lost: both of two voters have every committed entry, and `lost` can neither
+    /// commit nor change the voters without this replica. An abstaining one may have had an earlier
+    /// log, so its voter set proves nothing.
+    pub fn continue_without(&self, lost: NodeId) {
+        let is_pair = {
+            let raft = self.raft.borrow();
+            let (set, own) = (&raft.voters().set, raft.node());
+            let is_both = own != lost && set.is_voter(own) && set.is_voter(lost);
+            is_both && set.voters().len() == 2 && !set.is_joint() && !raft.is_abstaining()
+        };
+        if !is_pair || self.is_stopped() {
+            return;
+        }
+        if self.shared.may_warn() {
+            tracing::warn!(
+                partition = ?self, replaced = lost.0,
+                "the other of two replicas was replaced; this one has the only copy until the \
+                 replacement has caught up"
+            );
+        }
+        self.force_sole_voter();
     }
 
     /// Takes the next step to make this replica the only member of its group, without asking the
