@@ -114,6 +114,21 @@ def test_lag_and_its_cause_reach_the_centre(tmp_path):
             wait_for(centre, "a", lambda one: (one["state"], one["lag_records"]) == ("ok", 0))
 
 
+def test_a_dead_letter_is_a_warning_and_a_missing_topic_is_no_healthy_fleet(tmp_path):
+    with Broker(tmp_path / "centre") as centre, exporter(centre) as scrape:
+        # Longer than the exporter's first read.
+        time.sleep(3)
+        assert scrape().total("sluice_fleet_centre_up") == 0
+        centre.cli("topic", "create", "raw", "-c", "max.message.bytes=200")
+        tables = table(centre.bootstrap, "a", 'compression = "none"\n')
+        with Broker(tmp_path / "gateway", tables=tables) as gateway:
+            gateway.cli("topic", "create", "raw")
+            produce(gateway, "raw", ["x" * 1000])
+            row = wait_for(centre, "a", lambda one: "1 became dead" in (one["problem"] or ""))
+            assert row["state"] == "warning"
+            wait_until(lambda: count(scrape(), "warning") == 1, "the exporter to show it")
+
+
 def test_a_missing_status_topic_is_logged_and_delays_no_records(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         centre.cli("topic", "create", "raw")

@@ -31,8 +31,14 @@ const SILENT_INTERVALS: u64 = 3;
 
 const DAY_SECONDS: u64 = 86_400;
 
+const WRITTEN_METRIC: &str = "sluice_disk_written_bytes_total";
+
 /// Age of the oldest unmirrored record that is worth a warning, unless windows hold it back.
 const LAG_WARNING_SECONDS: u64 = 3600;
+
+/// Writes until then, such as the allocation of the journal, do not count as wear. It includes the
+/// second check.
+const STARTUP_TIME: Duration = Duration::from_secs(90);
 
 /// Characters of the problem in a record. The rest is in `sluice status` on the gateway.
 const PROBLEM_CHARS_MAX: usize = 100;
@@ -41,9 +47,18 @@ const PROBLEM_CHARS_MAX: usize = 100;
 pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration) {
     let (config, started_at) = (runner.config(), shard.clock().now());
     let (mut due_at, mut sent_health) = (started_at, None);
+    let (mut startup_bytes, mut undelivered_max, mut warn_until) = (0, 0, started_at);
     monoio::time::sleep(START_DELAY).await;
     loop {
-        let (facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
+        let (mut facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
+        if now <= started_at + STARTUP_TIME {
+            startup_bytes = facts.total(WRITTEN_METRIC);
+        }
+        let undelivered = facts.of_mirror("missing_records") + facts.of_mirror("dead_letters");
+        if undelivered > undelivered_max {
+            (undelivered_max, warn_until) = (undelivered, now + Duration::from_secs(DAY_SECONDS));
+        }
+        (facts.startup_bytes, facts.has_recent_loss) = (startup_bytes, now < warn_until);
         let (health, _) = facts.health(config);
         if now >= due_at || sent_health != Some(health) {
             (due_at, sent_health) = (now + interval, Some(health));
@@ -70,6 +85,10 @@ struct Facts {
     /// Free and all bytes of the data directory's file system.
     space: Option<(u64, u64)>,
     is_clock_set: bool,
+    /// Bytes written within [`STARTUP_TIME`].
+    startup_bytes: u64,
+    /// Records were lost or became dead letters within a day.
+    has_recent_loss: bool,
 }
 
 impl Facts {
@@ -91,6 +110,8 @@ impl Facts {
             cluster_problem: cluster.and_then(|one| one.health.problems.into_iter().next()),
             space: shard.disk().space().await.ok(),
             is_clock_set: shard.wall_clock_ms() >= WALL_CLOCK_PLAUSIBLE_MS,
+            startup_bytes: 0,
+            has_recent_loss: false,
         }
     }
 
@@ -124,11 +145,19 @@ impl Facts {
             .max(self.of_mirror("stored_month_bytes"));
         let is_near = |cap: u64| month_bytes > cap - cap.div_euclid(10);
         let is_stalled = self.total("sluice_transform_stalled") > 0;
+        let loss = self.has_recent_loss.then(|| {
+            let (lost, dead) = (
+                self.of_mirror("missing_records"),
+                self.of_mirror("dead_letters"),
+            );
+            format!("{lost} records were lost and {dead} became dead letters")
+        });
         let warnings = [
             self.cluster_problem.clone(),
             fault
                 .filter(|_| self.of_mirror("lag_records") > 0)
                 .map(str::to_owned),
+            loss,
             say(is_stalled, "a transform is stalled"),
             say(is_late, "the mirror is more than an hour behind"),
             say(
@@ -160,7 +189,7 @@ impl Facts {
             "month": self.of_mirror("month_bytes"),
             "disk": self.space.map(|(_, all)| all),
             "free": self.space.map(|(free, _)| free),
-            "written": self.total("sluice_disk_written_bytes_total"),
+            "written": self.total(WRITTEN_METRIC).saturating_sub(self.startup_bytes),
             "ntp": runtime::sys::clock::is_synchronized(),
         });
         if let Some(fields) = value.as_object_mut() {

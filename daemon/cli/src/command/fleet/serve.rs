@@ -52,8 +52,11 @@ pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(),
     complain(format_args!("serving http://{bound}/metrics"));
     let (mut fleet, mut cluster, mut last_fault) = (Fleet::default(), None, None);
     while !interrupt.is_raised() {
-        let fault = read(arguments, &mut cluster, &mut fleet).err();
-        let fault = fault.map(|error| error.to_string());
+        let fault = match read(arguments, &mut cluster, &mut fleet) {
+            Ok(true) => None,
+            Ok(false) => Some(format!("topic {} does not exist", arguments.topic)),
+            Err(error) => Some(error.to_string()),
+        };
         if let Some(fault) = fault.as_ref().filter(|_| fault != last_fault) {
             complain(format_args!("{fault}; retrying"));
         }
@@ -71,18 +74,18 @@ pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(),
     Ok(())
 }
 
-/// Reads what is new. After a failure the next read connects anew.
+/// Reads what is new; returns whether the topic exists. After a failure the next read reconnects.
 fn read(
     arguments: &StatusArguments,
     kept: &mut Option<Cluster>,
     fleet: &mut Fleet,
-) -> Result<(), ClientError> {
+) -> Result<bool, ClientError> {
     let mut cluster = kept
         .take()
         .map_or_else(|| arguments.options.connect(), Ok)?;
-    fleet.read(&mut cluster, &arguments.topic)?;
+    let exists = fleet.read(&mut cluster, &arguments.topic)?;
     *kept = Some(cluster);
-    Ok(())
+    Ok(exists)
 }
 
 fn accept(listener: &TcpListener, page: &Page) {
