@@ -7,7 +7,8 @@ import pytest
 
 RESULTS = {
     "twice": {200: {"rate": 12_000}},
-    "auto": {20: {"rate": 2_000}, 200: {"rate": 10_000}},
+    "auto": {20: {"rate": 2_000}, 200: {"rate": 9_000}},
+    "auto short": {20: {"rate": 2_000}, 200: {"rate": 10_000}},
     "fixed 0": {20: {"rate": 1_500}, 200: {"rate": 6_000}},
     "fixed 15": {20: {"rate": 1_300}, 200: {"rate": 12_500}},
     "kafka": {200: {"rate": 0}},
@@ -27,7 +28,7 @@ def test_targets_are_met_missed_or_not_measured():
     verdicts = {row[0]: row[2:] for row in report.target_rows(RESULTS)}
     assert verdicts["Default / best fixed interval, producers: 20"] == ["1.33", "met"]
     assert verdicts["Default / best fixed interval, producers: 200"] == ["0.8", "missed"]
-    assert verdicts["Default / limit for writing twice"] == ["0.833", "met"]
+    assert verdicts["Default / limit for writing twice"] == ["0.75", "missed"]
     # A peer that acknowledged nothing, or fell behind, supports no ratio.
     for what in (
         "Default / Kafka with flush",
@@ -42,3 +43,27 @@ def test_the_plot_has_a_line_for_each_measured_system(results, lines):
     import plot
 
     assert len(ElementTree.fromstring(plot.svg(results)).findall("{*}polyline")) == lines
+
+
+def test_failed_partial_and_mixed_runs_are_not_published(monkeypatch, tmp_path, capsys):
+    import card
+
+    def loses_records(_plan):
+        yield "shards 1", 64, {"cpu": 1}
+        raise RuntimeError("2 acknowledged, 1 stored")
+
+    def run(*arguments):
+        monkeypatch.setattr("sys.argv", ["card", "--work", str(tmp_path), *arguments])
+        return card.main()
+
+    monkeypatch.setenv("SLUICE", __file__)
+    monkeypatch.setattr(card, "ROOT", tmp_path)
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setattr("tempfile.tempdir", None)
+    monkeypatch.setitem(card.CELLS, "shards", loses_records)
+    assert run("--cells", "shards", "--publish") == 1
+    assert "shards 1" not in (tmp_path / "card.json").read_text()
+    assert run("--resume", "--cells", "none", "--publish") == 1
+    assert "no figures for auto, cluster, kafka, nats" in capsys.readouterr().err
+    with pytest.raises(SystemExit, match="was measured with"):
+        run("--resume", "--cells", "shards", "--scale", "2")

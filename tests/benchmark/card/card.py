@@ -7,21 +7,24 @@ code is 1.
 """
 
 import argparse
+import hashlib
 import json
 import os
 import signal
+import subprocess
 import sys
 import tempfile
 import time
 import traceback
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[3]
 sys.path[1:1] = [str(ROOT / "tests"), str(ROOT / "tests/clients/python")]
 
 import plot  # noqa: E402
 import report  # noqa: E402
-from cells import CELLS, Plan, Results  # noqa: E402
+from cells import CELLS, HEADLINE, Plan, Results  # noqa: E402
 from disk import Timing  # noqa: E402
 
 
@@ -37,7 +40,7 @@ def parse_options() -> argparse.Namespace:
     add("--work", type=Path, required=True, help="a directory on a fast disk")
     add("--cells", default=",".join(CELLS), help="the cells to run, or none")
     add("--producers", type=numbers, default="1,20,200,2000", help="numbers of connections")
-    add("--intervals", type=numbers, default="0,7,15,30", help="fixed commit intervals in ms")
+    add("--intervals", type=numbers, default="0,5,15", help="fixed commit intervals in ms")
     add("--scale", type=float, default=1, help="multiplies the time of each measurement")
     add("--card", type=numbers, default="5000,2000,10000000", help=",".join(Timing._fields))
     add("--resume", action="store_true", help="add to the results in the work directory")
@@ -57,20 +60,65 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def run_cell(name: str, plan: Plan, saved: Path) -> bool:
+def run_cell(name: str, plan: Plan) -> bool:
+    """A cell that fails leaves no figures: its last check is that no record was lost."""
     started, succeeded = time.monotonic(), True
+    measured = set()
     try:
         for series, producers, figures in CELLS[name](plan):
             plan.results.setdefault(series, {})[producers] = figures
-            saved.write_text(json.dumps(plan.results, indent=1))
+            measured.add(series)
             text = ", ".join(f"{key} {report.number(value)}" for key, value in figures.items())
             print(f"{series}, {producers} producers: {text}", file=sys.stderr)
     except Exception:
         traceback.print_exc()
         succeeded = False
+        for series in measured:
+            del plan.results[series]
     outcome = "took" if succeeded else "FAILED after"
     print(f"cell {name} {outcome} {time.monotonic() - started:.0f} s", file=sys.stderr)
     return succeeded
+
+
+def conditions(options: argparse.Namespace) -> dict[str, Any]:
+    """What must be the same for all figures of a run."""
+    with Path(os.environ["SLUICE"]).open("rb") as binary:
+        digest = hashlib.file_digest(binary, "sha256").hexdigest()[:12]
+    return {"binary": digest, "card": options.card, "scale": options.scale}
+
+
+def load_run(options: argparse.Namespace, saved: Path) -> dict[str, Any]:
+    if not options.resume:
+        command = ["git", "-C", str(ROOT), "describe", "--always", "--dirty", "--exclude=*"]
+        commit = subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+        return {"commit": commit, "conditions": conditions(options), "failed": [], "results": {}}
+    run: dict[str, Any] = json.loads(saved.read_text())
+    if "conditions" not in run:
+        sys.exit(f"--resume: {saved} does not say how it was measured")
+    if options.cells and run["conditions"] != (now := conditions(options)):
+        sys.exit(f"--resume: {saved} was measured with {run['conditions']}, not with {now}")
+    return run
+
+
+def describe(run: dict[str, Any]) -> str:
+    binary, card, scale = (run["conditions"][name] for name in ("binary", "card", "scale"))
+    text = f"Run from commit {run['commit'] or 'unknown'} (binary SHA-256 {binary}) with "
+    text += f"`--card {','.join(map(str, card))} --scale {scale:g}`."
+    if run["failed"]:
+        text += f"\nThese cells failed and have no figures: {', '.join(run['failed'])}."
+    return text
+
+
+def publish(results: Results, tables: str) -> bool:
+    missing = [name for name in report.HEADLINE_SERIES if HEADLINE not in results.get(name, {})]
+    if missing:
+        names = ", ".join(missing)
+        print(f"Not published: no figures for {names} at {HEADLINE} producers", file=sys.stderr)
+        return False
+    (ROOT / "docs/card.svg").write_text(plot.svg(results))
+    replace_section(ROOT / "docs/benchmarks.md", tables)
+    replace_section(ROOT / "README.md", report.headline(results))
+    return True
 
 
 def replace_section(page: Path, text: str) -> None:
@@ -87,25 +135,29 @@ def main() -> int:
     work.mkdir(parents=True, exist_ok=True)
     tempfile.tempdir = str(work)
     saved = work / "card.json"
-    stored = json.loads(saved.read_text()) if options.resume else {}
+    run = load_run(options, saved)
     results: Results = {
         series: {int(count): figures for count, figures in by_count.items()}
-        for series, by_count in stored.items()
+        for series, by_count in run["results"].items()
     }
     plan = Plan(Timing(*options.card), options.producers, options.intervals, options.scale, results)
-    failed = [name for name in CELLS if name in options.cells and not run_cell(name, plan, saved)]
-    tables = report.tables(results)
+    failed = []
+    for name in (name for name in CELLS if name in options.cells):
+        run["failed"] = [other for other in run["failed"] if other != name]
+        if not run_cell(name, plan):
+            failed.append(name)
+            run["failed"].append(name)
+        saved.write_text(json.dumps(run | {"results": results}, indent=1))
+    tables = f"{describe(run)}\n\n{report.tables(results)}"
     print(tables)
     (work / "card.md").write_text(tables + "\n")
     (work / "card.svg").write_text(plot.svg(results))
-    if options.publish:
-        (ROOT / "docs/card.svg").write_text(plot.svg(results))
-        replace_section(ROOT / "docs/benchmarks.md", tables)
-        replace_section(ROOT / "README.md", report.headline(results))
     print(f"The results are in {work}/card.json, card.md and card.svg", file=sys.stderr)
     if failed:
-        print(f"Failed; repeat with --resume --cells {','.join(failed)}", file=sys.stderr)
-    return 1 if failed else 0
+        advice = f"repeat with --resume --cells {','.join(failed)}"
+        print(f"Failed, and nothing was published; {advice}", file=sys.stderr)
+        return 1
+    return 1 if options.publish and not publish(results, tables) else 0
 
 
 if __name__ == "__main__":

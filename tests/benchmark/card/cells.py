@@ -1,5 +1,6 @@
 """The cells of the card benchmark. Each yields its measurements as soon as it has them."""
 
+import math
 import os
 import statistics
 import tempfile
@@ -17,6 +18,8 @@ BATCH_BYTES = 270
 HEADLINE = 200
 # More than the journal's ring at 130 MB of memory.
 FILL_MEGABYTES = 40
+# As many records as fill the append buffers at 130 MB: write-back cannot defer more.
+DEFERRED_RECORDS = (16 << 20) // BATCH_BYTES
 SHARD_COUNTS = (1, 16, 64)
 PEERS = ("kafka", "nats")
 
@@ -41,7 +44,6 @@ def closed_loop(
 ) -> Measurements:
     system.slow_down(plan.timing)
     for count in counts:
-        # Many producers fill the append buffers, and the window must span several write-backs.
         seconds = 6 if count >= HEADLINE else 2
         if name in PEERS:
             # Their queues can be longer than the window, and NATS acknowledges in bursts.
@@ -50,6 +52,14 @@ def closed_loop(
         else:
             figures = system.load(count, seconds * plan.scale, warm_up=0.5, **flags)
         yield name, count, figures
+
+
+def sustained(system: System, plan: Plan, count: int, seconds: float, sent: float = 0) -> Figures:
+    """A window that pays for write-back. `sent` records have already gone to the slow card."""
+    missing = DEFERRED_RECORDS * min(plan.scale, 1) - sent
+    if missing > 0:
+        system.load(count, 20, requests=math.ceil(missing / count))
+    return system.load(count, seconds * plan.scale, warm_up=1)
 
 
 def limit(plan: Plan) -> Measurements:
@@ -68,9 +78,17 @@ def limit(plan: Plan) -> Measurements:
 
 
 def auto(plan: Plan) -> Measurements:
+    """The short windows are for the comparison with fixed intervals, which have the same."""
     with broker() as system:
         system.fill(FILL_MEGABYTES)
-        yield from closed_loop("auto", system, plan, plan.producers)
+        filled = system.acknowledged
+        for name, count, figures in closed_loop("auto short", system, plan, plan.producers):
+            yield name, count, figures
+            if count < HEADLINE:
+                yield "auto", count, figures
+        for count in (count for count in plan.producers if count >= HEADLINE):
+            seconds, sent = 30 if count == HEADLINE else 12, system.acknowledged - filled
+            yield "auto", count, sustained(system, plan, count, seconds, sent)
 
 
 def fixed(plan: Plan) -> Measurements:
@@ -83,8 +101,7 @@ def fixed(plan: Plan) -> Measurements:
 def telemetry(plan: Plan) -> Measurements:
     with broker() as system:
         system.fill(FILL_MEGABYTES)
-        counts = [count for count in plan.producers if count >= HEADLINE]
-        yield from closed_loop("json", system, plan, counts, json=1)
+        yield from closed_loop("json", system, plan, [HEADLINE], json=1)
 
 
 def mqtt(plan: Plan) -> Measurements:
@@ -97,7 +114,8 @@ def mqtt(plan: Plan) -> Measurements:
 def cluster(plan: Plan) -> Measurements:
     with broker(nodes=3) as system:
         system.fill(FILL_MEGABYTES)
-        yield from closed_loop("cluster", system, plan, [1, HEADLINE])
+        yield from closed_loop("cluster", system, plan, [1])
+        yield "cluster", HEADLINE, sustained(system, plan, HEADLINE, 18)
 
 
 def wear(plan: Plan) -> Measurements:
