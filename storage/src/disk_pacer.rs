@@ -3,7 +3,7 @@
 //! What it is        a queue for the disk operations of write-back, zeroing, compaction, the scrub
 //!                   and copies. While producers commit to a slow disk, these run one at a time,
 //!                   in small pieces, and not before the commit in flight has ended. A commit thus
-//!                   waits for one piece at most.
+//!                   waits for one piece, or for a few small ones if there are many logs.
 //! What it is not    a rate limit: on a fast or otherwise idle disk it holds nothing back.
 //! Invariants        1. a turn waits only for disk operations that have started, never for a commit
 //!                   that may itself need write-back or zeroing.
@@ -40,6 +40,8 @@ struct Shared {
     /// Moving average of the bytes of a commit.
     commit_bytes: Cell<usize>,
     backlog: Cell<Backlog>,
+    /// At one operation per commit, the append buffers would fill before all logs are written back.
+    has_too_many_logs: Cell<bool>,
 }
 
 impl DiskPacer {
@@ -51,6 +53,7 @@ impl DiskPacer {
             paced_turns: Cell::new(0),
             commit_bytes: Cell::new(0),
             backlog: Cell::new(Backlog::Low),
+            has_too_many_logs: Cell::new(false),
         }))
     }
 
@@ -80,6 +83,18 @@ impl DiskPacer {
 
     pub(crate) fn set_backlog(&self, backlog: Backlog) {
         self.0.backlog.set(backlog);
+    }
+
+    /// Each of `dirty_logs` needs a write and a sync, and the buffers have `free_bytes` left.
+    pub(crate) fn set_dirty_logs(&self, dirty_logs: usize, free_bytes: usize) {
+        let arriving_bytes = self.0.commit_bytes.get().saturating_mul(dirty_logs * 2);
+        self.0.has_too_many_logs.set(arriving_bytes > free_bytes);
+    }
+
+    /// Whether the write-back of `bytes` of one log takes turns. Larger pieces do not help small
+    /// logs to keep up, so several of them go between two commits instead.
+    pub(crate) fn paces_write_back(&self, bytes: usize) -> bool {
+        bytes >= FLUSH_EQUIVALENT_BYTES || !self.0.has_too_many_logs.get()
     }
 
     fn is_pacing(&self) -> bool {

@@ -86,6 +86,10 @@ pub const CARD_COMMIT_INTERVAL: Duration = Duration::from_millis(5);
 /// wait for their acknowledgements. [`CARD_COMMIT_INTERVAL`] would then only slow them down.
 pub const LOCKSTEP_COMMITS: u32 = 16;
 
+/// One in this many such commits waits for two of those intervals. A periodic source that is faster
+/// than the interval sends again in that time; a producer that waits does not.
+pub const LOCKSTEP_PROBE_COMMITS: u32 = 128;
+
 /// Bytes that take about as long as a flush, on a card (10 MB/s, 5 ms) as on eMMC (40 MB/s,
 /// 1.5 ms). It is also the smallest piece of paced background work.
 pub const FLUSH_EQUIVALENT_BYTES: usize = 64 * 1024;

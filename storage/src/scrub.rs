@@ -10,6 +10,7 @@
 use kafka_lite::record_batch::{BatchHeader, field};
 
 use crate::disk::Disk;
+use crate::disk_pacer::DiskPacer;
 use crate::limits::SCAN_WINDOW_BYTES;
 use crate::segment::{SegmentError, SegmentReader, crc_of_range};
 
@@ -23,19 +24,24 @@ pub struct ScrubStep {
 }
 
 /// Reads about `bytes_max` bytes of a segment from the batch that holds `offset`, at least that.
-/// `check` gets the position and the header of each valid batch.
+/// `check` gets the position and the header of each valid batch. On a slow disk it reads in pieces.
 ///
 /// # Errors
 /// [`SegmentError::Corrupt`], [`SegmentError::Disk`].
 pub(crate) async fn scrub_step<D: Disk>(
     reader: &SegmentReader<D>,
+    pacer: &DiskPacer,
     offset: i64,
     bytes_max: u32,
     mut check: impl FnMut(u32, &BatchHeader) -> Result<(), SegmentError>,
 ) -> Result<ScrubStep, SegmentError> {
+    let mut disk_turn = pacer.turn().await;
     let first = reader.lookup(offset).await?;
     let start = first.map_or_else(|| reader.end_position(), |(position, _)| position);
-    let mut window = reader.window(SCAN_WINDOW_BYTES);
+    let piece_bytes = pacer.limit_bytes(SCAN_WINDOW_BYTES as usize);
+    let piece_bytes = u32::try_from(piece_bytes).unwrap_or(SCAN_WINDOW_BYTES);
+    let mut window = reader.window(piece_bytes);
+    let mut piece_start = start;
     let (mut position, mut next_offset) = (start, 0);
     while let Some(header) = window.header_at(position, reader.end_position()).await? {
         // Also of the batch after the step: no CRC covers the offset at which the next one begins.
@@ -43,6 +49,11 @@ pub(crate) async fn scrub_step<D: Disk>(
         let bytes = position - start;
         if bytes >= bytes_max.max(1) {
             return Ok(ScrubStep { next_offset, bytes });
+        }
+        if position - piece_start >= piece_bytes {
+            drop(disk_turn);
+            disk_turn = pacer.turn().await;
+            piece_start = position;
         }
         let end = u64::from(position) + header.size_bytes as u64;
         let crc_start = u64::from(position) + field::CRC_START as u64;
@@ -100,7 +111,8 @@ mod tests {
         let reader = block_on(store.reader(directory, closed))?;
         let (mut offset, mut steps, mut bytes) = (closed.base_offset, 0, 0);
         while offset < closed.next_offset {
-            let step = block_on(scrub_step(&reader, offset, 30_000, |_, _| Ok(())))?;
+            let step = scrub_step(&reader, store.pacer(), offset, 30_000, |_, _| Ok(()));
+            let step = block_on(step)?;
             assert!(step.bytes > 0 && step.bytes < 60_000);
             (offset, steps, bytes) = (step.next_offset, steps + 1, bytes + step.bytes);
         }

@@ -65,6 +65,13 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                         return Ok(());
                     };
                     segment.set_uses_reserve(log.uses_reserve());
+                    segment.set_awaited(log.state.borrow().queued);
+                    // The acknowledgement of a large append must not wait for write-back's syncs.
+                    let direct_offset = log.state.borrow().buffer.first_direct_offset();
+                    let durability = match direct_offset.is_some_and(|offset| offset < end_offset) {
+                        true => Durability::OnWrite,
+                        false => durability,
+                    };
                     let synced = durability == Durability::OnWrite;
                     let beside_small = synced && self.journal.serves_small_appends();
                     segment.set_beside_small(beside_small);
@@ -235,6 +242,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             self.update_dirty(log.slot, &mut state);
             return Ok(());
         };
+        segment.set_awaited(log.state.borrow().queued);
         segment.sync().await?;
         self.note_synced(log, end_offset, segment.durable_position());
         if log.state.borrow().buffer.bytes() == 0 {
@@ -371,6 +379,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
 
     /// Queues a log for the segment writers.
     pub(crate) fn queue_write(&self, log: &Rc<Log<D>>, state: &mut LogState<D>) {
+        if let Some(segment) = &state.segments.active {
+            // Write-back may hold the log's gate.
+            segment.set_awaited(true);
+        }
         if !state.queued {
             state.queued = true;
             self.write_queue.borrow_mut().push_back(Rc::clone(log));

@@ -120,14 +120,18 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             .journal
             .with_ring(|ring| ring.free_bytes() + ring.growth_bytes() < ring.total_bytes() >> 2);
         let is_urgent = is_ring_short || self.closing.get() || self.shortages.is_any();
-        let backlog = if is_urgent || buffered > budget - (budget >> 3) {
+        let critical_bytes = budget - (budget >> 3);
+        let high_bytes = self.buffered_bytes_wanted() + (budget >> 2);
+        let backlog = if is_urgent || buffered > critical_bytes {
             Backlog::Critical
-        } else if buffered > self.buffered_bytes_wanted() + (budget >> 2) {
+        } else if buffered > high_bytes.min(critical_bytes - (budget >> 4)) {
             Backlog::High
         } else {
             Backlog::Low
         };
-        self.journal.pacer.set_backlog(backlog);
+        let pacer = &self.journal.pacer;
+        pacer.set_backlog(backlog);
+        pacer.set_dirty_logs(self.dirty.borrow().len(), budget.saturating_sub(buffered));
     }
 
     /// Bytes in append buffers that write-back leaves alone: half of what there may be, and three

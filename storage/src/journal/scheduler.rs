@@ -7,13 +7,14 @@
 //!                   two flushes. Waiting briefly for the acknowledged group joins them into one.
 //! Invariants        1. gathering delays a commit by at most the mean time of a flush.
 //!                   2. a commit that has all the appends that are expected does not gather, so a
-//!                   lone producer never waits.
+//!                   producer with one append at a time does not wait for others.
 
 use std::time::Duration;
 
 use crate::limits::{
     CARD_COMMIT_INTERVAL, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES, FLUSH_EQUIVALENT_BYTES,
-    GATHER_BACKOFF_COMMITS_MAX, GATHER_TIME_MAX, LOCKSTEP_COMMITS, SLOW_FLUSH_TIME,
+    GATHER_BACKOFF_COMMITS_MAX, GATHER_TIME_MAX, LOCKSTEP_COMMITS, LOCKSTEP_PROBE_COMMITS,
+    SLOW_FLUSH_TIME,
 };
 use crate::options::CommitInterval;
 
@@ -48,7 +49,7 @@ pub(super) struct CommitScheduler {
     released: u32,
     /// Waiters that arrived while the last commit was in flight.
     queued: u32,
-    /// Consecutive commits during which nothing arrived.
+    /// Consecutive commits during which nothing arrived, and with no more waiters than expected.
     lockstep_commits: u32,
     gathering: Option<Gathering>,
     /// Commits that go without gathering after one that gathered in vain, and how many are left.
@@ -85,11 +86,8 @@ impl CommitScheduler {
             }
             CommitInterval::Auto { is_card } => {
                 let missing = (self.queued.saturating_add(self.released)).saturating_sub(waiters);
-                // Producers that all wait for this commit send nothing more, however long it waits.
-                let has_everyone = missing == 0 && self.lockstep_commits >= LOCKSTEP_COMMITS;
-                let limits_wear = is_card && !has_everyone;
-                let for_wear = self.after_last_start(CARD_COMMIT_INTERVAL);
-                let for_wear = for_wear.filter(|_| limits_wear);
+                let for_wear = self.wear_interval(missing).filter(|_| is_card);
+                let for_wear = for_wear.and_then(|interval| self.after_last_start(interval));
                 self.gather(now, waiters, missing).max(for_wear)
             }
         };
@@ -97,6 +95,16 @@ impl CommitScheduler {
             Some(due) if due > now => Decision::WaitUntil(due),
             Some(_) | None => Decision::Write,
         }
+    }
+
+    /// The least time between two commits to a card. Producers that all wait for this commit send
+    /// nothing more, however long it waits. A periodic source looks the same until a commit waits.
+    fn wear_interval(&self, missing: u32) -> Option<Duration> {
+        if missing > 0 || self.lockstep_commits < LOCKSTEP_COMMITS {
+            return Some(CARD_COMMIT_INTERVAL);
+        }
+        let is_probe = self.lockstep_commits.is_multiple_of(LOCKSTEP_PROBE_COMMITS);
+        is_probe.then_some(CARD_COMMIT_INTERVAL * 2)
     }
 
     fn after_last_start(&self, interval: Duration) -> Option<Duration> {
@@ -155,11 +163,12 @@ impl CommitScheduler {
         let sample = took.min(COMMIT_TIME_SAMPLE_MAX).mul_f64(share);
         let earlier = self.flush_time * (COMMIT_TIME_SAMPLES - 1);
         self.flush_time = (earlier + sample) / COMMIT_TIME_SAMPLES;
-        (self.released, self.queued) = (released, queued);
-        self.lockstep_commits = match queued {
-            0 => self.lockstep_commits.saturating_add(1),
-            _ => 0,
+        let expected = self.released.saturating_add(self.queued);
+        self.lockstep_commits = match queued == 0 && released <= expected {
+            true => self.lockstep_commits.wrapping_add(1),
+            false => 0,
         };
+        (self.released, self.queued) = (released, queued);
     }
 }
 

@@ -145,9 +145,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             }
             self.verify_epoch(&reader, position, header)
         };
-        let disk_turn = store.pacer().turn().await;
-        let step = scrub_step(&reader, offset, bytes_max, check).await?;
-        drop(disk_turn);
+        let step = scrub_step(&reader, store.pacer(), offset, bytes_max, check).await?;
         if let Some(closed) = closed.filter(|_| !has_gate && !reader.index_agrees(&batches)) {
             self.repair_index(closed).await;
         }

@@ -85,10 +85,15 @@ impl<D: Disk> Segment<D> {
     pub async fn sync(&self) -> Result<(), SegmentError> {
         let _turn = self.writing.acquire().await;
         self.check_usable()?;
-        if self.state.borrow().durable_position == self.end_position() {
+        let durable_position = self.state.borrow().durable_position;
+        if durable_position == self.end_position() {
             return Ok(());
         }
-        let _disk_turn = self.store.pacer().turn().await;
+        let bytes = self.end_position().saturating_sub(durable_position);
+        let _disk_turn = match self.is_paced(bytes as usize) {
+            true => self.store.pacer().turn().await,
+            false => None,
+        };
         self.sync_writes().await
     }
 

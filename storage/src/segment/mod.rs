@@ -91,6 +91,7 @@ pub struct Segment<D: Disk> {
     index: Rc<RefCell<SegmentIndex>>,
     uses_reserve: Cell<bool>,
     beside_small: Cell<bool>,
+    is_awaited: Cell<bool>,
 }
 
 /// Handles for writing; both also read.
@@ -190,6 +191,7 @@ impl<D: Disk> Segment<D> {
             index,
             uses_reserve: Cell::new(false),
             beside_small: Cell::new(false),
+            is_awaited: Cell::new(false),
         }
     }
 
@@ -256,6 +258,17 @@ impl<D: Disk> Segment<D> {
     /// the other.
     pub fn set_beside_small(&self, beside_small: bool) {
         self.beside_small.set(beside_small);
+    }
+
+    /// Whether a producer waits for the write-back of this segment, which is then not paced. It
+    /// also applies to the rest of an append that is under way.
+    pub(crate) fn set_awaited(&self, is_awaited: bool) {
+        self.is_awaited.set(is_awaited);
+    }
+
+    /// Whether the write-back of `bytes` takes turns with the journal's commits.
+    fn is_paced(&self, bytes: usize) -> bool {
+        !self.is_awaited.get() && self.store.pacer().paces_write_back(bytes)
     }
 
     /// Bytes appended; the length of the file without its preallocated rest.

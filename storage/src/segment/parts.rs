@@ -22,8 +22,8 @@ use crate::segment::{Durability, Segment};
 const BLOCK_BYTES: usize = SEGMENT_BLOCK_BYTES as usize;
 
 impl<D: Disk> Segment<D> {
-    /// Writes the pieces to the file from `start` on. No producer waits for a write that is durable
-    /// only on sync, so it is paced.
+    /// Writes the pieces to the file from `start` on. A write that is durable only on sync is
+    /// write-back, and may be paced.
     pub(super) async fn write_pieces(
         &self,
         file: &D::File,
@@ -42,7 +42,7 @@ impl<D: Disk> Segment<D> {
         let parts = starts.take_while(|from| *from < total_bytes).map(|from| {
             let failure = &failure;
             async move {
-                let _disk_turn = match is_background {
+                let _disk_turn = match is_background && self.is_paced(total_bytes) {
                     true => self.store.pacer().turn().await,
                     false => None,
                 };

@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use storage::compaction::{CompactionPlan, CompactionRules, Pace};
+use storage::disk::Clock;
 use storage::retention::WallClock;
 use storage::{CommitInterval, CompactionRequest};
 use tests::sim::disk::DiskModel;
@@ -68,7 +69,7 @@ fn auto_is_near_the_best_fixed_interval_on_a_card() {
 
 #[test]
 fn auto_is_near_the_best_fixed_interval_on_emmc() {
-    assert_auto_is_near_the_best(DiskModel::EMMC, &[1, 20, 100], &[0, 2, 3], MS * 150);
+    assert_auto_is_near_the_best(DiskModel::EMMC, &[1, 20, 100, 200], &[0, 2, 3], MS * 150);
 }
 
 #[test]
@@ -131,6 +132,87 @@ fn auto_wears_a_fast_card_no_more_than_an_interval_of_5_ms() {
     }
 }
 
+#[test]
+fn a_periodic_source_keeps_the_wear_interval_and_a_lone_producer_does_not() {
+    let auto = CommitInterval::Auto { is_card: true };
+    for period_ms in [2, 3, 4] {
+        let world = World::new(DiskModel::EMMC, auto);
+        // One record in each commit, as from a producer that waits for its acknowledgements.
+        let period = Rc::new(Cell::new(MS * 10));
+        world.start_periodic(period.clone());
+        world.run(MS * 300);
+        period.set(MS * period_ms);
+        world.run(MS * 600);
+        let figures = world.run(MS * 1000);
+        println!("every {period_ms} ms: {figures:?}");
+        assert!(figures.commits <= 205, "every {period_ms} ms: {figures:?}");
+        world.end();
+    }
+    let rate = |interval| closed_loop(DiskModel::EMMC, interval, 1, MS * 600).records_per_second;
+    let (auto, at_once) = (rate(auto), rate(AT_ONCE));
+    println!("lone producer: {auto:.0}, at once {at_once:.0}");
+    assert!(auto >= 0.9 * at_once, "{auto} against {at_once}");
+}
+
+/// A partition for each sensor: write-back needs 2,000 small operations for one round.
+#[test]
+fn write_back_keeps_up_with_a_thousand_partitions() {
+    let world = World::on_card(1000, true);
+    // The partitions' files exist.
+    let producer = world.clone();
+    let create_files = async move {
+        for log in &producer.logs {
+            producer.produce(log, batch(0, 200)).await;
+            log.write_back().await.unwrap();
+        }
+    };
+    world.executor.block_on(create_files).unwrap();
+    world.start_open_loop(800, 1000);
+    let figures = world.run(MS * 40_000);
+    let buffered = world.engine.stats().append_buffer_bytes_maximum;
+    println!("1,000 partitions: {figures:?}, at most {buffered} buffered");
+    // Twice what the append buffers hold.
+    assert!(figures.records_per_second > 750.0, "{figures:?}");
+    assert!(figures.p999 < CARD_FLUSH * 20, "{figures:?}");
+    world.end();
+}
+
+/// Sends two large batches in short succession and waits for both, again and again.
+async fn produce_large_pairs(world: Rc<World>, partition: usize, longest: Rc<Cell<Duration>>) {
+    let bytes = batch(0, 70_000);
+    loop {
+        let started = world.executor.now();
+        let (producer, first) = (world.clone(), bytes.clone());
+        let first = async move { producer.produce(&producer.logs[partition], first).await };
+        world.executor.spawn(first);
+        world.executor.sleep(MS * 5).await;
+        world.produce(&world.logs[partition], bytes.clone()).await;
+        longest.set(longest.get().max(world.executor.now() - started));
+    }
+}
+
+#[test]
+fn large_appends_do_not_wait_for_a_round_of_write_back() {
+    let world = World::on_card(100, true);
+    world.start_open_loop(1500, 1000);
+    // Write-back starts at half of the append buffers.
+    while world.engine.stats().append_buffer_bytes <= 8 << 20 {
+        assert!(world.executor.now() < MS * 30_000, "write-back began early");
+        world.run(MS * 5);
+    }
+    world.run(MS * 20);
+    let longest = Rc::new(Cell::new(Duration::ZERO));
+    for partition in [8, 12, 16] {
+        let pairs = produce_large_pairs(world.clone(), partition, longest.clone());
+        world.executor.spawn(pairs);
+    }
+    world.run(MS * 6000);
+    let longest = longest.get();
+    println!("large appends: {longest:?}");
+    assert!(longest > MS && longest < MS * 500, "{longest:?}");
+    world.end();
+}
+
 /// A log of 4 MB in one closed segment, with 100 keys.
 fn closed_log(world: &Rc<World>) -> Log {
     let log = create_log(&world.engine, 50);
@@ -180,11 +262,10 @@ async fn compact_scrub_and_copy(world: &World, log: &Log) {
     }
 }
 
-/// 1.9 MB/s is about half of what the card sustains when it writes each batch twice. Without
-/// pacing, one write of zeros alone holds the commits for 22 flush times.
-#[test]
-fn background_work_does_not_set_the_tail_on_a_card() {
-    let world = World::new(DiskModel::CARD, AUTO);
+/// The worst p99.9 of eight windows. 1.9 MB/s is about half of what the card sustains when it
+/// writes each batch twice.
+fn tail_beside_background_work(is_paced: bool) -> Duration {
+    let world = World::on_card(50, is_paced);
     let log = closed_log(&world);
     world.start_open_loop(1800, 1000);
     world.run(MS * 200);
@@ -212,9 +293,14 @@ fn background_work_does_not_set_the_tail_on_a_card() {
         .into_iter()
         .filter(|path| path.ends_with(".journal"));
     assert_eq!(rings.count(), 4, "two more journal files were zeroed");
-    assert!(
-        tails.iter().all(|tail| *tail < CARD_FLUSH * 16),
-        "{tails:?}"
-    );
     world.end();
+    tails.into_iter().max().unwrap()
+}
+
+#[test]
+fn background_work_does_not_set_the_tail_on_a_card() {
+    let [paced, unpaced] = [true, false].map(tail_beside_background_work);
+    println!("p99.9: paced {paced:?}, unpaced {unpaced:?}");
+    assert!(paced < CARD_FLUSH * 16, "{paced:?}");
+    assert!(unpaced > paced * 2, "{paced:?} against {unpaced:?}");
 }

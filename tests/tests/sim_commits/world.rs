@@ -25,17 +25,22 @@ const TURNAROUND: Duration = Duration::from_micros(10);
 
 /// Timers as the broker has them: they expire at whole milliseconds.
 #[derive(Clone)]
-pub(crate) struct CoarseClock(Executor);
+pub(crate) struct CoarseClock {
+    executor: Executor,
+    /// The engine measures times that are shorter by this factor.
+    slowdown: u32,
+}
 
 impl Clock for CoarseClock {
     fn now(&self) -> Duration {
-        self.0.now()
+        self.executor.now() / self.slowdown
     }
 
     async fn sleep(&self, pause: Duration) {
-        let due_ms = (self.now() + pause).as_nanos().div_ceil(1_000_000);
+        let now = self.executor.now();
+        let due_ms = (now + pause).as_nanos().div_ceil(1_000_000);
         let due = Duration::from_millis(u64::try_from(due_ms).unwrap());
-        self.0.sleep(due - self.now()).await;
+        self.executor.sleep(due - now).await;
     }
 }
 
@@ -75,7 +80,7 @@ pub(crate) struct World {
     pub(crate) executor: Executor,
     pub(crate) disk: SimDisk,
     pub(crate) engine: Engine<SimDisk, CoarseClock>,
-    logs: Vec<Log>,
+    pub(crate) logs: Vec<Log>,
     acknowledgements: Rc<Acknowledgements>,
     latencies: RefCell<Vec<Duration>>,
     processor_free_at: Cell<Duration>,
@@ -92,6 +97,23 @@ pub(crate) fn batch(key: u8, value_bytes: usize) -> Bytes {
 impl World {
     /// A gateway with 50 partitions whose first journal files are ready.
     pub(crate) fn new(model: DiskModel, commit_interval: CommitInterval) -> Rc<Self> {
+        Self::open(model, commit_interval, 50, 1)
+    }
+
+    /// A card with default settings. Without pacing, the engine's clock is so slow that it takes
+    /// the card for a fast disk.
+    pub(crate) fn on_card(partitions: i32, is_paced: bool) -> Rc<Self> {
+        let auto = CommitInterval::Auto { is_card: false };
+        let slowdown = if is_paced { 1 } else { 1000 };
+        Self::open(DiskModel::CARD, auto, partitions, slowdown)
+    }
+
+    fn open(
+        model: DiskModel,
+        commit_interval: CommitInterval,
+        partitions: i32,
+        slowdown: u32,
+    ) -> Rc<Self> {
         let executor = Executor::new(1);
         let disk = SimDisk::new(1, &executor, 4096);
         disk.set_model(model);
@@ -101,12 +123,16 @@ impl World {
         };
         let acknowledgements = Rc::new(Acknowledgements::default());
         let events: Rc<dyn LogEvents> = acknowledgements.clone();
-        let open = Engine::open(disk.clone(), CoarseClock(executor.clone()), options, events);
+        let clock = CoarseClock {
+            executor: executor.clone(),
+            slowdown,
+        };
+        let open = Engine::open(disk.clone(), clock, options, events);
         let opened = executor.block_on(open).unwrap().unwrap();
         for worker in opened.workers {
             executor.spawn(worker);
         }
-        let logs = (0..50).map(|partition| create_log(&opened.engine, partition));
+        let logs = (0..partitions).map(|partition| create_log(&opened.engine, partition));
         let world = Rc::new(Self {
             logs: logs.collect(),
             executor,
@@ -121,7 +147,10 @@ impl World {
     }
 
     pub(crate) fn clock(&self) -> CoarseClock {
-        CoarseClock(self.executor.clone())
+        CoarseClock {
+            executor: self.executor.clone(),
+            slowdown: 1,
+        }
     }
 
     /// Appends a batch and waits for its acknowledgement.
@@ -182,6 +211,19 @@ impl World {
                 world.executor.sleep(gap).await;
                 let (producer, bytes) = (world.clone(), bytes.clone());
                 let record = async move { producer.produce_timed(partition, bytes).await };
+                world.executor.spawn(record);
+            }
+        });
+    }
+
+    /// Starts a sensor that sends a record every `period`, whatever is acknowledged.
+    pub(crate) fn start_periodic(self: &Rc<Self>, period: Rc<Cell<Duration>>) {
+        let (world, bytes) = (self.clone(), batch(0, 200));
+        self.executor.spawn(async move {
+            loop {
+                world.executor.sleep(period.get()).await;
+                let (producer, bytes) = (world.clone(), bytes.clone());
+                let record = async move { producer.produce_timed(0, bytes).await };
                 world.executor.spawn(record);
             }
         });
