@@ -228,11 +228,15 @@ async fn admit(
         incarnation: card.incarnation,
         starts: None,
     };
+    // A removed or replaced node must not get a link while the catalog is being loaded.
+    let has_catalog = || shard.state().try_catalog().is_some();
+    poll_until(LINK_SETUP_WAIT, has_catalog).await;
     let catalog = shard.state().try_catalog();
     match catalog.map(|catalog| check_claim(&catalog, &claim)) {
         Some(Err(MembershipRefusal::Removed(_))) => return Err(Refusal::Removed),
         Some(Err(_)) => return Err(Refusal::OtherDirectory),
-        Some(Ok(())) | None => {}
+        Some(Ok(())) => {}
+        None => return Err(Refusal::Down),
     }
     let peers = shard.peers();
     if greeting.lane == Lane::Beats {
