@@ -515,7 +515,7 @@ mod tests {
             epoch: 7,
             in_sync: vec![1],
         };
-        let partitions = response_partitions(&[1], topic, vec![Some(leader), None]);
+        let partitions = response_partitions(&[1], &[], topic, vec![Some(leader), None]);
         let leaders: Vec<_> = partitions
             .iter()
             .map(|one| (one.error_code, one.leader_id, one.leader_epoch))
@@ -523,7 +523,7 @@ mod tests {
         let none = (ErrorCode::LeaderNotAvailable, None, None);
         assert_eq!(leaders, [(ErrorCode::None, Some(1), Some(7)), none]);
         assert_eq!(partitions[1].isr_nodes, [1]);
-        let partitions = response_partitions(&[], topic, vec![None, None]);
+        let partitions = response_partitions(&[], &[], topic, vec![None, None]);
         assert_eq!(
             partitions[1].offline_replicas,
             [1],
