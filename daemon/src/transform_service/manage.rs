@@ -124,9 +124,8 @@ pub(crate) async fn deploy(
         ))
     })?;
     notices.extend(wait_until_applied(shard, &name).await);
-    let is_replacement = replaced.is_some();
     Ok(Deployed {
-        is_replacement,
+        is_replacement: replaced.is_some(),
         notices,
     })
 }

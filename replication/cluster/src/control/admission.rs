@@ -157,10 +157,8 @@ pub fn admit(
     }
     admission.replaces = predecessor(view, wanted);
     let node_id = choose_id(view, request, admission.replaces.is_some())?;
-    let others = view.staying_nodes();
-    let others = others
-        .filter(|other| Some(*other) != admission.replaces)
-        .count();
+    let is_other = |node: &i32| Some(*node) != admission.replaces;
+    let others = view.staying_nodes().filter(is_other).count();
     if others >= NODES_MAX {
         return Err(MembershipRefusal::TooManyNodes);
     }
@@ -176,13 +174,7 @@ pub fn admit(
         }),
         Command::SetNodeState { node_id, state },
     ];
-    // The replacement of a standby or partner is one too.
-    let inherited = admission.replaces.and_then(|replaced| view.role(replaced));
-    let inherited = inherited.filter(|role| *role != NodeRole::Witness);
-    let role = request
-        .is_witness
-        .then_some(NodeRole::Witness)
-        .or(inherited);
+    let role = choose_role(view, request, admission.replaces);
     if role.is_some() {
         admission.commands.push(Command::SetRole { node_id, role });
     }
@@ -213,6 +205,20 @@ pub fn admit(
         grow(catalog.clone(), static_configs, &mut admission);
     }
     Ok(admission)
+}
+
+/// The replacement of a standby or partner is one too.
+fn choose_role(
+    catalog: &CatalogSnapshot,
+    request: &JoinRequest,
+    replaces: Option<i32>,
+) -> Option<NodeRole> {
+    if request.is_witness {
+        return Some(NodeRole::Witness);
+    }
+    catalog
+        .role(replaces?)
+        .filter(|role| *role != NodeRole::Witness)
 }
 
 /// A replacement has its predecessor's configuration file, so it cannot insist on the id in there.

@@ -317,7 +317,7 @@ impl<H: Host> Replica<H> {
             current.is_voter(*node) || self.with_follower(*node, |one| one.is_in_sync) == Some(true)
         };
         if wanted.voters.iter().all(may_vote) && self.may_complete_move() {
-            return VoterSet::new(wanted.voters.clone(), wanted.learners.clone()).ok();
+            return VoterSet::new(wanted.voters, wanted.learners).ok();
         }
         let members = wanted.voters.iter().chain(&wanted.learners).copied();
         let learners = members.filter(|node| !current.is_voter(*node)).collect();
