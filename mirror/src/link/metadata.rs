@@ -69,6 +69,8 @@ pub(crate) struct Metadata {
     /// The last answer came after the last reason to doubt it.
     is_current: bool,
     is_asked: bool,
+    /// A topic has become wanted since the last request was sent.
+    has_unrequested: bool,
     not_before: Duration,
     backoff: Backoff,
     /// When it is asked again though the last answer was whole: somebody needs more than there is.
@@ -95,6 +97,7 @@ impl Metadata {
             is_stale: true,
             is_current: false,
             is_asked: false,
+            has_unrequested: false,
             not_before: Duration::ZERO,
             backoff: Backoff::default(),
             doubt_at: None,
@@ -110,6 +113,7 @@ impl Metadata {
         }
         self.wanted.insert(topic.to_owned(), partitions);
         self.is_stale |= known.is_none();
+        self.has_unrequested |= known.is_none();
     }
 
     /// Whether the centre has said that a topic does not exist, and nobody needs it yet.
@@ -142,6 +146,7 @@ impl Metadata {
 
     pub(super) fn handle_asked(&mut self) {
         self.is_asked = true;
+        self.has_unrequested = false;
     }
 
     pub(super) fn handle_lost_connection(&mut self, now: &Now) {
@@ -193,7 +198,7 @@ impl Metadata {
         }
         self.settle_refresh(now, random);
         if is_complete {
-            self.is_stale = false;
+            self.is_stale = self.has_unrequested;
             self.backoff.reset();
             self.not_before = now.monotonic;
         } else {
@@ -486,4 +491,29 @@ impl Metadata {
 
 fn missing_fault(topic: &str) -> String {
     format!("topic {topic} does not exist at the centre")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Metadata, MetadataResponse, Now, Random};
+
+    #[test]
+    fn a_topic_that_becomes_wanted_during_a_request_is_requested_next() {
+        let now = Now {
+            monotonic: Duration::from_secs(1),
+            wall_ms: 0,
+            is_synchronised: false,
+        };
+        let (mut metadata, mut random) = (Metadata::new(true, None), Random::new(1));
+        metadata.want("first", 1);
+        metadata.handle_asked();
+        metadata.want("second", 1);
+        metadata.handle_metadata(&now, &mut random, &MetadataResponse::default());
+        assert!(metadata.is_due(&now));
+        metadata.handle_asked();
+        metadata.handle_metadata(&now, &mut random, &MetadataResponse::default());
+        assert!(!metadata.is_due(&now));
+    }
 }
