@@ -228,15 +228,15 @@ async fn admit(
         incarnation: card.incarnation,
         starts: None,
     };
-    // A removed or replaced node must not get a link while the catalog is being loaded.
+    // The catalog says whether the node was removed. The wait is bounded, because a node whose
+    // controller log is corrupt gets its catalog only through a link.
     let has_catalog = || shard.state().try_catalog().is_some();
     poll_until(LINK_SETUP_WAIT, has_catalog).await;
     let catalog = shard.state().try_catalog();
     match catalog.map(|catalog| check_claim(&catalog, &claim)) {
         Some(Err(MembershipRefusal::Removed(_))) => return Err(Refusal::Removed),
         Some(Err(_)) => return Err(Refusal::OtherDirectory),
-        Some(Ok(())) => {}
-        None => return Err(Refusal::Down),
+        Some(Ok(())) | None => {}
     }
     let peers = shard.peers();
     if greeting.lane == Lane::Beats {
