@@ -40,10 +40,16 @@ fn a_rebuild_waits_for_a_majority_of_the_replicas_that_a_move_began_with() {
     site.settle();
     assert!(site.reassign("default", &[2, 4, 5]));
     site.down.insert(3);
-    assert_eq!(
-        site.rebuild(1).unwrap_err(),
-        "default-0 has no majority in sync"
-    );
+    assert_eq!(site.rebuild(1).unwrap_err(), "default-0 has no leader");
+}
+
+#[test]
+fn a_third_node_is_rebuilt_before_it_has_a_vote() {
+    let mut site = settled(2);
+    let third = site.join(false).unwrap();
+    assert_eq!(site.rebuild(third).unwrap(), ["default"]);
+    site.settle();
+    assert_eq!(replica_counts(&site), [3; 4]);
 }
 
 #[test]

@@ -69,7 +69,7 @@ impl Visitor<'_> {
             let topics = kept_topics.map_or_else(|| "many".to_owned(), |all| all.join(", "));
             error!(
                 topics, %remains,
-                "topics with fewer than three replicas may have lost records; their files are kept"
+                "the other nodes may lack records of these topics; their files are kept"
             );
         }
         Ok(())

@@ -25,8 +25,8 @@ pub struct RebuildRequest {
 /// The permission to give up a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuild {
-    /// Topics with a partition that is moving or has no majority without the node, whose files must
-    /// be kept. `None` if they are too many to list: all files are kept then.
+    /// Topics with a partition that is moving or has no majority in sync without the node, whose
+    /// files must be kept. `None` if they are too many to list: all files are kept then.
     pub kept_topics: Option<Vec<String>>,
 }
 
@@ -74,10 +74,13 @@ pub fn plan_rebuild(
             let can_do_without =
                 has_majority(voters, &|_| true) && has_majority(&assignment.replicas, &|_| true);
             let healthy = in_sync(topic, index);
-            if can_do_without && !has_majority(voters, &|id| healthy.contains(&id)) {
-                return Err(format!("{}-{index} has no majority in sync", topic.name));
+            if can_do_without && healthy.iter().all(is_visitor) {
+                return Err(format!("{}-{index} has no leader", topic.name));
             }
-            is_kept |= !can_do_without || moving.is_some();
+            // Waiting for a majority might never end: new replicas count as in sync only when they
+            // vote, and they get their votes together, the visitor included.
+            let is_safe = can_do_without && has_majority(voters, &|id| healthy.contains(&id));
+            is_kept |= !is_safe || moving.is_some();
         }
         if is_kept {
             kept.push(topic.name.to_string());
