@@ -57,10 +57,16 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the journal or the checkpoint has lost what it held, terms and votes included.
+    /// Whether the journal or the checkpoint has lost what it held, terms and votes included, or
+    /// the device cannot read it.
     pub fn is_corruption(&self) -> bool {
         match self {
             Self::Damaged(_) | Self::CheckpointMissing { .. } | Self::JournalMissing { .. } => true,
+            Self::Disk(DiskError::Io {
+                operation: "read",
+                path,
+                ..
+            }) => path.starts_with("journal/"),
             Self::Disk(_) | Self::Unmovable { .. } | Self::ForeignShard { .. } => false,
         }
     }

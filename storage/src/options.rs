@@ -59,6 +59,9 @@ pub struct Options {
     /// Time without an append after which a producer is forgotten (`producer.id.expiration.ms`);
     /// time during which the broker is down does not count.
     pub producer_expiration: Duration,
+    /// A segment that recovery cannot read halts its log, which another node may then replace.
+    /// Otherwise the start fails.
+    pub halts_unreadable_logs: bool,
     /// Acknowledge at once and store nothing: the control of the benchmark.
     pub store_nothing: bool,
 }
@@ -86,6 +89,7 @@ impl Options {
             disk_limit_bytes: None,
             producers_maximum: limits::PRODUCERS_GATEWAY,
             producer_expiration: limits::PRODUCER_EXPIRATION,
+            halts_unreadable_logs: false,
             store_nothing: false,
         }
     }

@@ -208,14 +208,14 @@ async fn build_logs<D: Disk, C: Clock>(
     for directory in leftovers.chain(obsolete) {
         remove_log_files(&shared.disk, &directory).await?;
     }
-    let is_clean = replay.is_clean;
+    let (is_clean, halts) = (replay.is_clean, shared.options.halts_unreadable_logs);
     let replayed: Vec<ReplayedLog> = replay.logs.into_values().collect();
     let found: RefCell<Vec<_>> = RefCell::new(replayed.iter().map(|_| None).collect());
     let scans = replayed.iter().enumerate().map(|(place, log)| {
         let found = &found;
         async move {
             let segments = match replay_producers(shared, log) {
-                Ok(producers) => recover_segments(&shared.store, log, producers).await,
+                Ok(producers) => recover_segments(&shared.store, log, producers, halts).await,
                 Err(error) => Err(error),
             };
             if let Some(slot) = found.borrow_mut().get_mut(place) {
@@ -231,7 +231,8 @@ async fn build_logs<D: Disk, C: Clock>(
             let unchecked = shared.unchecked_bytes.get() + segments.scanned_bytes;
             shared.unchecked_bytes.set(unchecked);
             let (log, lost_producers) = build_log(shared, (log, is_clean), segments);
-            match shared.rebuild_producers(&log, lost_producers).await {
+            let rebuilt = shared.rebuild_producers(&log, lost_producers).await;
+            match rebuilt.map_err(|error| error.unreadable_as_corrupt(halts)) {
                 Err(SegmentError::Disk(error)) => return Err(error.into()),
                 Err(error) => tracing::warn!(
                     topic = %log.name, partition = log.key.partition, %error,

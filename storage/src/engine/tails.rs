@@ -49,6 +49,7 @@ pub(crate) async fn recover_segments<D: Disk>(
     store: &SegmentStore<D>,
     replayed: &ReplayedLog,
     producers: ProducerReplay,
+    halts_unreadable_logs: bool,
 ) -> Result<FoundSegments<D>, OpenError> {
     let directory: Rc<str> = Rc::from(replayed.directory());
     // A crash or a failure may have interrupted the switch of a compaction.
@@ -77,7 +78,7 @@ pub(crate) async fn recover_segments<D: Disk>(
         Ok(()) => tails.scan().await,
         Err(error) => Err(error),
     };
-    match scanned {
+    match scanned.map_err(|error| error.unreadable_as_corrupt(halts_unreadable_logs)) {
         Ok(()) => {}
         Err(SegmentError::Disk(error)) => return Err(error.into()),
         Err(SegmentError::Replaced) => {}
@@ -224,10 +225,6 @@ impl<'a, D: Disk> Tails<'a, D> {
                 self.scan_file(base_offset, length).await?;
             }
         }
-        self.found
-            .segments
-            .closed
-            .sort_unstable_by_key(|closed| closed.base_offset);
         if self.found.end_offset < start {
             // The journal alone had what was deleted: the next segment begins at the log start.
             self.close_active().await?;
@@ -253,7 +250,10 @@ impl<'a, D: Disk> Tails<'a, D> {
             .unwrap_or(self.replayed.replica.installed_end_offset)
             .max(closed.next_offset);
         self.found.end_offset = self.found.end_offset.max(closed.next_offset);
-        self.found.segments.closed.push(closed);
+        // In order at once, because a later segment may end the scan.
+        let listed = &mut self.found.segments.closed;
+        let position = listed.partition_point(|one| one.base_offset < base_offset);
+        listed.insert(position, closed);
         Ok(())
     }
 

@@ -6,8 +6,7 @@
 
 use kafka_lite::record_batch::{BatchHeader, BatchView};
 
-use crate::disk::{Clock, Disk, DiskError};
-use crate::error::Corrupt;
+use crate::disk::{Clock, Disk};
 use crate::errors::{AppendError, ChangeError};
 use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
@@ -79,23 +78,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
     }
 
-    /// Counts a block that the device cannot read as corrupt: a copy goes to other blocks.
     pub(super) fn unreadable_as_corrupt(&self, error: SegmentError) -> SegmentError {
-        if let SegmentError::Disk(DiskError::Io {
-            operation: "read",
-            path,
-            reason,
-        }) = &error
-            && self.is_repairable()
-        {
-            return SegmentError::Corrupt(Corrupt {
-                file: path.clone(),
-                position: 0,
-                expected: "a readable file".to_owned(),
-                got: reason.clone(),
-            });
-        }
-        error
+        error.unreadable_as_corrupt(self.is_repairable())
     }
 
     /// Rewrites the index files of a closed segment, unless it has been replaced meanwhile.

@@ -45,3 +45,25 @@ pub enum SegmentError {
         got: String,
     },
 }
+
+impl SegmentError {
+    /// Counts a block that the device cannot read as corrupt, if the log can be replaced: a copy
+    /// goes to other blocks.
+    pub(crate) fn unreadable_as_corrupt(self, is_replaceable: bool) -> Self {
+        if let Self::Disk(DiskError::Io {
+            operation: "read",
+            path,
+            reason,
+        }) = &self
+            && is_replaceable
+        {
+            return Self::Corrupt(Corrupt {
+                file: path.clone(),
+                position: 0,
+                expected: "a readable file".to_owned(),
+                got: reason.clone(),
+            });
+        }
+        self
+    }
+}

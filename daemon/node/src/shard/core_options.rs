@@ -35,6 +35,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
             .storage_commit_interval
             .map_or(auto, CommitInterval::Fixed),
         producer_expiration: Duration::from_millis(u64::try_from(expiration_ms).unwrap_or(0)),
+        halts_unreadable_logs: shard.is_clustered(),
         store_nothing: config.storage_discard,
         ..sizes
     }
