@@ -118,6 +118,25 @@ def test_batches_behind_a_refused_one_are_retriable_for_a_second(make_cluster):
     wait_until(lambda: send(9, acks=1) == OUT_OF_ORDER_SEQUENCE, "a real gap to be reported")
 
 
+@pytest.mark.default
+def test_a_batch_that_overtakes_its_predecessor_in_a_failover_is_retriable(make_cluster):
+    cluster = make_cluster()
+    cluster.create_topic("t")
+
+    def send(leader, sequence):
+        sent = records(b"v", producer=(7, 0, sequence))
+        return produce(cluster, leader, "t", sent=sent)[0].error_code
+
+    old = cluster.leader("t")
+    assert send(old, 0) == 0
+    old.kill()
+    new = cluster.leader("t")
+    assert send(new, 2) == NOT_LEADER
+    assert [send(new, sequence) for sequence in range(3)] == [0, 0, 0]
+    assert len(cluster.read("t")) == 3
+    wait_until(lambda: send(new, 9) == OUT_OF_ORDER_SEQUENCE, "a real gap to be reported")
+
+
 def test_a_new_leader_knows_epochs_producers_and_the_log_start(make_cluster):
     cluster = make_cluster()
     cluster.create_topic("orders")

@@ -91,6 +91,12 @@ impl<H: Host> Replica<H> {
                         .with_side_table(|table| table.index_of_offset(last_offset)),
                 },
             }),
+            ProducerCheck::Refuse(ProducerFault::OutOfOrderSequence { .. })
+                if self.is_first_gap(leadership) =>
+            {
+                self.note_refusal();
+                Err(Refusal::NotLeader)
+            }
             ProducerCheck::Refuse(fault) => Err(Refusal::Producer(fault)),
         }
     }
@@ -142,6 +148,15 @@ impl<H: Host> Replica<H> {
             ProducerCheck::Refuse(ProducerFault::InvalidProducerEpoch { .. })
             | ProducerCheck::Duplicate { .. } => false,
         }
+    }
+
+    /// Whether this is the first gap since a failover. librdkafka may send the new leader a later
+    /// batch while it is still putting those for the old one back into its queue. A retriable error
+    /// restores the order, where a sequence error would make it duplicate those batches.
+    fn is_first_gap(&self, leadership: Leadership) -> bool {
+        self.has_peers.get()
+            && leadership.own_offset > 0
+            && self.gap_term.replace(leadership.term) != leadership.term
     }
 
     /// Appends one admitted batch, for which the log has space. Call [`Self::wait`] next.
