@@ -159,6 +159,7 @@ impl SimDisk {
         let (world, mut state) = (self.world.borrow(), copy.world.borrow_mut());
         state.names = world.names.clone();
         state.inode_next = world.inode_next;
+        state.unreadable = world.unreadable.clone();
         for number in world.names.values() {
             if let Some(inode) = world.inodes.get(number) {
                 state.inodes.insert(*number, Inode::of(inode.safe.clone()));
@@ -182,6 +183,7 @@ impl SimDisk {
         let mut state = next.world.borrow_mut();
         state.names = world.names.clone();
         state.inode_next = world.inode_next;
+        state.unreadable = world.unreadable.clone();
         state.change_next = world.change_next;
         for (&number, inode) in &world.inodes {
             state.inodes.insert(number, left(inode, &mut random));
@@ -211,6 +213,16 @@ impl SimDisk {
             if let Some(byte) = bytes.get_mut(position) {
                 *byte ^= 0x40;
             }
+        }
+    }
+
+    /// Makes all reads of a file fail, also after a restart, or ends that. Another file of the same
+    /// name is not affected.
+    pub fn set_unreadable(&self, path: &str, is_unreadable: bool) {
+        let mut world = self.world.borrow_mut();
+        if let Some(&number) = world.names.get(path) {
+            world.unreadable.retain(|other| *other != number);
+            world.unreadable.extend(is_unreadable.then_some(number));
         }
     }
 
@@ -375,8 +387,12 @@ impl Disk for SimDisk {
         );
         self.start();
         self.take_time(length_bytes as usize, false).await;
-        let world = self.world.borrow();
+        let mut world = self.world.borrow_mut();
         buffer.clear();
+        if world.unreadable.contains(&file.inode) {
+            world.counts.failures += 1;
+            return (Err(failed("read", &file.path)), buffer);
+        }
         let Some(inode) = world.inodes.get(&file.inode) else {
             return (Err(not_found("read", &file.path)), buffer);
         };

@@ -6,10 +6,12 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use replication::VoterSet;
-use storage::{AppendError, Engine, LogEvents, ReadError};
+use storage::{AppendError, Engine, LogEvents, OpenError, ReadError};
+use tests::sim::disk::SimDisk;
 use tests::sim::executor::Executor;
 
 use crate::model::{PartitionModel, is_quorum, term_at};
+use crate::moves::losses;
 use crate::node::Hosted;
 use crate::scenario::{GROWING_PARTITION, log_key};
 use crate::world::World;
@@ -143,6 +145,20 @@ impl LogEvents for IgnoredEvents {
     fn handle_failed(&self, _: u32, _: &AppendError) {}
 }
 
+/// Recovers a copy of what a node has flushed. Its own disk does not change.
+pub(crate) fn recover_copy(
+    world: &World,
+    node: usize,
+) -> Result<Engine<SimDisk, Executor>, OpenError> {
+    let executor = Executor::new(0);
+    let disk = world.nodes[node].disk().flushed_copy(&executor);
+    let options = world.scenario.storage_options();
+    let opening = Engine::open(disk, executor.clone(), options, Rc::new(IgnoredEvents));
+    let opened = executor.block_on(opening).unwrap();
+    executor.clear();
+    opened.map(|opened| opened.engine)
+}
+
 /// Recovers a copy of each disk as a power cut would leave it now: a majority must have the last
 /// committed record. Unlike the model's count, this does not believe what storage reports.
 pub(crate) fn check_disks(world: &World, partition: usize, voters: [&VoterSet; 2]) {
@@ -153,14 +169,13 @@ pub(crate) fn check_disks(world: &World, partition: usize, voters: [&VoterSet; 2
     let offset = model.committed_end() - 1;
     let term = model.record_at(offset).unwrap().term;
     let holds = |number: &usize| {
-        let executor = Executor::new(0);
-        let disk = world.nodes[*number].disk().flushed_copy(&executor);
-        let options = world.scenario.storage_options();
-        let opening = Engine::open(disk, executor.clone(), options, Rc::new(IgnoredEvents));
-        let opened = executor.block_on(opening).unwrap();
-        executor.clear();
-        let opened = opened.unwrap_or_else(|error| panic!("[recovery] n{number}: {error}"));
-        let log = opened.engine.log(log_key(partition));
+        let engine = match recover_copy(world, *number) {
+            Ok(engine) => engine,
+            // It may have had the record.
+            Err(_) if losses::has_corrupt_journal(world, *number) => return true,
+            Err(error) => panic!("[recovery] n{number}: {error}"),
+        };
+        let log = engine.log(log_key(partition));
         log.is_some_and(|log| log.log_end_offset() > offset && term_at(&log, offset) == Some(term))
     };
     let holders: Vec<usize> = (0..world.nodes.len()).filter(holds).collect();

@@ -1,4 +1,5 @@
-//! Bits flip and files are cut short under running nodes, among all the other faults.
+//! Bits flip and files are cut short or become unreadable under running nodes, among all the other
+//! faults.
 //!
 //! At most one replica of a partition is corrupt at a time, as the cluster promises no more. The
 //! model checks a repaired replica like any other: it must have all that it had flushed, and no
@@ -13,6 +14,7 @@ use kafka_lite::record_batch::BatchView;
 use replication::planted::{Bug, plant};
 use storage::AppendError;
 
+use crate::moves::losses;
 use crate::node::{Ending, Hosted};
 use crate::scenario::{ms, node_id};
 use crate::simulate;
@@ -21,12 +23,13 @@ use crate::world::{Counters, World};
 const DEFAULT_SEEDS: Range<u64> = 0..6;
 
 /// Every range of seeds that is as long as the default one meets all of these.
-const REQUIRED: [&str; 5] = [
+const REQUIRED: [&str; 6] = [
     "corrupt leaders",
     "flipped indexes",
     "repaired journals",
     "repairs",
     "truncated segments",
+    "unreadable segments",
 ];
 
 thread_local! {
@@ -62,6 +65,10 @@ impl Corruption {
         self.hit.borrow().contains(&(partition, node))
     }
 
+    pub(crate) fn was_partition_hit(&self, partition: usize) -> bool {
+        self.hit.borrow().iter().any(|hit| hit.0 == partition)
+    }
+
     /// Whether corruption explains that a log on `node` has failed.
     pub(crate) fn explains(&self, node: usize, error: &AppendError) -> bool {
         matches!(error, AppendError::Halted(_)) && self.hit.borrow().iter().any(|hit| hit.1 == node)
@@ -69,12 +76,28 @@ impl Corruption {
 
     /// Whether a copy of some disk may fail to recover this partition.
     pub(crate) fn affects_disks(&self, partition: usize) -> bool {
-        self.latest.borrow().contains_key(&partition) || self.journal.borrow().is_some()
+        self.was_partition_hit(partition) || self.journal.borrow().is_some()
+    }
+
+    /// The node no longer has a log of this partition.
+    pub(crate) fn forget(&self, partition: usize, node: usize) {
+        let mut latest = self.latest.borrow_mut();
+        latest.retain(|hit, (hit_node, _)| (*hit, *hit_node) != (partition, node));
+    }
+
+    /// Whether a replica on another node than `node` may be corrupt.
+    pub(crate) fn affects_others(&self, world: &World, node: usize) -> bool {
+        let latest = self.latest.borrow();
+        let mut others = latest.iter().filter(|(_, (hit, _))| *hit != node);
+        others.any(|(partition, (hit, generation))| {
+            let hosted = world.nodes[*hit].hosted(*partition);
+            hosted.is_none_or(|hosted| hosted.replica.log().generation() == *generation)
+        })
     }
 }
 
-/// A node that finds its journal corrupt at a start is replaced, which these runs do not model. So
-/// a flip that the scrub has had no time for is taken back.
+/// Takes back a flip that the scrub has had no time for. A journal that is corrupt at a start costs
+/// the whole directory, so `losses` decides when that happens.
 pub(crate) fn before_start(world: &World, node: usize) {
     let mut pending = world.corruption.journal.borrow_mut();
     if let Some(flip) = pending.take_if(|flip| flip.node == node) {
@@ -102,6 +125,9 @@ async fn corrupt_segments(world: Rc<World>, partition: usize) {
         world.sleep(world.between_ms(50, 1500)).await;
         if world.is_healing.get() {
             return;
+        }
+        if losses::is_in_progress(&world) {
+            continue;
         }
         let Some(hosted) = choose_victim(&world, partition) else {
             continue;
@@ -135,7 +161,7 @@ fn choose_victim(world: &World, partition: usize) -> Option<Rc<Hosted>> {
     }
 }
 
-/// Only segments with a committed successor are hit: at the very end of a log, recovery cannot tell
+/// Only segments with a committed successor are changed: at the very end of a log, recovery cannot tell
 /// corruption from a torn write.
 fn corrupt_segment(world: &World, hosted: &Hosted) -> bool {
     let (replica, log) = (&hosted.replica, hosted.replica.log());
@@ -170,6 +196,15 @@ fn corrupt_segment(world: &World, hosted: &Hosted) -> bool {
         world.report("truncated segments", (hosted, &path));
         disk.plant(&path, &bytes[..world.between(0, size - 1)]);
         node.crash(Ending::Kill, world.spread_ms(1000));
+    } else if world.happens(25) {
+        let active = log.segments().active.filter(|_| world.happens(70));
+        let base_offset = active.map_or(segment.base_offset, |active| active.base_offset);
+        let path = format!("{}/{base_offset:020}.log", log.directory());
+        world.report("unreadable segments", (hosted, &path));
+        disk.set_unreadable(&path, true);
+        if world.happens(70) {
+            node.crash(Ending::Kill, world.spread_ms(1000));
+        }
     } else {
         // Between the holes of a compacted log, a wrong base offset may be a possible one.
         let first = if plan.is_compacted { 8 } else { 0 };
@@ -269,24 +304,32 @@ async fn corrupt_journals(world: Rc<World>) {
     }
 }
 
-fn flip_journal(world: &World, node: usize) -> bool {
+/// A used byte in a file of the journal or in the checkpoint.
+pub(crate) fn choose_journal_byte(world: &World, node: usize) -> Option<(String, usize)> {
     let disk = world.nodes[node].disk();
     let mut paths = disk.paths();
     paths.retain(|path| path.starts_with("journal/"));
     if paths.is_empty() {
-        return false;
+        return None;
     }
     let path = world.choose(&paths).clone();
-    let mut start = disk.contents(&path).unwrap_or_default();
-    let used: Vec<usize> = (0..start.len()).filter(|at| start[*at] != 0).collect();
+    let bytes = disk.contents(&path).unwrap_or_default();
+    let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
     // A checkpoint that is being written has another name until it is complete.
     if used.is_empty() || !(path.contains("/ring-") || path.ends_with("/checkpoint")) {
-        return false;
+        return None;
     }
-    let position = *world.choose(&used);
+    Some((path, *world.choose(&used)))
+}
+
+fn flip_journal(world: &World, node: usize) -> bool {
+    let Some((path, position)) = choose_journal_byte(world, node) else {
+        return false;
+    };
+    let disk = world.nodes[node].disk();
     world.report("flipped journals", (node, &path, position));
     disk.flip_byte(&path, position);
-    start = disk.contents(&path).unwrap();
+    let mut start = disk.contents(&path).unwrap();
     start.truncate(position + 1);
     world.corruption.journal.replace(Some(JournalFlip {
         node,

@@ -99,8 +99,8 @@ pub(crate) struct PartitionModel {
     deleted_in: BTreeMap<u32, i64>,
     /// Highest log start that anybody has asked for.
     pub(crate) start_allowed: i64,
-    /// This node's log start is its own.
-    pub(crate) witness: Option<usize>,
+    /// The log start of these nodes is their own.
+    pub(crate) witnesses: Vec<usize>,
     pub(crate) next_sequences: BTreeMap<usize, i32>,
     leaders: BTreeMap<u32, usize>,
     promised: Vec<Promised>,
@@ -270,7 +270,7 @@ impl PartitionModel {
             "[bounds] p{number} n{node} went back from {old} to {new}"
         );
         assert!(
-            new.log_start <= self.start_allowed || self.witness == Some(node),
+            new.log_start <= self.start_allowed || self.witnesses.contains(&node),
             "[loss] p{number} n{node}: the log starts at {}, nobody asked for more than {}",
             new.log_start,
             self.start_allowed

@@ -14,6 +14,7 @@ use tests::sim::executor::{Executor, LocalFuture};
 
 use crate::faults::Moment;
 use crate::model::View;
+use crate::moves::losses;
 use crate::producer::Waiter;
 use crate::scenario::{GROWING_PARTITION, log_config, log_key, ms, node_id};
 use crate::signal::Signal;
@@ -193,7 +194,7 @@ async fn start(world: Rc<World>, number: usize) {
     };
     let settings = Settings {
         is_clustered: world.is_clustered.get(),
-        is_witness: world.site.witness == Some(number),
+        is_witness: world.site.is_witness(number),
         witness_skip_entries: 20,
         ..world.scenario.cluster_settings(number, id)
     };
@@ -204,8 +205,11 @@ async fn start(world: Rc<World>, number: usize) {
     });
     let options = world.scenario.storage_options();
     crate::corruption::before_start(&world, number);
-    let opened = Engine::open(disk, executor.clone(), options, events).await;
-    let opened = opened.unwrap_or_else(|error| panic!("[recovery] n{number}: {error}"));
+    losses::before_start(&world, number);
+    let opened = match Engine::open(disk, executor.clone(), options, events).await {
+        Ok(opened) => opened,
+        Err(error) => return losses::handle_failed_recovery(&world, number, &error).await,
+    };
     for log in &opened.logs {
         let partition = usize::try_from(log.key.partition).unwrap();
         let is_explained = log.damaged.is_none() || world.corruption.was_hit(partition, number);
@@ -282,6 +286,7 @@ impl Process {
             node: self.node,
             partition,
             leads: Cell::new(false),
+            generation: Cell::new(log.generation()),
         });
         let observer: Rc<dyn Observer> = listener.clone();
         let options = world.scenario.group_options(partition, wanted);
@@ -346,10 +351,13 @@ impl Hosted {
         }
     }
 
-    /// A number that rises whenever the log is compacted or replaced; `None` during compaction.
+    /// A number that rises whenever the log is compacted or replaced; `None` during compaction,
+    /// and while storage has the copy but the high watermark is still that of the old log.
     pub(crate) fn rewrites(&self) -> Option<u64> {
-        let dense_start = self.replica.log().dense_start();
-        (!self.is_compacting.get()).then_some(self.rewrites.get() + dense_start)
+        let log = self.replica.log();
+        let is_installing = log.generation() != self.listener.generation.get();
+        let is_stable = !self.is_compacting.get() && !is_installing;
+        is_stable.then_some(self.rewrites.get() + log.dense_start())
     }
 
     pub(crate) fn set_compacting(&self, is_compacting: bool) {
@@ -515,6 +523,8 @@ struct Listener {
     node: usize,
     partition: usize,
     leads: Cell<bool>,
+    /// Of the log, at the last event that reported a copy.
+    generation: Cell<u32>,
 }
 
 impl Listener {
@@ -522,6 +532,7 @@ impl Listener {
     fn handle_replaced(&self, world: &World) {
         if let Some(hosted) = world.nodes[self.node].hosted(self.partition) {
             let (model, log) = (&world.models[self.partition], hosted.replica.log());
+            self.generation.set(log.generation());
             model
                 .borrow_mut()
                 .handle_flushed(self.node, log, log.log_end_offset());
@@ -551,8 +562,9 @@ impl Observer for Listener {
             Event::Installed => {
                 self.handle_replaced(&world);
                 let is_needed = world.scenario.may_need_copies(self.partition)
-                    || world.corruption.was_hit(self.partition, self.node)
-                    || world.site.witness == Some(self.node);
+                    // A repaired replica that leads has no entries from before its copy.
+                    || world.corruption.was_partition_hit(self.partition)
+                    || world.site.is_witness(self.node);
                 assert!(
                     is_needed,
                     "[needless copy] p{} n{}",

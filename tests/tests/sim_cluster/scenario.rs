@@ -113,6 +113,7 @@ impl Scenario {
             segment_writers: 2,
             cache_bytes: 16 * 1024,
             open_files: 4,
+            halts_unreadable_logs: true,
             ..Options::gateway(0)
         }
     }

@@ -18,6 +18,8 @@ pub(super) struct World {
     pub(super) counts: Counts,
     pub(super) faults: Faults,
     pub(super) is_slow: bool,
+    /// Inodes whose reads fail.
+    pub(super) unreadable: BTreeSet<u64>,
     pub(super) model: Option<DiskModel>,
     /// When a disk with a model has served all requests so far.
     pub(super) busy_until: Duration,
@@ -67,6 +69,7 @@ impl World {
             counts: Counts::default(),
             faults: Faults::default(),
             is_slow: false,
+            unreadable: BTreeSet::new(),
             model: None,
             busy_until: Duration::ZERO,
         }

@@ -20,11 +20,12 @@ use crate::scenario::node_id;
 use crate::world::{Counters, World};
 
 const DEFAULT_SEEDS: Range<u64> = 0..2;
+const EXTRA_SEEDS_MAX: u64 = 10;
 
 /// The roles of the nodes. Other runs have none.
 #[derive(Default)]
 pub(crate) struct Site {
-    pub(crate) witness: Option<usize>,
+    witnesses: RefCell<Vec<usize>>,
     standby: Cell<Option<usize>>,
     /// Nodes that never start again.
     barred: RefCell<Vec<usize>>,
@@ -35,9 +36,23 @@ pub(crate) struct Site {
 impl Site {
     pub(crate) fn roles(&self) -> Roles {
         Roles {
-            witnesses: self.witness.map(node_id).into_iter().collect(),
+            witnesses: self
+                .witnesses
+                .borrow()
+                .iter()
+                .copied()
+                .map(node_id)
+                .collect(),
             standby: self.standby.get().map(node_id),
         }
+    }
+
+    pub(crate) fn is_witness(&self, node: usize) -> bool {
+        self.witnesses.borrow().contains(&node)
+    }
+
+    pub(crate) fn bar(&self, node: usize) {
+        self.barred.borrow_mut().push(node);
     }
 
     pub(crate) fn is_barred(&self, node: usize) -> bool {
@@ -51,7 +66,7 @@ impl Site {
             !is_standby || !new.leads,
             "[roles] {hosted:?} is a standby and {new}"
         );
-        if self.witness == Some(hosted.node) {
+        if self.is_witness(hosted.node) {
             return witness::check(world, hosted, old, new);
         }
         let mut log_ends = self.log_ends.borrow_mut();
@@ -60,15 +75,30 @@ impl Site {
     }
 }
 
-/// Runs the seeds, and requires that all of `required` occurred.
+impl World {
+    /// Makes a node a witness, before its first start.
+    pub(crate) fn add_witness(&self, node: usize) {
+        self.site.witnesses.borrow_mut().push(node);
+        for model in &self.models {
+            model.borrow_mut().witnesses.push(node);
+        }
+    }
+}
+
+/// Runs the seeds, and a few more if that is needed for all of `required` to occur.
 #[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
-fn run_seeds(simulate: fn(u64, bool) -> Run, required: &[&str]) {
+pub(crate) fn run_seeds(simulate: fn(u64, bool) -> Run, required: &[&str]) {
     let seeds = std::env::var("SITE_SEEDS").map_or(DEFAULT_SEEDS, |text| {
         let (first, end) = text.split_once("..").expect("first..end");
         first.parse().expect("a number")..end.parse().expect("a number")
     });
     let (mut total, mut failed) = (Counters::new(), Vec::new());
-    for seed in seeds.clone() {
+    let is_replay = seeds.clone().count() < DEFAULT_SEEDS.count();
+    for seed in seeds.start..seeds.end + EXTRA_SEEDS_MAX {
+        let is_covered = required.iter().all(|what| total.contains_key(what));
+        if seed >= seeds.end && (is_covered || is_replay) {
+            break;
+        }
         let run = simulate(seed, false);
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
@@ -89,7 +119,7 @@ fn run_seeds(simulate: fn(u64, bool) -> Run, required: &[&str]) {
     let missing = required.iter().filter(|what| !total.contains_key(*what));
     let missing: Vec<_> = missing.collect();
     assert!(
-        missing.is_empty() || seeds.count() < DEFAULT_SEEDS.count(),
+        missing.is_empty() || is_replay,
         "never occurred: {missing:?}"
     );
 }

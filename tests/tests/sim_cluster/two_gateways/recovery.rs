@@ -71,7 +71,7 @@ fn replicas(world: &World) -> Option<Vec<Rc<Hosted>>> {
 /// Ends the old nodes, and makes what the survivor has flushed the true history.
 async fn lose_majority(world: &Rc<World>) {
     for node in [0, 2] {
-        world.site.barred.borrow_mut().push(node);
+        world.site.bar(node);
         world.nodes[node].crash(Ending::Kill, ms(1));
         for other in 0..world.nodes.len() {
             world.link(node, other).set_blocked(true);

@@ -22,11 +22,8 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
     for (plan, founders) in scenario.partitions.iter_mut().zip(founders) {
         plan.founders = founders;
     }
-    let mut world = World::of(scenario, is_traced);
-    Rc::get_mut(&mut world).unwrap().site.witness = Some(WITNESS);
-    for model in &world.models {
-        model.borrow_mut().witness = Some(WITNESS);
-    }
+    let world = World::of(scenario, is_traced);
+    world.add_witness(WITNESS);
     play(&world, run(world.clone()))
 }
 
@@ -48,7 +45,11 @@ pub(super) fn check(world: &World, hosted: &Hosted, old: &View, new: &View) {
             .unwrap_or(0)
     };
     let deleted = world.models[hosted.partition].borrow().start_allowed;
-    if new.log_start <= end_of(0).min(end_of(1)).max(deleted) {
+    // The first two gateways, or the replacements that have taken their votes.
+    let voters = new.voters.voters().iter().map(|id| id.0 as usize);
+    let is_data_node = |node: &usize| !world.site.is_witness(*node) && !world.site.is_barred(*node);
+    let held = voters.chain([0, 1]).filter(is_data_node).map(end_of).min();
+    if held.is_none_or(|held| new.log_start <= held.max(deleted)) {
         return world.count("trimmed witnesses");
     }
     assert!(
