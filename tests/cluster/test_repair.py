@@ -7,9 +7,11 @@ import time
 
 import pytest
 
-from support.cluster import BATCH_PREFIX
+from faults import fault_disk
+from support.cluster import BATCH_PREFIX, Cluster
 from support.history_workload import HistoryWorkload
 from support.kafka import Connection, Record, batch
+from support.two_gateways import WitnessedCluster, roles, wait_for_health
 from support.waiting import wait_until
 
 TOPIC = "events"
@@ -18,6 +20,7 @@ CONTROLLER = "__cluster_metadata"
 VALUE_BYTES = 70_000
 SEGMENTS = {"segment.bytes": 300_000}
 RECORDS = 12
+RATE = "leader.replication.throttled.rate"
 SCRUB = {"storage.scrub.interval.ms": 1000}
 NO_SCRUB = {"storage.scrub.interval.ms": "off"}
 NOT_LEADER_OR_FOLLOWER = 6
@@ -32,9 +35,12 @@ def produce(cluster, numbers, topic=TOPIC):
             connection.produce(topic, 0, batch([Record(None, value, int(time.time() * 1000))]))
 
 
-def filled(make_cluster, settings, factor=-1):
+def filled(make_cluster, settings, factor=-1, **options):
     """A cluster whose replicas all hold the first records in their segments."""
-    cluster = make_cluster(settings=settings)
+    return fill(make_cluster(settings=settings, **options), factor)
+
+
+def fill(cluster, factor=-1):
     cluster.create_topic(TOPIC, factor=factor, configs=SEGMENTS)
     produce(cluster, range(RECORDS))
     for node in map(cluster.node, cluster.partitions(TOPIC)[0].replicas):
@@ -178,6 +184,71 @@ def test_the_only_healthy_replica_repairs_the_other_two(make_cluster):
     assert_intact(cluster)
 
 
+@pytest.mark.parametrize("what", ["segment", "checkpoint"])
+@pytest.mark.parametrize("kind", [Cluster, WitnessedCluster])
+def test_a_node_with_two_shards_is_repaired_also_beside_a_witness(make_cluster, kind, what):
+    cluster = filled(make_cluster, {**SCRUB, "shards": 2}, kind=kind)
+    wait_until_whole(cluster)
+    node = cluster.leader(TOPIC)
+    if what == "segment":
+        flip_batch(node)
+        wait_for_repair(node)
+    else:
+        node.stop()
+        corrupt_directory(node, "journal/shard-001/checkpoint")
+        node.spawn()
+        wait_until(lambda: "set the corrupt data directory aside" in node.log(), "the rebuild")
+    assert_intact(cluster)
+
+
+@pytest.fixture
+def faulty_disk(tmp_path):
+    if reason := fault_disk.why_not():
+        pytest.skip(reason)
+    disk = fault_disk.FaultDisk(tmp_path)
+    yield disk
+    disk.detach()
+
+
+def filled_on(faulty_disk, make_cluster):
+    """A filled cluster, and its node whose data is on this disk."""
+    cluster = make_cluster(settings=SCRUB, start=False)
+    node = cluster.nodes[1]
+    node.data_dir = faulty_disk.mount / "data"
+    node.settings["data.dir"] = str(node.data_dir)
+    cluster.start()
+    return fill(cluster), node
+
+
+@pytest.mark.parametrize("ending", ["stop", "kill"])
+@pytest.mark.parametrize(("suffix", "position"), [("log", 0), ("log", -1), ("index", 0)])
+def test_a_log_that_the_disk_cannot_read_is_repaired(
+    faulty_disk, make_cluster, suffix, position, ending
+):
+    cluster, node = filled_on(faulty_disk, make_cluster)
+    getattr(node, ending)()
+    path = files(node, suffix=suffix)[position]
+    faulty_disk.tell(f"fail read always {path.relative_to(faulty_disk.mount)}")
+    cluster.start(node)
+    wait_for_repair(node)
+    assert "Input/output error" in node.log()
+    assert_intact(cluster)
+
+
+@pytest.mark.parametrize("name", ["checkpoint", "ring-0000.journal"])
+def test_a_journal_that_the_disk_cannot_read_leads_to_a_rebuild(faulty_disk, make_cluster, name):
+    cluster, node = filled_on(faulty_disk, make_cluster)
+    node.stop()
+    faulty_disk.tell(f"fail read always journal/shard-000/{name}")
+    node.spawn()
+    wait_until(lambda: "the data directory is corrupt" in node.log(), "the recovery to fail")
+    faulty_disk.tell("heal")
+    wait_until_whole(cluster)
+    (rebuild,) = node.admin_json("/cluster")["repair"]["rebuilds"]
+    assert "Input/output error" in rebuild["reason"]
+    assert_intact(cluster)
+
+
 @pytest.mark.parametrize("suffix", ["index", "timeindex"])
 def test_a_corrupt_index_is_rebuilt_from_its_segment(make_cluster, suffix):
     cluster = filled(make_cluster, SCRUB)
@@ -273,6 +344,26 @@ def test_a_corrupt_directory_is_untouched_until_the_others_are_healthy(make_clus
     wait_until(lambda: "set the corrupt data directory aside" in node.log(), "the rebuild")
     kept = [path.name.split("~")[0] for path in node.data_dir.glob("corrupt/1/logs/*")]
     assert kept == ["single-0"]
+
+
+def test_a_third_node_that_is_corrupt_before_it_has_a_vote_is_rebuilt(make_cluster):
+    cluster = make_cluster(start=False)
+    first, second, third = cluster.nodes
+    for node in cluster.nodes:
+        node.seeds = node.seeds[:2]
+    first.settings[RATE] = 100_000
+    cluster.start(first, second)
+    wait_until(lambda: roles(first)[2] == "standby", "a standby")
+    fill(cluster)
+    # From now on a new replica needs a copy, which the throttle delays.
+    cluster.cli("topic", "trim", TOPIC, "--offset", 1)
+    cluster.start(third)
+    third.stop()
+    assert cluster.partitions(TOPIC)[0].in_sync != [1, 2, 3]
+    corrupt_directory(third, "journal/shard-000/checkpoint")
+    third.spawn()
+    wait_until(lambda: "set the corrupt data directory aside" in third.log(), "the rebuild")
+    wait_for_health(first, healthy=True, failures_tolerated=1)
 
 
 def test_a_corrupt_log_makes_way_for_its_copy_when_both_do_not_fit(make_cluster):

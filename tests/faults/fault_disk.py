@@ -1,13 +1,10 @@
-"""A directory on a file system whose writes and flushes fail when told to (tests/faultfs)."""
+"""A directory on a file system whose reads, writes and flushes fail when told to (tests/faultfs)."""
 
 import os
 import pathlib
 import socket
 import subprocess
 import time
-
-from broker import HERE
-from loop_disk import run
 
 
 def why_not():
@@ -23,7 +20,7 @@ def faultfs_binary():
     """Builds tests/faultfs; returns its path, or what FAULTFS names."""
     if "FAULTFS" in os.environ:
         return os.environ["FAULTFS"]
-    root = HERE.parent.parent
+    root = pathlib.Path(__file__).resolve().parents[2]
     subprocess.run(["cargo", "build", "-q", "-p", "faultfs"], cwd=root, check=True)
     metadata = subprocess.run(
         ["cargo", "metadata", "--no-deps", "--format-version", "1"],
@@ -69,7 +66,7 @@ class FaultDisk:
         if self.process.poll() is not None:
             return
         # Lazily: a broker that a failed test left behind must not keep the mount.
-        run("umount", "-l", str(self.mount))
+        subprocess.run(["umount", "-l", str(self.mount)], check=True)
         self.tell("stop")
         try:
             self.process.wait(10)

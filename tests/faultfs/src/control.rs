@@ -34,7 +34,8 @@ fn obey(words: &[&str], faults: &mut Faults) -> String {
             let operation = match *operation {
                 "fsync" => Operation::Flush,
                 "write" => Operation::Write,
-                other => return format!("error: {other} is neither fsync nor write"),
+                "read" => Operation::Read,
+                other => return format!("error: {other} is not fsync, write or read"),
             };
             let when = match *when {
                 "once" => When::Once,

@@ -14,6 +14,7 @@ use crate::speed::Speed;
 pub(crate) enum Operation {
     Flush,
     Write,
+    Read,
     /// A write that neither happens nor fails before it is released.
     Hold,
 }
@@ -118,7 +119,7 @@ impl Faults {
             (Operation::Write, false) => &mut figures.writes,
             (Operation::Write, true) => &mut figures.failed_writes,
             (Operation::Hold, true) => &mut figures.held_writes,
-            (Operation::Hold, false) => return false,
+            (Operation::Hold, false) | (Operation::Read, _) => return fails,
         };
         *counter += 1;
         fails

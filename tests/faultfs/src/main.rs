@@ -1,5 +1,5 @@
-//! A file system whose writes and flushes fail when told to: a FUSE passthrough for the fault
-//! tests.
+//! A file system whose reads, writes and flushes fail when told to: a FUSE passthrough for the
+//! fault tests.
 //!
 //! ```text
 //! faultfs BACKING-DIRECTORY MOUNT-POINT CONTROL-SOCKET
@@ -12,7 +12,7 @@
 //!                   A write to a file opened O_DSYNC or O_SYNC is a write and a flush.
 //! What it is not    a model of power cuts: what was not flushed is lost only by a failed flush.
 //!                   The backing directory itself is never flushed, and directories never fail.
-//! Control           one command per line on the socket, one line back: `fail fsync|write
+//! Control           one command per line on the socket, one line back: `fail fsync|write|read
 //!                   once|always [PART-OF-THE-PATH]`, `heal`, `stats`, `stop`. Unmounts at `stop`.
 //!                   `slow FLUSH-MICROSECONDS RANDOM-WRITE-MICROSECONDS BYTES-PER-SECOND` makes it
 //!                   a slow disk that serves one request at a time; `slow 0 0 0` ends that.

@@ -327,7 +327,7 @@ impl Filesystem for Passthrough {
     fn read(
         &mut self,
         _: &Request<'_>,
-        _number: u64,
+        number: u64,
         handle: u64,
         offset: i64,
         size: u32,
@@ -335,6 +335,9 @@ impl Filesystem for Passthrough {
         _owner: Option<u64>,
         reply: ReplyData,
     ) {
+        if self.strikes(Operation::Read, number) {
+            return reply.error(Errno::IO.raw_os_error());
+        }
         self.delay(Instant::now(), |speed| speed.transfer(u64::from(size)));
         let mut buffer = vec![0; usize::try_from(size).unwrap_or(0)];
         let read = self
