@@ -1,19 +1,20 @@
 #!/usr/bin/env python3
 """Replaces one of three nodes under load. Called by ./tests/bench replace.
 
-Fills a topic, wipes a node and starts it again. Prints the rate at which it is filled beside that
-of a plain flushed file on the same disk, and the latency of a producer before and meanwhile.
+Fills a topic, wipes a node and starts it again. Prints the rate at which it is filled beside those
+of writing and copying a file on the same disk, and the latency of a producer before and meanwhile.
 """
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[2]
@@ -29,16 +30,26 @@ MEGABYTE = 1_000_000
 RECORDS_PER_SECOND = 200
 
 
-def disk_rate(directory: Path, megabytes: int) -> float:
-    """MB/s of one file that is flushed at its end."""
-    block, path, started = os.urandom(MEGABYTE), directory / "plain", time.monotonic()
+def write_rate(path: Path, blocks: Iterable[bytes]) -> float:
+    """MB/s of one file that is flushed at its end. It is not left in the page cache."""
+    started = time.monotonic()
     with path.open("wb", buffering=0) as file:
-        for _ in range(megabytes):
-            file.write(block)
+        written = sum(map(file.write, blocks))
         os.fsync(file.fileno())
-    rate = megabytes / (time.monotonic() - started)
-    path.unlink()
-    return rate
+        seconds = time.monotonic() - started
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    return written / MEGABYTE / seconds
+
+
+def disk_rates(directory: Path, megabytes: int) -> tuple[float, float]:
+    """MB/s of writing a file, and of copying it: the nodes read from the same disk too."""
+    plain, copy = directory / "plain", directory / "copy"
+    written = write_rate(plain, itertools.repeat(os.urandom(MEGABYTE), megabytes))
+    with plain.open("rb", buffering=0) as source:
+        copied = write_rate(copy, iter(lambda: source.read(MEGABYTE), b""))
+    plain.unlink()
+    copy.unlink()
+    return written, copied
 
 
 def connect(cluster: Cluster) -> Producer:
@@ -95,7 +106,7 @@ def main() -> None:
     options = parser.parse_args()
     settings = {"leader.replication.throttled.rate": options.throttle * MEGABYTE}
     with tempfile.TemporaryDirectory(dir=options.work) as name:
-        disk = disk_rate(Path(name), min(options.megabytes, 1000))
+        written, copied = disk_rates(Path(name), min(options.megabytes, 2000))
         with contextlib.redirect_stdout(sys.stderr), Cluster(Path(name), 3, settings) as cluster:
             for topic in ("stored", "live"):
                 cluster.create_topic(topic, PARTITIONS, configs={"retention.bytes": -1})
@@ -111,9 +122,9 @@ def main() -> None:
             during = p99_ms(producer, lambda: is_whole(node))
             seconds = time.monotonic() - started
     rate = options.megabytes / seconds
-    print("| Stored, MB | Seconds | MB/s | Disk, MB/s | Ratio | p99 before / during, ms |")
+    print("| Stored, MB | Seconds | MB/s | File write | File copy | p99 before / during, ms |")
     print("|---|---|---|---|---|---|")
-    figures = f"{seconds:.1f} | {rate:.0f} | {disk:.0f} | {rate / disk:.2f}"
+    figures = f"{seconds:.1f} | {rate:.0f} | {written:.0f} | {copied:.0f}"
     print(f"| {options.megabytes} | {figures} | {before:.1f} / {during:.1f} |")
 
 
