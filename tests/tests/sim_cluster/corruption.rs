@@ -161,8 +161,8 @@ fn choose_victim(world: &World, partition: usize) -> Option<Rc<Hosted>> {
     }
 }
 
-/// Only segments with a committed successor are changed: at the very end of a log, recovery cannot tell
-/// corruption from a torn write.
+/// Only segments with a committed successor are changed: at the very end of a log, recovery cannot
+/// tell corruption from a torn write.
 fn corrupt_segment(world: &World, hosted: &Hosted) -> bool {
     let (replica, log) = (&hosted.replica, hosted.replica.log());
     let is_replicated = replica.with_raft(|raft| {
