@@ -38,6 +38,8 @@ pub(crate) struct View {
     pub(crate) log_start: i64,
     pub(crate) high_watermark: i64,
     pub(crate) log_end: i64,
+    /// Rises when a copy replaces the log.
+    pub(crate) generation: u32,
     pub(crate) dense_start: u64,
     pub(crate) commit_index: u64,
     pub(crate) next_index: u64,

@@ -344,6 +344,7 @@ impl Hosted {
             log_start: log.log_start_offset(),
             high_watermark: replica.high_watermark(),
             log_end: log.log_end_offset(),
+            generation: log.generation(),
             dense_start: log.dense_start(),
             commit_index: replica.with_raft(|raft| raft.commit_index().0),
             next_index: log.next_index(),

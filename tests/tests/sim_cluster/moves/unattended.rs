@@ -10,7 +10,7 @@ use kafka_lite::topic_config::ConfigMap;
 use super::operator::{begin, finish, join, operate, reassign};
 use super::{Moves, TOPIC, commit, id, losses, moves};
 use crate::scenario::{Scenario, ms};
-use crate::two_gateways::run_seeds;
+use crate::two_gateways::{run_seeds, witness};
 use crate::world::World;
 use crate::{Run, corruption, play};
 
@@ -36,11 +36,14 @@ fn simulate(seed: u64, is_traced: bool, layout: Layout) -> Run {
     for (plan, founders) in scenario.partitions.iter_mut().zip(founders) {
         plan.founders = founders;
     }
+    // A corrupt segment is survived only while its partition keeps three voters.
+    corruption::IS_ENABLED.set(layout != Layout::Mixed && seed % 2 == 1);
+    if layout == Layout::Witness && corruption::is_enabled() {
+        witness::leave_out_full_disks(&mut scenario);
+    }
     let moves = Moves::new(&scenario, members);
     let mut world = World::of(scenario, is_traced);
     Rc::get_mut(&mut world).unwrap().moves = Some(moves);
-    // A corrupt segment is survived only while its partition keeps three voters.
-    corruption::IS_ENABLED.set(layout != Layout::Mixed && seed % 2 == 1);
     play(&world, story(world.clone(), layout))
 }
 

@@ -5,7 +5,7 @@
 
 mod recovery;
 mod upgrade;
-mod witness;
+pub(crate) mod witness;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

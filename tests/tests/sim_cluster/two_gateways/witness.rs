@@ -6,12 +6,13 @@ use replication::planted::{Bug, plant};
 use tests::sim::disk::Loss;
 
 use super::run_seeds;
+use crate::faults::Fault;
 use crate::model::View;
 use crate::node::{Ending, Hosted};
 use crate::scenario::{Scenario, ms};
 use crate::story::{self, PATIENCE, converge, produce_more, wait_until};
 use crate::world::World;
-use crate::{Run, play};
+use crate::{Run, corruption, play};
 
 const WITNESS: usize = 2;
 
@@ -22,9 +23,17 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
     for (plan, founders) in scenario.partitions.iter_mut().zip(founders) {
         plan.founders = founders;
     }
+    if corruption::is_enabled() {
+        leave_out_full_disks(&mut scenario);
+    }
     let world = World::of(scenario, is_traced);
     world.add_witness(WITNESS);
     play(&world, run(world.clone()))
+}
+
+/// A full witness leaves records with a single copy, which must not become corrupt.
+pub(crate) fn leave_out_full_disks(scenario: &mut Scenario) {
+    scenario.faults.retain(|fault| *fault != Fault::FullDisk);
 }
 
 /// A witness never serves, and drops only what both data nodes have had, unless it is full.
@@ -33,7 +42,7 @@ pub(super) fn check(world: &World, hosted: &Hosted, old: &View, new: &View) {
     if new.leads && !old.leads {
         world.count("elected witnesses");
     }
-    let is_install = new.log_start > old.log_end;
+    let is_install = new.generation != old.generation;
     if old.next_index == 0 || new.log_start == old.log_start || is_install {
         return;
     }
@@ -127,9 +136,9 @@ fn two_data_nodes_and_a_witness_lose_nothing() {
 
 #[test]
 fn corrupt_files_are_repaired_beside_a_witness() {
-    crate::corruption::IS_ENABLED.set(true);
+    corruption::IS_ENABLED.set(true);
     run_seeds(simulate, &["full witnesses"]);
-    crate::corruption::IS_ENABLED.set(false);
+    corruption::IS_ENABLED.set(false);
 }
 
 #[test]
