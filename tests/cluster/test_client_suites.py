@@ -29,6 +29,8 @@ SINGLE_NODE_CASES = {
         "validate only creates nothing",
         "bad new topics are refused, each with its error",
         "cluster and its features are described",
+        # If the new topic has another leader, the client takes it for a truncation of the old one.
+        "consumer goes on after its topic was made again",
     ],
     "kafkajs": [
         "cluster has an id, a controller and this broker",

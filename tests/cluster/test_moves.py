@@ -115,6 +115,8 @@ def test_a_replacement_under_load_restores_the_tolerance_of_a_failure(make_clust
         assert {node_id for node_id, one in members(second).items() if one["voter"]} == {2, 3, 1001}
         # Only the replacement's vote and replicas make a majority now.
         second.kill()
+        for node in cluster.live():
+            wait_until(lambda via=node: 2 not in cluster.brokers(via), "node 2 to be down")
         cluster.create_topic("later", factor=1)
         workload.wait_for_progress()
         cluster.heal()
@@ -243,7 +245,8 @@ def test_a_fourth_node_gets_its_share_and_another_is_drained_and_removed(make_cl
         cluster.start(fourth)
         wait_until_whole(cluster)
         wait_until(is_even, "even shares")
-        assert logs_of(fourth, "history") >= 4
+        # A log has a directory only once its records are written back from the journal.
+        wait_until(lambda: logs_of(fourth, "history") >= 4, "the new node's logs")
 
         assert "100%" in cluster.cli("cluster", "drain", 2).stderr
         drained = members(first)[2]
