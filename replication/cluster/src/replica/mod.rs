@@ -81,6 +81,8 @@ pub struct Replica<H: Host> {
     leadership: Cell<Option<Leadership>>,
     /// When an append was last refused for a cause that passes.
     refused_at: Cell<Option<Duration>>,
+    /// The id and the lowest sequence of an unknown producer that was refused since then.
+    deferred: Cell<Option<(i64, i32)>>,
     /// The last term in which a producer's sequence had a gap that no refusal explains.
     gap_term: Cell<u32>,
     waiters: RefCell<VecDeque<Waiting<H>>>,
@@ -149,6 +151,7 @@ impl<H: Host> Replica<H> {
             high_watermark: Cell::new(log.log_start_offset()),
             leadership: Cell::new(None),
             refused_at: Cell::new(None),
+            deferred: Cell::new(None),
             gap_term: Cell::new(0),
             // Not the four of a first push: most partitions never have more than one.
             waiters: RefCell::new(VecDeque::with_capacity(1)),

@@ -130,10 +130,13 @@ impl<H: Host> Replica<H> {
         let Some(refused_at) = self.refused_at.get() else {
             return false;
         };
-        if self.shared.now() >= refused_at + SEQUENCE_GAP_WINDOW {
+        let age = self.shared.now().saturating_sub(refused_at);
+        if age >= 2 * SEQUENCE_GAP_WINDOW {
             self.refused_at.set(None);
+            self.deferred.set(None);
             return false;
         }
+        let is_recent = age < SEQUENCE_GAP_WINDOW;
         let is_known = |id| {
             Watermark::is_producer(id)
                 || self
@@ -141,13 +144,25 @@ impl<H: Host> Replica<H> {
                     .with_producers(|table| table.last_offsets().any(|(known, _)| known == id))
         };
         match check {
-            ProducerCheck::Append => header
-                .producer()
-                .is_some_and(|producer| producer.base_sequence > 0 && !is_known(producer.id)),
-            ProducerCheck::Refuse(ProducerFault::OutOfOrderSequence { .. }) => true,
+            ProducerCheck::Append => header.producer().is_some_and(|producer| {
+                let (id, sequence) = (producer.id, producer.base_sequence);
+                sequence > 0 && !is_known(id) && self.defers(id, sequence, is_recent)
+            }),
+            ProducerCheck::Refuse(ProducerFault::OutOfOrderSequence { .. }) => is_recent,
             ProducerCheck::Refuse(ProducerFault::InvalidProducerEpoch { .. })
             | ProducerCheck::Duplicate { .. } => false,
         }
+    }
+
+    /// Whether an unknown producer has to retry. The window may end between two of its batches; the
+    /// later one must then not overtake the one that was refused.
+    fn defers(&self, id: i64, sequence: i32, is_recent: bool) -> bool {
+        let follows =
+            (self.deferred.get()).is_some_and(|first| first.0 == id && first.1 < sequence);
+        if is_recent && !follows {
+            self.deferred.set(Some((id, sequence)));
+        }
+        is_recent || follows
     }
 
     /// Whether this is the first gap since a failover. librdkafka may send the new leader a later
