@@ -38,13 +38,15 @@ impl<H: Host> Groups<H> {
 
     /// Frees space on a full witness: first what all data nodes have, and only if there is none of
     /// that, the older half of its largest log. Otherwise it would stop all writes for as long as a
-    /// data node is down.
-    async fn free_witness_space(&self) {
+    /// data node is down. `refusals` is the budget's count when space was last freed.
+    async fn free_witness_space(&self, refusals: &mut u64) {
         let replicas = self.all();
         let Some(engine) = replicas.first().map(|replica| replica.engine().clone()) else {
             return;
         };
-        if engine.full_since().is_none() {
+        // Write-back may end a shortage between two attempts of a large append, so every check can
+        // miss it.
+        if engine.full_since().is_none() && engine.disk_budget().refused_count() == *refusals {
             return;
         }
         let mut has_trimmed = false;
@@ -59,17 +61,19 @@ impl<H: Host> Groups<H> {
             let count = &self.shared.overflow_count;
             count.set(count.get() + 1);
         }
+        *refusals = engine.disk_budget().refused_count();
         engine.handle_space_freed();
     }
 }
 
 /// Keeps a witness's disk from staying full.
 pub(super) async fn free_space<H: Host>(groups: Weak<Groups<H>>, shared: Rc<Shared<H>>) {
+    let mut refusals = 0;
     loop {
         shared.clock.sleep(WITNESS_SPACE_INTERVAL).await;
         let Some(groups) = groups.upgrade() else {
             return;
         };
-        groups.free_witness_space().await;
+        groups.free_witness_space(&mut refusals).await;
     }
 }
