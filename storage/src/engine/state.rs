@@ -68,6 +68,9 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     pub(crate) write_back: Changes,
     /// Held while logs are written back.
     pub(crate) write_back_gate: Rc<Gate>,
+    /// Why a truncation has left a log half cut. Only the journal knows of that cut, so no
+    /// checkpoint may replace it before the next start.
+    pub(crate) failed_cut: RefCell<Option<DiskError>>,
     /// When logs were last written back.
     pub(crate) written_back_at: Cell<Duration>,
     /// Slots of the logs whose append buffer has reached its size.
@@ -138,6 +141,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             written_lately: RefCell::default(),
             write_back: Changes::default(),
             write_back_gate: Rc::new(Gate::default()),
+            failed_cut: RefCell::default(),
             full_logs: RefCell::default(),
             disk_full: Cell::new(false),
             space_freed: Changes::default(),

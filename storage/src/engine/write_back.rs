@@ -315,6 +315,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         clean: bool,
         edit: impl FnOnce(&mut Checkpoint),
     ) -> Result<bool, DiskError> {
+        if let Some(error) = self.failed_cut.borrow().clone() {
+            return Err(error);
+        }
         self.mark_large_appends();
         // Those marks, entries carried forward, and side entries that only memory has, must be
         // durable first.

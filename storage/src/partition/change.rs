@@ -113,6 +113,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         if cut.is_ok() {
             let rebuilt = self.shared.rebuild_producers(&self.log, lost_producers);
             cut = rebuilt.await.map_err(ChangeError::from);
+        } else if let Err(ChangeError::Disk(error)) = &cut {
+            self.shared.failed_cut.replace(Some(error.clone()));
         }
         // Memory is cut and the files are not: the next start would cut what is appended now.
         cut.inspect_err(|error| self.shared.fail_log(&self.log, stopped_by(error)))

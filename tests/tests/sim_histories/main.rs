@@ -88,6 +88,11 @@ fn place_of(failure: &str) -> &str {
 }
 
 #[test]
+fn a_truncation_that_fails_on_the_disk_is_finished_by_the_next_start() {
+    run(&History::random(9014));
+}
+
+#[test]
 fn no_history_loses_what_was_acknowledged_or_shows_what_was_not_appended() {
     let number = |name: &str, usual: u64| {
         let value = std::env::var(name).ok();
