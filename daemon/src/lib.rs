@@ -25,5 +25,4 @@ mod transform_service;
 #[cfg(test)]
 mod test_batch;
 #[cfg(test)]
-#[path = "../runtime/src/test_waker.rs"]
 mod test_waker;

@@ -22,7 +22,7 @@ pub mod journal;
 pub mod limits;
 mod log_key;
 mod lru;
-mod notify;
+pub mod notify;
 mod options;
 pub mod partition;
 mod permits;

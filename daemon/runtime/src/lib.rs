@@ -19,5 +19,3 @@ pub mod sys;
 
 #[cfg(test)]
 mod test_directory;
-#[cfg(test)]
-mod test_waker;

@@ -55,11 +55,7 @@ impl Lookups {
         }
         let known = self.under_way.borrow().get(&broker.host).cloned();
         let lookup = known.unwrap_or_else(|| self.begin(&broker.host));
-        while lookup.found.get().is_none() {
-            lookup.ended.wait().await;
-        }
-        // Others may wait as well: the wake-up is passed on.
-        lookup.ended.notify();
+        lookup.ended.until(|| lookup.found.get().is_some()).await;
         let found = lookup.found.get().cloned().unwrap_or(Ok(Vec::new()));
         let mut found = found.map_err(io::Error::other)?;
         for address in &mut found {

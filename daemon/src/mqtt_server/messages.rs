@@ -209,8 +209,6 @@ impl SharedRead {
     async fn wait(&self) -> Result<Rc<Messages>, Unreadable> {
         loop {
             if let Some(found) = self.found.get() {
-                // Others may wait as well: the wake-up is passed on.
-                self.done.notify();
                 return found.clone();
             }
             self.done.wait().await;

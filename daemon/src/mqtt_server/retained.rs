@@ -418,11 +418,7 @@ pub(super) async fn end_for(shard: &Rc<Shard>, filter: Arc<str>) -> Option<i64> 
             let term = home::term(&there);
             let is_over = || !home::is_loaded(&there) || home::term(&there) != term;
             let is_settled = || is_over() || index.core().is_settled(&filter, barrier);
-            while !is_settled() {
-                index.finished.wait().await;
-            }
-            // A notification releases one waiter: pass it on.
-            index.finished.notify();
+            index.finished.until(is_settled).await;
             let end = index.core().end_for(&filter);
             answer.send(&there, end);
         }));

@@ -92,11 +92,7 @@ impl Sender {
 
     /// Waits until the socket has taken everything.
     pub(super) async fn written(&self) {
-        while self.is_behind() {
-            self.shared.written.wait().await;
-        }
-        // Others may wait as well: the wake-up is passed on.
-        self.shared.written.notify();
+        self.shared.written.until(|| !self.is_behind()).await;
     }
 
     /// Ends both directions; what the socket did not take is dropped.

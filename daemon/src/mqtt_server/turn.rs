@@ -56,10 +56,6 @@ impl UnderWay {
 
     /// Waits until nothing is.
     pub(super) async fn ended(&self) {
-        while self.count.get() > 0 {
-            self.changed.wait().await;
-        }
-        // A notification releases one waiter: pass it on.
-        self.changed.notify();
+        self.changed.until(|| self.count.get() == 0).await;
     }
 }

@@ -11,7 +11,6 @@ pub mod link;
 pub mod liveness;
 pub mod message;
 mod replica;
-mod signal;
 
 pub use groups::{GroupStats, Groups};
 pub use host::{

@@ -6,11 +6,11 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use storage::notify::{Changes, unless};
 use tests::sim::disk::{Faults, LOSSES};
 
 use crate::node::Ending;
 use crate::scenario::ms;
-use crate::signal::{Signal, unless};
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ const MOMENTS: [Moment; 8] = [
 pub(crate) struct Trap {
     moments: [Moment; 2],
     node: Cell<usize>,
-    sprung: Signal,
+    sprung: Changes,
 }
 
 impl World {
@@ -92,7 +92,7 @@ impl World {
             let is_sprung = trap.moments.contains(&moment);
             if is_sprung {
                 trap.node.set(node);
-                trap.sprung.raise();
+                trap.sprung.notify();
             }
             !is_sprung
         });
@@ -107,7 +107,7 @@ pub(crate) async fn run(world: Rc<World>) {
         let trap = Rc::new(Trap {
             moments: [*world.choose(&MOMENTS), *world.choose(&MOMENTS)],
             node: Cell::new(world.between(0, world.nodes.len() - 1)),
-            sprung: Signal::default(),
+            sprung: Changes::default(),
         });
         if world.happens(75) {
             world.traps.borrow_mut().push(trap.clone());

@@ -36,7 +36,6 @@ mod peers;
 mod planted;
 mod producer;
 mod scenario;
-mod signal;
 mod story;
 mod two_gateways;
 mod world;

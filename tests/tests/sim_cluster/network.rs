@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::link::Beat;
+use storage::notify::{Changes, unless};
 
-use crate::signal::{Signal, unless};
 use crate::world::World;
 
 /// Packets in flight on a data lane at which its sender waits.
@@ -38,8 +38,8 @@ pub(crate) enum Packet {
 struct Queue {
     /// With the earliest time of arrival.
     packets: RefCell<VecDeque<(Duration, Packet)>>,
-    arrived: Signal,
-    drained: Signal,
+    arrived: Changes,
+    drained: Changes,
 }
 
 /// One direction between two nodes.
@@ -61,7 +61,7 @@ impl Link {
 
     fn wake_receivers(&self) {
         for queue in &self.lanes {
-            queue.arrived.raise();
+            queue.arrived.notify();
         }
     }
 
@@ -103,7 +103,7 @@ impl World {
         let arrival = self.now() + Duration::from_micros(micros as u64);
         let queue = link.queue(lane);
         queue.packets.borrow_mut().push_back((arrival, packet));
-        queue.arrived.raise();
+        queue.arrived.notify();
     }
 
     /// Resets the connections between two nodes.
@@ -112,7 +112,7 @@ impl World {
             link.is_broken.set(true);
             for queue in &link.lanes {
                 queue.packets.borrow_mut().clear();
-                queue.drained.raise();
+                queue.drained.notify();
             }
             let arrival = self.now() + self.spread_ms(50);
             let control = &link.queue(Lane::Control).packets;
@@ -126,20 +126,20 @@ impl World {
         let (link, back) = (self.link(from, to), self.link(to, from));
         let queue = link.queue(lane);
         loop {
-            queue.arrived.lower();
+            let seen = queue.arrived.seen();
             let arrival = queue.packets.borrow().front().map(|(at, _)| *at);
             // The data of a new connection does not overtake the end of the old one.
             let is_held = link.blocks.get() > 0 || lane == Lane::Data && back.is_broken.get();
             match arrival.filter(|_| !is_held) {
-                None => queue.arrived.wait().await,
+                None => queue.arrived.after(seen).await,
                 Some(arrival) if arrival > self.now() => {
-                    unless(queue.arrived.wait(), self.sleep(arrival - self.now())).await;
+                    unless(queue.arrived.after(seen), self.sleep(arrival - self.now())).await;
                 }
                 Some(_) => break,
             }
         }
         let (_, packet) = queue.packets.borrow_mut().pop_front().unwrap();
-        queue.drained.raise();
+        queue.drained.notify();
         if matches!(packet, Packet::Reset) {
             back.is_broken.set(false);
             link.wake_receivers();

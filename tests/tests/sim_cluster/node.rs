@@ -8,6 +8,7 @@ use std::time::Duration;
 use cluster::{Event, Groups, Host, Members, Observer, Outcome, Replica, Settings};
 use replication::Raft;
 use storage::disk::Clock;
+use storage::notify::Changes;
 use storage::{AppendError, Engine, LogEvents, PartitionLog};
 use tests::sim::disk::{Loss, SimDisk};
 use tests::sim::executor::{Executor, LocalFuture};
@@ -17,7 +18,6 @@ use crate::model::View;
 use crate::moves::losses;
 use crate::producer::Waiter;
 use crate::scenario::{GROWING_PARTITION, log_config, log_key, ms, node_id};
-use crate::signal::Signal;
 use crate::world::World;
 use crate::{audit, housekeeping, mirroring, peers};
 
@@ -41,7 +41,7 @@ pub(crate) struct Node {
     is_running: Cell<bool>,
     ending: Cell<Ending>,
     downtime: Cell<Duration>,
-    ended: Signal,
+    ended: Changes,
     polls_checked: Cell<u64>,
 }
 
@@ -101,7 +101,7 @@ impl Node {
             is_running: Cell::new(false),
             ending: Cell::new(Ending::Kill),
             downtime: Cell::default(),
-            ended: Signal::default(),
+            ended: Changes::default(),
             polls_checked: Cell::new(0),
         }
     }
@@ -175,7 +175,7 @@ impl Node {
         } else {
             world.report("power cuts", self.number);
         }
-        self.ended.raise();
+        self.ended.notify();
     }
 
     pub(crate) fn dismantle(&self) {

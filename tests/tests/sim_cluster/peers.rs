@@ -10,12 +10,12 @@ use cluster::message::GroupMessage;
 use cluster::{GroupFrame, GroupHeader};
 use replication::Message;
 use storage::disk::Clock;
+use storage::notify::{Changes, unless};
 
 use crate::faults::{Fault, Moment, cause};
 use crate::network::{Lane, Packet};
 use crate::node::Process;
 use crate::scenario::node_id;
-use crate::signal::{Signal, unless};
 use crate::world::World;
 
 /// The links of one process to one other node.
@@ -26,8 +26,8 @@ struct Peer {
     liveness: RefCell<Liveness>,
     /// Of the last beat.
     source: Cell<BeatSource>,
-    came_up: Signal,
-    was_reset: Signal,
+    came_up: Changes,
+    was_reset: Changes,
 }
 
 pub(crate) fn start(world: &Rc<World>, process: &Rc<Process>) {
@@ -42,8 +42,8 @@ pub(crate) fn start(world: &Rc<World>, process: &Rc<Process>) {
                 process_id: 0,
                 link: 0,
             }),
-            came_up: Signal::default(),
-            was_reset: Signal::default(),
+            came_up: Changes::default(),
+            was_reset: Changes::default(),
         });
         let executor = &process.executor;
         executor.spawn(peer.clone().send_beats());
@@ -173,7 +173,7 @@ impl Peer {
                     if let Some(change) = change {
                         self.apply(change);
                     }
-                    self.was_reset.raise();
+                    self.was_reset.notify();
                     self.send_beat();
                 }
             }
@@ -209,7 +209,7 @@ impl Peer {
             Change::Up => {
                 groups.set_peer_draining(node, false);
                 groups.handle_peer_up(node);
-                self.came_up.raise();
+                self.came_up.notify();
             }
             Change::Down(_) => groups.handle_peer_down(node),
             Change::Draining => groups.set_peer_draining(node, true),

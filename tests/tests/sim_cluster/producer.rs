@@ -7,10 +7,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use cluster::{Admission, Conditions, Outcome};
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
+use storage::notify::{Changes, unless};
 
 use crate::node::Hosted;
 use crate::scenario::{DIRECT_BYTES, ms};
-use crate::signal::{Signal, unless};
 use crate::world::World;
 
 /// Kafka's `max.in.flight.requests.per.connection`.
@@ -46,7 +46,7 @@ pub(crate) struct Producer {
 pub(crate) struct Request {
     unanswered: Cell<usize>,
     has_failed: Cell<bool>,
-    answered: Signal,
+    answered: Changes,
 }
 
 /// A batch that waits for its commit.
@@ -66,7 +66,7 @@ impl Request {
         self.has_failed
             .set(self.has_failed.get() || !is_acknowledged);
         if self.unanswered.get() == 0 {
-            self.answered.raise();
+            self.answered.notify();
         }
     }
 }

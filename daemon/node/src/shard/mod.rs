@@ -278,11 +278,9 @@ impl Shard {
 
     /// Waits while messages to some shard do not fit their ring.
     pub async fn wait_until_not_congested(&self) {
-        while self.congested.get() > 0 {
-            self.congestion_ended.wait().await;
-        }
-        // Others may wait as well: the wake-up is passed on.
-        self.congestion_ended.notify();
+        self.congestion_ended
+            .until(|| self.congested.get() == 0)
+            .await;
     }
 
     /// Adds a function that shows the numbers of a room in `/metrics`.
@@ -424,11 +422,7 @@ impl Shard {
 
     /// Waits until the process is stopping; for long polls.
     pub async fn stop_begun(&self) {
-        while !self.stopping.get() {
-            self.stop_begun.wait().await;
-        }
-        // Others may wait as well: the wake-up is passed on.
-        self.stop_begun.notify();
+        self.stop_begun.until(|| self.stopping.get()).await;
     }
 
     /// Gives the shard its state, which is not open yet, and its services.

@@ -178,14 +178,9 @@ impl Connection {
         self.closed.get()
     }
 
-    /// Waits until the connection is closed; for long polls. One task at a time may wait per
-    /// request.
+    /// Waits until the connection is closed; for long polls.
     pub(crate) async fn closed(&self) {
-        while !self.closed.get() {
-            self.end.wait().await;
-        }
-        // The next waiter must see it too.
-        self.end.notify();
+        self.end.until(|| self.closed.get()).await;
     }
 
     /// What `wait` gives; `None` as soon as the connection is closed.

@@ -239,11 +239,7 @@ impl Deliveries {
     }
 
     async fn wait_for_end(&self) {
-        while !self.ended.get() {
-            self.end.wait().await;
-        }
-        // The other sources must see it too.
-        self.end.notify();
+        self.end.until(|| self.ended.get()).await;
     }
 }
 

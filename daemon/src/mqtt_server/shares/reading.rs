@@ -226,10 +226,6 @@ impl Group {
     }
 
     async fn wait_for_end(&self) {
-        while !self.ended.get() {
-            self.end.wait().await;
-        }
-        // The other sources must see it too.
-        self.end.notify();
+        self.end.until(|| self.ended.get()).await;
     }
 }

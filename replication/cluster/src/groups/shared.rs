@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use replication::NodeId;
 use storage::disk::Clock;
+use storage::notify::Changes;
 
 use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING_INTERVAL};
 use super::throttle::Throttle;
 use crate::host::{Host, Roles, Settings};
 use crate::message::GroupHeader;
 use crate::replica::Replica;
-use crate::signal::Signal;
 
 /// State of a shard that its replicas use.
 pub(crate) struct Shared<H: Host> {
@@ -23,7 +23,7 @@ pub(crate) struct Shared<H: Host> {
     peers: RefCell<BTreeMap<NodeId, Rc<Peer<H>>>>,
     /// Replicas whose timers run.
     pub(super) awake: RefCell<Vec<Weak<Replica<H>>>>,
-    pub(super) woken: Signal,
+    pub(super) woken: Changes,
     pub(super) replica_count: Cell<usize>,
     pub(crate) is_draining: Cell<bool>,
     pub(super) drained_nodes: RefCell<Vec<NodeId>>,
@@ -36,7 +36,7 @@ pub(crate) struct Shared<H: Host> {
     pub(super) overflow_count: Cell<u64>,
     pub(crate) copies_started: Cell<u64>,
     pub(crate) copies_running: Cell<usize>,
-    pub(crate) copy_ended: Signal,
+    pub(crate) copy_ended: Changes,
     warned_at: Cell<Option<Duration>>,
 }
 
@@ -46,10 +46,10 @@ pub(crate) struct Peer<H: Host> {
     pub(super) up_since: Cell<Option<Duration>>,
     pub(super) is_draining: Cell<bool>,
     pub(super) control: RefCell<VecDeque<GroupHeader>>,
-    pub(super) control_queued: Signal,
+    pub(super) control_queued: Changes,
     /// Replicas that have entries or a part of a copy for it, each at most once.
     pub(super) data: RefCell<VecDeque<Weak<Replica<H>>>>,
-    pub(super) data_queued: Signal,
+    pub(super) data_queued: Changes,
 }
 
 impl<H: Host> Shared<H> {
@@ -60,7 +60,7 @@ impl<H: Host> Shared<H> {
             settings,
             peers: RefCell::default(),
             awake: RefCell::default(),
-            woken: Signal::default(),
+            woken: Changes::default(),
             replica_count: Cell::new(0),
             is_draining: Cell::new(false),
             drained_nodes: RefCell::default(),
@@ -71,7 +71,7 @@ impl<H: Host> Shared<H> {
             overflow_count: Cell::new(0),
             copies_started: Cell::new(0),
             copies_running: Cell::new(0),
-            copy_ended: Signal::default(),
+            copy_ended: Changes::default(),
             warned_at: Cell::new(None),
         }
     }
@@ -87,9 +87,9 @@ impl<H: Host> Shared<H> {
                 up_since: Cell::new(None),
                 is_draining: Cell::new(false),
                 control: RefCell::default(),
-                control_queued: Signal::default(),
+                control_queued: Changes::default(),
                 data: RefCell::default(),
-                data_queued: Signal::default(),
+                data_queued: Changes::default(),
             })
         });
         Rc::clone(peer)

@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replication::{LogIndex, NodeId, Output, Raft, Role, SideEntry, SideEntryKind, Term, planted};
+use storage::notify::Changes;
 use storage::{AppendError, Engine, Entry, LogConfig, PartitionLog, SideKind};
 
 use self::copy_receive::{Receiving, Staged};
@@ -50,7 +51,6 @@ use crate::groups::limits::WITNESS_SEGMENT_BYTES;
 use crate::groups::shared::Shared;
 use crate::host::{Event, GroupOptions, Host, Leadership, Members, Observer, Refusal};
 use crate::message::{StoredVoters, encode_side};
-use crate::signal::Signal;
 
 type Log<H> = PartitionLog<<H as Host>::Disk, <H as Host>::Clock>;
 
@@ -99,7 +99,7 @@ pub struct Replica<H: Host> {
     repair: Repair,
     is_closed: Cell<bool>,
     /// Notified after every change of state.
-    changed: Signal,
+    changed: Changes,
 }
 
 /// What came with a message, for the output that it causes.
@@ -163,7 +163,7 @@ impl<H: Host> Replica<H> {
             failure: RefCell::new(None),
             repair: Repair::new(log.failure().is_some()),
             is_closed: Cell::new(false),
-            changed: Signal::default(),
+            changed: Changes::default(),
             log,
         }))
     }

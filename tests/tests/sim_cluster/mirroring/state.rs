@@ -13,13 +13,13 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView, DecompressLimits,
 };
 use mirror::{Admitted, Sender, StateKeeper, StateRecord, StateRequest, StateResponse};
+use storage::notify::{Changes, unless};
 
 use super::runner::{Runner, writer};
 use super::{Mirroring, Mistake, STATE_PARTITION};
 use crate::node::Hosted;
 use crate::producer::Batch;
 use crate::scenario::ms;
-use crate::signal::{Signal, unless};
 use crate::world::World;
 
 const CALL_TIMEOUT: Duration = ms(1500);
@@ -50,7 +50,7 @@ struct Call {
     sender: Sender,
     request: StateRequest,
     response: RefCell<Option<StateResponse>>,
-    answered: Signal,
+    answered: Changes,
 }
 
 impl Runner {
@@ -75,7 +75,7 @@ impl Runner {
             sender,
             request,
             response: RefCell::default(),
-            answered: Signal::default(),
+            answered: Changes::default(),
         });
         world.spawn(|world| deliver(world, from, to, call.clone()));
         let answered = unless(world.sleep(CALL_TIMEOUT), call.answered.wait()).await;
@@ -137,7 +137,7 @@ async fn deliver(world: Rc<World>, from: usize, to: usize, call: Rc<Call>) {
         };
         if travel(&world, to, from).await {
             call.response.replace(response);
-            call.answered.raise();
+            call.answered.notify();
         }
     });
 }

@@ -10,12 +10,12 @@ use kafka_lite::api::ApiKey;
 use kafka_lite::header::RequestHeader;
 use kafka_lite::primitive::EncodedFrame;
 use mirror::ConnectionId;
+use storage::notify::Changes;
 
 use super::Mirroring;
 use super::runner::Runner;
 use crate::faults::Moment;
 use crate::scenario::ms;
-use crate::signal::Signal;
 use crate::world::World;
 
 /// The longest delay of one request: longer than a failover.
@@ -31,8 +31,8 @@ struct Connection {
     /// `None` is a reset.
     responses: RefCell<VecDeque<Option<Vec<u8>>>>,
     is_closed: Cell<bool>,
-    requested: Signal,
-    responded: Signal,
+    requested: Changes,
+    responded: Changes,
 }
 
 impl Connections {
@@ -61,7 +61,7 @@ impl Runner {
                 self.world.handle_moment(Moment::Append, self.process.node);
             }
             connection.requests.borrow_mut().push_back(request);
-            connection.requested.raise();
+            connection.requested.notify();
         }
     }
 
@@ -113,7 +113,7 @@ async fn serve(world: Rc<World>, (node, process_id): (usize, u64), connection: R
         let response = response.filter(|_| !is_faulty || !world.happens(2));
         let is_reset = response.is_none();
         connection.responses.borrow_mut().push_back(response);
-        connection.responded.raise();
+        connection.responded.notify();
         if is_reset {
             return;
         }

@@ -19,11 +19,11 @@ use kafka_lite::catalog::{
     PartitionAssignment, Replica, Topic,
 };
 use kafka_lite::topic_config::ConfigMap;
+use storage::notify::Changes;
 
 use crate::node::{Hosted, Process};
 use crate::operator::Placement;
 use crate::scenario::{Scenario, log_key, ms, node_id};
-use crate::signal::Signal;
 use crate::world::World;
 
 const TOPIC: &str = "sim";
@@ -42,7 +42,7 @@ struct Machine {
     /// Its position in the history, which survives a crash.
     applied: Cell<usize>,
     is_retired: Cell<bool>,
-    retired: Signal,
+    retired: Changes,
 }
 
 impl Moves {

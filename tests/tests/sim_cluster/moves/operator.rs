@@ -6,11 +6,11 @@ use std::time::Duration;
 use cluster::control::{Operation, admit, finish_removals, plan_operation, witness_obstacle};
 use kafka_lite::catalog::{Availability, CatalogSnapshot, Command, Planner};
 use kafka_lite::topic_config::ConfigMap;
+use storage::notify::unless;
 
 use super::{TOPIC, commit, id, join_request, moves, number, topic};
 use crate::node::Ending;
 use crate::scenario::{log_key, ms};
-use crate::signal::unless;
 use crate::world::World;
 use crate::{faults, story};
 
@@ -26,7 +26,7 @@ fn switch_on(world: &Rc<World>, machine: usize) {
 pub(super) fn switch_off(world: &World, machine: usize) {
     let state = &moves(world).machines[machine];
     if !state.is_retired.replace(true) {
-        state.retired.raise();
+        state.retired.notify();
         world.nodes[machine].crash(Ending::Kill, ms(1000));
         world.site.bar(machine);
         for partition in 0..world.models.len() {
