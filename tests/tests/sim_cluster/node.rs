@@ -6,7 +6,6 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use cluster::{Event, Groups, Host, Members, Observer, Outcome, Replica, Settings};
-use replication::Raft;
 use storage::disk::Clock;
 use storage::notify::Changes;
 use storage::{AppendError, Engine, LogEvents, PartitionLog};
@@ -162,6 +161,7 @@ impl Node {
             for hosted in process.hosted.borrow().iter().flatten() {
                 hosted.check(world);
             }
+            process.groups.check_invariants();
         }
         if !self.is_running.get() || !executor.is_stopped() {
             return;
@@ -367,7 +367,6 @@ impl Hosted {
     }
 
     fn check(&self, world: &World) {
-        self.replica.with_raft(Raft::check_invariants);
         let new = self.view();
         assert!(
             new.is_ready == self.listener.leads.get(),

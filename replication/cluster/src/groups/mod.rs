@@ -4,6 +4,7 @@
 //! them. A dead or slow peer therefore holds no payload in memory. Groups that sleep have no timer;
 //! they wake on a message, an append, or a change in a peer's liveness.
 
+mod invariants;
 pub(crate) mod limits;
 mod roles;
 pub(crate) mod shared;

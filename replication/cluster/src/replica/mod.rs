@@ -1,6 +1,6 @@
 //! One replica of a partition: a Raft group joined to a log.
 //!
-//! Invariants
+//! Invariants, most of which [`Replica::check_invariants`] asserts
 //! 1. The log, with the queued writes applied, is what Raft believes it to be.
 //! 2. The high watermark only rises, and covers only committed entries that are in the log.
 //! 3. Every append that reached the log gets one outcome. Waiters belong to the current leadership.
@@ -12,6 +12,7 @@
 
 mod copy_receive;
 mod copy_send;
+mod invariants;
 mod lead;
 mod moving;
 mod propose;

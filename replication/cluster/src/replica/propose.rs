@@ -42,8 +42,8 @@ pub enum Admission {
 
 /// An append that waits for its outcome.
 pub(super) struct Waiting<H: Host> {
-    last_index: u64,
-    copies: usize,
+    pub(super) last_index: u64,
+    pub(super) copies: usize,
     waiter: H::Waiter,
 }
 
