@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use replication::VoterSet;
 use storage::{AppendError, Engine, LogEvents, OpenError, ReadError};
@@ -83,8 +82,8 @@ fn compare_batches(
             let record = record.unwrap();
             let is_same = model.record_at(record.offset).is_some_and(|committed| {
                 let (key, value) = &committed.batch.records[committed.index_in_batch];
-                record.key == Some(&[*key])
-                    && record.value == value.as_ref().map(Bytes::as_ref)
+                record.key == key.as_deref()
+                    && record.value == value.as_deref()
                     && u32::try_from(header.partition_leader_epoch) == Ok(committed.term)
             });
             assert!(
@@ -113,11 +112,11 @@ fn compare_keys(
     let record = |offset: i64| {
         let committed = model.record_at(offset).unwrap();
         let (key, value) = &committed.batch.records[committed.index_in_batch];
-        (*key, (offset, value.is_none()))
+        (key.as_deref(), (offset, value.is_none()))
     };
     // A log that was compacted before its node joined the cluster may reach a follower as appends.
     // Until that has caught up, it lacks records whose successors it does not have yet.
-    let is_replaced_later = |key: u8| {
+    let is_replaced_later = |key: Option<&[u8]>| {
         model.number == GROWING_PARTITION
             && (range.end..model.committed_end()).any(|offset| record(offset).0 == key)
     };
@@ -129,10 +128,12 @@ fn compare_keys(
             None if is_tombstone => world.count("removed tombstones"),
             Some((_, true)) if is_tombstone => {}
             other if is_tombstone => {
-                panic!("[deleted keys] {name}: key {key}, deleted at {offset}, is back: {other:?}")
+                panic!(
+                    "[deleted keys] {name}: key {key:?}, deleted at {offset}, is back: {other:?}"
+                )
             }
             _ if is_replaced_later(key) => {}
-            _ => panic!("[loss] {name} lacks offset {offset}, the latest of key {key}"),
+            _ => panic!("[loss] {name} lacks offset {offset}, the latest of key {key:?}"),
         }
     }
 }

@@ -21,6 +21,7 @@ use std::sync::Once;
 
 use crate::world::{Counters, World};
 
+mod append;
 mod audit;
 mod corruption;
 mod faults;

@@ -11,8 +11,8 @@ use std::rc::Rc;
 
 use replication::{LogIndex, NodeId, Raft, Role, Term, VoterSet};
 
+use crate::append::Batch;
 use crate::node::SimLog;
-use crate::producer::Batch;
 
 /// A batch that a leader appended.
 struct Proposal {
@@ -228,11 +228,8 @@ impl PartitionModel {
         let kept = (log.log_start_offset()..end).find(differs).unwrap_or(end);
         self.committed.truncate(usize::try_from(kept).unwrap());
         self.next_sequences.clear();
-        for record in &self.committed {
-            *self
-                .next_sequences
-                .entry(record.batch.producer)
-                .or_default() += 1;
+        for producer in self.committed.iter().filter_map(|one| one.batch.producer) {
+            *self.next_sequences.entry(producer).or_default() += 1;
         }
         self.committed_in.clear();
         self.commit_indices.clear();
@@ -362,14 +359,16 @@ impl PartitionModel {
              {:?} have flushed",
             new.voters
         );
-        let expected = self.next_sequences.entry(batch.producer).or_default();
-        assert!(
-            batch.sequence == *expected,
-            "[sequence] p{number}: offset {offset} has sequence {} of producer {}, not {expected}",
-            batch.sequence,
-            batch.producer
-        );
-        *expected += i32::try_from(batch.length()).unwrap();
+        if let Some(producer) = batch.producer {
+            let expected = self.next_sequences.entry(producer).or_default();
+            assert!(
+                batch.sequence == *expected,
+                "[sequence] p{number}: offset {offset} has sequence {} of producer {producer}, not \
+                 {expected}",
+                batch.sequence
+            );
+            *expected += i32::try_from(batch.length()).unwrap();
+        }
         let records = (0..batch.records.len()).map(|index_in_batch| CommittedRecord {
             term,
             batch: batch.clone(),
@@ -392,7 +391,7 @@ impl PartitionModel {
             .is_some_and(|record| Rc::ptr_eq(&record.batch, batch) && record.index_in_batch == 0);
         assert!(
             is_there,
-            "[acknowledgement] p{}: sequence {} of producer {} is not committed at {base_offset}",
+            "[acknowledgement] p{}: sequence {} of producer {:?} is not committed at {base_offset}",
             self.number, batch.sequence, batch.producer
         );
     }

@@ -12,10 +12,10 @@ use storage::{AppendError, Engine, LogEvents, PartitionLog};
 use tests::sim::disk::{Loss, SimDisk};
 use tests::sim::executor::{Executor, LocalFuture};
 
+use crate::append::Waiter;
 use crate::faults::Moment;
 use crate::model::View;
 use crate::moves::losses;
-use crate::producer::Waiter;
 use crate::scenario::{GROWING_PARTITION, log_config, log_key, ms, node_id};
 use crate::world::World;
 use crate::{audit, housekeeping, mirroring, peers};

@@ -4,33 +4,17 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use bytes::Bytes;
-use cluster::{Admission, Conditions, Outcome};
-use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
+use cluster::{Conditions, Outcome};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer};
 use storage::notify::{Changes, unless};
 
+use crate::append::Batch;
 use crate::node::Hosted;
 use crate::scenario::{DIRECT_BYTES, ms};
 use crate::world::World;
 
 /// Kafka's `max.in.flight.requests.per.connection`.
 const IN_FLIGHT_MAX: usize = 5;
-
-pub(crate) struct Batch {
-    pub(crate) producer: usize,
-    pub(crate) sequence: i32,
-    /// Keys and values; a tombstone has no value.
-    pub(crate) records: Vec<(u8, Option<Bytes>)>,
-    pub(crate) bytes: Bytes,
-    pub(crate) is_acknowledged: Cell<bool>,
-}
-
-impl Batch {
-    /// The number of offsets that it takes.
-    pub(crate) fn length(&self) -> i64 {
-        i64::try_from(self.records.len()).unwrap()
-    }
-}
 
 pub(crate) struct Producer {
     number: usize,
@@ -43,22 +27,11 @@ pub(crate) struct Producer {
 
 /// The batches that a producer has sent to one node at once.
 #[derive(Default)]
-pub(crate) struct Request {
+struct Request {
     unanswered: Cell<usize>,
     has_failed: Cell<bool>,
     answered: Changes,
 }
-
-/// A batch that waits for its commit.
-pub(crate) struct Waiter {
-    request: Rc<Request>,
-    batch: Rc<Batch>,
-    base_offset: i64,
-    /// The replica's count of waiters.
-    waiting: Rc<Cell<usize>>,
-}
-
-pub(crate) type Response = (Waiter, Outcome);
 
 impl Request {
     fn answer(&self, is_acknowledged: bool) {
@@ -165,7 +138,6 @@ impl Producer {
         });
         let has_many_keys = world.scenario.has_many_keys;
         let mut value_bytes = *world.choose(&[10, 10, 10, 10, 100, 100, 400, DIRECT_BYTES]);
-        let mut records = Vec::new();
         for _ in 0..world.between(1, 3) + if has_many_keys { 3 } else { 0 } {
             let mut value = format!("{}/{}", self.number, self.next_sequence.get()).into_bytes();
             value.resize(value_bytes, b'.');
@@ -179,18 +151,11 @@ impl Producer {
                 *world.choose(&[3, 60])
             };
             let key = u8::try_from(world.between(0, last_key)).unwrap();
-            let value = (!world.happens(25)).then(|| Bytes::from(value));
+            let value = (!world.happens(25)).then_some(value);
             let added = builder.append(1_000, Some(&[key]), value.as_deref(), &[]);
             added.unwrap();
-            records.push((key, value));
         }
-        Batch {
-            producer: self.number,
-            sequence,
-            records,
-            bytes: builder.finish().unwrap().into(),
-            is_acknowledged: Cell::new(false),
-        }
+        Batch::decode(builder.finish().unwrap().into())
     }
 }
 
@@ -217,71 +182,34 @@ async fn produce(
 
 /// Returns whether the batch now waits for its commit.
 fn append(world: &World, hosted: &Hosted, request: &Rc<Request>, batch: Rc<Batch>) -> bool {
-    let replica = &hosted.replica;
-    let header = BatchHeader::decode(&batch.bytes).unwrap();
     let copies = *world.choose(&[1, 1, 1, 1, 1, 2, 2, 3]);
     let conditions = Conditions { term: None, copies };
-    let (base_offset, last_index) = match replica.admit(&header, conditions) {
-        Err(_) => return false,
-        Ok(Admission::Duplicate {
-            base_offset,
-            last_index,
-            ..
-        }) => {
-            world.count("recognised retries");
-            (base_offset, last_index)
-        }
-        Ok(Admission::New) => {
-            let Ok(appended) = replica.append(batch.bytes.clone()) else {
-                return false;
-            };
-            let mut model = world.models[hosted.partition].borrow_mut();
-            model.handle_appended(appended.base_offset, replica.term(), &batch);
-            world.count(match batch.bytes.len() >= DIRECT_BYTES {
-                true => "direct batches",
-                false => "journaled batches",
-            });
-            (appended.base_offset, appended.last_index)
-        }
+    let Ok((base_offset, last_index)) = hosted.append(world, &batch, conditions) else {
+        return false;
     };
     world.note(format_args!(
-        "p{} n{} has sequence {} of producer {} at {base_offset}",
-        hosted.partition, hosted.node, batch.sequence, batch.producer
+        "{hosted:?} has sequence {} of producer {:?} at {base_offset}",
+        batch.sequence, batch.producer
     ));
-    hosted.waiting.set(hosted.waiting.get() + 1);
-    let waiter = Waiter {
-        request: request.clone(),
-        batch,
-        base_offset,
-        waiting: hosted.waiting.clone(),
-    };
-    replica.wait(last_index, copies, waiter);
-    true
-}
-
-impl World {
-    /// Checks the outcomes of the last event, and hands most of them to their producers.
-    pub(crate) fn deliver_responses(&self) {
-        for (waiter, outcome) in self.responses.take() {
-            let batch = &waiter.batch;
-            waiter.waiting.set(waiter.waiting.get() - 1);
-            let mut is_acknowledged = outcome == Outcome::Committed;
-            self.count(match outcome {
-                Outcome::Committed => "acknowledgements",
-                Outcome::Unknown(_) => "unknown outcomes",
-                Outcome::TooFewCopies => "outcomes with too few copies",
-            });
-            if is_acknowledged {
-                let model = self.models[self.producers[batch.producer].partition].borrow();
-                model.check_acknowledged(batch, waiter.base_offset);
-                self.record((batch.producer, batch.sequence, waiter.base_offset));
-                // The response may be lost on its way.
-                is_acknowledged = !self.happens(4);
-            }
-            batch
-                .is_acknowledged
-                .set(batch.is_acknowledged.get() || is_acknowledged);
-            waiter.request.answer(is_acknowledged);
+    let (request, partition) = (request.clone(), hosted.partition);
+    hosted.wait(last_index, copies, move |world, outcome| {
+        let mut is_acknowledged = outcome == Outcome::Committed;
+        world.count(match outcome {
+            Outcome::Committed => "acknowledgements",
+            Outcome::Unknown(_) => "unknown outcomes",
+            Outcome::TooFewCopies => "outcomes with too few copies",
+        });
+        if is_acknowledged {
+            let model = world.models[partition].borrow();
+            model.check_acknowledged(&batch, base_offset);
+            world.record((batch.producer, batch.sequence, base_offset));
+            // The response may be lost on its way.
+            is_acknowledged = !world.happens(4);
         }
-    }
+        batch
+            .is_acknowledged
+            .set(batch.is_acknowledged.get() || is_acknowledged);
+        request.answer(is_acknowledged);
+    });
+    true
 }

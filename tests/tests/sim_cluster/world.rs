@@ -8,10 +8,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::time::Duration;
 
+use cluster::Outcome;
 use storage::disk::Clock;
 use tests::sim::executor::Executor;
 use tests::sim::random::Random;
 
+use crate::append::Waiter;
 use crate::corruption::Corruption;
 use crate::faults::Trap;
 use crate::mirroring::Mirroring;
@@ -20,7 +22,7 @@ use crate::moves::Moves;
 use crate::network::Link;
 use crate::node::Node;
 use crate::operator::Placement;
-use crate::producer::{Producer, Response};
+use crate::producer::Producer;
 use crate::scenario::Scenario;
 use crate::two_gateways::Site;
 
@@ -45,7 +47,7 @@ pub(crate) struct World {
     pub(crate) is_clustered: Cell<bool>,
     pub(crate) producers: Vec<Producer>,
     /// Outcomes that replicas reported during the present event.
-    pub(crate) responses: RefCell<Vec<Response>>,
+    pub(crate) responses: RefCell<Vec<(Waiter, Outcome)>>,
     pub(crate) traps: RefCell<Vec<Rc<Trap>>>,
     /// Producers create batches and housekeeping changes logs.
     pub(crate) is_loaded: Cell<bool>,

@@ -76,8 +76,6 @@ pub(crate) struct Mirroring {
     centre: RefCell<Centre>,
     /// By node.
     runners: Vec<RefCell<Weak<Runner>>>,
-    /// The keys of state records. The logs hold positions in this list: a model's key is one byte.
-    state_keys: RefCell<Vec<Vec<u8>>>,
     mapping: PartitionMapping,
     batch_bytes: usize,
     /// The wall clock at the start. A late one makes every record a backlog whose producer the
@@ -103,7 +101,6 @@ impl Mirroring {
         Self {
             centre: RefCell::new(centre),
             runners: (0..nodes).map(|_| RefCell::default()).collect(),
-            state_keys: RefCell::default(),
             mapping: match random.below(4) {
                 0 => PartitionMapping::Key,
                 _ => PartitionMapping::Sticky,
@@ -223,7 +220,7 @@ fn check_arrived(world: &World, partition: usize, seen: &[Seen]) {
         assert!(one.gap.is_none(), "[mirror loss] {one:?}");
         assert!(one.value == value_of(value.as_deref()), "[mirror] {one:?}");
         assert!(arrived.insert(offset), "[mirror duplicate] {one:?}");
-        let last = last_offsets.insert(is_by_key.then_some(*key), offset);
+        let last = last_offsets.insert(is_by_key.then_some(key), offset);
         assert!(last < Some(offset), "[mirror order] {one:?} after {last:?}");
         world.count("mirrored records");
     }
@@ -234,12 +231,11 @@ fn check_arrived(world: &World, partition: usize, seen: &[Seen]) {
 /// In the committed state, no write follows the claim of a later leader, and each lane has sent
 /// under one producer id.
 fn check_state(world: &World) {
-    let keys = Mirroring::of(world).state_keys.borrow();
     let has_faulty_centre = Mirroring::of(world).centre.borrow().faults.refuse_after > 0;
     let (mut claims, mut producers) = (BTreeMap::new(), BTreeMap::new());
     for record in &world.models[STATE_PARTITION].borrow().committed {
         let (key, value) = &record.batch.records[0];
-        let key = StateKey::decode(&keys[usize::from(*key)]).unwrap();
+        let key = StateKey::decode(key.as_deref().unwrap()).unwrap();
         let value = value.as_deref().unwrap();
         if let StateKey::Claim(_, source) = key {
             let epoch = i32::from_be_bytes(*value.last_chunk().unwrap());

@@ -7,26 +7,21 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use cluster::{Admission, Conditions, Leadership};
-use kafka_lite::record_batch::{
-    BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView, DecompressLimits,
-};
+use cluster::{Conditions, Leadership};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 use mirror::{Admitted, Sender, StateKeeper, StateRecord, StateRequest, StateResponse};
 use storage::notify::{Changes, unless};
 
 use super::runner::{Runner, writer};
 use super::{Mirroring, Mistake, STATE_PARTITION};
+use crate::append::Batch;
 use crate::node::Hosted;
-use crate::producer::Batch;
 use crate::scenario::ms;
 use crate::world::World;
 
 const CALL_TIMEOUT: Duration = ms(1500);
 /// Space in the log that is awaited for one record.
 const RECORD_BYTES_MAX: usize = 1024;
-/// The model wants a producer for each batch. Its sequences are the offsets.
-const PRODUCER: usize = 100;
 
 /// The state partition, as one process sees it.
 #[derive(Default)]
@@ -99,7 +94,7 @@ impl Runner {
             });
             *led = Some(new.clone());
             self.spawn(|runner| async move {
-                while new.is_current() && new.replay(&runner.world).await.is_none() {
+                while new.is_current() && new.replay().await.is_none() {
                     runner.world.sleep(ms(100)).await;
                 }
             });
@@ -148,8 +143,8 @@ impl Led {
     }
 
     /// `None` if a read fails.
-    async fn replay(&self, world: &World) -> Option<()> {
-        let (log, mirroring) = (self.hosted.replica.log(), Mirroring::of(world));
+    async fn replay(&self) -> Option<()> {
+        let log = self.hosted.replica.log();
         let (mut offset, end) = (log.log_start_offset(), self.leadership.own_offset);
         let (mut keeper, mut scratch) = (StateKeeper::default(), Vec::new());
         while offset < end {
@@ -162,9 +157,7 @@ impl Led {
                 (offset, rest) = (batch.header().next_offset(), after);
                 let records = batch.records(&DecompressLimits::default(), &mut scratch);
                 for record in records.unwrap().map(Result::unwrap) {
-                    let keys = mirroring.state_keys.borrow();
-                    let key = &keys[usize::from(record.key.unwrap()[0])];
-                    keeper.load(key, record.value);
+                    keeper.load(record.key.unwrap(), record.value);
                 }
             }
         }
@@ -222,45 +215,17 @@ impl Led {
 
     /// Returns the record's offset, unless the replica refuses it.
     fn append(&self, world: &World, record: StateRecord) -> Option<i64> {
-        let (replica, term) = (&self.hosted.replica, self.leadership.term);
-        let batch = Rc::new(batch_of(world, &record, replica.log().log_end_offset()));
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let added = builder.append(1_000, Some(&record.0), Some(&record.1), &[]);
+        added.unwrap();
+        let batch = Rc::new(Batch::decode(builder.finish().unwrap().into()));
         assert!(batch.bytes.len() <= RECORD_BYTES_MAX);
         let conditions = Conditions {
-            term: Some(term),
+            term: Some(self.leadership.term),
             copies: 1,
         };
-        let header = BatchHeader::decode(&batch.bytes).unwrap();
-        assert_eq!(replica.admit(&header, conditions).ok()?, Admission::New);
-        let offset = replica.append(batch.bytes.clone()).ok()?.base_offset;
-        let model = &world.models[STATE_PARTITION];
-        model.borrow_mut().handle_appended(offset, term, &batch);
+        let (offset, _) = self.hosted.append(world, &batch, conditions).ok()?;
         self.uncommitted.borrow_mut().push_back((offset, record));
         Some(offset)
-    }
-}
-
-fn batch_of(world: &World, (key, value): &StateRecord, offset: i64) -> Batch {
-    let mut keys = Mirroring::of(world).state_keys.borrow_mut();
-    if !keys.contains(key) {
-        keys.push(key.clone());
-    }
-    let number = u8::try_from(keys.iter().position(|one| one == key).unwrap()).unwrap();
-    let sequence = i32::try_from(offset).unwrap();
-    let mut builder = BatchBuilder::new(BatchOptions {
-        producer: Some(BatchProducer {
-            id: i64::try_from(PRODUCER).unwrap(),
-            epoch: 0,
-            base_sequence: sequence,
-        }),
-        ..BatchOptions::default()
-    });
-    let added = builder.append(1_000, Some(&[number]), Some(value), &[]);
-    added.unwrap();
-    Batch {
-        producer: PRODUCER,
-        sequence,
-        records: vec![(number, Some(Bytes::from(value.clone())))],
-        bytes: builder.finish().unwrap().into(),
-        is_acknowledged: Cell::new(false),
     }
 }
