@@ -40,6 +40,10 @@ pub enum Bug {
     RetryAcknowledgedAtOnce,
     /// A leader recognises only retries of what it has appended itself.
     RetryAppendedAfterFailover,
+    /// A writer whose fence is below that of the log still appends.
+    FencedWriterAppends,
+    /// A leader knows only the fences of its own term.
+    FenceLostInFailover,
     /// DeleteRecords is confirmed before the followers know of it.
     DeleteRecordsNotReplicated,
     /// A new leader serves before it has applied the last DeleteRecords.

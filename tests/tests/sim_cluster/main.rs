@@ -25,6 +25,7 @@ mod append;
 mod audit;
 mod corruption;
 mod faults;
+mod fence;
 mod full_disk;
 mod housekeeping;
 mod mirroring;
@@ -44,10 +45,11 @@ mod world;
 const DEFAULT_SEEDS: Range<u64> = 0..16;
 
 /// Every range of seeds that is as long as the default one meets all of these.
-const REQUIRED: [&str; 39] = [
+const REQUIRED: [&str; 42] = [
     "DeleteRecords",
     "acknowledgements",
     "chased leaders",
+    "committed batches with a fence",
     "compactions",
     "compared disks",
     "compared reads",
@@ -59,6 +61,8 @@ const REQUIRED: [&str; 39] = [
     "failed disks",
     "failed installs",
     "failovers from sleep",
+    "fenced batches",
+    "fences",
     "full disks",
     "growths",
     "joint voter sets",

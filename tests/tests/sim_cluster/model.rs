@@ -99,6 +99,8 @@ pub(crate) struct PartitionModel {
     commit_indices: BTreeMap<Term, LogIndex>,
     /// The log start that DeleteRecords confirmed in each term.
     deleted_in: BTreeMap<u32, i64>,
+    /// The highest fence that a leader has confirmed.
+    fence: u64,
     /// Highest log start that anybody has asked for.
     pub(crate) start_allowed: i64,
     /// The log start of these nodes is their own.
@@ -185,6 +187,23 @@ impl PartitionModel {
     pub(crate) fn handle_deleted(&mut self, term: u32, offset: i64) {
         let start = self.deleted_in.entry(term).or_default();
         *start = offset.max(*start);
+    }
+
+    /// A leader has confirmed `fence` with the high watermark `end`.
+    pub(crate) fn handle_fenced(&mut self, fence: u64, end: i64) {
+        self.fence = self.fence.max(fence);
+        for offset in end..self.committed_end() {
+            self.check_fence(&self.record_at(offset).unwrap().batch, offset, fence);
+        }
+    }
+
+    fn check_fence(&self, batch: &Batch, offset: i64, fence: u64) {
+        assert!(
+            batch.fence.is_none_or(|own| own >= fence),
+            "[fenced writer] p{}: offset {offset} has fence {:?} and follows fence {fence}",
+            self.number,
+            batch.fence
+        );
     }
 
     pub(crate) fn allow_deletion(&mut self, node: usize) {
@@ -359,6 +378,7 @@ impl PartitionModel {
              {:?} have flushed",
             new.voters
         );
+        self.check_fence(&batch, offset, self.fence);
         if let Some(producer) = batch.producer {
             let expected = self.next_sequences.entry(producer).or_default();
             assert!(

@@ -441,9 +441,15 @@ impl fmt::Debug for Hosted {
 impl World {
     /// The ready leader of the highest term.
     pub(crate) fn leader_of(&self, partition: usize) -> Option<Rc<Hosted>> {
+        let leaders = self.leaders_of(partition).into_iter();
+        leaders.max_by_key(|hosted| hosted.replica.term())
+    }
+
+    /// All replicas that have a leadership, also those that do not know yet that it is over.
+    pub(crate) fn leaders_of(&self, partition: usize) -> Vec<Rc<Hosted>> {
         let all = self.nodes.iter().filter_map(|node| node.hosted(partition));
         all.filter(|hosted| hosted.replica.leadership().is_some())
-            .max_by_key(|hosted| hosted.replica.term())
+            .collect()
     }
 
     fn reset_all(&self, node: usize) {

@@ -6,7 +6,7 @@ use crate::{DEFAULT_SEEDS, simulate};
 
 /// Each bug with a seed that finds it. Any change of timing changes what a seed does, so the search
 /// goes on from there.
-const BUGS: [(Bug, u64); 26] = [
+const BUGS: [(Bug, u64); 28] = [
     (Bug::VoteBeforeFlush, 0),
     (Bug::SecondVote, 35),
     (Bug::VoteLostInRestart, 0),
@@ -23,6 +23,8 @@ const BUGS: [(Bug, u64); 26] = [
     (Bug::WaitersOutliveLeadership, 1),
     (Bug::RetryAcknowledgedAtOnce, 0),
     (Bug::RetryAppendedAfterFailover, 1),
+    (Bug::FencedWriterAppends, 0),
+    (Bug::FenceLostInFailover, 0),
     (Bug::DeleteRecordsNotReplicated, 1),
     (Bug::ServesBeforeLogStart, 20),
     (Bug::LogStartNotFollowed, 0),

@@ -17,6 +17,8 @@ pub(crate) const SEGMENT_BYTES: u32 = 8 * 1024;
 pub(crate) const DIRECT_BYTES: usize = 2 * 1024;
 /// A floor timeout that outlasts every outage of a run.
 const FLOOR_HOLDS_MS: usize = 600_000;
+/// The partitions that producers write to. Some runs have one more, for the broker's own records.
+pub(crate) const DATA_PARTITIONS: usize = 3;
 /// The partition of a node that runs alone before the cluster is formed.
 pub(crate) const GROWING_PARTITION: usize = 2;
 
@@ -54,7 +56,7 @@ impl Scenario {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed, 10);
         let nodes = if random.happens(60) { 3 } else { 5 };
-        let partitions = (0..3)
+        let partitions = (0..DATA_PARTITIONS)
             .map(|number| {
                 let replicas = match number {
                     GROWING_PARTITION => 1,

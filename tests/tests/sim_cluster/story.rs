@@ -9,7 +9,7 @@ use tests::sim::disk::Loss;
 use crate::node::{Ending, Hosted};
 use crate::scenario::{GROWING_PARTITION, ms, node_id};
 use crate::world::World;
-use crate::{audit, faults, operator};
+use crate::{audit, faults, fence, operator};
 
 /// The time that a healed cluster has for each step. It is virtual, so a busy machine cannot
 /// exceed it.
@@ -21,6 +21,7 @@ pub(crate) async fn run(world: Rc<World>) {
     for number in 0..world.producers.len() {
         world.spawn(|world| async move { world.producers[number].run(&world).await });
     }
+    fence::start(&world);
     disturb(&world).await;
     heal(&world).await;
     converge(&world).await;

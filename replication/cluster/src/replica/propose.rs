@@ -192,7 +192,7 @@ impl<H: Host> Replica<H> {
 
     /// Whether a batch that carries `fence` must be refused.
     pub fn is_fenced(&self, fence: u64) -> bool {
-        self.last_fence().is_some_and(|(_, last)| fence < last)
+        self.last_fence().is_some_and(|(_, last)| fence < last) && !planted!(FencedWriterAppends)
     }
 
     /// Fences all batches below `fence`. Returns the index to wait for: once it is committed, each
@@ -212,7 +212,9 @@ impl<H: Host> Replica<H> {
     fn last_fence(&self) -> Option<(u64, u64)> {
         self.log.with_side_table(|table| {
             let newest_first = table.entries().iter().rev();
-            let mut notes = newest_first.filter(|side| side.kind == SideKind::Note);
+            let mut notes = newest_first
+                .filter(|side| side.kind == SideKind::Note)
+                .filter(|side| !planted!(FenceLostInFailover) || side.term == self.term());
             notes.find_map(|side| match postcard::from_bytes(&side.payload) {
                 Ok(Note::Fence(fence)) => Some((side.index, fence)),
                 Ok(Note::LogStart(_)) | Err(_) => None,
