@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use kafka_lite::record_batch::BatchView;
-use replication::planted::{Bug, plant};
+use replication::planted::Bug;
 use storage::AppendError;
 
 use crate::moves::losses;
@@ -375,18 +375,12 @@ fn corrupt_files_are_repaired_among_the_other_faults() {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the seeds, for --nocapture")]
 fn planted_bugs_of_the_repair_are_found() {
     IS_ENABLED.set(true);
-    let search = |(bug, first): (Bug, u64)| {
-        plant(Some(bug));
-        let found =
-            (first..first + 400).find_map(|seed| Some((seed, simulate(seed, false).failure?)));
-        plant(None);
-        println!("{bug:?}: {found:?}");
-        found.is_some_and(|(seed, _)| simulate(seed, false).failure.is_none())
-    };
-    let found = [(Bug::RepairEndsAtCommit, 5), (Bug::VotesWithLostEntries, 1)].map(search);
+    let bugs = [
+        (Bug::RepairEndsAtCommit, "[loss]", 12),
+        (Bug::VotesWithLostEntries, "[loss]", 2),
+    ];
+    crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
     IS_ENABLED.set(false);
-    assert_eq!(found, [true; 2]);
 }

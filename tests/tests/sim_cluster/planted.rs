@@ -1,40 +1,47 @@
 //! The proof that the checks can fail: each bug of `replication::planted` must be found.
 
+use std::ops::Range;
+
 use replication::planted::{Bug, plant};
 
-use crate::{DEFAULT_SEEDS, simulate};
+use crate::{DEFAULT_SEEDS, Run, simulate};
 
-/// Each bug with a seed that finds it. Any change of timing changes what a seed does, so the search
-/// goes on from there.
-const BUGS: [(Bug, u64); 28] = [
-    (Bug::VoteBeforeFlush, 0),
-    (Bug::SecondVote, 35),
-    (Bug::VoteLostInRestart, 0),
-    (Bug::VoteIgnoresLog, 0),
-    (Bug::VoteIgnoresLastTerm, 3),
-    (Bug::FollowerAcknowledgesBeforeFlush, 0),
-    (Bug::LeaderCountsUnflushed, 0),
-    (Bug::FlushMessagesWithPeers, 0),
-    (Bug::JointIgnoresOldVoters, 17),
-    (Bug::HeartbeatCommitsUnmatched, 1),
-    (Bug::ReadyBeforeFirstCommit, 0),
-    (Bug::RestartCommitsLog, 0),
-    (Bug::CommitDuringTruncation, 1),
-    (Bug::WaitersOutliveLeadership, 1),
-    (Bug::RetryAcknowledgedAtOnce, 0),
-    (Bug::RetryAppendedAfterFailover, 1),
-    (Bug::FencedWriterAppends, 0),
-    (Bug::FenceLostInFailover, 0),
-    (Bug::DeleteRecordsNotReplicated, 1),
-    (Bug::ServesBeforeLogStart, 20),
-    (Bug::LogStartNotFollowed, 0),
-    (Bug::AppendsCompactedRange, 48),
-    (Bug::CompactsUncommitted, 0),
-    (Bug::CopyResumesWithoutStart, 29),
-    (Bug::SleepsWhileFollowerLags, 5),
-    (Bug::SleepsThroughLeaderLoss, 1),
-    (Bug::SleepsThroughPeerReturn, 9),
-    (Bug::DeafLeaderStaysSilent, 5),
+/// A bug, the start of the message of the check that must find it, and a seed with which it does.
+/// Any change of timing changes what a seed does, so the search goes on from there.
+pub(crate) type Planted = (Bug, &'static str, u64);
+
+const NO_FAILOVER: &str = "[progress] not within 8s: a sleeping group fails over";
+const NO_CONVERGENCE: &str = "[progress] not within 30s: the replicas of";
+
+const BUGS: &[Planted] = &[
+    (Bug::VoteBeforeFlush, "[vote]", 0),
+    (Bug::SecondVote, "[vote]", 60),
+    (Bug::VoteLostInRestart, "[vote]", 0),
+    (Bug::VoteIgnoresLog, "[loss]", 1),
+    (Bug::VoteIgnoresLastTerm, "[loss]", 3),
+    (Bug::FollowerAcknowledgesBeforeFlush, "[majority]", 0),
+    (Bug::LeaderCountsUnflushed, "[majority]", 0),
+    (Bug::FlushMessagesWithPeers, "[majority]", 0),
+    (Bug::JointIgnoresOldVoters, "[majority]", 25),
+    (Bug::HeartbeatCommitsUnmatched, "[agreement]", 1),
+    (Bug::ReadyBeforeFirstCommit, "[loss]", 0),
+    (Bug::RestartCommitsLog, "[agreement]", 1),
+    (Bug::CommitDuringTruncation, "[bounds]", 1),
+    (Bug::WaitersOutliveLeadership, "[replica waiters]", 1),
+    (Bug::RetryAcknowledgedAtOnce, "[acknowledgement]", 0),
+    (Bug::RetryAppendedAfterFailover, "[sequence]", 1),
+    (Bug::FencedWriterAppends, "[fenced writer]", 0),
+    (Bug::FenceLostInFailover, "[fenced writer]", 0),
+    (Bug::DeleteRecordsNotReplicated, "[deleted records]", 1),
+    (Bug::ServesBeforeLogStart, "[deleted records]", 20),
+    (Bug::LogStartNotFollowed, NO_CONVERGENCE, 0),
+    (Bug::AppendsCompactedRange, "[deleted keys]", 48),
+    (Bug::CompactsUncommitted, "[loss]", 0),
+    (Bug::CopyResumesWithoutStart, "[loss]", 64),
+    (Bug::SleepsWhileFollowerLags, "[agreement]", 6),
+    (Bug::SleepsThroughLeaderLoss, NO_FAILOVER, 1),
+    (Bug::SleepsThroughPeerReturn, NO_CONVERGENCE, 9),
+    (Bug::DeafLeaderStaysSilent, NO_FAILOVER, 5),
 ];
 
 /// Seeds that are tried before a bug counts as missed.
@@ -43,31 +50,51 @@ const SEARCH_SEEDS: u64 = 400;
 /// Plants the bug that `CLUSTER_BUG` names, if any.
 pub(crate) fn plant_from_environment() {
     if let Ok(name) = std::env::var("CLUSTER_BUG") {
-        let mut bugs = BUGS.iter().map(|(bug, _)| *bug);
+        let mut bugs = BUGS.iter().map(|(bug, ..)| *bug);
         let named = bugs.find(|bug| format!("{bug:?}") == name);
         plant(Some(named.expect("the name of a bug")));
     }
 }
 
-#[test]
-#[expect(clippy::print_stdout, reason = "the seeds, for --nocapture")]
-fn every_planted_bug_is_found() {
+/// Asserts that each bug fails its own check, in a run that passes without it. Another test runs
+/// the `passing` seeds without a bug.
+pub(crate) fn assert_found(bugs: &[Planted], passing: Range<u64>, simulate: impl Fn(u64) -> Run) {
     let mut missed = Vec::new();
-    for (bug, first) in BUGS {
+    for &(bug, check, first) in bugs {
         plant(Some(bug));
-        let mut seeds = first..first + SEARCH_SEEDS;
-        let found = seeds.find_map(|seed| Some((seed, simulate(seed, false).failure?)));
+        let found = search(bug, check, first, &simulate);
         plant(None);
-        let Some((seed, failure)) = found else {
-            missed.push(bug);
-            continue;
-        };
-        println!("{bug:?}: seed {seed}, {}", failure.lines().nth(1).unwrap());
-        // Another test runs the default seeds without a bug.
-        if !DEFAULT_SEEDS.contains(&seed) {
-            let failure = simulate(seed, false).failure;
-            assert_eq!(failure, None, "seed {seed} also fails without {bug:?}");
+        match found {
+            None => missed.push((bug, check)),
+            Some(seed) if passing.contains(&seed) => {}
+            Some(seed) => {
+                let failure = simulate(seed).failure;
+                assert_eq!(failure, None, "seed {seed} also fails without {bug:?}");
+            }
         }
     }
     assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+/// The next seed that fails `check`. A failure of any other check does not count.
+#[expect(clippy::print_stdout, reason = "the seeds, for --nocapture")]
+pub(crate) fn search(
+    bug: impl std::fmt::Debug,
+    check: &str,
+    first: u64,
+    simulate: impl Fn(u64) -> Run,
+) -> Option<u64> {
+    (first..first + SEARCH_SEEDS).find(|seed| {
+        simulate(*seed).failure.is_some_and(|failure| {
+            // The first line is the place of the panic.
+            let message = failure.lines().nth(1).unwrap_or_default();
+            println!("{bug:?}: seed {seed}, {message}");
+            message.starts_with(check)
+        })
+    })
+}
+
+#[test]
+fn every_planted_bug_is_found() {
+    assert_found(BUGS, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }

@@ -303,20 +303,16 @@ fn the_centre_has_every_record_once_and_in_order() {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the seeds, for --nocapture")]
 fn mistakes_in_the_wiring_of_the_mirror_are_found() {
     // Each with its check, and a seed from which the search is short.
     for (mistake, check, first) in [
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 0),
-        (Mistake::CompactsCopies, "[mirror loss]", 19),
-        (Mistake::StoresRefusedWrites, "[fence]", 7),
+        (Mistake::CompactsCopies, "[mirror loss]", 25),
+        (Mistake::StoresRefusedWrites, "[fence]", 15),
     ] {
-        let found = (first..first + 200).find(|seed| {
-            let failure = simulate(*seed, Some(mistake), false).failure;
-            failure.is_some_and(|failure| failure.contains(check))
-        });
-        println!("{mistake:?}: seed {found:?}");
+        let run = |seed| simulate(seed, Some(mistake), false);
+        let found = crate::planted::search(mistake, check, first, run);
         assert!(found.is_some(), "{mistake:?} was not found");
     }
 }

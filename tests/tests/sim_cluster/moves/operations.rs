@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use cluster::control::Operation;
 use kafka_lite::catalog::Availability;
-use replication::planted::{Bug, plant};
+use replication::planted::Bug;
 
 use super::operator::{begin, finish, join, operate, reassign, switch_off};
 use super::{Moves, TOPIC, id, moves, number, topic};
@@ -129,13 +129,7 @@ fn nodes_are_replaced_drained_and_removed_under_every_fault() {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the seed, for --nocapture")]
 fn a_returned_replica_that_votes_at_once_is_found() {
-    plant(Some(Bug::ReturnedReplicaVotes));
-    let found = (2..100).find_map(|seed| Some((seed, simulate(seed, false).failure?)));
-    plant(None);
-    let (seed, failure) = found.expect("a seed that finds the bug");
-    println!("seed {seed} {failure}");
-    // Another test runs the default seeds without the bug.
-    assert!(DEFAULT_SEEDS.contains(&seed) || simulate(seed, false).failure.is_none());
+    let bugs = [(Bug::ReturnedReplicaVotes, "[loss]", 3)];
+    crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use replication::planted::{Bug, plant};
+use replication::planted::Bug;
 use tests::sim::disk::Loss;
 
-use super::run_seeds;
+use super::{DEFAULT_SEEDS, run_seeds};
 use crate::faults::Fault;
 use crate::model::View;
 use crate::node::{Ending, Hosted};
@@ -143,17 +143,10 @@ fn corrupt_files_are_repaired_beside_a_witness() {
 
 #[test]
 fn the_planted_bugs_of_a_witness_are_found() {
-    for (bug, check) in [
-        (Bug::WitnessDropsCommitted, "[loss]"),
-        (Bug::WitnessSharesLogStart, "[loss]"),
-        (Bug::WitnessServes, "[roles]"),
-    ] {
-        plant(Some(bug));
-        let found = (0..20).find_map(|seed| simulate(seed, false).failure);
-        plant(None);
-        assert!(
-            found.as_ref().is_some_and(|one| one.contains(check)),
-            "{bug:?}: {found:?}"
-        );
-    }
+    let bugs = [
+        (Bug::WitnessDropsCommitted, "[loss]", 0),
+        (Bug::WitnessSharesLogStart, "[loss]", 0),
+        (Bug::WitnessServes, "[roles]", 0),
+    ];
+    crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }
