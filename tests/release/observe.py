@@ -8,9 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import stored
+import stored_services
 
 from support import Broker, Metrics, binary, environment, run_sluice, wait_until
+from support.cluster import Cluster
 from support.kafka import Connection
+from support.two_gateways import wait_for_health
 
 BROKER_RESOURCE = 4
 BRIDGE = """
@@ -29,6 +32,15 @@ ROUTES = [
     "POST /mirrors/headquarters/resume",
     "POST /mirrors/unknown/pause",
     "GET /mirrors/headquarters/pause",
+    "POST /mirrors/unknown/retry",
+    "GET /config",
+    "GET /cluster",
+    "GET /transforms",
+    "GET /transforms/copy/logs",
+    "POST /transforms/copy/pause",
+    "POST /transforms/copy/resume",
+    "POST /transforms/held/delete",
+    "POST /transforms/unknown/pause",
 ]
 # Each is run with `--output json`, in this order.
 JSON_COMMANDS = [
@@ -51,6 +63,32 @@ JSON_COMMANDS = [
     "mirror list",
     "mirror status",
     "mqtt status",
+    "transform list",
+    "user list",
+    "acl list",
+    "fleet status",
+    "config show",
+    "status",
+]
+# The same for a cluster of three nodes.
+CLUSTER_ROUTES = [
+    "GET /cluster",
+    "GET /cluster/moves",
+    "GET /cluster/recovery",
+    "POST /cluster/rebalance",
+    "GET /cluster/rebalance",
+    "POST /cluster/nodes/2/lead/orders",
+    "POST /cluster/nodes/2/lead/orders/0",
+    "POST /cluster/nodes/3/drain",
+    "POST /cluster/nodes/3/undrain",
+    "POST /cluster/nodes/9/remove",
+]
+CLUSTER_COMMANDS = [
+    "cluster members",
+    "cluster health",
+    "cluster moves",
+    "cluster transfer orders --to 1",
+    "cluster rebalance",
 ]
 # Labels whose values come from a fixed set, so that dashboards and alerts select by them.
 ENUMERATED_LABELS = ("budget", "outcome", "qos")
@@ -71,13 +109,22 @@ def observe(directory: Path) -> dict[str, Any]:
         central = stack.enter_context(stored.central_broker(directory))
         central.cli("produce", "commands", stdin="open\n")
         gateway = stored.gateway_broker(directory, 2, central.bootstrap)
+        gateway.tables = gateway.tables.replace(
+            "linger.ms = 0", 'linger.ms = 0\nstatus.interval = "1s"'
+        )
         gateway.tables += BRIDGE.format(port=central.mqtt_port)
+        stored_services.add_listener(gateway)
         stack.enter_context(gateway)
         _use_every_feature(gateway, stack)
 
+        wait_until(lambda: "plant-7" in _fleet_status(central), "a status record")
+
         fields = {}
         for command in JSON_COMMANDS:
-            result = gateway.cli(*command.split(), "--output", "json", stdin="one\n")
+            broker = central if command == "fleet status" else gateway
+            # The exit code of `status` depends on the machine.
+            arguments, check = [*command.split(), "--output", "json"], command != "status"
+            result = broker.cli(*arguments, stdin="one\n", check=check)
             fields[f"sluice {command}"] = _fields(result.stdout)
         fields["sluice consume orders"] = _fields(gateway.cli("consume", "orders", "-e").stdout)
         metrics = _metrics(gateway.metrics())
@@ -92,6 +139,19 @@ def observe(directory: Path) -> dict[str, Any]:
             broker_configs = stored.configs(kafka, BROKER_RESOURCE, "1")
     demo = run_sluice("demo", "--seconds", 3, "--rate", 20, "--output", "json")
     fields["sluice demo"] = _fields(demo.stdout)
+    with Cluster(directory / "cluster") as cluster:
+        cluster.create_topic("orders")
+        node = cluster.nodes[0]
+        wait_for_health(node, healthy=True)
+        metrics = _metrics(node.metrics()) | metrics
+        for command in CLUSTER_COMMANDS:
+            result = node.cli(*command.split(), "--output", "json")
+            fields[f"sluice {command}"] = _fields(result.stdout)
+        for route in CLUSTER_ROUTES:
+            name = f"{route} in a cluster"
+            routes[name], body = node.admin(*route.split())
+            if routes[name] == 200 and body.startswith("{"):
+                fields[name] = _fields(body)
     return {
         "routes": routes,
         "json_fields": fields,
@@ -100,6 +160,10 @@ def observe(directory: Path) -> dict[str, Any]:
         "topic_configs": sorted(config.name for config in topic_configs),
         "broker_configs": sorted(config.name for config in broker_configs),
     }
+
+
+def _fleet_status(central: Broker) -> str:
+    return central.cli("fleet", "status", check=False).stdout
 
 
 def _use_every_feature(gateway: Broker, stack: ExitStack) -> None:
@@ -113,6 +177,7 @@ def _use_every_feature(gateway: Broker, stack: ExitStack) -> None:
         check=True,
     )
     gateway.cli("produce", "sensors.heat", stdin="21.5\n")
+    stored_services.write(gateway)
     member = subprocess.Popen(
         [binary(), "consume", "orders", "--group", "billing"],
         env=environment(gateway.client_variables()),

@@ -18,6 +18,7 @@ from typing import Any
 
 import json_file
 import stored
+import stored_services
 
 import mqtt_client
 from relay import Relay
@@ -259,6 +260,7 @@ def write_all(gateway: Broker, central: Broker, link: Relay) -> dict[str, Any]:
     producers.append(write_idempotent(local, 1))
     write_offsets(gateway, "billing", OFFSETS["billing"][:1])
     write_offsets(gateway, "audit", OFFSETS["audit"])
+    stored_services.write(gateway)
     mqtt = finish_mqtt(gateway)
     local.send("orders", 1, [(None, LAST_VALUE)])
     local.verify()
@@ -286,7 +288,9 @@ def record(target: Path, name: str, shards: int, scratch: Path) -> None:
     central = stored.central_broker(scratch)
     with closing(Relay(central.bootstrap)) as link:
         central.settings["kafka.advertise"] = link.bootstrap
-        with central, stored.gateway_broker(scratch, shards, link.bootstrap) as gateway:
+        gateway = stored.gateway_broker(scratch, shards, link.bootstrap)
+        stored_services.add_listener(gateway)
+        with central, gateway:
             expected = write_all(gateway, central, link)
             if name == "killed":
                 gateway.kill()

@@ -31,20 +31,42 @@ FLAG_VALUES = {
     "--header": ["name=value"],
     "--set": ["name=value"],
     "--seconds": ["3"],
+    "--allow": ["read,write,create,delete,alter,describe,describe-configs,alter-configs", "all"],
+    "--deny": ["all"],
+    "--from-offset": ["start", "end", "+5", "-5", "@-1h"],
+    "--host": ["127.0.0.1"],
+    "--iterations": ["4096", "16384"],
+    "--nodes": ["1", "3"],
+    "--on": ["topic", "ingest", "mirror"],
+    "--sasl-mechanism": ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"],
+    "--serve": ["127.0.0.1:1"],
+    "--var": ["NAME=value"],
+    "cluster transfer --to": ["1"],
+    "transform deploy --memory": ["8Mi"],
+    "transform test --memory": ["8Mi"],
+    "transform test --format": ["json", r"%k %h %v\n"],
     "--to": ["start", "end", "@-1h"],
     "consume --format": [
         "json",
         r"%t%p%o%k%v%s%h%K%V%S%H%d%T%d{rfc3339}%e%i%[%]%k{hex}%v{base64}%v{json}\n\t\r\0\\\x41%%",
     ],
     "consume --offset": ["start", "end", "5", "+5", "-5", "@-1h30m", "@2026-11-23", "start:end"],
-    "produce --format": [r"%p %k %h %v\n", r"%s\0"],
+    "produce --format": [r"%p %k %h %v\n", r"%s\0", "json"],
     "topic trim --offset": ["1", "end"],
 }
-# Each key has valid values. {secret}, {certificate} and {key} are files that the test creates.
+# Each key has valid values. {secret}, {certificate}, {key} and {module} are files that the test
+# creates. A label after the table's name separates keys that exclude each other.
 TLS_FILES = {
     "ssl.ca.location": ["{certificate}"],
     "ssl.certificate.location": ["{certificate}"],
     "ssl.key.location": ["{key}"],
+}
+OAUTH_MIRROR = {
+    "name": ["headquarters"],
+    "bootstrap": [["localhost:1"]],
+    "security.protocol": ["SASL_SSL"],
+    "sasl.mechanism": ["OAUTHBEARER"],
+    "sasl.oauthbearer.extensions": [["logicalCluster=lkc-1"]],
 }
 TABLES = {
     "mirror": {
@@ -74,6 +96,51 @@ TABLES = {
         "downlink.start": ["earliest", "latest"],
         "downlink.metadata.max.age.ms": [300000],
         "downlink.fetch.max.wait.ms": [60000],
+        "status.interval": ["60s", "off"],
+        "status.topic": ["sluice-fleet"],
+        "proxy.url": ["http://localhost:1"],
+        "proxy.username": ["plant-7"],
+        "proxy.password.file": ["{secret}"],
+    },
+    "mirror with a token file": {**OAUTH_MIRROR, "sasl.oauthbearer.token.file": ["{secret}"]},
+    "mirror with a token endpoint": {
+        **OAUTH_MIRROR,
+        "sasl.oauthbearer.token.endpoint.url": ["https://localhost:1/token"],
+        "sasl.oauthbearer.client.id": ["plant-7"],
+        "sasl.oauthbearer.client.secret.file": ["{secret}"],
+        "sasl.oauthbearer.scope": ["kafka"],
+        "sasl.oauthbearer.ca.location": ["{certificate}"],
+    },
+    "listener": {
+        "name": ["plant"],
+        "protocol": ["kafka", "mqtt", "mqtt-websocket", "admin"],
+        "listen": ["127.0.0.1:9093"],
+        "authentication": ["sasl", "mtls", "none"],
+        "tls.certificate": ["{certificate}"],
+        "tls.key": ["{key}"],
+        "tls.client.ca": ["{certificate}"],
+    },
+    "listener for Kafka": {
+        "name": ["plant"],
+        "listen": ["127.0.0.1:9093"],
+        "advertise": ["localhost:9093"],
+        "authentication": ["sasl"],
+    },
+    "transform": {
+        "name": ["copy"],
+        "file": ["{module}"],
+        "on": ["topic"],
+        "input.topic": ["raw"],
+        "output.topics": [["out", "other"]],
+        "var.FIELDS": ["ssn,email"],
+        "memory": ["8Mi"],
+        "timeout.ms": ["1s"],
+    },
+    "transform on ingest": {
+        "name": ["copy"],
+        "file": ["{module}"],
+        "on": ["ingest"],
+        "input.topic": ["raw"],
     },
     "mqtt.bridge": {
         "name": ["plant"],
@@ -107,11 +174,11 @@ EXIT_CODES = {
 
 def options(command: str) -> list[tuple[list[str], str | None, str]]:
     """The spellings, the name of the value and the description of each flag of a command."""
-    text = run_sluice(*command.split(), "-h").stdout.partition("Options:\n")[2].partition("\n\n")[0]
+    text = run_sluice(*command.split(), "-h").stdout.partition("\nExamples:")[0]
     matches = list(OPTION.finditer(text))
     found = []
     for match, end in zip(matches, [one.start() for one in matches[1:]] + [None], strict=True):
-        description = " ".join(text[match.end() : end].split())
+        description = " ".join(text[match.end() : end].partition("\n\n")[0].split())
         spellings = [name for name in (match[2], match[1]) if name]
         found.append((spellings + noted(description, "aliases"), match[3], description))
     return found
@@ -135,7 +202,7 @@ def commands(command: str = "") -> dict[str, Any]:
         flags |= dict.fromkeys(spellings, values)
     found = {command: flags}
     listing = run_sluice(*command.split(), "-h").stdout.partition("Commands:\n")[2]
-    for name in re.findall(r"^  (\w+)", listing.partition("\n\n")[0], re.MULTILINE):
+    for name in re.findall(r"^  (\w[\w-]*)", listing.partition("\n\n")[0], re.MULTILINE):
         if name != "help":
             found |= commands(f"{command} {name}".strip())
     return found

@@ -1,6 +1,7 @@
 """What the recorder of data directories and their tests share: configuration and reading."""
 
 import hashlib
+import os
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,8 @@ from support.kafka import EARLIEST, LATEST, Connection, Record, checked
 
 # Nothing may expire, however many years after the recording a directory is opened.
 KEEP_FOREVER = {"log.retention.ms": -1, "offsets.retention.minutes": 2**31 - 1}
+# The default suite opens only some of the recordings of each release.
+IS_DEFAULT_SUITE = os.environ.get("TEST_SUITE") == "default"
 MIRROR = """
 [[mirror]]
 name = "headquarters"
@@ -31,6 +34,8 @@ site = "plant-7"
 topics = ["orders"]
 target = "archive.{{topic}}"
 """
+# Topics that transforms write by themselves, which are left out of the expected contents.
+TRANSFORMED_PREFIX = "transformed."
 # Longer values are stored in the expected contents as a hash.
 VALUE_BYTES_MAX = 40
 TOPIC_RESOURCE, DYNAMIC_TOPIC_CONFIG = 2, 1
@@ -115,7 +120,7 @@ def contents(broker: Broker) -> dict[str, Any]:
         topics = {
             topic.name: _topic(kafka, checked(topic))
             for topic in sorted(metadata.topics, key=lambda topic: topic.name)
-            if not topic.name.startswith("__")
+            if not topic.name.startswith(("__", TRANSFORMED_PREFIX))
         }
     return {"cluster_id": metadata.cluster_id, "topics": topics}
 

@@ -6,17 +6,23 @@ No check reads help texts or messages: exit codes and machine-readable output de
 import json
 import signal
 import subprocess
+from collections import defaultdict
 from pathlib import Path
 
 import json_file
 import pytest
+import stored_services
 from observe import observe
 
 from support import Broker, run_sluice
 
 HERE = Path(__file__).parent
-LISTS = sorted({"interface-1.json", *(path.name for path in HERE.glob("interface-*.json"))})
+LISTS = sorted(
+    {"interface-1.json", "interface-2.json", *(path.name for path in HERE.glob("interface-*.json"))}
+)
 EXIT_USAGE = 2
+# Flags after which nothing is parsed.
+FINAL = {"--help", "-h", "--version", "-V"}
 
 
 @pytest.fixture(params=LISTS)
@@ -47,23 +53,39 @@ def check_config(directory, text):
     return run_sluice("config", "check", file, check=False)
 
 
+def refused_flags(command, tails):
+    """Tries many flags in one process, and halves a list that fails: two may be the same flag."""
+    if exit_code(*command.split(), *(word for tail in tails for word in tail), "--help") == 0:
+        return []
+    if len(tails) <= 1:
+        return [(command, tails)]
+    return refused_flags(command, tails[::2]) + refused_flags(command, tails[1::2])
+
+
 def test_commands_and_flags(released):
     # Arguments are parsed from left to right, so --help succeeds only after valid ones.
     assert exit_code("topic", "unknown", "--help") == EXIT_USAGE
     assert exit_code("topic", "list", "--unknown", "--help") == EXIT_USAGE
     assert exit_code("topic", "list", "--output", "unknown", "--help") == EXIT_USAGE
-    lines = []
+    refused = []
     for command, flags in released["commands"].items():
+        # No flag may stand twice on a line, so short spellings and further values get their own.
+        lines = defaultdict(list)
         for flag, values in flags.items():
-            tails = [[flag, value] for value in values] or [[flag]]
-            lines += [[*command.split(), *tail] for tail in tails]
-    assert [line for line in lines if exit_code(*line, "--help") != 0] == []
+            for number, tail in enumerate([[flag, value] for value in values] or [[flag]]):
+                lines[flag if flag in FINAL else flag.startswith("--"), number].append(tail)
+        for tails in lines.values():
+            refused += refused_flags(command, tails)
+    assert refused == []
 
 
 def test_configuration_keys(released, tmp_path):
     assert check_config(tmp_path, 'unknown = "1"\n').returncode == EXIT_USAGE
     lines = [f'{name} = "{key["default"]}"\n' for name, key in released["keys"].items()]
-    assert [line for line in lines if check_config(tmp_path, line).returncode != 0] == []
+    refused = [line for line in lines if check_config(tmp_path, line).returncode != 0]
+    # Some keys are only for a cluster.
+    seeds = 'cluster.seeds = "127.0.0.1:1"\n'
+    assert [line for line in refused if check_config(tmp_path, seeds + line).returncode != 0] == []
 
 
 @pytest.mark.parametrize("source", ["flag", "variable"])
@@ -109,10 +131,10 @@ def table_text(name, keys, files):
         for key, value in keys.items()
         if not key.startswith(unused)
     ]
-    return f"[[{name}]]\n" + "".join(lines)
+    return f"[[{name.split()[0]}]]\n" + "".join(lines)
 
 
-def test_keys_of_mirrors_and_bridges(released, tmp_path):
+def test_keys_of_tables(released, tmp_path):
     secret, certificate, private_key = (tmp_path / name for name in ("secret", "crt", "key"))
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
     subprocess.run([*request.split(), "-out", certificate, "-keyout", private_key], check=True)
@@ -120,6 +142,7 @@ def test_keys_of_mirrors_and_bridges(released, tmp_path):
     secret.chmod(0o600)
     private_key.chmod(0o600)
     files = {"{secret}": str(secret), "{certificate}": str(certificate), "{key}": str(private_key)}
+    files["{module}"] = str(stored_services.write_module(tmp_path))
     for name, keys in released["tables"].items():
         first = {key: values[0] for key, values in keys.items()}
         unknown = table_text(name, first | {"unknown": 1}, files)

@@ -70,7 +70,7 @@ def contents(cluster):
                 "partitions": [partition(topic.name, n) for n in range(len(topic.partitions))],
             }
             for topic in topics_of(cluster)
-            if not topic.name.startswith("__")
+            if not topic.name.startswith(("__", stored.TRANSFORMED_PREFIX))
         }
     return {"cluster_id": cluster.metadata().cluster_id, "topics": topics}
 
@@ -88,6 +88,11 @@ def assert_survives_the_first_node(cluster, expected, expected_contents):
     wait_for_three_replicas(cluster)
     cluster.nodes[0].kill()
     assert contents(cluster) == expected_contents
+    assert_clients_continue(cluster, expected)
+
+
+def assert_clients_continue(cluster, expected):
+    """Groups have their offsets, and the resends of producers are recognised."""
     for group, offsets in expected["groups"].items():
         assert committed(cluster, group) == offsets
     for producer in expected["producers"]:

@@ -6,14 +6,19 @@ from pathlib import Path
 import json_file
 import pytest
 import stored
+import stored_services
 
 import mqtt_client
 from support import PATIENCE_SECONDS, wait_until
 from support.kafka import Connection, Record, batch
 
 HERE = Path(__file__).parent
-FORMATS = sorted({"format-1", *(path.name for path in HERE.glob("format-*"))})
+FORMATS = sorted({"format-1", "format-1.2", *(path.name for path in HERE.glob("format-*"))})
 RECORDINGS = [f"{number}/{name}" for number in FORMATS for name in ("stopped", "killed")]
+if stored.IS_DEFAULT_SUITE:
+    RECORDINGS.remove("format-1.2/stopped")
+# The first release had no transforms and no users.
+WITH_SERVICES = [name for name in RECORDINGS if not name.startswith("format-1/")]
 NEW = Record(b"new", b"after the upgrade", 1_750_000_000_000)
 OUT_OF_ORDER_SEQUENCE_NUMBER = 45
 
@@ -181,3 +186,11 @@ def test_mirror_continues_without_gap_or_duplicate(gateway, central, expected):
     wait_until(
         lambda: stored.mirror_status(gateway, "archive").get("link") == "paused", "the pause"
     )
+
+
+@pytest.mark.parametrize("expected", WITH_SERVICES, indirect=True)
+def test_transforms_and_access_rules_are_in_force(central, expected, tmp_path):
+    gateway = stored.gateway_broker(tmp_path, expected["shards"], central.bootstrap)
+    listener = stored_services.add_listener(gateway)
+    with gateway:
+        stored_services.assert_in_force(gateway, listener)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import stored
+from stored_services import write_module
 
 from support import Broker
 from support.transforms import deploy, listed, produce, read_until
@@ -15,46 +16,9 @@ from support.transforms import deploy, listed, produce, read_until
 ARCHIVE = Path(__file__).parent / "transforms.tar.xz"
 
 
-def copying_module():
-    """A module that writes every record unchanged, assembled here so that it holds no SDK."""
-
-    def vector(items):
-        return bytes([len(items)]) + b"".join(items)
-
-    def sized(content):
-        size = len(content)
-        return bytes([size] if size < 128 else [size & 127 | 128, size >> 7]) + content
-
-    i32, zero, buffer, length = b"\x7f", b"\x41\x00", b"\x41\x10", b"\x41\x80\x20"
-    arities = {
-        "check_abi_version_2": 0,
-        "read_batch_header": 10,
-        "read_next_record": 5,
-        "write_record": 2,
-    }
-    types = [b"\x60" + vector([i32] * n) + vector([i32] * (n > 0)) for n in arities.values()]
-    imports = [
-        sized(b"redpanda_transform") + sized(name.encode()) + bytes([0, index])
-        for index, name in enumerate(arities)
-    ]
-    read_header, read_record = zero * 10 + b"\x10\x01\x1a", zero * 3 + buffer + length + b"\x10\x02"
-    loop = b"\x03\x40" + read_header + buffer + read_record + b"\x10\x03\x1a\x0c\x00\x0b"
-    sections = {
-        1: types,
-        2: imports,
-        3: [b"\x00"],
-        5: [b"\x00\x01"],
-        7: [sized(b"memory") + b"\x02\x00", sized(b"_start") + b"\x00\x04"],
-        10: [sized(b"\x00" + loop + b"\x0b")],
-    }
-    body = b"".join(bytes([number]) + sized(vector(items)) for number, items in sections.items())
-    return b"\0asm\x01\0\0\0" + body
-
-
 def record(directory):
     """The broker is killed with outputs that are ahead of their checkpoint."""
-    file = directory / "copy.wasm"
-    file.write_bytes(copying_module())
+    file = write_module(directory)
     with Broker(directory, stored.KEEP_FOREVER) as broker:
         broker.cli("topic", "create", "raw")
         produce(broker, "raw", ["before"])
