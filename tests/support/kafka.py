@@ -68,7 +68,7 @@ class Connection(Wire):
         position, end = (self.offset(topic, partition, which) for which in (EARLIEST, LATEST))
         records: list[Record] = []
         while position < end:
-            batches = MemoryRecords(self._fetch(topic, partition, position))
+            batches = MemoryRecords(self.fetch(topic, partition, position))
             if not batches.has_next():
                 raise AssertionError(f"{topic}-{partition}: no batch at offset {position} of {end}")
             while (found := batches.next_batch()) is not None:
@@ -82,7 +82,8 @@ class Connection(Wire):
                 position = found.base_offset + found.last_offset_delta + 1
         return records
 
-    def _fetch(self, topic: str, partition: int, offset: int) -> bytes:
+    def fetch(self, topic: str, partition: int, offset: int) -> bytes:
+        """The batches from an offset on, as they are stored."""
         wanted = {
             "partition": partition,
             "fetch_offset": offset,
