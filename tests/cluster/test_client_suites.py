@@ -44,11 +44,23 @@ SINGLE_NODE_CASES = {
 @pytest.mark.parametrize("suite", SINGLE_NODE_CASES)
 def test_a_client_suite_passes_while_a_node_is_killed(make_cluster, tmp_path, suite):
     cluster = make_cluster(settings=SETTINGS)
-    skipped = SINGLE_NODE_CASES[suite]
     # The suites take one address, so that node stays. So does the controller: most of these admin
     # clients give up when it dies under a request. The victim leads a third of the partitions.
     entry = cluster.node(cluster.metadata().controller_id)
-    victim = cluster.others(entry)[0]
+    run_suite_and_kill(cluster, suite, entry, cluster.others(entry)[0], tmp_path)
+
+
+def test_the_java_suite_passes_while_the_controller_is_killed(make_cluster, tmp_path):
+    cluster = make_cluster(settings=SETTINGS)
+    controller = cluster.node(cluster.metadata().controller_id)
+    entry = cluster.others(controller)[0]
+    killed_controller = run_suite_and_kill(cluster, "java", entry, controller, tmp_path)
+    assert killed_controller, "another node had become the controller before the kill"
+
+
+def run_suite_and_kill(cluster, suite, entry, victim, tmp_path):
+    """Asserts that the suite passes. Returns whether the victim was the controller when it died."""
+    skipped = SINGLE_NODE_CASES[suite]
     variables = {
         "BOOTSTRAP": entry.bootstrap,
         "BROKER": "sluice",
@@ -63,6 +75,7 @@ def test_a_client_suite_passes_while_a_node_is_killed(make_cluster, tmp_path, su
         while process.poll() is None and len(cluster.metadata(None, entry).topics) < 4:
             time.sleep(0.05)
         was_running = process.poll() is None
+        was_controller = cluster.node(cluster.metadata((), entry).controller_id) is victim
         victim.kill()
         code = process.wait()
     finally:
@@ -71,3 +84,4 @@ def test_a_client_suite_passes_while_a_node_is_killed(make_cluster, tmp_path, su
     assert code == 0, output
     assert was_running, "the suite ended before the kill"
     print(output)
+    return was_controller

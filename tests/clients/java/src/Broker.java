@@ -75,7 +75,14 @@ final class Broker implements AutoCloseable {
     String topic(int partitions, String... configs) throws Exception {
         String name = fresh("java");
         NewTopic topic = new NewTopic(name, partitions, Suite.REPLICAS).configs(pairs(configs));
-        admin.createTopics(List.of(topic)).all().get(15L * Suite.PATIENCE, TimeUnit.SECONDS);
+        try {
+            admin.createTopics(List.of(topic)).all().get(15L * Suite.PATIENCE, TimeUnit.SECONDS);
+        } catch (ExecutionException failure) {
+            // The client repeats a request whose node was killed, and then finds its own topic.
+            if (Suite.REPLICAS == 1 || !(failure.getCause() instanceof TopicExistsException)) {
+                throw failure;
+            }
+        }
         awaitTopic(name);
         return name;
     }
