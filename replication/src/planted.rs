@@ -66,6 +66,14 @@ pub enum Bug {
     DeafLeaderStaysSilent,
     /// A replica that returns to a node, whose earlier log was deleted, votes at once.
     ReturnedReplicaVotes,
+    /// The controller appends a change although another one has followed its plan.
+    ControllerAppendsStalePlan,
+    /// The controller's leader reports its commit without asking whether it still leads.
+    ControllerSkipsConfirmation,
+    /// A change whose outcome is unknown is planned again.
+    ControllerRetriesUnknown,
+    /// A start applies the whole log of the controller, committed or not.
+    ControllerReplaysUncommitted,
     /// A repair copy ends at the commit index, below entries that the receiver has acknowledged.
     RepairEndsAtCommit,
     /// A replica votes although recovery found that it has lost entries.

@@ -32,12 +32,9 @@ pub const FIRST_BATCH_BYTES: u64 = 1_048_588;
 /// Requests of a shard that search logs or delete records at the same time. Further ones wait.
 pub const REQUESTS_AT_DISK_MAX: u64 = 8;
 
-/// Bytes that the controller reads at a time when it replays its log.
-pub const CONTROLLER_READ_BYTES: usize = 256 * 1024;
-
 /// Time that a change of the catalog waits for a controller with a quorum: enough for an election.
 /// Then it fails with a retriable error.
-pub const CONTROLLER_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+pub const CONTROLLER_QUORUM_TIMEOUT: Duration = cluster::controller::QUORUM_TIMEOUT;
 
 /// How often housekeeping looks for logs that have changed, and measures the disk.
 pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod control;
+pub mod controller;
 pub mod disk_health;
 mod groups;
 mod host;

@@ -1,23 +1,21 @@
 //! This node's changes, one after the other: planned, committed, applied.
 //!
-//! A single node appends and applies a change itself. A member catches up, plans, and forwards the
-//! commands to the leader; if another change came first, it plans again.
+//! A single node appends and applies a change itself. A member leaves that to
+//! [`cluster::controller::CatalogLog::commit`].
 
 use std::rc::Rc;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use cluster::controller::encode_change;
 use kafka_lite::catalog::{Catalog, Command, TopicId};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use storage::disk::Clock;
 use tracing::warn;
 
-use super::apply::Change;
 use super::{Controller, PlanContext, explain};
 use crate::append::{Location, append_and_wait};
 use crate::limit_events::WARNING_INTERVAL;
-use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
 use crate::shard::Shard;
 use crate::shard_state::partitions_max;
 use crate::{peers, route};
@@ -86,18 +84,17 @@ impl Controller {
             partitions_max: partitions_max(shard),
             ..self.context.clone()
         };
-        let commands = (job.plan)(&self.catalog.borrow(), &context);
+        let commands = (job.plan)(&self.log.catalog(), &context);
         if commands.is_empty() {
             return Ok(commands);
         }
-        let batch = build_batch(shard, &commands)?;
+        let batch = encode_change(shard.wall_clock_ms(), &commands)?;
         append_and_wait(shard, Location::of(shard, &self.partition), batch).await?;
-        let change = Change {
-            commands,
-            next_offset: self.partition.log().log_end_offset(),
-        };
-        self.apply_everywhere(shard, &change).await;
-        Ok(change.commands)
+        let next_offset = self.partition.log().log_end_offset();
+        self.log
+            .apply(&self.on(shard), &commands, next_offset)
+            .await;
+        Ok(commands)
     }
 
     async fn commit_in_cluster(
@@ -105,33 +102,15 @@ impl Controller {
         shard: &Rc<Shard>,
         job: &Job,
     ) -> Result<Vec<Command>, ErrorCode> {
-        // Time does not run out while other changes are being committed.
-        let deadline = || job.submitted_at.max(self.applied_at.get()) + CONTROLLER_QUORUM_TIMEOUT;
-        loop {
-            self.catch_up(shard, deadline()).await?;
-            // While a later change is applied, the catalog is ahead of this offset; the leader then
-            // refuses the offset.
-            let offset = self.applied.get();
-            let commands = (job.plan)(&self.catalog.borrow(), &self.plan_context(shard));
-            if commands.is_empty() {
-                // The response must not tell of a change that the shards have not applied.
-                let end = self.partition.high_watermark();
-                self.wait_until_applied(end, deadline()).await;
-                return Ok(commands);
-            }
-            if !self.catalog.borrow().view().is_readable_by_all(&commands) {
-                return Err(ErrorCode::UnsupportedVersion);
-            }
-            if self
-                .forward(shard, offset, build_batch(shard, &commands)?)
-                .await?
-            {
-                return Ok(commands);
-            }
-            if Instant::now() >= deadline() || !job.is_wanted() {
-                return Err(ErrorCode::NotController);
-            }
-        }
+        let submitted_at = shard
+            .clock()
+            .now()
+            .saturating_sub(job.submitted_at.elapsed());
+        let plan = |catalog: &Catalog| (job.plan)(catalog, &self.plan_context(shard));
+        let node = self.on(shard);
+        self.log
+            .commit(&node, submitted_at, plan, || job.is_wanted())
+            .await
     }
 
     fn plan_context(&self, shard: &Shard) -> PlanContext {
@@ -198,20 +177,4 @@ async fn wait_for_leaders(shard: &Shard, created: &[(TopicId, usize)]) {
             }
         }
     }
-}
-
-/// The commands of one change become durable as one batch.
-fn build_batch(shard: &Shard, commands: &[Command]) -> Result<Bytes, ErrorCode> {
-    let now_ms = shard.wall_clock_ms();
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    for command in commands {
-        let value = command.encode().map_err(|_| ErrorCode::InvalidRequest)?;
-        builder
-            .append(now_ms, None, Some(&value), &[])
-            .map_err(|_| ErrorCode::RecordListTooLarge)?;
-    }
-    let batch = builder.finish();
-    batch
-        .map(Into::into)
-        .map_err(|_| ErrorCode::RecordListTooLarge)
 }

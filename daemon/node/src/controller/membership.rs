@@ -7,14 +7,11 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use cluster::Members;
 use cluster::control::{
-    Admission, Claim, JoinRequest, Visit, VisitResponse, admit, check_claim, controller_members,
-    next_protocol_version, predecessor, raise_version_for_removal, version_refusal,
-    witness_obstacle,
+    Admission, Claim, JoinRequest, Visit, VisitResponse, admit, check_claim, next_protocol_version,
+    predecessor, raise_version_for_removal, version_refusal, witness_obstacle,
 };
 use kafka_lite::catalog::{Catalog, Command, NodeRegistration, NodeState};
-use replication::NodeId;
 use runtime::data_directory::Progress;
 use tracing::{info, warn};
 
@@ -99,7 +96,7 @@ impl Controller {
         if claim.starts.is_none() {
             self.progress.set(Some(Progress {
                 starts,
-                controller_offset: self.applied.get(),
+                controller_offset: self.log.applied(),
                 is_recovering: false,
             }));
         }
@@ -132,16 +129,9 @@ impl Controller {
 
     /// Tells the controller's group which members the catalog asks for.
     pub(super) fn set_members(&self, shard: &Shard) {
-        let Some(founder) = shard.process().identity.founder else {
-            return;
-        };
-        let members = controller_members(self.catalog.borrow().view(), founder.cast_signed());
-        let ids = |nodes: &[i32]| nodes.iter().map(|id| NodeId(id.cast_unsigned())).collect();
-        self.partition.replica().set_members(Members {
-            voters: ids(&members.voters),
-            learners: ids(&members.learners),
-            ..Members::default()
-        });
+        if let Some(founder) = shard.process().identity.founder {
+            self.log.set_members(founder.cast_signed());
+        }
     }
 }
 

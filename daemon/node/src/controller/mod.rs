@@ -2,7 +2,8 @@
 //!
 //! What it is        a Raft group with a replica on shard 0 of every node, whose log is the list of
 //!                   `kafka_lite::catalog` commands, and the way of each change to every shard.
-//! What it is not    a rule: plans are made and applied by the catalog.
+//! What it is not    a rule: plans are made and applied by the catalog, and committed by
+//!                   [`cluster::controller`].
 //! Invariants        1. a change is planned on the state that all earlier ones made.
 //!                   2. a change is applied when its commands are committed, in log order.
 //!                   3. the requester hears of a change when all shards of its node have it.
@@ -25,6 +26,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use cluster::controller::CatalogLog;
 use kafka_lite::catalog::{
     Catalog, CatalogSnapshot, Command, METADATA_TOPIC, NodeRegistration, Planner, Topic, TopicId,
 };
@@ -33,7 +35,6 @@ use kafka_lite::producer::ProducerIds;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 use runtime::data_directory::Progress;
 use runtime::notify::Notify;
-use runtime::promise::Fulfil;
 use storage::LogConfig;
 use tracing::warn;
 
@@ -47,7 +48,7 @@ pub use self::recovery::{RecoveredPartition, RecoveryReport, describe_recovery, 
 pub(crate) use self::roles::overflowed_witnesses;
 pub use self::topics::{ensure_internal_topic, ensure_offsets_topic, ensure_partitions};
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
-use crate::partition::{LogEngine, Partition};
+use crate::partition::{LogEngine, Partition, ShardHost};
 use crate::shard::{Shard, ShardId};
 use crate::{peers, refusals, route};
 
@@ -80,16 +81,10 @@ impl PlanContext {
 /// The controller, on its shard.
 pub(crate) struct Controller {
     partition: Rc<Partition>,
-    catalog: RefCell<Catalog>,
+    log: CatalogLog<ShardHost>,
     context: PlanContext,
     jobs: RefCell<VecDeque<Job>>,
     job_added: Notify,
-    /// Every shard has applied the log up to this offset, exclusive.
-    applied: Cell<i64>,
-    applied_at: Cell<Instant>,
-    apply_waiters: RefCell<Vec<Fulfil<()>>>,
-    /// As the leader, a forwarded change is on its way into the log.
-    is_appending: Cell<bool>,
     /// What a member stores; `None` on a single node, and while the file is corrupt.
     progress: Cell<Option<Progress>>,
     is_storing: Cell<bool>,
@@ -261,15 +256,11 @@ impl Controller {
         }
         let progress = load_progress(shard).await?;
         let controller = Rc::new(Self {
+            log: CatalogLog::new(Rc::clone(partition.replica()), shard.clock()),
             partition,
-            catalog: RefCell::new(Catalog::new()),
             context,
             jobs: RefCell::default(),
             job_added: Notify::default(),
-            applied: Cell::new(0),
-            applied_at: Cell::new(Instant::now()),
-            apply_waiters: RefCell::default(),
-            is_appending: Cell::new(false),
             progress: Cell::new(progress),
             is_storing: Cell::new(false),
             is_recovering: Cell::new(progress.is_some_and(|one| one.is_recovering)),
@@ -308,7 +299,7 @@ impl Controller {
 
     /// The catalog as it is.
     pub(crate) fn snapshot(&self) -> Arc<CatalogSnapshot> {
-        self.catalog.borrow().snapshot()
+        self.log.catalog().snapshot()
     }
 
     /// Whether a topic was deleted at some time: what is left of it may go.

@@ -15,7 +15,6 @@ use tracing::info;
 
 use super::change;
 use crate::peers::{self, Call};
-use crate::route::CONTROLLER_KEY;
 use crate::shard::Shard;
 use crate::shard_state::moving_partitions;
 
@@ -69,20 +68,13 @@ pub async fn operate(shard: &Rc<Shard>, operation: Operation) -> Result<Plan, Op
 
 /// Bars the nodes that have no replica and no vote left, if this node leads the controller.
 pub(crate) async fn finish_removals(shard: &Rc<Shard>) {
-    let replica = shard.state().groups().get(CONTROLLER_KEY);
-    let leader = replica.filter(|replica| replica.leadership().is_some());
-    let voters: Option<Vec<i32>> = leader.and_then(|leader| {
-        leader.with_raft(|raft| {
-            let current = raft.voters();
-            let voters = current.set.voters().iter().chain(current.set.outgoing());
-            let voters = voters.map(|node| node.0.cast_signed());
-            (current.index <= raft.commit_index()).then(|| voters.collect())
-        })
-    });
-    let (Some(voters), Some(controller)) = (voters, shard.controller()) else {
+    let Some(controller) = shard.controller() else {
         return;
     };
-    if control::finish_removals(&controller.catalog.borrow(), &voters).is_empty() {
+    let Some(voters) = controller.log.committed_voters() else {
+        return;
+    };
+    if control::finish_removals(&controller.log.catalog(), &voters).is_empty() {
         return;
     }
     let removed = change(shard, move |catalog, _context| {

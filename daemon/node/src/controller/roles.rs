@@ -80,7 +80,7 @@ impl Controller {
             let plan = plan_roles(catalog, configs, context.node_id, leads, role);
             (plan.commands, plan.not_raised)
         };
-        let is_due = !plan(&self.catalog.borrow(), &self.context).0.is_empty();
+        let is_due = !plan(&self.log.catalog(), &self.context).0.is_empty();
         if !is_due || !was_due {
             return is_due;
         }

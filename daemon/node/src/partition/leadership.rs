@@ -46,11 +46,6 @@ impl Partition {
             .await;
     }
 
-    /// Waits while the log is corrupt and another node may replace it.
-    pub(crate) async fn wait_until_repaired(&self) {
-        self.wait_until(|| !self.replica.awaits_repair()).await;
-    }
-
     /// Waits until a leadership is over.
     pub async fn wait_until_deposed(&self, leadership: Leadership) {
         self.wait_until(|| self.served_leadership() != Some(leadership))

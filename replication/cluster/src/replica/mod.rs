@@ -501,6 +501,11 @@ impl<H: Host> Replica<H> {
         self.has_peers.get()
     }
 
+    /// Waits until `condition`, which is about this replica, holds.
+    pub async fn until(&self, condition: impl FnMut() -> bool) {
+        self.changed.until(condition).await;
+    }
+
     /// Calls `read` with the Raft state.
     pub fn with_raft<T>(&self, read: impl FnOnce(&Raft) -> T) -> T {
         read(&self.raft.borrow())
