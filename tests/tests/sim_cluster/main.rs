@@ -23,6 +23,7 @@ use crate::world::{Counters, World};
 
 mod append;
 mod audit;
+mod calls;
 mod corruption;
 mod faults;
 mod fence;

@@ -50,6 +50,20 @@ pub(crate) struct PartitionPlan {
     /// Retention and DeleteRecords move its log start.
     pub(crate) is_trimmed: bool,
     announces_commit: bool,
+    /// It may use the disk's reserve, and a witness keeps all of it.
+    pub(crate) is_controller: bool,
+}
+
+impl PartitionPlan {
+    pub(crate) fn controller(founder: usize) -> Self {
+        Self {
+            founders: vec![founder],
+            is_compacted: false,
+            is_trimmed: false,
+            announces_commit: true,
+            is_controller: true,
+        }
+    }
 }
 
 impl Scenario {
@@ -69,6 +83,7 @@ impl Scenario {
                     is_compacted: number == 1 || number == GROWING_PARTITION && random.happens(70),
                     is_trimmed: number == 0 || random.happens(30),
                     announces_commit: random.happens(50),
+                    is_controller: false,
                 }
             })
             .collect();
@@ -146,10 +161,11 @@ impl Scenario {
                     true => 1,
                     false => 100,
                 },
+                uses_reserve: plan.is_controller,
                 ..log_config()
             },
             announces_commit: plan.announces_commit,
-            is_kept_whole: false,
+            is_kept_whole: plan.is_controller,
         }
     }
 }

@@ -295,7 +295,7 @@ pub(crate) async fn wait_until(
     }
 }
 
-fn describe(world: &World) -> String {
+pub(crate) fn describe(world: &World) -> String {
     let mut lines = Vec::new();
     for (partition, placement) in world.placements.iter().enumerate() {
         lines.push(format!(

@@ -23,7 +23,7 @@ use crate::network::Link;
 use crate::node::Node;
 use crate::operator::Placement;
 use crate::producer::Producer;
-use crate::scenario::Scenario;
+use crate::scenario::{DATA_PARTITIONS, Scenario};
 use crate::two_gateways::Site;
 
 /// Events at one instant above which some task is spinning.
@@ -85,8 +85,8 @@ impl World {
             catalog_version: Cell::new(1),
             moves: None,
             is_clustered: Cell::new(false),
-            producers: (0..plans.len() * 2)
-                .map(|number| Producer::new(number, number % plans.len()))
+            producers: (0..DATA_PARTITIONS * 2)
+                .map(|number| Producer::new(number, number % DATA_PARTITIONS))
                 .collect(),
             responses: RefCell::default(),
             traps: RefCell::default(),
@@ -117,6 +117,9 @@ impl World {
             assert!(self.executor.step(), "[progress] no task can run");
             for node in &self.nodes {
                 node.check_after_event(self);
+            }
+            if let Some(moves) = &self.moves {
+                moves.follow_commits(self);
             }
             self.deliver_responses();
             events += 1;

@@ -7,14 +7,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster::control::{RebuildRequest, controller_members, plan_rebuild};
+use cluster::control::{RebuildRequest, plan_rebuild};
 use kafka_lite::catalog::Topic;
 use replication::Raft;
 use storage::OpenError;
 use tests::sim::disk::LOSSES;
 
 use super::operator::{join, switch_off};
-use super::{TOPIC, id, moves, number, placement, topic};
+use super::{CONTROLLER, TOPIC, id, moves, number, placement, topic};
 use crate::audit::recover_copy;
 use crate::corruption::choose_journal_byte;
 use crate::node::Ending;
@@ -30,8 +30,8 @@ pub(super) struct Losses {
     /// The node that was lost last.
     latest: Cell<Option<usize>>,
     corrupt_journals: RefCell<BTreeSet<usize>>,
-    /// By partition: the last position in the history at which it had the wanted voters.
-    settled_at: RefCell<BTreeMap<usize, usize>>,
+    /// By partition: the last version of the catalog at which it had the wanted voters.
+    settled_at: RefCell<BTreeMap<usize, u64>>,
 }
 
 /// Whether a loss is about to happen, or the lost node is still a member.
@@ -83,7 +83,7 @@ pub(super) async fn run(world: Rc<World>) {
     }
 }
 
-fn note_settled_partitions(world: &World) {
+pub(super) fn note_settled_partitions(world: &World) {
     let (moves, view) = (moves(world), moves(world).view());
     for partition in 0..world.models.len() {
         let wanted = placement(&view, partition).voters;
@@ -98,36 +98,39 @@ fn note_settled_partitions(world: &World) {
         if topic(&view).moving(id(partition)).is_none()
             && leader.is_some_and(|leader| leader.replica.with_raft(is_wanted))
         {
-            let position = moves.history.borrow().len() - 1;
             let mut settled_at = moves.losses.settled_at.borrow_mut();
-            settled_at.insert(partition, position);
+            settled_at.insert(partition, view.version());
         }
     }
 }
 
+/// Whether each voter set that a group may have now has a majority without the node, or its only
+/// possible one is a pair of data replicas.
+pub(super) fn has_majority_without(world: &World, partition: usize, node: usize) -> bool {
+    let moves = moves(world);
+    let settled_at = moves.losses.settled_at.borrow().get(&partition).copied();
+    let views = moves.history.views_from(settled_at.unwrap_or(0));
+    let mut sets: Vec<_> = views
+        .iter()
+        .map(|view| placement(view, partition).voters)
+        .collect();
+    if settled_at.is_none() {
+        sets.push(world.scenario.partitions[partition].founders.clone());
+    }
+    sets.iter()
+        .all(|set| set.len() >= 3 || !set.contains(&node))
+        || partition != CONTROLLER && sets.iter().all(|set| set.len() == 2 && *set == sets[0])
+}
+
 fn is_survivable(world: &World, node: usize) -> bool {
     let (moves, view) = (moves(world), moves(world).view());
-    let controller = controller_members(&view, 0).voters;
-    // Each voter set that a partition may have now has a majority without the node, or its only
-    // possible one is a pair.
-    let survives = |partition: usize| {
-        let settled_at = moves.losses.settled_at.borrow().get(&partition).copied();
-        let history = moves.history.borrow();
-        let views = history[settled_at.unwrap_or(0)..].iter();
-        let sets: Vec<_> = views
-            .map(|view| placement(view, partition).voters)
-            .collect();
-        sets.iter()
-            .all(|set| set.len() >= 3 || !set.contains(&node))
-            || sets.iter().all(|set| set.len() == 2 && *set == sets[0])
-    };
     !world.is_healing.get()
+        && moves.open_requests.get() == 0
         && !has_lost_member(world)
         && !world.corruption.affects_others(world, node)
         && moves.machines_used.get() < world.nodes.len()
         && view.nodes().contains_key(&id(node))
-        && (controller.len() >= 3 || !controller.contains(&id(node)))
-        && (0..world.models.len()).all(survives)
+        && (0..world.models.len()).all(|partition| has_majority_without(world, partition, node))
 }
 
 fn lose(world: &World, node: usize, what: &'static str) {
@@ -152,8 +155,9 @@ async fn replace(world: &Rc<World>, node: usize) {
     switch_off(world, node);
     world.active_faults.set(world.active_faults.get() + 1);
     world.sleep(world.between_ms(1, 2000)).await;
-    if let Some(lost) = moves(world).view().nodes().get(&id(node)) {
-        join(world, lost.rpc_port, world.site.is_witness(node));
+    let view = moves(world).view();
+    if let Some(lost) = view.nodes().get(&id(node)) {
+        join(world, lost.rpc_port, world.site.is_witness(node)).await;
     }
     world.active_faults.set(world.active_faults.get() - 1);
 }

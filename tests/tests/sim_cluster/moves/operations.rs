@@ -8,8 +8,8 @@ use kafka_lite::catalog::Availability;
 use replication::planted::Bug;
 
 use super::operator::{begin, finish, join, operate, reassign, switch_off};
-use super::{Moves, TOPIC, id, moves, number, topic};
-use crate::scenario::{Scenario, ms};
+use super::{CONTROLLER, TOPIC, id, losses, moves, new_world, number, topic};
+use crate::scenario::{DATA_PARTITIONS, Scenario, ms};
 use crate::world::{Counters, World};
 use crate::{Run, play};
 
@@ -29,9 +29,15 @@ async fn replace(world: &Rc<World>, node: i32) {
     {
         return;
     }
+    losses::note_settled_partitions(world);
+    // A node that was replaced before may still have a vote in the controller's group.
+    let is_whole = view.staying_nodes().count() == view.nodes().len();
+    if !is_whole || !losses::has_majority_without(world, CONTROLLER, number(node)) {
+        return;
+    }
     switch_off(world, number(node));
     world.sleep(world.between_ms(1, 2000)).await;
-    join(world, view.nodes()[&node].rpc_port, false);
+    join(world, view.nodes()[&node].rpc_port, false).await;
 }
 
 async fn run_operator(world: &Rc<World>) {
@@ -41,26 +47,26 @@ async fn run_operator(world: &Rc<World>) {
     let (node, used) = (*world.choose(&members), moves(world).machines_used.get());
     let transfer = Operation::Transfer {
         topic: TOPIC.to_owned(),
-        partition: Some(id(world.between(0, world.models.len() - 1))),
+        partition: Some(id(world.between(0, DATA_PARTITIONS - 1))),
         to: node,
     };
     match world.between(0, 11) {
         0..=3 if used < MACHINES && view.moves_count() == 0 => replace(world, node).await,
         4 | 5 if used < MACHINES && members.len() < 5 => {
-            join(world, u16::try_from(used).unwrap(), false);
+            join(world, u16::try_from(used).unwrap(), false).await;
         }
         6 if view.availability(node) == Availability::Drained => {
-            operate(world, "undrained nodes", &Operation::Undrain(node));
+            operate(world, "undrained nodes", &Operation::Undrain(node)).await;
         }
-        6 => operate(world, "drained nodes", &Operation::Drain(node)),
-        7 if members.len() > MEMBERS => operate(world, "removals", &Operation::Remove(node)),
-        8 => operate(world, "preferred leaders", &transfer),
-        _ => reassign(world, &view, &[1, 2, 3, 3, 3, 4]),
+        6 => operate(world, "drained nodes", &Operation::Drain(node)).await,
+        7 if members.len() > MEMBERS => operate(world, "removals", &Operation::Remove(node)).await,
+        8 => operate(world, "preferred leaders", &transfer).await,
+        _ => reassign(world, &view, &[1, 2, 3, 3, 3, 4]).await,
     }
 }
 
 async fn story(world: Rc<World>) {
-    begin(&world);
+    begin(&world).await;
     while world.now() < ms(20_000) {
         run_operator(&world).await;
     }
@@ -69,14 +75,12 @@ async fn story(world: Rc<World>) {
 
 fn simulate(seed: u64, is_traced: bool) -> Run {
     let mut scenario = Scenario::new(seed);
-    (scenario.nodes, scenario.moves_replicas) = (MACHINES, true);
+    scenario.nodes = MACHINES;
     for (first, plan) in scenario.partitions.iter_mut().enumerate() {
         let count = plan.founders.len().min(MEMBERS);
         plan.founders = (0..count).map(|step| (first + step) % MEMBERS).collect();
     }
-    let moves = Moves::new(&scenario, MEMBERS);
-    let mut world = World::of(scenario, is_traced);
-    Rc::get_mut(&mut world).unwrap().moves = Some(moves);
+    let world = new_world(scenario, MEMBERS, 5000, is_traced);
     play(&world, story(world.clone()))
 }
 
@@ -130,6 +134,6 @@ fn nodes_are_replaced_drained_and_removed_under_every_fault() {
 
 #[test]
 fn a_returned_replica_that_votes_at_once_is_found() {
-    let bugs = [(Bug::ReturnedReplicaVotes, "[loss]", 3)];
+    let bugs = [(Bug::ReturnedReplicaVotes, "[loss]", 12)];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }

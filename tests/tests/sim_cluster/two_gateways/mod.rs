@@ -19,7 +19,7 @@ use crate::node::Hosted;
 use crate::scenario::node_id;
 use crate::world::{Counters, World};
 
-const DEFAULT_SEEDS: Range<u64> = 0..2;
+pub(crate) const DEFAULT_SEEDS: Range<u64> = 0..2;
 const EXTRA_SEEDS_MAX: u64 = 10;
 
 /// The roles of the nodes. Other runs have none.
@@ -66,7 +66,8 @@ impl Site {
             !is_standby || !new.leads,
             "[roles] {hosted:?} is a standby and {new}"
         );
-        if self.is_witness(hosted.node) {
+        let is_controller = world.scenario.partitions[hosted.partition].is_controller;
+        if self.is_witness(hosted.node) && !is_controller {
             return witness::check(world, hosted, old, new);
         }
         let mut log_ends = self.log_ends.borrow_mut();

@@ -1,6 +1,6 @@
 //! A rolling upgrade of two nodes, with rollbacks, by the controller's rules on a real catalog.
 //!
-//! The simulator has no controller log, so a change of this catalog is atomic.
+//! This course runs without the controller's log, so a change of this catalog is atomic.
 
 use std::rc::Rc;
 
