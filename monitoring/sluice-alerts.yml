@@ -124,6 +124,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not reach a majority of its cluster"
           description: "See `sluice cluster health`."
+      - alert: SluiceClockSkewed
+        expr: max without (shard) (sluice_cluster_clock_skew_seconds) > 300
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} sees a wrong clock on node {{ $labels.node }}"
+          description: "See `sluice cluster health`."
+      - alert: SluiceTimeNotAgreed
+        expr: max without (shard) (sluice_cluster_time_agreed) == 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Nothing expires on {{ $labels.instance }}: no majority of clocks agrees"
+          description: "See `sluice status`."
       - alert: SluicePartitionsLeaderless
         expr: max without (shard) (sluice_partitions_leaderless) > 0
         for: 2m

@@ -8,6 +8,9 @@
 /// Times before 2001-09-09, ms since 1970, are those of a clock that was never set.
 pub const CLOCK_SET_MS: i64 = 1_000_000_000_000;
 
+/// A wall clock before this time (2024-01-01, ms since 1970) was never set: nothing goes by time.
+pub const WALL_CLOCK_PLAUSIBLE_MS: i64 = 1_704_067_200_000;
+
 /// Milliseconds from `from_ms` to `now_ms`, negative when it lies ahead; `None` when the clock was
 /// set in between, so that nobody knows.
 #[must_use]

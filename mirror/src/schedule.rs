@@ -261,6 +261,7 @@ mod tests {
             monotonic: Duration::from_millis(monotonic_ms),
             wall_ms,
             is_synchronised: true,
+            is_disputed: false,
         }
     }
 

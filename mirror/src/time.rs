@@ -11,6 +11,8 @@ pub struct Now {
     pub wall_ms: i64,
     /// Whether the wall clock can be believed.
     pub is_synchronised: bool,
+    /// No majority of the cluster confirms the wall clock, so nothing may expire by it.
+    pub is_disputed: bool,
 }
 
 impl Now {

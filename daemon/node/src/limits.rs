@@ -80,9 +80,6 @@ pub const SCRUB_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Longest pause between two steps of the scrub: what is stored later is found in time.
 pub const SCRUB_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// A wall clock before this time (2024-01-01, ms since 1970) was never set: nothing goes by time.
-pub const WALL_CLOCK_PLAUSIBLE_MS: i64 = 1_704_067_200_000;
-
 /// Time that messages of MQTT clients wait for room on a full disk: more than it takes to remove
 /// the oldest records for them. Then they are refused.
 pub const MQTT_ROOM_PATIENCE: Duration = Duration::from_secs(5);

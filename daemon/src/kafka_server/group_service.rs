@@ -316,7 +316,12 @@ impl GroupService {
             let now_ms = now(&shard).monotonic_ms;
             let left = due_ms.map(|due_ms| Duration::from_millis(due_ms.saturating_sub(now_ms)));
             match left {
-                Some(Duration::ZERO) => self.input(&shard, Coordinator::handle_timeout),
+                Some(Duration::ZERO) if shard.is_time_agreed() => {
+                    self.input(&shard, Coordinator::handle_timeout);
+                }
+                Some(Duration::ZERO) => {
+                    self.input(&shard, Coordinator::handle_timeout_without_expiry);
+                }
                 left => self.timer_changed.wait_at_most(left).await,
             }
         }

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use config::mirror::MirrorConfig;
+use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::StatusRecord;
-use node::limits::WALL_CLOCK_PLAUSIBLE_MS;
 use node::shard::Shard;
 use node::{health, peers};
 use runtime::metrics::{Sample, Value as Measured};

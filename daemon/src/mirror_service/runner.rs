@@ -13,9 +13,9 @@ use bytes::Bytes;
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use kafka_lite::primitive::Uuid;
+use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::{ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey};
 use node::controller;
-use node::limits::WALL_CLOCK_PLAUSIBLE_MS;
 use node::partition::{Author, Partition};
 use node::peers;
 use node::shard::Shard;
@@ -406,6 +406,7 @@ pub(super) fn now(shard: &Shard) -> Now {
         monotonic: shard.clock().now(),
         wall_ms,
         is_synchronised: wall_ms >= WALL_CLOCK_PLAUSIBLE_MS,
+        is_disputed: !shard.is_time_agreed(),
     }
 }
 

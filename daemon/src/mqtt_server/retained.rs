@@ -149,7 +149,7 @@ pub(super) async fn load_as_home(shard: Rc<Shard>, term: u32) -> bool {
 }
 
 async fn load_from(shard: &Rc<Shard>, place: Location, start: i64) -> Result<(), Unreadable> {
-    let (index, now_ms) = (index(shard), shard.wall_clock_ms());
+    let (index, now_ms) = (index(shard), shard.expiry_clock_ms());
     let loading = scan(shard, place, start, |record| {
         let Some(topic) = record.key.and_then(|key| std::str::from_utf8(key).ok()) else {
             return false;
@@ -191,7 +191,7 @@ pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admissio
         return Some(Admission::Refused);
     }
     let (mut core, topic) = (lock(index(shard).owners.get()?), &message.topic);
-    let Ok(ticket) = core.admit(topic, clears, shard.wall_clock_ms()) else {
+    let Ok(ticket) = core.admit(topic, clears, shard.expiry_clock_ms()) else {
         let (count, limit) = (core.count(), core.limits().index_bytes);
         drop(core);
         refusals::RETAINED.reached(format_args!(
@@ -472,7 +472,7 @@ pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Rc<Deliv
 
 /// Frees the entries of expired messages, on any shard.
 pub(super) fn expire(shard: &Shard) {
-    index(shard).core().remove_expired(shard.wall_clock_ms());
+    index(shard).core().remove_expired(shard.expiry_clock_ms());
 }
 
 /// Queries the index on its shard. Before the first retained message there is none.

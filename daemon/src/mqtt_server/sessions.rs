@@ -63,7 +63,7 @@ pub(super) async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String
     loaded.taken().await;
     let store = store.borrow();
     store
-        .user_of(client_id, shard.wall_clock_ms())
+        .user_of(client_id, shard.expiry_clock_ms())
         .map(str::to_owned)
 }
 
@@ -199,7 +199,7 @@ pub(super) async fn open(
         }
     }
     check_term()?;
-    let now_ms = shard.wall_clock_ms();
+    let now_ms = shard.expiry_clock_ms();
     let opened = store
         .borrow_mut()
         .open(client_id, clean_start, expiry_seconds, now_ms);
@@ -285,7 +285,7 @@ pub(super) async fn expire(shard: &Rc<Shard>) {
     let changes = sessions(shard)
         .store
         .borrow_mut()
-        .expire(shard.wall_clock_ms());
+        .expire(shard.expiry_clock_ms());
     let commits: Vec<_> = changes.into_iter().map(|one| commit(shard, one)).collect();
     for committed in commits {
         // After a failure the session is loaded and expires again at the next start.

@@ -305,6 +305,18 @@ impl Coordinator {
 
     /// Runs every timer that is due: sessions, joins, syncs, retention.
     pub fn handle_timeout(&mut self, now: Now) {
+        if self.run_timers(now) {
+            self.expire_all(now);
+        }
+    }
+
+    /// As [`Self::handle_timeout`], while the wall clock cannot be trusted: no offset expires.
+    pub fn handle_timeout_without_expiry(&mut self, now: Now) {
+        self.run_timers(now);
+    }
+
+    /// Runs the timers of sessions, joins and syncs. Returns whether a retention check is due.
+    fn run_timers(&mut self, now: Now) -> bool {
         let now_ms = now.monotonic_ms;
         while let Some((wake_ms, group_id)) = self.timers.first().cloned() {
             if wake_ms > now_ms {
@@ -316,11 +328,12 @@ impl Coordinator {
             }
             self.with_group(now, &group_id, Group::handle_timers);
         }
-        if self.next_expiry_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+        let is_due = self.next_expiry_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        if is_due {
             let interval_ms = self.options.offsets_retention_check_interval_ms.max(1);
             self.next_expiry_ms = Some(now_ms.saturating_add(interval_ms));
-            self.expire_all(now);
         }
+        is_due
     }
 
     fn expire_all(&mut self, now: Now) {

@@ -99,6 +99,7 @@ struct World {
     tokens: Vec<String>,
     uuid: u128,
     manual: bool,
+    is_clock_agreed: bool,
     in_flight: BTreeMap<AppendId, Vec<Record>>,
     log: Vec<Record>,
     shown: String,
@@ -129,6 +130,7 @@ impl World {
             tokens: Vec::new(),
             uuid: 0,
             manual: command.words.iter().any(|word| word == "manual"),
+            is_clock_agreed: true,
             in_flight: BTreeMap::new(),
             log: Vec::new(),
             shown: String::new(),
@@ -190,6 +192,8 @@ impl World {
             }
             "disconnect" => self.disconnect(command.word(1)),
             "advance" => self.advance(command.word(1).parse().unwrap()),
+            "dispute-clock" => self.is_clock_agreed = false,
+            "agree-clock" => self.is_clock_agreed = true,
             "set-clock" => self.now.timestamp_ms = command.word(1).parse().unwrap(),
             "persist" => self.persist(command),
             "restart" => self.restart(),
@@ -262,7 +266,10 @@ impl World {
         let end = self.now.monotonic_ms + milliseconds;
         while let Some(at) = self.coordinator.poll_timeout().filter(|at| *at <= end) {
             self.step_to(at);
-            self.coordinator.handle_timeout(self.now);
+            match self.is_clock_agreed {
+                true => self.coordinator.handle_timeout(self.now),
+                false => self.coordinator.handle_timeout_without_expiry(self.now),
+            }
             self.drain();
         }
         self.step_to(end);

@@ -505,6 +505,7 @@ mod tests {
             monotonic: Duration::from_secs(1),
             wall_ms: 0,
             is_synchronised: false,
+            is_disputed: false,
         };
         let (mut metadata, mut random) = (Metadata::new(true, None), Random::new(1));
         metadata.want("first", 1);

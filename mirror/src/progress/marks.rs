@@ -31,8 +31,8 @@ struct Mark {
 impl Mark {
     fn age(&self, now: &Now) -> Duration {
         let in_process = now.monotonic.saturating_sub(self.made_at);
-        let by_wall = now.age_ms(self.wall_ms).unwrap_or(0);
-        let by_wall = u64::try_from(by_wall).unwrap_or(0);
+        let by_wall = now.age_ms(self.wall_ms).filter(|_| !now.is_disputed);
+        let by_wall = u64::try_from(by_wall.unwrap_or(0)).unwrap_or(0);
         in_process.max(Duration::from_millis(by_wall))
     }
 
@@ -172,6 +172,7 @@ mod tests {
             monotonic: Duration::from_secs(60 * minutes),
             wall_ms: WALL_MS + i64::try_from(minutes).unwrap() * 60_000,
             is_synchronised: true,
+            is_disputed: false,
         }
     }
 
@@ -229,6 +230,11 @@ mod tests {
         assert_eq!(load(&early).kept_from(&early, HOUR), 0);
         let late = started(160, true);
         assert_eq!(load(&late).kept_from(&late, HOUR), 10);
+        let disputed = Now {
+            is_disputed: true,
+            ..late
+        };
+        assert_eq!(load(&disputed).kept_from(&disputed, HOUR), 0);
         // Without a clock it counts from the start, and by the clock once that is set.
         let unset = started(0, false);
         let marks = load(&unset);

@@ -110,6 +110,7 @@ impl World {
             monotonic: Duration::from_millis(self.now_ms),
             wall_ms: 1_795_500_000_000,
             is_synchronised: true,
+            is_disputed: false,
         }
     }
 

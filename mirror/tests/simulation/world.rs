@@ -146,6 +146,7 @@ impl World {
             monotonic: Duration::ZERO,
             wall_ms: WALL_START_MS,
             is_synchronised: true,
+            is_disputed: false,
         };
         let mut world = Self {
             now_ms: 0,
@@ -201,6 +202,7 @@ impl World {
             monotonic: Duration::from_millis(self.now_ms),
             wall_ms,
             is_synchronised: self.is_synchronised,
+            is_disputed: false,
         }
     }
 

@@ -12,6 +12,7 @@ pub mod link;
 pub mod liveness;
 pub mod message;
 mod replica;
+pub mod time;
 
 pub use groups::{GroupStats, Groups};
 pub use host::{

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::link::Beat;
 
 /// Time between two beats. With TCP's acknowledgements, three a second in both directions to two
-/// peers are just under 2 kB/s.
+/// peers are about 2 kB/s.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(333);
 
 /// Time without a beat after which a node is down.

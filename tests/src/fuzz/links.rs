@@ -55,7 +55,7 @@ fn read(input: &[u8]) -> Option<()> {
     while !rest.is_empty() {
         let bytes = frame(&mut rest, FrameLimits::lane(256))?;
         match lane {
-            Lane::Beats => header::<Beat>(bytes).map(drop)?,
+            Lane::Beats => Beat::decode(bytes).ok().map(drop)?,
             Lane::Requests => header::<RequestHeader>(bytes).map(drop)?,
             Lane::Responses => header::<ResponseHeader>(bytes).map(drop)?,
             Lane::Data => check_group(&header(bytes)?),

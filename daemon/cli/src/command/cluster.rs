@@ -40,7 +40,7 @@ const MEMBER_NAMES: [&str; 12] = [
 ];
 
 /// The fields of `health`, and where they stand in the response of `/cluster`.
-const HEALTH_FIELDS: [(&str, &str); 15] = [
+const HEALTH_FIELDS: [(&str, &str); 17] = [
     ("HEALTHY", "/health/healthy"),
     ("CLUSTER-ID", "/cluster_id"),
     ("SEEN-FROM", "/node_id"),
@@ -51,6 +51,8 @@ const HEALTH_FIELDS: [(&str, &str); 15] = [
     ("FAILURES-TOLERATED", "/health/failures_tolerated"),
     ("CRITICAL-NODES", "/health/critical_nodes"),
     ("NODES-DOWN", "/health/nodes_down"),
+    ("TIME-AGREED", "/health/time_agreed"),
+    ("CLOCKS-SKEWED", "/health/clocks_skewed"),
     ("PARTITIONS", "/health/partitions"),
     ("LEADERLESS", "/health/leaderless"),
     ("UNDER-REPLICATED", "/health/under_replicated"),

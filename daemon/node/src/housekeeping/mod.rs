@@ -6,9 +6,9 @@
 //! What it is not    on the way of any request.
 //! Invariants        1. an idle broker wakes every ten seconds and writes no file. 2. the log of
 //!                   the controller never loses a record. 3. nothing goes by time while the wall
-//!                   clock was never set. 4. in a cluster only a leader moves the log start,
-//!                   because only it knows the retention holds; rolling, compaction and the scrub
-//!                   run on every replica.
+//!                   clock was never set, or no majority agrees on it. 4. in a cluster only a
+//!                   leader moves the log start, because only it knows the retention holds;
+//!                   rolling, compaction and the scrub run on every replica.
 //! Source            Kafka 4.3 `LogManager`.
 
 mod compaction;
@@ -27,10 +27,10 @@ pub(crate) use scrub::look_at_known_damage;
 use std::rc::Rc;
 
 use kafka_lite::catalog::METADATA_TOPIC;
+use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use storage::SegmentFacts;
 use storage::retention::{LogFacts, WallClock};
 
-use crate::limits::WALL_CLOCK_PLAUSIBLE_MS;
 use crate::partition::Partition;
 use crate::shard::Shard;
 
@@ -52,7 +52,7 @@ pub fn start(shard: &Rc<Shard>) {
 
 /// The wall clock, and whether it can be believed.
 fn wall_clock(shard: &Shard) -> WallClock {
-    let now_ms = shard.wall_clock_ms();
+    let now_ms = shard.expiry_clock_ms();
     WallClock {
         now_ms,
         is_synchronised: now_ms >= WALL_CLOCK_PLAUSIBLE_MS,

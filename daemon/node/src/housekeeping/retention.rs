@@ -227,7 +227,7 @@ impl Keeper {
 
     /// Whether all of the active segment is older than `max.compaction.lag.ms`.
     fn is_compaction_overdue(&self, partition: &Partition, facts: &LogFacts<'_>) -> bool {
-        let (config, now_ms) = (partition.config(), self.shard.wall_clock_ms());
+        let (config, now_ms) = (partition.config(), self.shard.expiry_clock_ms());
         let age_ms = facts
             .active_max_timestamp
             .and_then(|at| elapsed_ms(at, now_ms));
@@ -320,7 +320,8 @@ impl Keeper {
             if segment.max_timestamp.is_none() && segment.size_bytes > 0 {
                 let directory = partition.log().directory();
                 let path = file_path(&directory, segment.base_offset, FileKind::Log);
-                segment.max_timestamp = self.shard.disk().modified_ms(&path).await.ok();
+                let modified_ms = self.shard.disk().modified_ms(&path).await.ok();
+                segment.max_timestamp = modified_ms.map(|at| self.shard.file_time_ms(at));
             }
             if is_retained(segment, rules, wall_clock(&self.shard)) {
                 break;

@@ -243,14 +243,21 @@ impl Partition {
 
     fn rules(&self, request: &AppendRequest) -> AppendRules {
         let config = self.config.borrow();
+        // While the nodes' clocks disagree, a producer may agree with any of them.
+        let shard = self.shard.upgrade();
+        let margin_ms = shard.map_or(0, |shard| shard.clock_uncertainty_ms());
         AppendRules {
             api_version: request.api_version,
             max_message_bytes: usize::try_from(config.max_message_bytes).unwrap_or(0),
             timestamp_type: config.message_timestamp_type,
             timestamp_bounds: TimestampBounds {
                 now_ms: request.now_ms,
-                before_max_ms: config.message_timestamp_before_max_ms,
-                after_max_ms: config.message_timestamp_after_max_ms,
+                before_max_ms: config
+                    .message_timestamp_before_max_ms
+                    .saturating_add(margin_ms),
+                after_max_ms: config
+                    .message_timestamp_after_max_ms
+                    .saturating_add(margin_ms),
             },
             is_compacted: config.cleanup_policy.is_compact,
             // A header tells the first and the largest timestamp and not the smallest.

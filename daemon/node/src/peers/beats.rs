@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::link::{Beat, Lane, NodeCard};
+use cluster::link::{Beat, FrameLimits, Lane, NodeCard};
 use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
 use config::HostPort;
 use runtime::notify::{Notify, Step};
@@ -26,6 +26,7 @@ use super::limits::{
     STALL_MAX,
 };
 use super::link::Link;
+use super::time::Clocks;
 use super::{Endpoint, leaders, session, until, within};
 use crate::health;
 use crate::shard::{Shard, ShardId};
@@ -37,6 +38,7 @@ pub(super) const SHARD: ShardId = 0;
 #[derive(Default)]
 pub(super) struct Watch {
     liveness: RefCell<Liveness>,
+    pub(super) clocks: Clocks,
     contacts: RefCell<BTreeMap<i32, Rc<Contact>>>,
     /// When each shard last reported progress.
     progress: RefCell<BTreeMap<ShardId, Duration>>,
@@ -127,6 +129,7 @@ pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>) {
             }
             leaders::prune(&endpoint, &catalog);
         }
+        watch.clocks.evaluate(&shard, &endpoint);
         let deadline = watch.liveness.borrow().next_deadline();
         let due = deadline
             .unwrap_or(Duration::MAX)
@@ -245,8 +248,9 @@ async fn send(shard: &Shard, mut link: Link, contact: &Contact) -> io::Error {
                 );
             }
             let is_draining = watch.is_draining();
+            let beat = Beat { is_draining }.with_clock(shard.local_time().wall_ms);
             if stalled.is_none()
-                && let Err(error) = writer.send(&Beat { is_draining }).await
+                && let Err(error) = writer.send(&beat).await
             {
                 return error;
             }
@@ -268,7 +272,9 @@ pub(super) async fn receive(
 ) -> io::Result<()> {
     learn_address(shard, endpoint, card);
     let contact = contact(shard, endpoint, card.node);
-    let liveness = &shard.peers().watch.liveness;
+    let Watch {
+        liveness, clocks, ..
+    } = &shard.peers().watch;
     let source = BeatSource {
         node: card.node,
         process_id: card.process_id,
@@ -276,13 +282,16 @@ pub(super) async fn receive(
     };
     let receiving = async {
         loop {
-            let beat: Beat = within(BEAT_LINK_IDLE_MAX, link.reader.message()).await?;
+            let (beat, wall_ms) = within(BEAT_LINK_IDLE_MAX, read_beat(&mut link)).await?;
             if is_barred(shard, card.node) {
                 return Ok(());
             }
             let changes = liveness
                 .borrow_mut()
                 .handle_beat(source, beat, shard.clock().now());
+            // Before the node counts as up, so that no leadership begins without its clock.
+            clocks.handle_beat(shard, card.node, wall_ms);
+            clocks.evaluate(shard, endpoint);
             for change in changes {
                 report(shard, card, change);
             }
@@ -297,6 +306,12 @@ pub(super) async fn receive(
         report(shard, card, change);
     }
     result
+}
+
+async fn read_beat(link: &mut Link) -> io::Result<(Beat, Option<i64>)> {
+    let size = link.reader.size(FrameLimits::GREETING).await?;
+    let header = link.reader.bytes(size.header_bytes).await?;
+    Beat::decode(&header).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// A link for beats outlasts an outage, in which its node may have been barred.

@@ -11,6 +11,7 @@ use cluster::link::{NodeCard, Versions};
 use config::cluster::{ClusterConfig, is_unspecified};
 use config::{HostPort, machine_name};
 
+use super::time::SharedTime;
 use super::tls::Tls;
 use crate::shard::Shard;
 
@@ -24,6 +25,7 @@ pub struct Endpoint {
     leaders: Mutex<LeaderTable>,
     /// Of fenced appends; the lower half of their fence.
     pub(super) unknown_outcomes: AtomicU32,
+    pub(crate) time: SharedTime,
 }
 
 impl Endpoint {
@@ -40,6 +42,7 @@ impl Endpoint {
             tls: Tls::from_secret(secret).map_err(io::Error::other)?,
             leaders: Mutex::default(),
             unknown_outcomes: AtomicU32::new(0),
+            time: SharedTime::default(),
         })
     }
 

@@ -50,6 +50,14 @@ fn collect(shard: &Shard, collector: &mut Collector) {
         gauge(&PEERS_UP, &[], others.filter(|one| one.up).count());
         gauge(&QUORUM, &[], usize::from(report.health.has_quorum));
         gauge(&LEADERLESS, &[], report.health.leaderless);
+        gauge(&TIME_AGREED, &[], usize::from(report.health.time_agreed));
+        for member in &report.members {
+            if let Some(skew_ms) = member.clock_skew_ms {
+                let node = member.node_id.to_string();
+                let seconds = skew_ms.unsigned_abs().saturating_add(500).div_euclid(1000);
+                collector.number(&CLOCK_SKEW, &[("node", &node)], seconds);
+            }
+        }
     }
 }
 
@@ -71,6 +79,16 @@ static PEERS_UP: Family = Family {
 static QUORUM: Family = Family {
     name: "sluice_cluster_quorum",
     help: "1 while this node reaches a majority of the controller's voters.",
+    kind: Kind::Gauge,
+};
+static TIME_AGREED: Family = Family {
+    name: "sluice_cluster_time_agreed",
+    help: "1 while a majority of the clocks agrees; nothing expires on this node otherwise.",
+    kind: Kind::Gauge,
+};
+static CLOCK_SKEW: Family = Family {
+    name: "sluice_cluster_clock_skew_seconds",
+    help: "Distance between the clock of a node and the cluster time.",
     kind: Kind::Gauge,
 };
 static REPLICAS: Family = Family {

@@ -57,6 +57,8 @@ pub struct Member {
     pub role: &'static str,
     /// The newest protocol version that it offers; `None` while it is down.
     pub protocol_version: Option<u16>,
+    /// How far its clock is ahead of the cluster time; `None` if that is unknown.
+    pub clock_skew_ms: Option<i64>,
     /// Partitions that are assigned to it.
     pub replicas: usize,
     /// Partitions that it leads.
@@ -72,6 +74,12 @@ pub struct Health {
     pub has_quorum: bool,
     /// Members that it does not reach.
     pub nodes_down: Vec<i32>,
+    /// A majority of the clocks agrees. Nothing expires on the reporting node otherwise.
+    pub time_agreed: bool,
+    /// Members whose clocks differ from the cluster time.
+    pub clocks_skewed: Vec<i32>,
+    /// Members that run an older release, which sends no clock.
+    pub clocks_unreported: Vec<i32>,
     /// All partitions, those of internal topics included.
     pub partitions: usize,
     /// Partitions without a known leader.
@@ -167,6 +175,13 @@ pub fn report(shard: &Shard) -> ClusterReport {
     let repair = crate::repair::report(shard);
     health.problems.extend(repair.problem());
     health.problems.extend(survival::problems(&catalog));
+    let clocks = shard.peers().watch.clocks.agreement();
+    for (node, member) in &mut members {
+        member.clock_skew_ms = clocks.skews_ms.get(node).copied();
+    }
+    health.problems.extend(clocks.problem());
+    health.time_agreed = shard.is_time_agreed();
+    (health.clocks_skewed, health.clocks_unreported) = (clocks.skewed, clocks.unreported);
     health.survival = survival::survival(shard, &catalog);
     health.healthy = health.problems.is_empty();
     ClusterReport {
@@ -221,6 +236,7 @@ fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
             voter: voters.contains(id),
             role: catalog.role(*id).map_or("data", NodeRole::name),
             protocol_version: offered_version(shard, *id),
+            clock_skew_ms: None,
             replicas: 0,
             leaders: 0,
         };

@@ -19,6 +19,7 @@ pub mod pace;
 mod pressure;
 pub mod service;
 pub mod share;
+mod time;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -27,7 +28,6 @@ use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use config::{Config, HostPort};
 use kafka_lite::catalog::CatalogSnapshot;
@@ -390,14 +390,6 @@ impl Shard {
     /// The links of this shard to other nodes.
     pub(crate) fn peers(&self) -> &Peers {
         &self.peers
-    }
-
-    /// The wall clock, ms since 1970.
-    pub fn wall_clock_ms(&self) -> i64 {
-        let since = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
     }
 
     /// The catalog as this shard knows it.

@@ -263,7 +263,7 @@ async fn deliver(
     let Some(found) = deliveries.matching(&stored.message.topic, is_own, (name, offset)) else {
         return;
     };
-    let Ok(expiry_seconds) = stored.expiry_left(shard.wall_clock_ms()) else {
+    let Ok(expiry_seconds) = stored.expiry_left(shard.expiry_clock_ms()) else {
         return;
     };
     let qos = found.qos.min(stored.message.qos);

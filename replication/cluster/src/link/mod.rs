@@ -40,6 +40,24 @@ pub struct Beat {
     pub is_draining: bool,
 }
 
+impl Beat {
+    /// The header of this beat with the sender's wall clock, ms since 1970.
+    pub fn with_clock(self, wall_ms: i64) -> impl Serialize {
+        (self, wall_ms)
+    }
+
+    /// Reads a beat and its sender's wall clock, which older releases do not send.
+    ///
+    /// # Errors
+    /// [`WireError::Header`].
+    pub fn decode(header: &[u8]) -> Result<(Self, Option<i64>), WireError> {
+        match decode_first(header)? {
+            (beat, []) => Ok((beat, None)),
+            (beat, clock) => Ok((beat, Some(decode(clock)?))),
+        }
+    }
+}
+
 /// The header of a frame on the control lane, which has no payloads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlMessage {

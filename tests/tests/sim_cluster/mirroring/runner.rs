@@ -72,6 +72,7 @@ fn now(world: &World, process: &Process) -> Now {
         monotonic: process.executor.now(),
         wall_ms: Mirroring::of(world).wall_start_ms + elapsed_ms,
         is_synchronised: true,
+        is_disputed: false,
     }
 }
 

@@ -120,6 +120,13 @@ fn judge_cluster(report: &Value) -> Check {
     let health = report.get("health").unwrap_or(&Value::Null);
     let problems = items(health, "problems").iter().filter_map(Value::as_str);
     let problems = problems.collect::<Vec<_>>().join("; ");
+    // No problem of the cluster's health, on which a rolling upgrade waits.
+    let is_unconfirmed = health.get("time_agreed") == Some(&Value::Bool(false))
+        && !items(health, "clocks_unreported").is_empty();
+    if problems.is_empty() && is_unconfirmed {
+        let detail = "nothing expires on this node: nodes of an older release send no clock";
+        return Check::warning("cluster", detail).advise("upgrade the other nodes");
+    }
     if problems.is_empty() {
         let nodes = items(report, "members").iter().map(|_| 1).sum();
         let (node, nodes) = (number(report, "node_id"), count(nodes, "node"));
