@@ -9,6 +9,10 @@ use crate::options::{Login, TargetName};
 use crate::origin::Site;
 use crate::output::Address;
 
+/// Where a schema registry keeps its state. Records of another registry would corrupt it, so no
+/// wildcard matches it.
+const SCHEMAS_TOPIC: &str = "_schemas";
+
 /// Patterns for names of topics, in which `*` stands for any characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicPatterns(Vec<String>);
@@ -173,6 +177,9 @@ impl DownlinkTopics {
 /// with `.*` can only be meant as a regular expression: there `.*` stands for any characters.
 #[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
+    if name == SCHEMAS_TOPIC {
+        return pattern == name;
+    }
     match pattern.starts_with(".*") {
         true => matches_glob(&pattern.replace(".*", "*"), name),
         false => matches_glob(pattern, name),
