@@ -108,6 +108,8 @@ pub struct Built {
     pub records: i32,
     /// Records that were here or at the centre before and were passed over.
     pub loops: u64,
+    /// Offsets in its range that have no record: compaction or a transform has removed them.
+    pub holes: i64,
     /// Largest timestamp, ms; -1 for none.
     pub max_timestamp: i64,
     /// Timestamp of the first record, ms.
@@ -166,6 +168,8 @@ struct Building<'a> {
     builder: BatchBuilder,
     built: Built,
     bytes: usize,
+    /// Records of the range that were taken or skipped.
+    visited: i64,
     origin: Vec<u8>,
 }
 
@@ -183,6 +187,7 @@ impl<'a> Building<'a> {
                 ..Built::default()
             },
             bytes: 0,
+            visited: 0,
             origin: Vec::new(),
         }
     }
@@ -214,6 +219,7 @@ impl<'a> Building<'a> {
                 if !self.take_record(header, &record)? {
                     return Ok(false);
                 }
+                self.visited += 1;
             }
         }
         // Offsets behind the last record that compaction took away are covered too.
@@ -309,6 +315,7 @@ impl<'a> Building<'a> {
 
     fn finish(self) -> Result<Built, BuildFault> {
         let mut built = self.built;
+        built.holes = built.end_offset - self.batching.first_offset - self.visited;
         if built.records > 0 {
             built.batch = self.builder.finish()?;
             built.record_bytes = self.bytes;

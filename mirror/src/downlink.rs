@@ -11,7 +11,8 @@
 //!                   brought back. 4. what is kept is bounded: one fetch for each broker, and
 //!                   [`crate::limits::DOWNLINK_APPENDS_MAX`] batches.
 //! Source            `docs/decisions/2026-11-30-downlink.md`; KIP-74, KIP-98, KIP-516.
-//! Reading order     `options`, `inlet`, `records`, then the inputs here, `drive`, `answers`.
+//! Reading order     `options`, `inlet`, `records`, then the inputs here, `drive`, `answers`,
+//!                   `divergence`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::random::Random;
 use crate::time::Now;
 
 mod answers;
+mod divergence;
 mod drive;
 mod fetching;
 mod inlet;
@@ -51,6 +53,8 @@ pub struct InletStart {
     pub high_watermark: i64,
     /// Leader epoch under which this node leads.
     pub leader_epoch: i32,
+    /// Where the leader epoch in which `cursor` was written ends in the local log.
+    pub epoch_end: Option<i64>,
     /// What was written down.
     pub cursor: Option<Cursor>,
 }
@@ -461,13 +465,15 @@ impl Downlink {
     /// Requests that will not be answered.
     fn handle_lost(&mut self, connection: ConnectionId, lost: Vec<Purpose>) {
         self.fetching.remove(&connection);
+        // The broker may come back with another log.
+        self.inlets.values_mut().for_each(Inlet::doubt_centre);
         for purpose in lost {
             let Purpose::Downlink(question) = purpose else {
                 continue;
             };
             let keys = match question {
                 Question::Offset(key) => vec![key],
-                Question::Records(keys) => keys,
+                Question::Records(keys) | Question::Check(keys) => keys,
             };
             for key in keys {
                 if let Some(inlet) = self.inlets.get_mut(&key) {

@@ -3,7 +3,8 @@
 //! What it is        the progress, the batches in flight, and the rules when what is read, written
 //!                   down and sent. [`crate::Mirror`] carries it out.
 //! What it is not    the tail check (`tail`), nor the choice between lanes.
-//! Reading order     here what it holds, then `sending`, `refusal`, `recovery`, `oversize`, `due`.
+//! Reading order     here what it holds, then `sending`, `refusal`, `recovery`, `inheritance`,
+//!                   `oversize`, `due`.
 //! Invariants        1. `batches` and `progress.in_flight` have the same length and order. 2.
 //!                   batches are sent in their order, a batch only when its intent is durable. 3.
 //!                   nothing is sent again before everything sent was answered or its connection is
@@ -25,12 +26,14 @@ use crate::tail::Tail;
 use crate::time::Now;
 
 mod due;
+mod inheritance;
 mod oversize;
 mod recovery;
 mod refusal;
 mod replacement;
 mod sending;
 
+pub(crate) use inheritance::Inheritance;
 pub(crate) use oversize::Probe;
 pub(crate) use refusal::{Verdict, is_about_the_producer, names_the_record};
 
@@ -145,8 +148,7 @@ pub(crate) struct Lane {
     pub(crate) dead_letter: Option<i64>,
     pub(crate) dead_letter_batch: Option<Bytes>,
     pub(crate) is_dead_letter_sent: bool,
-    /// The log had lost its end when this process began, and the centre has seen more.
-    pub(crate) has_lost_end: bool,
+    pub(crate) inheritance: Inheritance,
     /// What is left after a tail check is cut anew.
     pub(crate) must_recut: bool,
     /// Tail checks since the last acknowledgement that came of a refusal.
@@ -216,7 +218,7 @@ impl Lane {
             dead_letter: None,
             dead_letter_batch: None,
             is_dead_letter_sent: false,
-            has_lost_end: false,
+            inheritance: Inheritance::default(),
             must_recut: false,
             checks: 0,
             is_asking: false,
@@ -234,14 +236,6 @@ impl Lane {
             first_timestamp: None,
             progress,
         }
-    }
-
-    /// This process has taken the records from this offset on.
-    pub(crate) fn begin_at(&mut self, own_offset: i64) {
-        self.own_offset = own_offset;
-        self.has_lost_end = self.progress.next_offset() > own_offset;
-        // What is there now is not what was cut.
-        self.must_recut = self.has_lost_end && !self.batches.is_empty();
     }
 
     /// The source has grown or lost its beginning.
@@ -282,6 +276,13 @@ impl Lane {
             None => 0,
         };
         u64::try_from(removed).unwrap_or(0)
+    }
+
+    /// Records that will never reach the centre, or that it has lost.
+    pub(crate) fn missing_records(&self) -> u64 {
+        self.progress
+            .missing_records
+            .saturating_add(self.unannounced())
     }
 
     /// Changes the progress; the change is written down before anything that depends on it leaves.

@@ -12,6 +12,22 @@
 //!                   `lane`.
 #![forbid(unsafe_code)]
 
+/// Whether a test has planted the named bug.
+#[cfg(feature = "planted-bugs")]
+macro_rules! planted {
+    ($bug:ident) => {
+        $crate::planted::is_planted($crate::planted::Bug::$bug)
+    };
+}
+
+/// Whether a test has planted the named bug: never, in a build without the feature `planted-bugs`.
+#[cfg(not(feature = "planted-bugs"))]
+macro_rules! planted {
+    ($bug:ident) => {
+        false
+    };
+}
+
 mod backoff;
 pub mod batching;
 mod dead_letter;
@@ -25,6 +41,8 @@ pub mod options;
 pub mod origin;
 pub mod output;
 mod pace;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 pub mod progress;
 mod random;
 mod schedule;

@@ -55,6 +55,17 @@ pub const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Bytes of records that one fetch of the tail check asks for.
 pub const TAIL_FETCH_BYTES: i32 = 256 << 10;
 
+/// Bytes of a target that are searched for another copy of a backlog from before a restart. At the
+/// bound the backlog is sent, and duplicates are not counted: others may have written gigabytes.
+pub const BACKLOG_SEARCH_BYTES: i32 = 64 << 10;
+
+/// Bytes of a partition that the downlink fetches to check records that it has copied before.
+pub const VERIFY_FETCH_BYTES: i32 = 16 << 10;
+
+/// Newest local offsets whose records the downlink compares with a centre that was restored or
+/// truncated. At the bound: what the centre has rewritten before them is only counted as a gap.
+pub const HISTORY_RECORDS_MAX: i64 = 4096;
+
 /// Bytes of records that one fetch of the downlink asks for, and of one partition in it. The first
 /// batch comes whole.
 pub const DOWNLINK_FETCH_BYTES: i32 = 1 << 20;

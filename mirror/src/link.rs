@@ -76,6 +76,8 @@ pub(crate) enum Question {
     Offset(SourceKey),
     /// Records of these.
     Records(Vec<SourceKey>),
+    /// The same, where some are read again. That asks for few bytes, and says nothing of the link.
+    Check(Vec<SourceKey>),
 }
 
 /// A request that is not answered.
@@ -348,6 +350,7 @@ impl Link {
         let new_bytes = size.saturating_sub(std::mem::take(&mut connection.arrived_bytes));
         self.received_bytes = self.received_bytes.saturating_add(new_bytes);
         if pending.api == ApiKey::Fetch
+            && !matches!(pending.purpose, Purpose::Downlink(Question::Check(_)))
             && let Some(dial) = self.dials.get_mut(&connection.address)
         {
             dial.fetch_halvings = dial.fetch_halvings.saturating_sub(1);

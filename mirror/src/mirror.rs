@@ -19,52 +19,29 @@ use crate::link::{Link, Purpose};
 use crate::options::{Options, PartitionMapping};
 use crate::output::{ConnectionId, Output, SourceKey, WriteId};
 use crate::pace::Pace;
-use crate::progress::{LaneKey, Marks, Progress, StateKey};
+use crate::progress::{LaneKey, Progress, StateKey};
 use crate::random::Random;
 use crate::schedule::{Gate, Schedule, Share, Usage};
-use crate::selection::SourceKind;
 use crate::status::Counters;
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
 
 mod answers;
+mod deleted;
 mod drive;
 mod heartbeat;
 mod place;
 mod range;
 mod report;
 mod send;
+mod start;
 mod survey;
 mod unplaced;
 
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
+pub use start::SourceStart;
 use unplaced::Unplaced;
-
-/// A source partition to forward.
-#[derive(Clone, Debug, Default)]
-pub struct SourceStart {
-    /// Name of its topic.
-    pub topic: String,
-    /// Partitions of its topic, for a target that must be created.
-    pub partitions: i32,
-    /// First offset still there.
-    pub log_start_offset: i64,
-    /// Committed end, exclusive.
-    pub high_watermark: i64,
-    /// End of the log when this process began: records from here on are its own.
-    pub own_offset: i64,
-    /// Leader epoch under which this node leads.
-    pub leader_epoch: i32,
-    /// Lower goes first.
-    pub priority: u8,
-    /// Who writes it.
-    pub kind: SourceKind,
-    /// Its lanes as they were written down.
-    pub progress: BTreeMap<i32, Progress>,
-    /// Marks of its lanes as they were written down.
-    pub marks: BTreeMap<i32, Marks>,
-}
 
 /// The state machine; see the module.
 #[expect(
@@ -98,6 +75,8 @@ pub struct Mirror {
     counters: Counters,
     /// Records that the centre had acknowledged and does not have any more.
     lost_records: u64,
+    /// Missing records of topics that were deleted.
+    deleted_records: u64,
     next_write: u64,
     is_paused: bool,
     /// A source partition goes on as an earlier setting said.
@@ -145,6 +124,7 @@ impl Mirror {
             outputs: VecDeque::new(),
             counters: Counters::default(),
             lost_records: 0,
+            deleted_records: 0,
             next_write: 0,
             is_paused: false,
             keeps_mappings: false,
@@ -192,10 +172,19 @@ impl Mirror {
 
     /// A source partition is led by this node and belongs to this mirror. To be given only while
     /// [`Mirror::has_room`].
-    pub fn handle_source(&mut self, now: &Now, key: SourceKey, start: SourceStart) {
+    pub fn handle_source(&mut self, now: &Now, key: SourceKey, mut start: SourceStart) {
         for id in self.link.awaiting(key) {
             let lost = self.link.close(now, &mut self.random, id, "new leadership");
             self.handle_lost(lost);
+        }
+        let truncated = start.truncate_progress();
+        if !truncated.is_empty() {
+            let text = format!(
+                "topic {} has lost records that the mirror had read; the records that replace \
+                 them are forwarded",
+                start.topic
+            );
+            self.link.warnings.warn(now, Kind::Diverged, &text);
         }
         let target = self.options.target_of(&start.topic);
         self.link.metadata.want(&target, start.partitions);
@@ -225,6 +214,11 @@ impl Mirror {
                 self.unplaced.insert(key, Unplaced::new(start));
             }
         }
+        for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
+            if truncated.contains(&key.lane) {
+                lane.handle_lost_end(now);
+            }
+        }
         self.drive(now);
     }
 
@@ -240,14 +234,14 @@ impl Mirror {
             let mut progress = known.unwrap_or_else(|| Progress::starting_at(start.begin()));
             progress.lanes = lanes;
             progress.leader_epoch = start.leader_epoch;
+            let shared_end = progress.shared_epoch.map(|epoch| start.end_of(epoch));
             let mut lane = Lane::new(key, &start.topic, target.clone(), progress);
             lane.is_start_written = is_written;
             lane.priority = start.priority;
             lane.kind = start.kind;
-            lane.begin_at(start.own_offset);
+            lane.take_over(start.own_offset, shared_end);
             lane.marks = start.marks.get(&number).cloned().unwrap_or_default();
             lane.marks.begin(now, start.leader_epoch);
-            lane.settle_lost_end(now);
             lane.handle_source(
                 now,
                 start.log_start_offset,

@@ -23,7 +23,7 @@ mod key;
 mod marks;
 mod usage;
 
-pub use cursor::{Cursor, Identity};
+pub use cursor::{Anchor, Cursor, Identity};
 pub use found::Found;
 pub use keeper::{
     Admitted, Claimed, Sender, StateKeeper, StateRecord, StateRequest, StateResponse, WriterId,
@@ -34,6 +34,9 @@ pub use marks::Marks;
 
 /// Version of keys and values.
 const VERSION: u8 = 1;
+
+/// The byte before the target, for a producer id under which later leaders begin no batch.
+const UNSHARED: u8 = u8::MAX;
 
 /// Where a lane writes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +98,9 @@ pub struct Progress {
     pub target: Option<Target>,
     /// Who it writes as, once it is known.
     pub producer: Option<Producer>,
+    /// The leader epoch in which the producer id was obtained, if later leaders may send the
+    /// records up to that epoch under it. `None`: they may only resend the intents.
+    pub shared_epoch: Option<i32>,
     /// Sequence of the next new batch.
     pub next_sequence: i32,
     /// Offset at the target up to which nothing has to be looked for: that of the last record
@@ -151,6 +157,47 @@ impl Progress {
             .map_or(self.cursor, |last| last.end_offset)
     }
 
+    /// 0 without a target, else 1 plus the age of the producer id in leader epochs. Older releases
+    /// read it as a flag.
+    fn target_marker(&self) -> u8 {
+        if self.target.is_none() || self.producer.is_none() {
+            return u8::from(self.target.is_some());
+        }
+        let age = self
+            .shared_epoch
+            .and_then(|epoch| self.leader_epoch.checked_sub(epoch));
+        let age = age.and_then(|age| u8::try_from(age).ok());
+        age.map_or(UNSHARED, |age| age.saturating_add(1))
+    }
+
+    /// Forgets what it says about offsets from `end` on, which the source log has lost and may use
+    /// for other records. Returns whether there was any.
+    pub(crate) fn truncate(&mut self, end: i64) -> bool {
+        if self.next_offset() <= end {
+            return false;
+        }
+        while let Some(last) = self
+            .in_flight
+            .back()
+            .filter(|last| last.first_offset >= end)
+        {
+            self.next_sequence = last.first_sequence;
+            self.in_flight.pop_back();
+        }
+        if let Some(last) = self.in_flight.back_mut() {
+            last.end_offset = last.end_offset.min(end);
+        }
+        self.cursor = self.cursor.min(end);
+        self.shared_epoch = None;
+        true
+    }
+
+    /// The first sequence that the centre has not acknowledged.
+    pub(crate) fn first_open_sequence(&self) -> i32 {
+        let first = self.in_flight.front();
+        first.map_or(self.next_sequence, |first| first.first_sequence)
+    }
+
     /// The bytes of the value.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -158,7 +205,7 @@ impl Progress {
         out.number(&self.leader_epoch.to_be_bytes());
         out.number(&self.cursor.to_be_bytes());
         out.number(&self.lanes.to_be_bytes());
-        out.number(&[u8::from(self.target.is_some())]);
+        out.number(&[self.target_marker()]);
         if let Some(target) = &self.target {
             out.text(&target.cluster_id);
             out.text(&target.topic);
@@ -196,7 +243,8 @@ impl Progress {
         let leader_epoch = i32::from_be_bytes(reader.take("leader epoch")?);
         let cursor = i64::from_be_bytes(reader.take("cursor")?);
         let lanes = i32::from_be_bytes(reader.take("lanes")?);
-        let target = match reader.byte("has target")? {
+        let marker = reader.byte("has target")?;
+        let target = match marker {
             0 => None,
             _ => Some(Target {
                 cluster_id: reader.text("cluster id")?,
@@ -216,6 +264,8 @@ impl Progress {
             lanes,
             target,
             producer: (id >= 0).then_some(Producer { id, epoch }),
+            shared_epoch: (id >= 0 && (1..UNSHARED).contains(&marker))
+                .then(|| leader_epoch.saturating_sub(i32::from(marker) - 1)),
             next_sequence,
             acknowledged_offset: (acknowledged >= -1).then_some(acknowledged),
             in_flight: VecDeque::new(),
@@ -485,6 +535,21 @@ mod tests {
             for end in 0..value.len() {
                 assert!(Progress::decode(&value[..end]).is_err(), "{end}");
             }
+        }
+    }
+
+    #[test]
+    fn the_epoch_of_a_producer_id_is_kept_while_its_age_fits() {
+        for (age, marker, is_kept) in [(0, 1, true), (253, 254, true), (254, 255, false)] {
+            let stored = Progress {
+                leader_epoch: 1000,
+                shared_epoch: Some(1000 - age),
+                ..progress()
+            };
+            let value = stored.encode();
+            assert_eq!(value[17], marker);
+            let expected = stored.shared_epoch.filter(|_| is_kept);
+            assert_eq!(Progress::decode(&value).unwrap().shared_epoch, expected);
         }
     }
 

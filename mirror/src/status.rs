@@ -58,7 +58,7 @@ pub struct Counters {
     pub tail_checks: u64,
     /// Records passed over since they were here or at the centre before.
     pub loops: u64,
-    /// Times that another process had sent as this gateway.
+    /// Times that the target had records from another copy of this data directory.
     pub conflicts: u64,
     /// Times that the watchdog opened everything anew.
     pub watchdog_resets: u64,
@@ -123,6 +123,8 @@ pub struct MirrorStatus {
     pub limits_reached: BTreeMap<Limit, u64>,
     /// Counters.
     pub counters: Counters,
+    /// Missing records of topics that were deleted.
+    pub deleted_records: u64,
     /// Bytes of the present month.
     pub month_bytes: u64,
     /// In a cluster with a monthly cap: what all other shards have stored of theirs, those of nodes
@@ -130,4 +132,13 @@ pub struct MirrorStatus {
     pub others_month_bytes: u64,
     /// Its lanes.
     pub lanes: Vec<LaneStatus>,
+}
+
+impl MirrorStatus {
+    /// Records that will never reach the centre, or that it has lost.
+    #[must_use]
+    pub fn missing_records(&self) -> u64 {
+        let of_lanes = self.lanes.iter().map(|lane| lane.missing_records);
+        of_lanes.fold(self.deleted_records, u64::saturating_add)
+    }
 }

@@ -8,7 +8,9 @@
 //!                   or when everything is found. 3. where another process has written as this
 //!                   producer, the last sequence before and behind the scan is the same: offsets
 //!                   and sequences belong together. 4. only a fetch proves delivery:
-//!                   DescribeProducers also shows batches that no follower has yet.
+//!                   DescribeProducers also shows batches that no follower has yet. 5. only records
+//!                   under the lane's producer id prove it: a copy of this directory may have other
+//!                   records at the same source offsets.
 //! Source            KIP-664 (DescribeProducers); Fetch 4–17; ListOffsets 1–10.
 
 use std::collections::BTreeSet;
@@ -17,9 +19,10 @@ use kafka_lite::api::describe_producers::{DescribeProducersResponse, ProducerSta
 use kafka_lite::api::fetch::{FetchResponse, PartitionData};
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
 
 use crate::batching::lane_of;
+use crate::limits::{BACKLOG_SEARCH_BYTES, TAIL_FETCH_BYTES};
 use crate::origin::Site;
 use crate::progress::{LaneKey, Progress};
 use crate::sequence;
@@ -76,6 +79,12 @@ pub(crate) struct Tail {
     pub(crate) lost_records: u64,
     /// Last sequence that the leader has appended, whether it is replicated or not.
     pub(crate) appended_sequence: Option<i32>,
+    /// The target has records of this lane that this directory has not sent.
+    pub(crate) has_seen_copy: bool,
+    /// The batch in flight competes with an earlier one for its range; either one will do.
+    has_replacement: bool,
+    /// In a search for another copy of a backlog: bytes that may still be read.
+    search_bytes: Option<i32>,
     /// What the leader has appended cannot be confirmed by sending it again.
     must_scan: bool,
     /// Last sequence of the producer that the scan saw.
@@ -90,7 +99,7 @@ pub(crate) struct Tail {
 
 impl Tail {
     /// A check that begins with DescribeProducers.
-    pub(crate) fn new(must_scan: bool) -> Self {
+    pub(crate) fn new(must_scan: bool, has_replacement: bool) -> Self {
         Self {
             question: Question::Describe,
             is_asked: false,
@@ -99,6 +108,9 @@ impl Tail {
             is_forgotten: false,
             lost_records: 0,
             appended_sequence: None,
+            has_seen_copy: false,
+            has_replacement,
+            search_bytes: None,
             must_scan,
             scanned_sequence: None,
             end_offset: None,
@@ -110,11 +122,34 @@ impl Tail {
 
     /// A check that does not ask for the last sequence: it says nothing of batches before it.
     pub(crate) fn of_records(progress: &Progress) -> Self {
-        let mut tail = Self::new(true);
+        let mut tail = Self::new(true, false);
         tail.must_renew = true;
         tail.is_of_records = true;
         tail.begin_scan(progress);
         tail
+    }
+
+    /// A bounded search for records of the backlog that another copy of this directory has sent.
+    pub(crate) fn of_backlog(progress: &Progress) -> Self {
+        let mut tail = Self::new(true, false);
+        tail.search_bytes = Some(BACKLOG_SEARCH_BYTES);
+        tail.begin_scan(progress);
+        tail
+    }
+
+    /// Whether [`Tail::of_backlog`] made it.
+    pub(crate) const fn is_search(&self) -> bool {
+        self.search_bytes.is_some()
+    }
+
+    /// Whether another process has written as this producer.
+    pub(crate) const fn is_foreign(&self) -> bool {
+        self.foreign_sequence.is_some()
+    }
+
+    /// Bytes to ask for in the next fetch.
+    pub(crate) fn fetch_bytes(&self) -> i32 {
+        self.search_bytes.unwrap_or(TAIL_FETCH_BYTES)
     }
 
     /// DescribeProducers was answered.
@@ -194,7 +229,7 @@ impl Tail {
     /// `None` where they may be those of another process, or nothing is scanned yet.
     pub(crate) fn take_found(&mut self) -> Option<(BTreeSet<i64>, i64)> {
         match self.question {
-            Question::Fetch(next_offset) if self.foreign_sequence.is_none() => {
+            Question::Fetch(next_offset) if !self.is_foreign() && !self.is_search() => {
                 Some((std::mem::take(&mut self.landed), next_offset))
             }
             Question::Fetch(_) | Question::Describe | Question::Earliest => None,
@@ -267,7 +302,10 @@ impl Tail {
             self.question = Question::Describe;
             return Ok(None);
         }
-        if next >= end {
+        let is_search_over = self
+            .search_bytes
+            .is_some_and(|left| left <= 0 || self.has_seen_copy);
+        if next >= end || is_search_over {
             return Ok(Some(Landed::Batches(std::mem::take(&mut self.landed))));
         }
         self.question = Question::Fetch(next);
@@ -287,6 +325,8 @@ impl Tail {
         };
         let bytes = records.contiguous();
         let mut rest = bytes.as_ref();
+        let size = i32::try_from(rest.len()).unwrap_or(i32::MAX);
+        self.search_bytes = self.search_bytes.map(|left| left.saturating_sub(size));
         let mut next = offset;
         let mut scratch = Vec::new();
         // The last batch of a fetch may be cut; it comes again.
@@ -297,7 +337,8 @@ impl Tail {
                 continue;
             }
             let writer = view.header().producer().map(|producer| producer.id);
-            if writer.is_some() && writer == progress.producer.map(|own| own.id) {
+            let is_own = writer.is_some() && writer == progress.producer.map(|own| own.id);
+            if is_own {
                 self.scanned_sequence = Some(view.header().last_sequence());
             } else if lane.source.is_retry() {
                 // The key does not say which lane of a retry a record belongs to.
@@ -314,10 +355,9 @@ impl Tail {
                 if is_by_key && lane_of(record.key, &lane.source, lanes) != lane.lane {
                     continue;
                 }
-                let own = site.own_offset(&lane.source, record.headers);
-                self.next_offset = self.next_offset.max(own.map(|own| own.saturating_add(1)));
-                let of_own = own.and_then(|offset| intent_of(progress, offset));
-                self.landed.extend(of_own);
+                if let Some(offset) = site.own_offset(&lane.source, record.headers) {
+                    self.take_record(progress, is_own.then_some(view.header()), offset);
+                }
             }
         }
         if next == offset {
@@ -326,6 +366,28 @@ impl Tail {
             return is_at_end.then_some(offset);
         }
         Some(next)
+    }
+
+    /// Notes a record with this source offset; `batch` is given if it has the lane's producer id.
+    fn take_record(&mut self, progress: &Progress, batch: Option<&BatchHeader>, offset: i64) {
+        let mut intents = progress.in_flight.iter();
+        let intent = intents.find(|one| (one.first_offset..one.end_offset).contains(&offset));
+        let Some(batch) = batch else {
+            self.has_seen_copy |= offset >= progress.cursor;
+            if planted!(TrustsOtherProducers) {
+                self.landed.extend(intent.map(|intent| intent.first_offset));
+            }
+            return;
+        };
+        self.has_seen_copy |= offset >= progress.next_offset();
+        self.next_offset = self.next_offset.max(Some(offset.saturating_add(1)));
+        // Another copy may have cut the same records into other batches.
+        let is_whole = |intent: &&crate::Intent| {
+            let is_short = sequence::is_before(batch.last_sequence(), intent.last_sequence());
+            self.has_replacement || !is_short
+        };
+        let landed = intent.filter(is_whole).map(|intent| intent.first_offset);
+        self.landed.extend(landed);
     }
 }
 
@@ -354,36 +416,21 @@ fn has_acknowledged(progress: &Progress) -> bool {
     first.is_some_and(|intent| intent.first_sequence > 0)
 }
 
-/// First source offset of the batch in flight that covers this one.
-fn intent_of(progress: &Progress, offset: i64) -> Option<i64> {
-    let mut intents = progress.in_flight.iter();
-    let covers =
-        |intent: &&crate::Intent| (intent.first_offset..intent.end_offset).contains(&offset);
-    intents.find(covers).map(|intent| intent.first_offset)
-}
-
 /// Whether the centre's last sequence is the end of a batch in flight or what stands before them.
 fn is_boundary(progress: &Progress, last: i32) -> bool {
-    let Some(first) = progress.in_flight.front() else {
-        return true;
-    };
-    let before = sequence::advance(first.first_sequence, -1);
+    let before = sequence::advance(progress.first_open_sequence(), -1);
     let mut ends = progress.in_flight.iter().map(crate::Intent::last_sequence);
     last == before || ends.any(|end| end == last)
 }
 
 /// Whether the centre's last sequence is above what it has acknowledged.
 fn is_ahead(progress: &Progress, last: i32) -> bool {
-    let first = progress.in_flight.front();
-    first.is_some_and(|first| !sequence::is_before(last, first.first_sequence))
+    !sequence::is_before(last, progress.first_open_sequence())
 }
 
 /// Records between the centre's last sequence and what it has acknowledged.
 fn count_lost(progress: &Progress, last: i32) -> u64 {
-    let first = progress.in_flight.front();
-    first.map_or(0, |first| {
-        sequence::distance(sequence::advance(last, 1), first.first_sequence)
-    })
+    sequence::distance(sequence::advance(last, 1), progress.first_open_sequence())
 }
 
 /// Whether the gateway's account lacks a right.

@@ -84,6 +84,8 @@ pub(crate) enum Kind {
     Settings,
     Pattern,
     Gap,
+    Deleted,
+    Diverged,
     Loop,
     Caller,
     Status,

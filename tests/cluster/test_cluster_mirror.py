@@ -10,6 +10,7 @@ import pytest
 from support import wait_until
 from support.history_workload import HistoryWorkload
 from support.kafka import Record, batch
+from support.two_gateways import roles
 
 PARTITIONS = 3
 
@@ -232,3 +233,39 @@ def test_a_node_with_other_mirror_settings_is_reported(make_cluster):
     odd.tables = mirror_table(centre, topics=["other"])
     site.start(odd)
     wait_until(lambda: any("mirror" in one and "node 3" in one for one in problems()), "the report")
+
+
+@pytest.mark.parametrize(("size", "command"), [(2, "promote"), (3, "recover")])
+def test_a_survivor_that_lagged_forwards_what_it_takes_afterwards(make_cluster, size, command):
+    centre = single_centre(make_cluster)
+    site = make_cluster(size, start=False)
+    for node in site.nodes:
+        node.tables = mirror_table(centre)
+    site.start()
+    survivor = site.nodes[-1]
+    role = "standby" if command == "promote" else "data"
+    wait_until(lambda: roles(survivor).get(survivor.node_id) == role, f"the role {role}")
+    site.create_topic("events")
+    centre.create_topic("events")
+    expected = []
+
+    def forward(stem, count):
+        # One by one, so that the batches of both leaders would have the same sequence numbers.
+        for number in range(count):
+            expected.append(b"%s-%d" % (stem, number))
+            site.produce("events", 0, batch([Record(None, expected[-1], -1)]))
+            wait_until(lambda: centre.end_offset("events") == len(expected), f"{expected[-1]}")
+
+    forward(b"on all", 3)
+    site.wait_until_in_sync("events")
+    survivor.kill()
+    forward(b"on the others", 3)
+    for node in site.others(survivor):
+        node.kill()
+    survivor.spawn()
+    wait_until(
+        lambda: not survivor.cli("cluster", command, "--force", check=False).returncode, command
+    )
+    wait_until(survivor.is_ready, "the survivor")
+    forward(b"on the survivor", 5)
+    assert [record.value for record in centre.read("events")] == expected

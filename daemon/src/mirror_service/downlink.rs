@@ -285,9 +285,15 @@ impl DownlinkRunner {
         let Some(claimed) = claimed.filter(|_| self.has_room()) else {
             return;
         };
+        let log_start_offset = partition.log().log_start_offset();
+        let epoch_end = claimed.cursor.as_ref().map(|cursor| {
+            let end = source.end_of_epoch(cursor.leader_epoch.unsigned_abs());
+            end.unwrap_or(log_start_offset)
+        });
         let start = InletStart {
             topic: partition.topic().to_string(),
-            log_start_offset: partition.log().log_start_offset(),
+            log_start_offset,
+            epoch_end,
             high_watermark: partition.high_watermark(),
             leader_epoch: source.epoch(),
             cursor: claimed.cursor,

@@ -55,7 +55,7 @@ impl Runner {
         } else {
             SourceKind::Clients
         };
-        Some(SourceStart {
+        let start = SourceStart {
             topic: partition.topic().to_string(),
             partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
             log_start_offset: partition.log().log_start_offset(),
@@ -66,7 +66,9 @@ impl Runner {
             kind,
             progress: claimed.progress,
             marks: claimed.marks,
-        })
+            ..SourceStart::default()
+        };
+        Some(start.with_epoch_ends(|epoch| source.end_of_epoch(epoch)))
     }
 
     pub(super) fn add_source(self: &Rc<Self>, source: &Source, start: SourceStart) {
@@ -78,6 +80,16 @@ impl Runner {
 
     pub(super) fn remove_source(self: &Rc<Self>, source: &Source) {
         source.is_active.set(false);
+        let (key, catalog) = (source.key, self.shard().catalog());
+        if catalog.topic_by_id(&key.topic_id.0).is_none() {
+            self.input(|mirror, now| {
+                // The last commits may not have been passed on yet. A retry has an end of its own.
+                if !key.is_retry() {
+                    mirror.handle_source_moved(now, key, 0, source.partition.high_watermark());
+                }
+                mirror.handle_source_deleted(now, key);
+            });
+        }
         self.input(|mirror, now| mirror.handle_source_removed(now, source.key));
     }
 

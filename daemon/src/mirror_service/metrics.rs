@@ -42,7 +42,7 @@ fn collect(collector: &mut Collector, report: &MirrorReport, now_ms: i64) {
         (&RESETS, counters.watchdog_resets),
         (&KEPT, report.kept_bytes),
         (&MONTH, status.month_bytes),
-        (&MISSING, sum(status, |lane| lane.missing_records)),
+        (&MISSING, status.missing_records()),
         (&GAPS, sum(status, |lane| lane.gaps)),
         (&DEAD_LETTERS, sum(status, |lane| lane.dead_letters)),
         (&DUPLICATES, sum(status, |lane| lane.possible_duplicates)),
@@ -148,7 +148,7 @@ families! {
     CONNECTS Counter "sluice_mirror_connects_total" "Connections that were opened to the centre.";
     RETRIES Counter "sluice_mirror_retries_total" "Batches that had to be sent again.";
     TAIL_CHECKS Counter "sluice_mirror_tail_checks_total" "Checks of what the centre has received, made before a resend.";
-    CONFLICTS Counter "sluice_mirror_conflicts_total" "Times that another process produced as this gateway.";
+    CONFLICTS Counter "sluice_mirror_conflicts_total" "Times that the centre had records from another copy of this data directory.";
     LOOPS Counter "sluice_mirror_loops_total" "Records skipped to prevent a loop.";
     RESETS Counter "sluice_mirror_watchdog_resets_total" "Reconnects after a timeout without any acknowledgement.";
     LIMITS Counter "sluice_mirror_limit_reached_total" "Times that a limit delayed records or left a partition out.";

@@ -134,6 +134,7 @@ impl MirrorService {
             naming::report_spelling(&shard, config, spelling);
             match Self::build(&shard, config, (spelling, usage), &lookups) {
                 Ok(runner) => {
+                    runner.load_deleted().await;
                     if is_paused {
                         runner.input(|mirror, now| mirror.handle_paused(now, true));
                     }

@@ -14,7 +14,10 @@ use config::mirror::MirrorConfig;
 use config::security::Security;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use mirror::{ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey};
+use mirror::{
+    Claimed, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
+    StateResponse,
+};
 use node::controller;
 use node::partition::{Author, Partition};
 use node::peers;
@@ -28,10 +31,11 @@ use tracing::{debug, info, warn};
 
 use super::MirrorReport;
 use super::connection::{Host, Links};
+use super::limits::MIRROR_STATE_RETRY;
 use super::lookup::Lookups;
 use super::retry::Retries;
 use super::sources::{Source, Sources};
-use super::state::write_state;
+use super::state::{self, write_state};
 use super::transport::Transport;
 
 /// One mirror of this shard.
@@ -96,6 +100,19 @@ impl Runner {
 
     pub(super) fn replace_credentials(&self, login: &mirror::Login) {
         self.mirror.borrow_mut().replace_credentials(login);
+    }
+
+    /// Loads the count of the missing records of deleted topics, before it can grow.
+    pub(super) async fn load_deleted(&self) {
+        let request = self.mirror.borrow().deleted_request();
+        loop {
+            let response = state::request(&self.shard, request.clone()).await;
+            if let Some(StateResponse::Claimed { records, .. }) = response {
+                let claimed = Claimed::decode(&records, false);
+                return self.mirror.borrow_mut().handle_deleted_loaded(&claimed);
+            }
+            monoio::time::sleep(MIRROR_STATE_RETRY).await;
+        }
     }
 
     pub(super) fn report(&self) -> MirrorReport {

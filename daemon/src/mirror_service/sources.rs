@@ -38,6 +38,12 @@ impl Source {
         i32::try_from(self.leadership.term).unwrap_or(i32::MAX)
     }
 
+    /// The offset at which the first leader epoch after `epoch` begins; `None` if all are later.
+    pub(super) fn end_of_epoch(&self, epoch: u32) -> Option<i64> {
+        let (_, end) = self.partition.log().end_offset_of_term(epoch)?;
+        Some(end)
+    }
+
     /// Fences earlier leaders and returns how far they got; `None` if the leadership ends first.
     pub(super) async fn claim(
         &self,

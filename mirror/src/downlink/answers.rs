@@ -12,6 +12,9 @@ use crate::link::{Answer, Purpose};
 use crate::output::{ConnectionId, SourceKey};
 use crate::time::Now;
 
+/// The fault of a partition whose fetched bytes cannot be used.
+pub(super) const NO_BATCH: &str = "the Fetch response holds no complete batch";
+
 impl Downlink {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
     pub(super) fn handle_answer(
@@ -31,7 +34,7 @@ impl Downlink {
                     downlink.handle_offset(now, inlet, &response);
                 });
             }
-            Question::Records(keys) => {
+            Question::Records(keys) | Question::Check(keys) => {
                 self.fetching.remove(&id);
                 for key in keys {
                     if let Some(inlet) = self.inlets.get_mut(key) {
@@ -59,6 +62,9 @@ impl Downlink {
             return inlet.retry_later(now, &mut self.random, fault);
         };
         inlet.succeed();
+        if locating == Locating::LostStart && self.handle_trimmed(now, inlet, offset) {
+            return;
+        }
         let wanted = inlet.cursor.next_offset;
         match locating {
             Locating::Earliest | Locating::Latest => inlet.start_at(now, offset),
@@ -67,15 +73,14 @@ impl Downlink {
                 inlet.skip(now, (wanted, offset), offset);
             }
             Locating::LostStart => inlet.phase = Phase::Locating(Locating::LostEnd),
-            Locating::LostEnd if wanted > offset => {
-                self.counters.gaps += 1;
-                // What stands there under these offsets from now on is new.
-                inlet.cursor.centre_epoch = None;
-                inlet.skip(now, (offset, offset), offset);
-            }
+            Locating::LostEnd if wanted > offset => self.handle_truncated(now, inlet, offset),
             Locating::LostEnd => {
                 // The offset is there: it was the epoch that the centre does not know.
                 inlet.asks_divergence = false;
+                if !inlet.is_checking {
+                    // Or the log was shorter a moment ago.
+                    inlet.doubt_centre();
+                }
                 inlet.phase = Phase::Flowing;
             }
         }
@@ -122,11 +127,8 @@ impl Downlink {
         found: &PartitionData<'_>,
     ) {
         if let Some(end) = found.diverging_epoch.end_offset {
-            // The centre has lost the end of what was read: it goes on from there.
-            let end = end.min(inlet.cursor.next_offset);
-            self.counters.gaps += 1;
-            inlet.cursor.centre_epoch = None;
-            return inlet.skip(now, (end, end), end);
+            // The centre has lost the end of what was read.
+            return inlet.handle_diverged(end.min(inlet.cursor.next_offset));
         }
         inlet.succeed();
         inlet.last_success_ms = Some(now.wall_ms);
@@ -139,6 +141,9 @@ impl Downlink {
             Some(RecordData::Frame(bytes)) => *bytes,
             Some(RecordData::Pieces(_)) | None => &[],
         };
+        if inlet.is_checking {
+            return self.handle_checked(now, inlet, bytes);
+        }
         if bytes.is_empty() {
             return;
         }
@@ -151,8 +156,7 @@ impl Downlink {
             && inlet.fetched.is_none()
             && inlet.has_paused(now);
         if is_stuck {
-            let fault = "the Fetch response holds no complete batch".to_owned();
-            inlet.retry_later(now, &mut self.random, fault);
+            inlet.retry_later(now, &mut self.random, NO_BATCH.to_owned());
         }
     }
 
@@ -162,6 +166,8 @@ impl Downlink {
             inlet.phase = Phase::Locating(Locating::LostStart);
             return;
         }
+        // The next leader may have another log.
+        inlet.doubt_centre();
         self.counters.retries += 1;
         self.link.metadata.mark_stale();
         let fault = format!("Fetch failed: {}", code.name());

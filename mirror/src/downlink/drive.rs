@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchView, DecompressLimits, TimestampType};
 
 use super::inlet::{Appending, Inlet, Locating, Phase};
 use super::records::{Taken, Taking};
@@ -13,7 +13,7 @@ use crate::limits::DOWNLINK_APPENDS_MAX;
 use crate::link::{Purpose, Question, SendFault};
 use crate::origin::{Site, origins};
 use crate::output::SourceKey;
-use crate::progress::{Found, Identity, StateKey};
+use crate::progress::{Anchor, Found, Identity, StateKey};
 use crate::time::Now;
 use crate::warnings::Kind;
 
@@ -146,6 +146,7 @@ impl Downlink {
             Ok(next) if next > from && next < read.high_watermark => {
                 inlet.phase = Phase::Scanning(next);
             }
+            Ok(_) if self.handle_history(now, inlet) => {}
             Ok(_) => {
                 let start = self.start_of(inlet);
                 inlet.handle_scanned(now, start);
@@ -173,6 +174,7 @@ impl Downlink {
                 if view.header().is_control() {
                     continue;
                 }
+                let is_append_time = view.header().timestamp_type() == TimestampType::LogAppendTime;
                 let records = view
                     .records(&DecompressLimits::default(), &mut scratch)
                     .map_err(|error| error.to_string())?;
@@ -183,7 +185,7 @@ impl Downlink {
                         origin.site == centre.name() && origin.source == source
                     };
                     if let Some(origin) = last.filter(is_own) {
-                        inlet.handle_found(origin.offset);
+                        inlet.handle_found(Anchor::of_copy(&record, origin.offset, is_append_time));
                     }
                 }
             }

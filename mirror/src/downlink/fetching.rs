@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
+use super::divergence::Check;
 use super::{Downlink, Inlet};
-use crate::limits::DOWNLINK_FETCH_BYTES;
+use crate::limits::{DOWNLINK_FETCH_BYTES, VERIFY_FETCH_BYTES};
 use crate::link::{Purpose, Question};
 use crate::output::{Address, ConnectionId, SourceKey};
 use crate::time::Now;
@@ -100,6 +101,16 @@ impl Downlink {
             .iter()
             .filter_map(|key| self.inlets.get(key))
             .any(|inlet| inlet.is_cautious);
+        let inlets = keys.iter().filter_map(|key| self.inlets.get(key));
+        let mut checks = inlets.filter(|inlet| inlet.check_offset().is_some());
+        let question = match checks.clone().next() {
+            Some(_) => Question::Check(keys.clone()),
+            None => Question::Records(keys.clone()),
+        };
+        let wait = match checks.any(|inlet| inlet.is_check_due) {
+            true => WAIT_MIN,
+            false => wait,
+        };
         let bytes = match is_cautious {
             true => 1,
             false => self.link.fetch_bytes(id, DOWNLINK_FETCH_BYTES),
@@ -118,7 +129,7 @@ impl Downlink {
                 .collect(),
             ..FetchRequest::default()
         };
-        let purpose = Purpose::Downlink(Question::Records(keys.clone()));
+        let purpose = Purpose::Downlink(question);
         if self.link.send(now, id, &request, purpose).is_err() {
             return;
         }
@@ -126,19 +137,28 @@ impl Downlink {
         for key in keys {
             if let Some(inlet) = self.inlets.get_mut(&key) {
                 inlet.is_asking = true;
+                inlet.is_check_due = false;
+                inlet.is_checking = inlet.check_offset().is_some();
+                if !inlet.is_checking {
+                    inlet.check = Check::None;
+                }
             }
         }
     }
 }
 
 fn fetch_topic(inlet: &Inlet, bytes: i32) -> FetchTopic<'static> {
+    let (offset, epoch, bytes) = match inlet.check_offset() {
+        Some(offset) => (offset, None, bytes.min(VERIFY_FETCH_BYTES)),
+        None => (inlet.cursor.next_offset, inlet.cursor.centre_epoch, bytes),
+    };
     FetchTopic {
         topic: inlet.topic.clone().into(),
         topic_id: inlet.cursor.identity.topic_id,
         partitions: vec![FetchPartition {
             partition: inlet.key.partition,
-            fetch_offset: inlet.cursor.next_offset,
-            last_fetched_epoch: inlet.cursor.centre_epoch.filter(|_| inlet.asks_divergence),
+            fetch_offset: offset,
+            last_fetched_epoch: epoch.filter(|_| inlet.asks_divergence),
             partition_max_bytes: bytes,
             ..FetchPartition::default()
         }],

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kafka_lite::error_code::ErrorCode;
 
 use super::InletStart;
+use super::divergence::Check;
 use super::records::{Fetched, Taken};
 use crate::backoff::Backoff;
 use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, WRITE_PAUSE};
@@ -70,6 +71,11 @@ pub(super) struct Inlet {
     /// It has begun, now or in an earlier process.
     pub(super) is_known: bool,
     pub(super) phase: Phase,
+    pub(super) check: Check,
+    /// The last fetch was for `check`.
+    pub(super) is_checking: bool,
+    /// The next fetch, if it is for `check`, does not wait for records.
+    pub(super) is_check_due: bool,
     /// A request, or a read of the local log, is under way.
     pub(super) is_asking: bool,
     /// It was logged that records are skipped as loops.
@@ -113,7 +119,22 @@ impl Inlet {
             cursor.local_offset = 0;
         }
         cursor.leader_epoch = start.leader_epoch;
-        Self {
+        let epoch_end = start
+            .epoch_end
+            .filter(|_| !planted!(DownlinkIgnoresEpochEnd));
+        let lost = epoch_end.map_or(0, |end| (cursor.local_offset - end).max(0));
+        cursor.local_offset -= lost;
+        let check = match lost {
+            records @ 1.. if is_known => Check::LocalLoss {
+                records,
+                last: None,
+            },
+            _ => Check::None,
+        };
+        let mut inlet = Self {
+            check,
+            is_checking: false,
+            is_check_due: false,
             key,
             topic: topic.to_owned(),
             local: start.topic,
@@ -139,7 +160,9 @@ impl Inlet {
             retry_at: None,
             write_at: None,
             writing: None,
-        }
+        };
+        inlet.doubt_centre();
+        inlet
     }
 
     /// Takes what the centre is now: goes on where it was, or begins with another topic.
@@ -152,6 +175,9 @@ impl Inlet {
             self.cursor.next_offset = -1;
             self.cursor.centre_epoch = None;
             self.cursor.gap = None;
+            self.cursor.anchor = None;
+            self.check = Check::None;
+            self.doubt_centre();
         }
         self.scan();
     }
@@ -160,16 +186,8 @@ impl Inlet {
     pub(super) fn scan(&mut self) {
         self.fetched = None;
         self.appending = None;
-        let from = self.cursor.local_offset.max(self.local_start);
+        let from = self.scan_start().max(self.local_start);
         self.phase = Phase::Scanning(from);
-    }
-
-    /// A record of the local log came from this offset of the centre.
-    pub(super) fn handle_found(&mut self, offset: i64) {
-        if offset >= self.cursor.next_offset {
-            self.cursor.next_offset = offset.saturating_add(1);
-            self.cursor.gap = None;
-        }
     }
 
     /// The local log is looked through up to its end; `start` follows where nothing was found.
@@ -197,6 +215,7 @@ impl Inlet {
         let missing = u64::try_from(end.saturating_sub(start)).unwrap_or(0);
         self.cursor.missing_records = self.cursor.missing_records.saturating_add(missing);
         self.cursor.gaps += 1;
+        self.cursor.anchor = None;
         if end > start {
             let first = self.cursor.gap.map_or(start, |(first, _)| first);
             self.cursor.gap = Some((first, end));
@@ -208,6 +227,7 @@ impl Inlet {
     pub(super) fn advance(&mut self, now: &Now, taken: &Taken, local_end: Option<i64>) {
         self.cursor.next_offset = self.cursor.next_offset.max(taken.next_offset);
         self.cursor.centre_epoch = taken.centre_epoch.or(self.cursor.centre_epoch);
+        self.cursor.anchor = taken.anchor.or(self.cursor.anchor);
         self.asks_divergence |= taken.centre_epoch.is_some();
         if let Some(end) = local_end {
             self.local_end = self.local_end.max(end);

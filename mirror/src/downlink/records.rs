@@ -19,6 +19,7 @@ use kafka_lite::record_batch::{
 use crate::batching::BuildFault;
 use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER};
 use crate::output::SourceKey;
+use crate::progress::Anchor;
 
 /// Room for the headers of one record when sizes are compared with the limit, in bytes.
 const RECORD_OVERHEAD_BYTES: usize = 80;
@@ -69,6 +70,8 @@ pub(super) struct Taken {
     pub(super) next_offset: i64,
     /// Leader epoch of the last batch that was looked at.
     pub(super) centre_epoch: Option<i32>,
+    /// The last record below `next_offset`.
+    pub(super) anchor: Option<Anchor>,
     /// Records in it.
     pub(super) records: u64,
     /// Records that came from this gateway.
@@ -112,7 +115,7 @@ impl Fetched {
     /// Errors: what the centre sent cannot be read.
     pub(super) fn take(&mut self, taking: &Taking<'_>) -> Result<Taken, BuildFault> {
         let mut building = Building::new(taking);
-        let mut scratch = Vec::new();
+        let (batches, mut scratch) = (self.rest.clone(), Vec::new());
         while building.has_room {
             let bytes = self.rest.clone();
             let (view, size) = match BatchView::split_first(&bytes) {
@@ -132,6 +135,7 @@ impl Fetched {
                 self.rest = bytes.slice(size..);
             }
         }
+        building.taken.anchor = Anchor::below(&batches, building.taken.next_offset);
         building.finish()
     }
 
@@ -235,6 +239,7 @@ impl<'a> Building<'a> {
                 return Ok(());
             }
             self.taken.next_offset = record.offset.saturating_add(1);
+            self.taken.centre_epoch = Some(view.header().partition_leader_epoch);
         }
         self.pass(view.header());
         Ok(())

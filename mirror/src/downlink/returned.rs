@@ -71,7 +71,7 @@ pub fn fingerprints(pieces: &[impl AsRef<[u8]>]) -> BTreeMap<i64, u64> {
     all
 }
 
-fn fingerprint(record: &Record<'_>) -> u64 {
+pub(super) fn fingerprint(record: &Record<'_>) -> u64 {
     let hash = |bytes: Option<&[u8]>| bytes.map_or(0, stable_hash);
     let headers = record.headers.filter(|header| !is_mirror_header(header));
     let fields = headers.flat_map(|header| [Some(header.key), header.value]);

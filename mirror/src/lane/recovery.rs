@@ -28,6 +28,10 @@ impl Lane {
     /// what it had taken and not acknowledged it would take again.
     pub(crate) fn handle_disconnected(&mut self) {
         self.is_proven = false;
+        for batch in &mut self.batches {
+            // A tail check has left it to the leader to recognise the resend.
+            batch.may_have_left |= batch.appended_at.is_some();
+        }
         let is_flowing = matches!(self.phase, Phase::Flowing);
         if is_flowing && self.outstanding() == 0 && self.needs_check() {
             self.enter_placing();
@@ -48,7 +52,7 @@ impl Lane {
         self.is_proven = false;
         self.phase = Phase::Checking(match self.has_overtaken() {
             true => Tail::of_records(&self.progress),
-            false => Tail::new(must_scan),
+            false => Tail::new(must_scan, self.has_replacement()),
         });
     }
 
@@ -153,6 +157,7 @@ impl Lane {
     /// Takes a new producer id: sequences begin at 0.
     pub(crate) fn handle_producer(&mut self, producer: Producer) {
         self.progress.producer = Some(producer);
+        self.own_producer();
         self.checks = 0;
         let version = self.touch();
         let mut next = 0;
@@ -186,6 +191,7 @@ impl Lane {
         self.dead_letter = None;
         self.dead_letter_batch = None;
         self.progress.dead_letters += 1;
+        self.handle_skipping();
         self.advance_cursor(now, offset.saturating_add(1));
         self.write_soon(now);
         self.retry.reset();
@@ -196,40 +202,6 @@ impl Lane {
         {
             self.narrow = None;
         }
-    }
-
-    /// Goes back to the end that the log had when this process began, once nothing is in flight:
-    /// new records have the offsets of lost ones that the centre has seen.
-    pub(crate) fn settle_lost_end(&mut self, now: &Now) {
-        if !self.has_lost_end || !self.batches.is_empty() {
-            return;
-        }
-        self.has_lost_end = false;
-        self.progress.cursor = self.progress.cursor.min(self.own_offset);
-        self.persisted_cursor = self.persisted_cursor.min(self.own_offset);
-        self.read_offset = self.progress.cursor;
-        self.linger_until = Some(now.monotonic);
-        self.touch();
-        self.write_soon(now);
-    }
-
-    /// A copy of this gateway has sent up to here as this producer: what is left follows under the
-    /// same identity, so that the centre tells the two apart by their sequences.
-    /// Of what this process has taken itself only batches count that it has sent: a gateway whose
-    /// log went back, as after a restored backup, uses offsets again that the centre has seen.
-    pub(crate) fn follow(&mut self, now: &Now, last_sequence: i32, next_offset: i64, end: i64) {
-        let batches = self.batches.iter().zip(&self.progress.in_flight);
-        let sent = batches.filter(|(batch, _)| {
-            let has_left = batch.may_have_left && !matches!(batch.state, BatchState::Failed(..));
-            has_left || batch.is_replacement
-        });
-        let sent_end = sent.map(|(_, intent)| intent.end_offset).max();
-        let known_end = self.own_offset.max(sent_end.unwrap_or(0));
-        self.recut(now);
-        self.progress.next_sequence = sequence::advance(last_sequence, 1);
-        self.progress.acknowledged_offset = Some(end.saturating_sub(1));
-        self.advance_cursor(now, next_offset.min(self.high_watermark).min(known_end));
-        self.checks = 0;
     }
 
     /// Whether everything that was sent has landed.

@@ -8,6 +8,7 @@
 use super::Lane;
 use crate::batching::{self, Built};
 use crate::progress::Producer;
+use crate::random::Random;
 use crate::sequence;
 use crate::time::Now;
 
@@ -23,7 +24,12 @@ impl Lane {
     }
 
     /// Puts `built` in the place of the only batch in flight; `false` if that is not possible.
-    pub(crate) fn replace_batch(&mut self, now: &Now, mut built: Built) -> bool {
+    pub(crate) fn replace_batch(
+        &mut self,
+        now: &Now,
+        mut built: Built,
+        random: &mut Random,
+    ) -> bool {
         let is_alone = self.batches.len() == 1;
         let (Some(batch), Some(intent), Some(producer)) = (
             self.batches.front_mut(),
@@ -37,7 +43,7 @@ impl Lane {
             return false;
         }
         if built.records == 0 {
-            return self.skip_batch(now, producer);
+            return self.skip_batch(now, producer, random);
         }
         intent.records = built.records;
         intent.max_timestamp = built.max_timestamp;
@@ -47,17 +53,23 @@ impl Lane {
         batch.version = self.version;
         batch.bytes = Some(built.batch.into());
         batch.is_replacement = true;
+        self.handle_skipping();
         true
     }
 
     /// Nothing is left of the range. The next batch has a new epoch, so the centre takes the
-    /// earlier one either before it or never (KIP-360).
-    fn skip_batch(&mut self, now: &Now, producer: Producer) -> bool {
-        let Some(epoch) = producer.epoch.checked_add(1) else {
+    /// earlier one either before it or never (KIP-360). The epoch is random, because a copy of this
+    /// directory may take the same step and then send other records.
+    fn skip_batch(&mut self, now: &Now, producer: Producer, random: &mut Random) -> bool {
+        let left = i16::MAX.saturating_sub(producer.epoch).unsigned_abs();
+        let step = i16::try_from(random.below(u64::from(left >> 1)) + 1).unwrap_or(1);
+        let Some(epoch) = producer.epoch.checked_add(step) else {
             return false;
         };
         let end_offset = self.progress.next_offset();
         self.progress.producer = Some(Producer { epoch, ..producer });
+        self.handle_skipping();
+        self.own_producer();
         self.progress.next_sequence = 0;
         self.progress.in_flight.clear();
         self.batches.clear();

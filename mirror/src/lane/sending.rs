@@ -37,6 +37,7 @@ impl Lane {
             && has_waited
             && !self.has_failed()
             && !self.has_passed_over()
+            && !self.has_spent_producer()
     }
 
     /// Records that need no sending were seen behind the last batch. Before more is read it must
@@ -78,6 +79,7 @@ impl Lane {
         if let Some(start) = intent.gap_start {
             self.count_gap(start, intent.first_offset);
         }
+        self.count_if_copied(&intent);
         self.progress.next_sequence = sequence::advance(intent.first_sequence, intent.records);
         self.progress.in_flight.push_back(intent);
         let version = self.touch();

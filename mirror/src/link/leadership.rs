@@ -28,7 +28,9 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
         | Purpose::TailFetch(lane) => lane.source == source,
         Purpose::Produce(batches, _) => batches.iter().any(|(lane, _)| lane.source == source),
         Purpose::Downlink(Question::Offset(key)) => *key == source,
-        Purpose::Downlink(Question::Records(keys)) => keys.contains(&source),
+        Purpose::Downlink(Question::Records(keys) | Question::Check(keys)) => {
+            keys.contains(&source)
+        }
         Purpose::Versions(_)
         | Purpose::Handshake
         | Purpose::Token

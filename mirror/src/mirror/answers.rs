@@ -17,7 +17,7 @@ use crate::link::{Answer, Purpose};
 use crate::progress::{LaneKey, Producer};
 use crate::tail::{Landed, TailFault, is_forbidden};
 use crate::time::Now;
-use crate::warnings::Limit;
+use crate::warnings::{Kind, Limit};
 
 impl Mirror {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
@@ -199,7 +199,9 @@ impl Mirror {
             Ok(None) => {
                 self.progressed_at = now.monotonic;
                 self.counters.records += lane.handle_scanned(now);
-                if !lane.has_landed() {
+                let is_open = matches!(&lane.phase, Phase::Checking(tail)
+                    if tail.is_search() || (tail.is_foreign() && lane.may_follow()));
+                if is_open || !lane.has_landed() {
                     return;
                 }
                 Landed::Batches(BTreeSet::new())
@@ -223,14 +225,28 @@ impl Mirror {
         {
             // Otherwise the centre has the batch that was replaced.
             let is_conflict = !lane.has_replacement();
-            self.counters.conflicts += u64::from(is_conflict);
             lane.follow(now, last_sequence, next_offset, end_offset);
             lane.phase = Phase::Flowing;
-            lane.last_fault =
-                is_conflict.then(|| "another process sends as this gateway".to_owned());
+            lane.last_fault = None;
+            if is_conflict {
+                self.handle_conflict(now, lane);
+            }
             return;
         }
         self.finish_check(now, lane, &landed);
+    }
+
+    /// The target has records of this lane that this directory has not sent.
+    fn handle_conflict(&mut self, now: &Now, lane: &mut Lane) {
+        self.counters.conflicts += 1;
+        lane.handle_conflict(now);
+        let text = format!(
+            "the centre has records of topic {} that were sent from another copy of this data \
+             directory, as after a restore, a promotion or cloning; new records are forwarded, and \
+             their _o headers may repeat offsets",
+            lane.topic
+        );
+        self.link.warnings.warn(now, Kind::Diverged, &text);
     }
 
     /// The tail check has ended: what it did not find is waited for, sent again or cut anew.
@@ -238,6 +254,13 @@ impl Mirror {
         let Phase::Checking(tail) = std::mem::replace(&mut lane.phase, Phase::Flowing) else {
             return;
         };
+        lane.handle_checked(&tail);
+        if tail.has_seen_copy || tail.is_foreign() {
+            self.handle_conflict(now, lane);
+        }
+        if tail.is_search() {
+            return lane.enter_placing();
+        }
         let is_unknown = *landed == Landed::Unknown;
         // If the tail cannot be read, only the old producer id lets the leader recognise an
         // overtaken batch that it has stored in spite of its error.

@@ -121,7 +121,6 @@ impl Mirror {
     }
 
     fn drive_lane(&mut self, now: &Now, lane: &mut Lane) {
-        lane.settle_lost_end(now);
         if self.link.metadata.is_unneeded(&lane.target_topic) && lane.outstanding() == 0 {
             // It does not exist, or was deleted.
             lane.enter_placing();
@@ -130,6 +129,9 @@ impl Mirror {
             Phase::Placing => self.place(now, lane),
             Phase::Checking(_) => self.ask_tail(now, lane),
             Phase::Flowing => self.handle_verdict(now, lane),
+        }
+        if lane.settle_producer() {
+            self.place(now, lane);
         }
         if matches!(lane.phase, Phase::Flowing) {
             self.read(now, lane);
@@ -384,6 +386,9 @@ impl Mirror {
         let density = built.record_bytes.checked_div(built.batch.len());
         lane.density = density.unwrap_or(lane.density).max(1);
         let intent = intent_of(&built);
+        if !lane.admits(&built, gap_start.is_some()) {
+            return;
+        }
         self.count_loops(now, lane, built.loops);
         if built.records > 0
             && let Some(producer) = lane.progress.producer
@@ -411,7 +416,7 @@ impl Mirror {
     }
 
     /// Makes the batch of an intent again.
-    fn rebuild(&self, now: &Now, lane: &mut Lane, reading: Reading, pieces: &[Bytes]) {
+    fn rebuild(&mut self, now: &Now, lane: &mut Lane, reading: Reading, pieces: &[Bytes]) {
         let mut intents = lane.progress.in_flight.iter();
         let place = intents.position(|intent| intent.first_offset == reading.first_offset);
         let intent = place.and_then(|place| lane.progress.in_flight.get(place).copied());
@@ -423,7 +428,10 @@ impl Mirror {
             return;
         };
         let batching = self.batching(lane, Some(&intent), now);
-        let built = batching::build(pieces, &batching).ok();
+        let (built, compression) = (
+            batching::build(pieces, &batching).ok(),
+            batching.compression,
+        );
         match built {
             Some(mut built) if built.records == intent.records => {
                 batching::stamp(&mut built.batch, producer, &intent);
@@ -431,13 +439,17 @@ impl Mirror {
                     batch.bytes = Some(built.batch.into());
                 }
                 if let Some(intent) = lane.progress.in_flight.get_mut(place) {
-                    intent.compression = batching.compression;
+                    intent.compression = compression;
                 }
             }
             // Retention, compaction or a transform has changed the source.
-            Some(_) | None if !lane.is_in_doubt() => lane.recut(now),
+            Some(_) | None if !lane.is_in_doubt() => {
+                // A copy of this directory may still send the intent as it was.
+                lane.retire_producer();
+                lane.recut(now);
+            }
             other => {
-                if !other.is_some_and(|built| lane.replace_batch(now, built)) {
+                if !other.is_some_and(|built| lane.replace_batch(now, built, &mut self.random)) {
                     lane.recut_after_check();
                 }
             }

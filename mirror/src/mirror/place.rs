@@ -8,7 +8,6 @@ use kafka_lite::partitioner::murmur2;
 
 use super::Mirror;
 use crate::lane::{Lane, Phase};
-use crate::limits::TAIL_FETCH_BYTES;
 use crate::link::metadata::TopicInfo;
 use crate::link::{Purpose, SendFault};
 use crate::options::PartitionMapping;
@@ -42,14 +41,16 @@ impl Mirror {
             return self.link.metadata.mark_stale_later(now, &mut self.random);
         }
         if lane.progress.producer.is_none() {
-            self.ask_producer_id(now, lane);
-            return;
+            return match lane.begin_search() {
+                true => self.ask_tail(now, lane),
+                false => self.ask_producer_id(now, lane),
+            };
         }
         if lane.progress.acknowledged_offset.is_none() && lane.progress.in_flight.is_empty() {
             self.ask_end(now, lane);
             return;
         }
-        if lane.needs_check() {
+        if lane.needs_check() || lane.inheritance.is_unverified {
             if lane.outstanding() > 0 {
                 return;
             }
@@ -247,7 +248,7 @@ impl Mirror {
         let sent = match tail.question {
             Question::Describe => self.ask_describe(now, lane, id),
             Question::Earliest => self.ask_offset(now, lane, id, EARLIEST),
-            Question::Fetch(offset) => self.ask_fetch(now, lane, id, offset),
+            Question::Fetch(offset) => self.ask_fetch(now, lane, id, (offset, tail.fetch_bytes())),
         };
         let progress = &lane.progress;
         let Phase::Checking(tail) = &mut lane.phase else {
@@ -287,12 +288,12 @@ impl Mirror {
         now: &Now,
         lane: &Lane,
         id: ConnectionId,
-        offset: i64,
+        (offset, bytes): (i64, i32),
     ) -> Result<(), SendFault> {
         let Some(target) = &lane.progress.target else {
             return Err(SendFault::Busy);
         };
-        let bytes = self.link.fetch_bytes(id, TAIL_FETCH_BYTES);
+        let bytes = self.link.fetch_bytes(id, bytes);
         let request = FetchRequest {
             replica_id: -1,
             min_bytes: 0,

@@ -40,8 +40,8 @@ impl Mirror {
             is_by_key: self.options.mapping == PartitionMapping::Key,
             first_offset,
             end_offset: match is_own {
-                true => lane.high_watermark,
-                false => lane.high_watermark.min(lane.own_offset),
+                true => lane.batch_end(),
+                false => lane.batch_end().min(lane.own_offset),
             },
             bytes_max: Some(self.batch_bytes(lane)),
             records_max: lane

@@ -15,6 +15,17 @@ pub struct Identity {
     pub topic_id: Uuid,
 }
 
+/// A record of the centre, by which a restore or a truncation there is noticed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Anchor {
+    /// Its offset at the centre.
+    pub offset: i64,
+    /// Hash of its key, value and headers.
+    pub content: u32,
+    /// Hash of its timestamp; 0 if that is not known.
+    pub timestamp: u32,
+}
+
 /// Everything that a partition of the downlink must remember. What was appended behind it tells by
 /// its origin headers how far it really is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +44,8 @@ pub struct Cursor {
     pub centre_epoch: Option<i32>,
     /// A gap that is not announced yet: first missing offset and the end, exclusive.
     pub gap: Option<(i64, i64)>,
+    /// The last record that was read at the centre. It is not stored beside a gap.
+    pub anchor: Option<Anchor>,
     /// Records appended in all.
     pub records: u64,
     /// Records that were gone at the centre before they were read.
@@ -57,7 +70,12 @@ impl Cursor {
         out.number(&self.identity.topic_id.0);
         out.number(&self.next_offset.to_be_bytes());
         out.number(&self.centre_epoch.unwrap_or(-1).to_be_bytes());
-        let (gap_start, gap_end) = self.gap.unwrap_or((-1, -1));
+        // Older releases take any negative start for "no gap".
+        let anchor = self.anchor.map(|anchor| {
+            let hashes = u64::from(anchor.content) << 32 | u64::from(anchor.timestamp);
+            ((-2_i64).saturating_sub(anchor.offset), hashes.cast_signed())
+        });
+        let (gap_start, gap_end) = self.gap.or(anchor).unwrap_or((-1, -1));
         out.number(&gap_start.to_be_bytes());
         out.number(&gap_end.to_be_bytes());
         for counter in [
@@ -99,6 +117,11 @@ impl Cursor {
             next_offset,
             centre_epoch: (centre_epoch >= 0).then_some(centre_epoch),
             gap: (gap_start >= 0).then_some((gap_start, gap_end)),
+            anchor: (gap_start < -1).then(|| Anchor {
+                offset: -2 - gap_start,
+                content: u32::try_from(gap_end.cast_unsigned() >> 32).unwrap_or(0),
+                timestamp: u32::try_from(gap_end & 0xffff_ffff).unwrap_or(0),
+            }),
             records: counter()?,
             missing_records: counter()?,
             gaps: counter()?,
@@ -112,7 +135,7 @@ impl Cursor {
 
 #[cfg(test)]
 mod tests {
-    use super::{Cursor, Identity};
+    use super::{Anchor, Cursor, Identity};
     use crate::progress::{ProgressTable, StateKey};
     use kafka_lite::primitive::Uuid;
 
@@ -128,6 +151,7 @@ mod tests {
             next_offset: 99,
             centre_epoch: Some(0),
             gap: Some((90, 99)),
+            anchor: None,
             records: 1,
             missing_records: 9,
             gaps: 1,
@@ -138,7 +162,15 @@ mod tests {
 
     #[test]
     fn a_cursor_comes_back_and_every_cut_is_an_error() {
-        for cursor in [cursor(), Cursor::default()] {
+        let anchored = Cursor {
+            anchor: Some(Anchor {
+                offset: 0,
+                content: u32::MAX,
+                timestamp: 7,
+            }),
+            ..Cursor::default()
+        };
+        for cursor in [cursor(), anchored, Cursor::default()] {
             let value = cursor.encode();
             assert_eq!(Cursor::decode(&value), Ok(cursor));
             for end in 0..value.len() {

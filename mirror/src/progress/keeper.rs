@@ -174,9 +174,10 @@ impl StateKeeper {
                 ..
             } => self.claim(mirror, source_key(*source), *epoch),
             StateRequest::Write((key, value)) => {
-                let is_allowed = self.is_in_order(sender)
-                    && !self.is_fenced(key, value)
-                    && self.table.may_write(key, value);
+                // A single node has no deposed leader, and a damaged log may repeat its epochs.
+                let is_current = sender.writer.node.is_none()
+                    || (!self.is_fenced(key, value) && self.table.may_write(key, value));
+                let is_allowed = self.is_in_order(sender) && is_current;
                 match is_allowed {
                     true => Admitted::Store((key.clone(), value.clone())),
                     false => Admitted::Refused,

@@ -26,8 +26,10 @@ use crate::{PARTITIONS, Random, SITE, TOPIC};
 /// Base offset, exclusive end and bytes of a batch.
 type Batch = (i64, i64, Vec<u8>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Partition {
+    /// Rises with each batch, also over a restore.
+    clock_ms: i64,
     batches: Vec<Batch>,
     start: i64,
     end: i64,
@@ -94,6 +96,23 @@ impl Centre {
             }
             8 => partition.finish(true),
             _ => partition.finish(false),
+        }
+    }
+
+    /// Each partition gets a record that must arrive.
+    pub(crate) fn write_everywhere(&mut self, random: &mut Random) {
+        for partition in &mut self.partitions {
+            self.next_value += 1;
+            let offset = partition.put(self.next_value, None, random);
+            partition.wanted.push((offset, self.next_value));
+        }
+    }
+
+    /// The partitions go back to a backup, under the same topic id and leader epoch.
+    pub(crate) fn restore(&mut self, backup: Vec<Partition>) {
+        for (partition, old) in self.partitions.iter_mut().zip(backup) {
+            let clock_ms = partition.clock_ms;
+            *partition = Partition { clock_ms, ..old };
         }
     }
 
@@ -284,9 +303,10 @@ impl Partition {
             partition_leader_epoch: 1,
             ..options
         });
-        let added = builder.append(1_795_500_000_000, key, Some(value), headers);
+        let added = builder.append(1_795_500_000_000 + self.clock_ms, key, Some(value), headers);
         added.expect("a record");
         self.end += 1;
+        self.clock_ms += 1;
         let bytes = builder.finish().expect("a batch");
         self.batches.push((base, self.end, bytes));
         base

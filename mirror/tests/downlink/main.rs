@@ -12,6 +12,7 @@
 
 mod centre;
 mod latest;
+mod restore;
 mod thin;
 
 use std::collections::BTreeMap;
@@ -58,10 +59,12 @@ enum Task {
     Find(Vec<u8>, Found),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Log {
     batches: Vec<(i64, Bytes)>,
     end: i64,
+    /// Each leader epoch after the first, and its first offset.
+    epochs: Vec<(i32, i64)>,
 }
 
 struct World {
@@ -256,10 +259,21 @@ impl World {
             }
             let state = StateKey::Downlink("hq".to_owned(), TOPIC.to_owned(), partition).encode();
             let known = self.journal.get(&state);
+            let cursor = known.map(|value| Cursor::decode(value).expect("a cursor"));
+            let log = &self.logs[&partition];
+            let epoch_end = cursor.as_ref().map(|cursor| {
+                let later = log
+                    .epochs
+                    .iter()
+                    .find(|(one, _)| *one > cursor.leader_epoch);
+                later.map_or(log.end, |(_, start)| *start)
+            });
             let start = InletStart {
                 topic: TOPIC.to_owned(),
-                high_watermark: self.logs[&partition].end,
-                cursor: known.map(|value| Cursor::decode(value).expect("a cursor")),
+                high_watermark: log.end,
+                leader_epoch: log.epochs.last().map_or(0, |(epoch, _)| *epoch),
+                epoch_end,
+                cursor,
                 ..InletStart::default()
             };
             let key = SourceKey {
@@ -289,6 +303,10 @@ impl World {
                 | Task::Compare(_)
                 | Task::Find(..) => {}
             }
+        }
+        for log in self.logs.values_mut() {
+            log.epochs
+                .push((i32::try_from(self.crashes).expect("few"), log.end));
         }
         self.connections.clear();
         self.downlink = downlink(self.start, self.random.below(u64::MAX));
@@ -333,6 +351,19 @@ impl World {
             }
         }
         all
+    }
+
+    /// So many writes, crashes, cuts and steps.
+    fn disturb(&mut self, turns: u64) {
+        for _ in 0..turns {
+            let mut random = Random(self.random.below(u64::MAX));
+            match random.below(20) {
+                0..6 => self.centre.write(&mut random),
+                6 => self.crash(),
+                7 => self.cut(),
+                _ => self.step(),
+            }
+        }
     }
 
     fn is_done(&self) -> bool {
@@ -385,15 +416,7 @@ fn storm(seed: u64, failing_appends: u64) -> World {
     println!("seed {seed}");
     let mut world = World::new(seed);
     world.failing_appends = failing_appends;
-    for _ in 0..600 {
-        let mut random = Random(world.random.below(u64::MAX));
-        match random.below(20) {
-            0..6 => world.centre.write(&mut random),
-            6 => world.crash(),
-            7 => world.cut(),
-            _ => world.step(),
-        }
-    }
+    world.disturb(600);
     world.failing_appends = 0;
     world
 }

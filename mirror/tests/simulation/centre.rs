@@ -114,6 +114,8 @@ pub(crate) struct Centre {
     pub(crate) leaderless: BTreeSet<i32>,
     /// No replica follows: what is appended is not acknowledged.
     pub(crate) is_alone: bool,
+    /// If given: the value that was sent under each producer id, epoch and sequence.
+    pub(crate) sequences: Option<BTreeMap<(i64, i16, i32), u64>>,
     pub(crate) produced_requests: u64,
     pub(crate) metadata_requests: u64,
     pub(crate) fetch_requests: u64,
@@ -143,6 +145,7 @@ impl Centre {
             created_configs: Vec::new(),
             leaderless: BTreeSet::new(),
             is_alone: false,
+            sequences: None,
             produced_requests: 0,
             metadata_requests: 0,
             fetch_requests: 0,
@@ -427,6 +430,14 @@ impl Centre {
         let view = BatchView::new(bytes).expect("a batch");
         view.check_crc().expect("a sound batch");
         let values = values(&view);
+        if let Some((sequences, one)) = self.sequences.as_mut().zip(view.header().producer()) {
+            for (sequence, value) in (one.base_sequence..).zip(&values) {
+                let first = *sequences
+                    .entry((one.id, one.epoch, sequence))
+                    .or_insert(*value);
+                assert_eq!(first, *value, "[sequence] {sequence} of {one:?}");
+            }
+        }
         if values.iter().any(|value| self.poison.contains(value)) {
             return Err(ErrorCode::InvalidRecord);
         }

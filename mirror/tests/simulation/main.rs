@@ -20,6 +20,7 @@ mod link;
 mod loss;
 mod mapping;
 mod origin;
+mod past;
 mod random;
 mod refusal;
 mod replication;
@@ -27,3 +28,12 @@ mod retention;
 mod scan;
 mod target;
 mod world;
+
+/// The seeds that `MIRROR_SEEDS=FIRST..END` names, or else the default ones.
+fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let Ok(seeds) = std::env::var("MIRROR_SEEDS") else {
+        return default;
+    };
+    let (first, end) = seeds.split_once("..").expect("FIRST..END");
+    first.parse().expect("a seed")..end.parse().expect("a seed")
+}

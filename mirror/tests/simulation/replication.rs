@@ -122,3 +122,23 @@ fn sequences_that_the_centre_may_hold_are_not_used_for_other_records() {
     world.finish(600_000);
     assert_eq!(world.seen_with_gaps().0, (0..20).collect::<Vec<i64>>());
 }
+
+#[test]
+fn a_batch_that_the_leader_had_is_looked_for_again_after_a_cut_before_its_resend() {
+    for delay_ms in 0..40 {
+        let mut world = World::new(4, 1, Weather::CALM, |_| {});
+        world.append(0, 10);
+        while world.centre.seen(TOPIC).is_empty() {
+            world.run_until(world.now_ms + 1);
+        }
+        world.restart();
+        while world.mirror.status().counters.tail_checks == 0 {
+            world.run_until(world.now_ms + 1);
+        }
+        world.run_until(world.now_ms + delay_ms);
+        world.cut_at_once();
+        world.centre.forget_producers();
+        world.finish(60_000);
+        assert_eq!(world.judge(&BTreeSet::new()), 10);
+    }
+}

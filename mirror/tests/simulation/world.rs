@@ -16,11 +16,14 @@ use mirror::{
 use crate::centre::Centre;
 use crate::random::Random;
 
+mod image;
 mod judge;
 mod log;
 mod scene;
 mod source;
 mod trouble;
+
+pub(crate) use image::Image;
 
 pub(crate) const TOPIC: &str = "sensors";
 /// 2026-11-24, ms.
@@ -89,6 +92,7 @@ pub(crate) struct Source {
     /// Base offset, exclusive end, bytes.
     batches: Vec<(i64, i64, Bytes)>,
     log: log::Log,
+    stored: image::Stored,
     pub(crate) end: i64,
     pub(crate) start: i64,
 }
@@ -111,6 +115,8 @@ pub(crate) struct World {
     /// What the mirror had for the log.
     pub(crate) warnings: Vec<String>,
     life: u64,
+    /// The leader epoch of all partitions. Unlike `life`, it goes back in a restore.
+    epoch: u32,
     open: BTreeSet<ConnectionId>,
     /// When the last frame of a connection arrives, per direction: order is kept.
     last_arrival: BTreeMap<(u64, ConnectionId, bool), u64>,
@@ -123,6 +129,8 @@ pub(crate) struct World {
     pub(crate) is_synchronised: bool,
     /// The most bytes of batches that the mirror kept at once.
     pub(crate) kept_bytes_most: usize,
+    /// The most records in an append of [`World::start_appends`].
+    pub(crate) append_records_max: u64,
 }
 
 impl World {
@@ -164,6 +172,7 @@ impl World {
             dead_letters: Vec::new(),
             warnings: Vec::new(),
             life: 0,
+            epoch: 0,
             open: BTreeSet::new(),
             last_arrival: BTreeMap::new(),
             link_down_until: 0,
@@ -174,6 +183,7 @@ impl World {
             timestamp_back_ms: 0,
             is_synchronised: true,
             kept_bytes_most: 0,
+            append_records_max: 40,
         };
         for partition in 0..partitions {
             world.sources.insert(
@@ -181,6 +191,7 @@ impl World {
                 Source {
                     batches: Vec::new(),
                     log: log::Log::new(seed),
+                    stored: image::Stored::default(),
                     end: 0,
                     start: 0,
                 },
@@ -215,7 +226,7 @@ impl World {
         self.next_event += 1;
     }
 
-    fn key(partition: i32) -> SourceKey {
+    pub(crate) fn key(partition: i32) -> SourceKey {
         SourceKey {
             topic_id: Uuid([9; 16]),
             partition,
@@ -225,6 +236,10 @@ impl World {
     /// A new process over the same disk.
     fn start_mirror(&mut self) {
         self.life += 1;
+        self.epoch += 1;
+        for source in self.sources.values_mut() {
+            source.stored.epochs.push((self.epoch, source.end));
+        }
         self.open.clear();
         let now = self.now();
         self.mirror = Mirror::new(&now, self.options.clone(), Usage::default(), self.life);
@@ -249,12 +264,13 @@ impl World {
                 log_start_offset: source.start,
                 high_watermark: source.end,
                 own_offset: source.end,
-                leader_epoch: i32::try_from(self.life).expect("few"),
+                leader_epoch: i32::try_from(self.epoch).expect("few"),
                 priority: u8::try_from(partition).expect("few") & 1,
                 progress,
                 marks,
                 ..SourceStart::default()
             };
+            let start = start.with_epoch_ends(|epoch| source.stored.end_of(epoch));
             if self.mirror.has_room() {
                 self.mirror.handle_source(&now, Self::key(partition), start);
             }

@@ -31,6 +31,7 @@ const MIRROR_HEADINGS: &[&str] = &[
     "GAPS",
     "DEAD-LETTERS",
     "POSSIBLE-DUPLICATES",
+    "CONFLICTS",
 ];
 
 /// Where that stands in the answer.
@@ -49,6 +50,7 @@ const MIRROR_FIELDS: &[&str] = &[
     "gaps",
     "dead_letters",
     "possible_duplicate_batches",
+    "conflicts",
 ];
 
 /// What is shown of a partition.

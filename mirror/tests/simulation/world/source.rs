@@ -104,6 +104,7 @@ impl World {
         let bytes: Bytes = builder.finish().expect("a batch").into();
         let end = source.end + i64::try_from(count).expect("few");
         source.log.append(bytes.clone());
+        source.stored.batches.push((source.end, end, bytes.clone()));
         source.batches.push((source.end, end, bytes));
         source.end = end;
         self.tell_moved(partition);
@@ -137,7 +138,7 @@ impl World {
         self.appends_left -= 1;
         let partitions = u64::try_from(self.sources.len()).expect("few");
         let partition = i32::try_from(self.random.below(partitions)).expect("few");
-        let count = self.random.between(1, 40);
+        let count = self.random.between(1, self.append_records_max);
         self.append(partition, count);
         let pause = self.random.between(1, 60);
         self.later(pause, Event::Append);

@@ -1,45 +1,13 @@
 //! Cuts of the link and crashes of the gateway.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use mirror::{ConnectionId, Options};
 
-use super::log::Log;
 use super::{Event, World};
 use crate::centre::Faults;
 
-/// A copy of what the gateway has on its disk.
-pub(crate) struct Backup {
-    pub(crate) journal: BTreeMap<Vec<u8>, Vec<u8>>,
-    ends: BTreeMap<i32, i64>,
-}
-
 impl World {
-    pub(crate) fn back_up(&self) -> Backup {
-        let ends = self.sources.iter().map(|(key, source)| (*key, source.end));
-        Backup {
-            journal: self.journal.clone(),
-            ends: ends.collect(),
-        }
-    }
-
-    /// The gateway starts again with what it had at the time of the backup.
-    pub(crate) fn restore(&mut self, backup: Backup) {
-        self.events
-            .retain(|_, event| !matches!(event, Event::Written { .. }));
-        self.journal = backup.journal;
-        for (key, end) in backup.ends {
-            let source = self.sources.get_mut(&key).expect("a partition");
-            source.end = end;
-            source.batches.retain(|(base, _, _)| *base < end);
-            source.log = Log::new(self.life);
-            for (_, _, bytes) in &source.batches {
-                source.log.append(bytes.clone());
-            }
-        }
-        self.start_mirror();
-    }
-
     /// The wall and the link are sound from here on.
     pub(crate) fn calm(&mut self) {
         self.weather.cut_every_ms = 0;
@@ -78,15 +46,28 @@ impl World {
                 .retain(|_, event| !matches!(event, Event::Arrive { .. }));
             self.centre.forget_producers();
         }
-        let open = std::mem::take(&mut self.open);
-        for connection in open {
+        self.cut_all();
+        self.link_down_until = self.now_ms + self.random.below(self.weather.outage_ms.max(1));
+        let pause = self.random.between(1, 2 * self.weather.cut_every_ms);
+        self.later(pause, Event::Cut);
+    }
+
+    pub(super) fn cut_all(&mut self) {
+        for connection in std::mem::take(&mut self.open) {
             let delay = self.random.between(0, 50);
             let life = self.life;
             self.later(delay, Event::Lost { life, connection });
         }
-        self.link_down_until = self.now_ms + self.random.below(self.weather.outage_ms.max(1));
-        let pause = self.random.between(1, 2 * self.weather.cut_every_ms);
-        self.later(pause, Event::Cut);
+    }
+
+    /// Closes all connections, with what is on them, and tells the mirror in the same moment.
+    pub(crate) fn cut_at_once(&mut self) {
+        let now = self.now();
+        for connection in std::mem::take(&mut self.open) {
+            self.drop_rest(self.life, connection);
+            self.mirror.handle_closed(&now, connection, "cut");
+        }
+        self.carry_out();
     }
 
     /// Cuts the link once, for `outage_ms` at the most.

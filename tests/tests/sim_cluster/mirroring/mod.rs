@@ -228,8 +228,8 @@ fn check_arrived(world: &World, partition: usize, seen: &[Seen]) {
     assert!(missing.is_none(), "[mirror loss] p{partition}: {missing:?}");
 }
 
-/// In the committed state, no write follows the claim of a later leader, and each lane has sent
-/// under one producer id.
+/// In the committed state, no write follows the claim of a later leader, and each lane keeps
+/// its producer id for the batches that it has begun.
 fn check_state(world: &World) {
     let has_faulty_centre = Mirroring::of(world).centre.borrow().faults.refuse_after > 0;
     let (mut claims, mut producers) = (BTreeMap::new(), BTreeMap::new());
@@ -248,8 +248,10 @@ fn check_state(world: &World) {
             assert!(is_of_claimant, "[fence] {progress:?} after claim {claim:?}");
             // Errors of the centre may force a new id, with or without a failover.
             if !progress.in_flight.is_empty()
-                && let Some(last) = producers.insert(lane, progress.producer)
+                && let Some((last, end)) =
+                    producers.insert(lane, (progress.producer, progress.next_offset()))
                 && last != progress.producer
+                && progress.cursor < end
             {
                 assert!(
                     has_faulty_centre,
@@ -309,7 +311,7 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 0),
         (Mistake::CompactsCopies, "[mirror loss]", 25),
-        (Mistake::StoresRefusedWrites, "[fence]", 15),
+        (Mistake::StoresRefusedWrites, "[fence]", 53),
     ] {
         let run = |seed| simulate(seed, Some(mistake), false);
         let found = crate::planted::search(mistake, check, first, run);

@@ -222,6 +222,8 @@ impl Runner {
             marks: claimed.marks,
             ..SourceStart::default()
         };
+        let log = source.hosted.replica.log();
+        let start = start.with_epoch_ends(|epoch| Some(log.end_offset_of_term(epoch)?.1));
         source.is_active.set(true);
         self.input(|mirror, now| mirror.handle_source(now, key, start));
         while !source.is_deposed() {

@@ -296,9 +296,15 @@ fn link(name: &str, status: &Value) -> Check {
     if let age @ 1.. = number(status, "oldest_unmirrored_age_seconds") {
         detail = format!("{detail}, the oldest {} old", duration(age));
     }
+    // What a restore on either side raises; a downlink has no conflicts.
+    let diverged = match status.get("conflicts") {
+        Some(_) => ("conflicts", "conflict"),
+        None => ("gaps", "gap"),
+    };
     let losses = [
         ("missing_records", "missing record"),
         ("dead_letters", "dead letter"),
+        diverged,
     ];
     for (field, noun) in losses {
         if let lost @ 1.. = number(status, field) {

@@ -1,0 +1,83 @@
+//! What a leadership of a source partition starts from, and how much of the stored progress is true
+//! of its log.
+//!
+//! Invariants        1. progress that was written in a leader epoch says nothing about records of a
+//!                      later one: the log may have lost its end in between, and grown again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::progress::{Marks, Progress};
+use crate::selection::SourceKind;
+
+/// A source partition to forward.
+#[derive(Clone, Debug, Default)]
+pub struct SourceStart {
+    /// Name of its topic.
+    pub topic: String,
+    /// Partitions of its topic, for a target that must be created.
+    pub partitions: i32,
+    /// First offset still there.
+    pub log_start_offset: i64,
+    /// Committed end, exclusive.
+    pub high_watermark: i64,
+    /// End of the log when this process began: records from here on are its own.
+    pub own_offset: i64,
+    /// Leader epoch under which this node leads.
+    pub leader_epoch: i32,
+    /// Where the leader epochs that the progress names end in the log; see
+    /// [`SourceStart::with_epoch_ends`].
+    pub epoch_ends: BTreeMap<i32, i64>,
+    /// Lower goes first.
+    pub priority: u8,
+    /// Who writes it.
+    pub kind: SourceKind,
+    /// Its lanes as they were written down.
+    pub progress: BTreeMap<i32, Progress>,
+    /// Marks of its lanes as they were written down.
+    pub marks: BTreeMap<i32, Marks>,
+}
+
+impl SourceStart {
+    /// Fills in `epoch_ends`. `end_of` returns the offset at which the first later epoch begins, as
+    /// OffsetForLeaderEpoch does, or `None` if the whole log is later.
+    #[must_use]
+    pub fn with_epoch_ends(mut self, end_of: impl Fn(u32) -> Option<i64>) -> Self {
+        for progress in self.progress.values() {
+            for epoch in progress
+                .shared_epoch
+                .into_iter()
+                .chain([progress.leader_epoch])
+            {
+                let end = u32::try_from(epoch).ok().and_then(&end_of);
+                self.epoch_ends
+                    .insert(epoch, end.unwrap_or(self.log_start_offset));
+            }
+        }
+        self
+    }
+
+    /// Exclusive end of the records of this leader epoch and earlier ones.
+    pub(super) fn end_of(&self, epoch: i32) -> i64 {
+        let end = self
+            .epoch_ends
+            .get(&epoch)
+            .filter(|_| !planted!(IgnoresEpochEnd));
+        end.map_or(self.own_offset, |end| self.own_offset.min(*end))
+    }
+
+    /// Truncates the progress to the log; returns the lanes that were ahead of it.
+    pub(super) fn truncate_progress(&mut self) -> BTreeSet<i32> {
+        let (mut all, mut truncated) = (std::mem::take(&mut self.progress), BTreeSet::new());
+        for (lane, progress) in &mut all {
+            if progress.truncate(self.end_of(progress.leader_epoch)) {
+                truncated.insert(*lane);
+            }
+            // A damaged log has repeated an epoch, which then names two sets of records.
+            progress
+                .shared_epoch
+                .take_if(|epoch| *epoch >= self.leader_epoch);
+        }
+        self.progress = all;
+        truncated
+    }
+}

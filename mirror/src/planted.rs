@@ -1,0 +1,44 @@
+//! Bugs that the mirror's simulators must find: the proof that their checks can fail.
+//!
+//! This module exists only with the feature `planted-bugs`, which only `tests` enables. Even then
+//! no bug is active until a test plants one on its own thread.
+
+use std::cell::Cell;
+
+/// A mistake that a mirror could plausibly contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// Records of a later leader epoch are sent under an inherited producer id.
+    KeepsProducerId,
+    /// The cursor follows the centre's offsets into records that were written after a restore.
+    FollowsIntoLaterEpochs,
+    /// The cursor is compared only with the end of the log, which may have grown past it again.
+    IgnoresEpochEnd,
+    /// A record that another producer wrote with the same origin counts as delivered.
+    TrustsOtherProducers,
+    /// A producer id that copies may use is kept after offsets were skipped.
+    SharesProducerAcrossGap,
+    /// A backlog goes under a new producer id without a search for another copy of it.
+    SkipsBacklogSearch,
+    /// The backlog of a deleted topic is not counted.
+    DeletedBacklogNotCounted,
+    /// The downlink continues at its offset without checking the record before it.
+    DownlinkTrustsOffset,
+    /// The downlink keeps a cursor that is ahead of the local log.
+    DownlinkIgnoresEpochEnd,
+}
+
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+/// Makes `bug` the only active one on this thread.
+pub fn plant(bug: Option<Bug>) {
+    PLANTED.set(bug);
+}
+
+/// Returns whether `bug` is active on this thread.
+#[must_use]
+pub fn is_planted(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}
