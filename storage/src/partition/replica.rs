@@ -65,6 +65,13 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         state.replica.commit_index = state.replica.commit_index.max(index);
     }
 
+    /// Index and term of the last entry that was reported as persisted.
+    pub fn persisted(&self) -> (u64, u32) {
+        let state = self.log.state.borrow();
+        let index = state.durable.released_index();
+        (index, state.side.term_at_index(index).unwrap_or(0))
+    }
+
     /// How often a copy has replaced the log. What was learnt about the files of another
     /// generation, such as how far they are compacted, does not hold for this one.
     pub fn generation(&self) -> u32 {

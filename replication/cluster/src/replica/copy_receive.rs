@@ -202,6 +202,12 @@ impl<H: Host> Replica<H> {
                 "failed to install a copy of the partition; the leader retries"
             );
         }
+        // Storage does not report again what it had flushed, and a probe would wait for that.
+        let (index, term) = self.log.persisted();
+        let flushed = entry_id(index, term);
+        self.raft
+            .borrow_mut()
+            .handle_persisted(now, flushed.index, flushed.term);
         self.drop_queued_writes();
         self.follow_members();
         Ok(())
