@@ -168,6 +168,11 @@ pub(crate) struct Checkpoint {
 pub(crate) enum CheckpointError {
     Disk(DiskError),
     Damaged(Corrupt),
+    /// Its header names a later version.
+    Newer {
+        file: String,
+        found: String,
+    },
 }
 
 impl From<DiskError> for CheckpointError {
@@ -226,7 +231,11 @@ fn framed(magic: [u8; 8], value: &impl Framed) -> postcard::Result<AlignedBuffer
 }
 
 /// Header and value in a buffer of just their size: ten thousand logs take megabytes.
-fn encode(magic: [u8; 8], version: u32, value: &impl Serialize) -> postcard::Result<AlignedBuffer> {
+pub(crate) fn encode(
+    magic: [u8; 8],
+    version: u32,
+    value: &impl Serialize,
+) -> postcard::Result<AlignedBuffer> {
     let counter = postcard::ser_flavors::Size::default();
     let body_bytes = postcard::serialize_with_flavor(value, counter)?;
     let mut buffer = AlignedBuffer::with_capacity(HEADER_BYTES + body_bytes);
@@ -281,6 +290,44 @@ pub(crate) async fn read_framed<D: Disk, T: Framed>(
     path: &str,
     magic: [u8; 8],
 ) -> Result<Option<T>, CheckpointError> {
+    let Some(bytes) = read_whole(disk, path).await? else {
+        return Ok(None);
+    };
+    let file = path.to_owned();
+    if let Some(found) = newer_version(&bytes, magic) {
+        return Err(CheckpointError::Newer { file, found });
+    }
+    let value = decode_framed(&bytes, magic).map_err(|(position, expected)| {
+        CheckpointError::Damaged(Corrupt {
+            file,
+            position,
+            expected: expected.to_owned(),
+            got: format!("{} invalid bytes", bytes.len()),
+        })
+    });
+    value.map(Some)
+}
+
+/// The version in a header, if it is a later one. No checksum covers it, so it may also be corrupt;
+/// but only corruption lets a cluster member delete its logs.
+fn newer_version(bytes: &[u8], magic: [u8; 8]) -> Option<String> {
+    let mut reader = Reader::new(bytes);
+    let (found, version) = (reader.array()?, reader.u32()?);
+    (found == magic && version > 2).then(|| format!("format version {version}"))
+}
+
+/// Decodes a framed file that was overwritten in place, and may end with bytes of a longer version.
+pub(crate) fn decode_padded<T: Framed>(bytes: &[u8], magic: [u8; 8]) -> Option<T> {
+    let length = Reader::new(bytes.get(16..)?).u64()?;
+    let end = usize::try_from(length).ok()?.checked_add(HEADER_BYTES)?;
+    decode_framed(bytes.get(..end)?, magic).ok()
+}
+
+/// Reads a small file; `None` when there is none.
+pub(crate) async fn read_whole<D: Disk>(
+    disk: &D,
+    path: &str,
+) -> Result<Option<Vec<u8>>, DiskError> {
     let mode = OpenMode {
         create: false,
         write: false,
@@ -290,7 +337,7 @@ pub(crate) async fn read_framed<D: Disk, T: Framed>(
     let file = match disk.open(path, mode).await {
         Ok(file) => file,
         Err(DiskError::NotFound { .. }) => return Ok(None),
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     };
     let mut bytes = Vec::new();
     let mut buffer = AlignedBuffer::with_capacity(READ_BYTES as usize);
@@ -301,18 +348,9 @@ pub(crate) async fn read_framed<D: Disk, T: Framed>(
         buffer = returned;
         bytes.extend_from_slice(buffer.as_slice());
         if count < READ_BYTES || bytes.len() as u64 > limits::CHECKPOINT_BYTES_MAXIMUM {
-            break;
+            return Ok(Some(bytes));
         }
     }
-    let value = decode_framed(&bytes, magic).map_err(|(position, expected)| {
-        CheckpointError::Damaged(Corrupt {
-            file: path.to_owned(),
-            position,
-            expected: expected.to_owned(),
-            got: format!("{} invalid bytes", bytes.len()),
-        })
-    });
-    value.map(Some)
 }
 
 fn decode_framed<T: Framed>(bytes: &[u8], magic: [u8; 8]) -> Result<T, (u64, &'static str)> {

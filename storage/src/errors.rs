@@ -44,6 +44,17 @@ pub enum OpenError {
         /// Topic and partition.
         log: String,
     },
+    /// A file is intact, but a later release has written it.
+    #[error(
+        "{file} has {found}, which this release cannot read; install the release that wrote it; \
+         nothing was changed"
+    )]
+    NewerFormat {
+        /// The file.
+        file: String,
+        /// What is unknown in it.
+        found: String,
+    },
     /// The checkpoint belongs to another shard.
     #[error("{file} belongs to shard {got}, not {expected}")]
     ForeignShard {
@@ -67,7 +78,10 @@ impl OpenError {
                 path,
                 ..
             }) => path.starts_with("journal/"),
-            Self::Disk(_) | Self::Unmovable { .. } | Self::ForeignShard { .. } => false,
+            Self::Disk(_)
+            | Self::Unmovable { .. }
+            | Self::NewerFormat { .. }
+            | Self::ForeignShard { .. } => false,
         }
     }
 
@@ -80,6 +94,7 @@ impl OpenError {
             }
             Self::CheckpointMissing { .. }
             | Self::JournalMissing { .. }
+            | Self::NewerFormat { .. }
             | Self::ForeignShard { .. } => true,
             Self::Disk(_) | Self::Damaged(_) | Self::Unmovable { .. } => false,
         }

@@ -37,7 +37,7 @@ mod testing;
 mod transfer_buffers;
 
 pub use disk::DiskError;
-pub use engine::{Engine, EngineStats, Opened, RecoveredLog, Worker, prepare_shards};
+pub use engine::{Engine, EngineStats, Opened, RecoveredLog, Suspicion, Worker, prepare_shards};
 pub use errors::{AppendError, ChangeError, OpenError, ReadError};
 pub use events::LogEvents;
 pub use journal::JournalStats;

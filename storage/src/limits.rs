@@ -259,6 +259,17 @@ pub const SHORTAGE_TOLD_INTERVAL: Duration = Duration::from_secs(60);
 /// told.
 pub const ROOM_IS_MADE_WITHIN: Duration = Duration::from_secs(2);
 
+/// Least time between two writes of the journal head. They go to the page cache, so this bounds only
+/// their CPU time, and what a killed process leaves unrecorded.
+pub const HEAD_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Logs whose end the journal head records: as many large batches fit between two checkpoints.
+/// The loss of a further log's last batches shows only if it leaves a corrupt one.
+pub const HEAD_LOGS_MAX: usize = 1024;
+
+/// Most padding after a commit: one block of the disk.
+pub const COMMIT_PADDING_BYTES_MAX: u64 = 4096;
+
 const _: () = assert!(PREALLOCATION_BYTES_MIN <= PREALLOCATION_BYTES_MAX);
 const _: () = assert!(PREALLOCATION_BYTES_MAX <= SEGMENT_BYTES_MAX);
 const _: () = assert!(SEARCH_WINDOW_BYTES <= SCAN_WINDOW_BYTES);

@@ -59,9 +59,14 @@ pub struct Options {
     /// Time without an append after which a producer is forgotten (`producer.id.expiration.ms`);
     /// time during which the broker is down does not count.
     pub producer_expiration: Duration,
-    /// A segment that recovery cannot read halts its log, which another node may then replace.
-    /// Otherwise the start fails.
-    pub halts_unreadable_logs: bool,
+    /// Other nodes can replace what is lost here, and rely on what was acknowledged. Recovery then
+    /// halts a log that it cannot read, marks logs as suspect, and fails if commits are lost.
+    pub is_cluster_member: bool,
+    /// Why the data directory of a cluster member may be an older copy: all logs are suspect.
+    pub suspicion: Option<String>,
+    /// Record in a file outside the journal how far the shard has come, so that recovery notices a
+    /// journal or a segment that has become shorter.
+    pub keeps_head: bool,
     /// Acknowledge at once and store nothing: the control of the benchmark.
     pub store_nothing: bool,
 }
@@ -89,7 +94,9 @@ impl Options {
             disk_limit_bytes: None,
             producers_maximum: limits::PRODUCERS_GATEWAY,
             producer_expiration: limits::PRODUCER_EXPIRATION,
-            halts_unreadable_logs: false,
+            is_cluster_member: false,
+            suspicion: None,
+            keeps_head: false,
             store_nothing: false,
         }
     }
@@ -125,6 +132,7 @@ impl Options {
         self.ring_file_bytes = file_bytes.next_multiple_of(4096);
         self.direct_bytes = self.direct_bytes.min(self.commit_bytes as usize >> 1);
         self.segment_writers = self.segment_writers.max(1);
+        self.keeps_head &= !self.store_nothing;
         self.producers_maximum = self.producers_maximum.max(8);
         self
     }

@@ -49,6 +49,8 @@ pub fn register(shard: &Rc<Shard>) {
         let is_failed = engine.journal_failure().is_some();
         collector.number(&JOURNAL_FAILED, &[], u64::from(is_failed));
         collector.number(&STOPPED, &[], stopped);
+        let is_incomplete = engine.lost_commits().is_some();
+        collector.number(&JOURNAL_INCOMPLETE, &[], u64::from(is_incomplete));
     });
 }
 
@@ -60,6 +62,11 @@ static DISK_FULL: Family = Family {
 static JOURNAL_FAILED: Family = Family {
     name: "sluice_journal_failed",
     help: "1 after a disk failure stopped the journal; the broker exits shortly after.",
+    kind: Kind::Gauge,
+};
+static JOURNAL_INCOMPLETE: Family = Family {
+    name: "sluice_journal_incomplete",
+    help: "1 if this start found that the journal had lost its end, with acknowledged records.",
     kind: Kind::Gauge,
 };
 static STOPPED: Family = Family {

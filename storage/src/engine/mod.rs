@@ -7,6 +7,8 @@
 //! Reading order     [`Engine::open`], `recovery.rs`, then `write_back.rs`.
 
 mod early;
+mod evidence;
+mod head_writer;
 mod recovery;
 mod redistribute;
 pub(crate) mod replay;
@@ -14,6 +16,7 @@ mod scrub;
 mod shortage;
 mod state;
 mod stats;
+mod suspicion;
 mod tails;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -29,6 +32,7 @@ use kafka_lite::producer::ProducerTable;
 pub use redistribute::prepare_shards;
 pub(crate) use state::EngineState;
 pub use stats::EngineStats;
+pub use suspicion::Suspicion;
 pub(crate) use write_back::log_checkpoint;
 
 use crate::disk::{Clock, Disk, DiskError};
@@ -127,7 +131,11 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         let engine = Self {
             shared: recovered.shared,
         };
-        let workers = engine.workers();
+        let mut workers = engine.workers();
+        if !recovered.with_remnants.is_empty() {
+            let (shared, logs) = (Rc::clone(&engine.shared), recovered.with_remnants);
+            workers.push(Box::pin(async move { shared.cut_remnants(logs).await }));
+        }
         Ok(Opened {
             engine,
             logs: recovered.logs,
@@ -151,6 +159,10 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         workers.push(Box::pin(async move { shared.run_write_back().await }));
         let shared = Rc::clone(&self.shared);
         workers.push(Box::pin(async move { shared.run_early().await }));
+        if self.shared.options.keeps_head {
+            let shared = Rc::clone(&self.shared);
+            workers.push(Box::pin(async move { shared.run_head_writer().await }));
+        }
         for _ in 0..self.shared.options.segment_writers {
             let shared = Rc::clone(&self.shared);
             workers.push(Box::pin(async move { shared.run_segment_writer().await }));
@@ -205,6 +217,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         };
         let log = Rc::new(Log::new(slot, key, name, state));
         self.shared.add_log(Rc::clone(&log));
+        self.shared.inherit_suspicion(&log);
         PartitionLog {
             shared: Rc::clone(&self.shared),
             log,
@@ -253,20 +266,8 @@ impl<D: Disk, C: Clock> Engine<D, C> {
     pub async fn journal_cursor(&self, key: &[u8], value: &[u8]) -> Result<(), DiskError> {
         assert!(key.len() <= limits::CURSOR_BYTES_MAXIMUM, "short name");
         assert!(value.len() <= limits::CURSOR_BYTES_MAXIMUM, "short value");
-        {
-            let mut cursors = self.shared.cursors.borrow_mut();
-            if value.is_empty() {
-                cursors.remove(key);
-            } else {
-                cursors.insert(key.to_vec(), value.to_vec());
-            }
-        }
-        let entry = JournalEntry::Cursor { key, value };
-        let number = self.shared.journal.add(u32::MAX, &entry, None, true);
-        match number {
-            Ok(number) => self.shared.journal.wait_released(number).await,
-            Err(_) => self.shared.journal.flush().await,
-        }
+        let number = self.shared.queue_cursor(key, value);
+        self.shared.journal.wait_released(number).await
     }
 
     /// The named values in the order of their names.
@@ -301,6 +302,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         // Until its files are gone checkpoints have it, so that a start tries again.
         log.remove_files().await?;
         shared.forget_log(&log.log);
+        shared.clear_suspicion(key);
         Ok(())
     }
 
@@ -325,6 +327,12 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         self.shared.expire_producers()
     }
 
+    /// The acknowledged commits that recovery has found to be lost. Only a single node starts
+    /// without them.
+    pub fn lost_commits(&self) -> Option<&Corrupt> {
+        self.shared.lost_commits.get()
+    }
+
     /// The disk budget of the shard's segments, to set device figures and limits.
     pub fn disk_budget(&self) -> &DiskBudget {
         self.shared.store.budget()
@@ -344,6 +352,11 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         self.shared.update_pacing();
         self.shared.journal.ring_changed.notify();
         let finished = self.shared.finish(time_max).await;
+        if finished.is_ok()
+            && let Err(error) = self.shared.write_head(true).await
+        {
+            tracing::warn!(%error, "failed to write the journal head");
+        }
         self.shared.stop();
         finished
     }

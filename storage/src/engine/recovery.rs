@@ -10,15 +10,18 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use crate::checkpoint::{Checkpoint, CheckpointError, LogCheckpoint, checkpoint_path};
+use kafka_lite::producer::SnapshotError;
+
+use crate::checkpoint::{Checkpoint, LogCheckpoint, checkpoint_path};
 use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::replay::{Candidate, Replay, ReplayedLog};
 use crate::engine::tails::{FoundSegments, recover_segments};
-use crate::engine::{EngineState, RecoveredLog};
+use crate::engine::{EngineState, RecoveredLog, Suspicion, evidence};
 use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
 use crate::events::LogEvents;
 use crate::journal::format::{FoundCommit, JournalEntry};
+use crate::journal::head::{CheckpointId, FoundHead, Head, head_path};
 use crate::journal::ring::{Ring, RingShape};
 use crate::journal::scan::{ReplayStart, ScanError, ScannedRing, scan_ring};
 use crate::journal::{
@@ -37,6 +40,8 @@ use crate::segment::SegmentError;
 pub(crate) struct Recovered<D: Disk, C: Clock> {
     pub(crate) shared: Rc<EngineState<D, C>>,
     pub(crate) logs: Vec<RecoveredLog>,
+    /// Suspect logs whose active segment has bytes after its last valid batch.
+    pub(crate) with_remnants: Vec<Rc<Log<D>>>,
 }
 
 /// Reads everything and builds the engine.
@@ -50,22 +55,80 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     let checkpoint = read_checkpoint(&disk, &options).await?;
     let start = checkpoint.as_ref().map(replay_start).unwrap_or_default();
     let has_checkpoint = checkpoint.is_some();
+    let checkpoint_id = checkpoint
+        .as_ref()
+        .map(CheckpointId::of)
+        .unwrap_or_default();
     let mut replay = Replay::new(checkpoint);
     let mut apply = |commit: &FoundCommit<'_>| replay.handle_commit(commit);
     let scanned = scan_ring(&disk, &directory, start, &mut apply).await;
     let scanned = scanned.map_err(|error| match error {
         ScanError::Disk(error) => OpenError::Disk(error),
         ScanError::Damaged(damage) => OpenError::Damaged(damage),
+        ScanError::Newer { file, found } => OpenError::NewerFormat { file, found },
     })?;
     if !has_checkpoint {
         check_complete(&scanned, &directory)?;
     }
+    let head = match options.keeps_head {
+        true => Head::read(&disk, options.shard).await?,
+        false => FoundHead::Missing,
+    };
+    let mut lost = None;
+    if let FoundHead::Valid(head) = &head {
+        lost = evidence::lost_commits(head, (&start, &scanned), &options);
+        let older = || evidence::lost_checkpoint(head, checkpoint_id, &options);
+        if options.is_cluster_member
+            && let Some(damage) = lost.take().or_else(older)
+        {
+            return Err(OpenError::Damaged(damage));
+        }
+        if lost.is_none() {
+            evidence::raise_marks(head, &start, &mut replay);
+        }
+    }
+    let has_remnants = scanned.has_remnants && lost.is_none();
+    let suspicion = suspicion(&options, &head, has_remnants);
     let journal = open_journal(&disk, clock.clone(), &options, start.number, scanned).await?;
     let shared = Rc::new(EngineState::new(disk, clock, options, events, journal));
     shared.replay_from.set(start.number);
     shared.next_replay_from.set(start.number);
-    let logs = build_logs(&shared, replay).await?;
-    Ok(Recovered { shared, logs })
+    shared.head.set_checkpoint(checkpoint_id);
+    if let Some(damage) = lost {
+        tracing::error!(
+            %damage,
+            "the journal has lost its end; the newest acknowledged records may be gone"
+        );
+        shared.lost_commits.get_or_init(|| damage);
+    }
+    *shared.cursors.borrow_mut() = std::mem::take(&mut replay.cursors);
+    // Before any other entry: the first commit overwrites the remnants.
+    shared.suspect_shard(suspicion);
+    let recovered = build_logs(shared, replay).await?;
+    recovered.shared.complete_suspicions();
+    Ok(recovered)
+}
+
+/// Logs what is doubtful about the shard as a whole. Returns it for a cluster member.
+fn suspicion(options: &Options, head: &FoundHead, has_remnants: bool) -> Option<Suspicion> {
+    let mut found = None;
+    if matches!(head, FoundHead::Corrupt) {
+        let file = head_path(options.shard);
+        tracing::warn!(file, "the journal head is corrupt; it is written again");
+        found = Some(Suspicion::JournalHead);
+    }
+    if has_remnants {
+        tracing::warn!(
+            directory = options.journal_directory(),
+            "discarded the last journal commit, which is incomplete or corrupt; after a power cut \
+             that is expected, and it had not been acknowledged"
+        );
+        found = Some(Suspicion::JournalTail);
+    }
+    if options.suspicion.is_some() {
+        found = Some(Suspicion::Directory);
+    }
+    found.filter(|_| options.is_cluster_member)
 }
 
 async fn read_checkpoint<D: Disk>(
@@ -73,12 +136,7 @@ async fn read_checkpoint<D: Disk>(
     options: &Options,
 ) -> Result<Option<Checkpoint>, OpenError> {
     let directory = options.journal_directory();
-    let read = Checkpoint::read(disk, &directory).await;
-    let checkpoint = read.map_err(|error| match error {
-        CheckpointError::Disk(error) => OpenError::Disk(error),
-        CheckpointError::Damaged(damage) => OpenError::Damaged(damage),
-    })?;
-    match checkpoint {
+    match Checkpoint::read(disk, &directory).await? {
         Some(checkpoint) if checkpoint.shard != options.shard => Err(OpenError::ForeignShard {
             file: checkpoint_path(&directory),
             expected: options.shard,
@@ -190,12 +248,12 @@ async fn open_journal<D: Disk, C: Clock>(
 }
 
 async fn build_logs<D: Disk, C: Clock>(
-    shared: &Rc<EngineState<D, C>>,
+    engine: Rc<EngineState<D, C>>,
     replay: Replay,
-) -> Result<Vec<RecoveredLog>, OpenError> {
+) -> Result<Recovered<D, C>, OpenError> {
+    let shared = &engine;
     shared.next_slot.set(replay.next_slot);
     shared.producers.set_base_ms(replay.producer_time_ms);
-    *shared.cursors.borrow_mut() = replay.cursors;
     let leftovers = replay
         .logs
         .values()
@@ -208,7 +266,7 @@ async fn build_logs<D: Disk, C: Clock>(
     for directory in leftovers.chain(obsolete) {
         remove_log_files(&shared.disk, &directory).await?;
     }
-    let (is_clean, halts) = (replay.is_clean, shared.options.halts_unreadable_logs);
+    let (is_clean, halts) = (replay.is_clean, shared.options.is_cluster_member);
     let replayed: Vec<ReplayedLog> = replay.logs.into_values().collect();
     let found: RefCell<Vec<_>> = RefCell::new(replayed.iter().map(|_| None).collect());
     let scans = replayed.iter().enumerate().map(|(place, log)| {
@@ -224,13 +282,17 @@ async fn build_logs<D: Disk, C: Clock>(
         }
     });
     run_all(scans, limits::RECOVERY_WIDTH).await;
-    let mut recovered = Vec::with_capacity(replayed.len());
+    let (mut logs, mut with_remnants) = (Vec::with_capacity(replayed.len()), Vec::new());
     for (log, segments) in replayed.into_iter().zip(found.into_inner()) {
         if let Some(segments) = segments {
             let segments = segments?;
             let unchecked = shared.unchecked_bytes.get() + segments.scanned_bytes;
             shared.unchecked_bytes.set(unchecked);
+            let has_remnants = segments.has_remnants;
             let (log, lost_producers) = build_log(shared, (log, is_clean), segments);
+            if has_remnants && shared.suspicion_of(log.key).is_some() {
+                with_remnants.push(Rc::clone(&log));
+            }
             let rebuilt = shared.rebuild_producers(&log, lost_producers).await;
             match rebuilt.map_err(|error| error.unreadable_as_corrupt(halts)) {
                 Err(SegmentError::Disk(error)) => return Err(error.into()),
@@ -240,11 +302,15 @@ async fn build_logs<D: Disk, C: Clock>(
                 ),
                 Ok(()) => {}
             }
-            recovered.push(describe(&log));
+            logs.push(describe(&log));
         }
     }
     shared.limit_producers();
-    Ok(recovered)
+    Ok(Recovered {
+        shared: engine,
+        logs,
+        with_remnants,
+    })
 }
 
 /// Batches below `end_offset` were held although the segments have them: until the next checkpoint
@@ -324,20 +390,49 @@ fn build_log<D: Disk, C: Clock>(
     shared.add_buffered(batches.map(|batch| counted_bytes(&batch.bytes)).sum());
     shared.update_dirty(slot, &mut state);
     resume_at_end(&mut state);
-    match &damage {
-        Some(damage) => {
-            tracing::error!(
-                topic = %name, partition = key.partition, %damage,
-                "log is corrupt; partition halted"
-            );
-            state.failure = Some(AppendError::Halted(damage.clone()));
-        }
-        None if was_cut || state.log_end_offset < seen_end => record_cut(shared, slot, &state),
-        None => {}
+    if state.segments_end_offset.max(state.marked_end_offset) > checkpoint.segments_end_offset
+        && replayed.may_have_large_batches
+    {
+        shared.head.track(slot);
     }
+    // A torn write-back loses nothing, unless a large batch may follow it.
+    let has_given_up = state.log_end_offset < replayed.seen_end
+        || replayed.announced_offset >= Some(found.end_offset)
+        || found.has_remnants && (replayed.may_have_large_batches || was_cut);
+    let is_suspect = has_given_up && shared.options.is_cluster_member;
+    let is_cut = was_cut || is_suspect || state.log_end_offset < seen_end;
+    state.failure = damage.map(AppendError::Halted);
     let log = Rc::new(Log::new(slot, key, &name, state));
     shared.add_log(Rc::clone(&log));
+    report_end(shared, &log, has_given_up, is_cut);
     (log, lost_producers)
+}
+
+/// Logs and records how a log ends, if recovery has halted it or given something up.
+fn report_end<D: Disk, C: Clock>(
+    shared: &EngineState<D, C>,
+    log: &Log<D>,
+    has_given_up: bool,
+    is_cut: bool,
+) {
+    let (topic, partition) = (&*log.name, log.key.partition);
+    if let Some(AppendError::Halted(damage)) = &log.state.borrow().failure {
+        tracing::error!(%topic, partition, %damage, "log is corrupt; partition halted");
+        return;
+    }
+    if has_given_up {
+        tracing::warn!(
+            %topic, partition, offset = log.state.borrow().log_end_offset,
+            "discarded the batches from this offset on, of which one is incomplete or corrupt; \
+             after a power cut that is expected, and they had not been acknowledged"
+        );
+        if shared.options.is_cluster_member {
+            shared.suspect(log, Suspicion::SegmentTail);
+        }
+    }
+    if is_cut {
+        record_cut(shared, log.slot, &log.state.borrow());
+    }
 }
 
 /// Everything recovered is persisted, and no index that is kept lies above it.
@@ -381,8 +476,13 @@ fn replay_producers<D: Disk, C: Clock>(
     let snapshot = &replayed.checkpoint.producers;
     let started = ProducerReplay::new(snapshot, replayed.producers_cut(), options, now_ms);
     let mut replay = started.map_err(|error| {
+        let file = checkpoint_path(&shared.options.journal_directory());
+        if let SnapshotError::Version { got } = error {
+            let found = format!("a producer snapshot of version {got}");
+            return OpenError::NewerFormat { file, found };
+        }
         OpenError::Damaged(Corrupt {
-            file: checkpoint_path(&shared.options.journal_directory()),
+            file,
             position: 0,
             expected: format!("a valid producer snapshot for {}", replayed.checkpoint.name),
             got: error.to_string(),

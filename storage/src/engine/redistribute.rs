@@ -23,10 +23,11 @@ use serde::{Deserialize, Serialize};
 use crate::checkpoint::{
     Checkpoint, CheckpointError, Framed, checkpoint_path, read_framed, write_framed,
 };
-use crate::disk::{Clock, Disk};
-use crate::engine::{Engine, Worker};
+use crate::disk::{Clock, Disk, DiskError};
+use crate::engine::{Engine, Worker, suspicion};
 use crate::errors::{AppendError, OpenError};
 use crate::events::LogEvents;
+use crate::journal::head::head_path;
 use crate::journal::ring_path;
 use crate::journal::scan::ring_index;
 use crate::log_key::LOGS_DIRECTORY;
@@ -231,8 +232,12 @@ fn distribute(old: Vec<Checkpoint>, shards: u32) -> Vec<Checkpoint> {
         (0..shards).map(|shard| (shard, begin(shard))).collect();
     for checkpoint in old {
         let owner = checkpoint.shard.checked_rem(shards).unwrap_or(0);
-        if let Some(target) = new.get_mut(&owner) {
-            target.cursors.extend(checkpoint.cursors);
+        for target in new.values_mut() {
+            // Any shard may get a suspect log.
+            let is_owner = target.shard == owner;
+            let cursors = checkpoint.cursors.iter();
+            let kept = cursors.filter(|(name, _)| is_owner || name.starts_with(suspicion::PREFIX));
+            target.cursors.extend(kept.cloned());
         }
         for mut log in checkpoint.logs {
             let owner = log.home.checked_rem(shards).unwrap_or(0);
@@ -271,6 +276,10 @@ async fn carry_out<D: Disk>(disk: &D, manifest: &Manifest) -> Result<(), OpenErr
         checkpoint.write(disk, &directory).await?;
     }
     for shard in shards..manifest.old_shards {
+        match disk.remove(&head_path(shard)).await {
+            Ok(()) | Err(DiskError::NotFound { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
         remove_journal(disk, &Options::gateway(shard).journal_directory()).await?;
     }
     write_layout(disk, shards).await?;
@@ -309,6 +318,7 @@ impl From<CheckpointError> for OpenError {
         match error {
             CheckpointError::Disk(error) => Self::Disk(error),
             CheckpointError::Damaged(damage) => Self::Damaged(damage),
+            CheckpointError::Newer { file, found } => Self::NewerFormat { file, found },
         }
     }
 }

@@ -62,6 +62,12 @@ pub(crate) struct ReplayedLog {
     cut_after_producers: Option<i64>,
     /// Closed segments that begin below may have been compacted since the checkpoint.
     pub(crate) compacted_end: Option<i64>,
+    /// The newest commit that cuts the log; 0 for none.
+    pub(crate) last_cut_commit: u64,
+    /// The segments may have batches that the journal does not have.
+    pub(crate) may_have_large_batches: bool,
+    /// The newest mark has announced a large batch at or above this offset.
+    pub(crate) announced_offset: Option<i64>,
     /// The journal mentions entries of the log.
     mentioned: bool,
     /// Highest offset and index that any entry spoke of (exclusive).
@@ -185,6 +191,9 @@ impl ReplayedLog {
             new_cut: None,
             cut_after_producers: None,
             compacted_end,
+            last_cut_commit: 0,
+            announced_offset: None,
+            may_have_large_batches: mentioned,
             mentioned,
         }
     }
@@ -292,7 +301,10 @@ impl ReplayedLog {
             JournalEntry::Truncate {
                 from_index,
                 end_offset,
-            } => self.handle_cut(from_index, end_offset, is_new),
+            } => {
+                (self.last_cut_commit, self.announced_offset) = (commit, None);
+                self.handle_cut(from_index, end_offset, is_new);
+            }
             JournalEntry::TruncateDone { .. } => self.open_cut = None,
             JournalEntry::LogStart { offset } => {
                 self.checkpoint.log_start_offset = self.checkpoint.log_start_offset.max(offset);
@@ -300,13 +312,17 @@ impl ReplayedLog {
                 self.mentioned |= offset >= self.checkpoint.segments_end_offset;
             }
             JournalEntry::Mark { end_offset } => {
-                self.mentioned = true;
+                (self.mentioned, self.may_have_large_batches) = (true, true);
+                self.announced_offset = Some(end_offset);
                 self.marked_end_offset = self.marked_end_offset.max(end_offset);
                 self.seen_end = self.seen_end.max(end_offset);
             }
             JournalEntry::Compacted { end_offset } => {
                 self.mentioned = true;
-                self.compacted_end = self.compacted_end.max(Some(end_offset));
+                // A replica checks the files against a checkpoint that knows the result.
+                if is_new || self.checkpoint.replica.is_none() {
+                    self.compacted_end = self.compacted_end.max(Some(end_offset));
+                }
             }
             JournalEntry::DenseStart { index } => {
                 self.replica.dense_mark = self.replica.dense_mark.max(index);

@@ -88,6 +88,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         let checkpoint = checkpoint.map_err(|error| match error {
             CheckpointError::Disk(error) => unreadable(checkpoint_path(&directory), error),
             CheckpointError::Damaged(damage) => ChangeError::Corrupt(damage),
+            CheckpointError::Newer { file, found } => rewritten(file, found),
         })?;
         let start = checkpoint.map(|one| replay_start(&one)).unwrap_or_default();
         let mut next_number = start.number;
@@ -103,6 +104,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         match scanned {
             _ if next_number > acknowledged => Ok(()),
             Err(ScanError::Damaged(damage)) => Err(damage.into()),
+            Err(ScanError::Newer { file, found }) => Err(rewritten(file, found)),
             Err(ScanError::Disk(error)) => Err(unreadable(directory, error)),
             Ok(ring) => Err(ChangeError::Corrupt(Corrupt {
                 file: ring_path(
@@ -115,4 +117,14 @@ impl<D: Disk, C: Clock> Engine<D, C> {
             })),
         }
     }
+}
+
+/// A later format is corruption in a file that this process has read or written.
+fn rewritten(file: String, got: String) -> ChangeError {
+    ChangeError::Corrupt(Corrupt {
+        file,
+        position: 0,
+        expected: "the format of this release".to_owned(),
+        got,
+    })
 }

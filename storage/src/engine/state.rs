@@ -1,6 +1,6 @@
 //! The state of one engine: what its handles and workers share.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use crate::cache::BatchCache;
 use crate::disk::{Clock, Disk, DiskError, Shortage};
 use crate::disk_budget::DiskBudget;
 use crate::engine::early::Early;
+use crate::engine::head_writer::HeadWriter;
 use crate::engine::shortage::Shortages;
 use crate::error::Corrupt;
 use crate::errors::AppendError;
@@ -32,6 +33,9 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     pub(crate) events: Rc<dyn LogEvents>,
     pub(crate) clock: C,
     pub(crate) journal: Journal<D, C>,
+    pub(crate) head: HeadWriter<D>,
+    /// The commits that recovery of a single node has found to be lost.
+    pub(crate) lost_commits: OnceCell<Corrupt>,
     pub(crate) store: SegmentStore<D>,
     pub(crate) cache: RefCell<BatchCache>,
     pub(crate) read_points: RefCell<ReadPoints>,
@@ -118,6 +122,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             options,
             events,
             journal,
+            head: HeadWriter::default(),
+            lost_commits: OnceCell::new(),
             store,
             logs: RefCell::default(),
             slots: RefCell::default(),
@@ -167,6 +173,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     pub(crate) fn stop(&self) {
         self.stopped.set(true);
         self.journal.stop();
+        self.head.changed.notify();
         self.early.wake();
         self.write_queue_changed.notify();
         self.write_back.notify();
@@ -455,13 +462,19 @@ impl<D: Disk, C: Clock> CommitSink for EngineState<D, C> {
         for release in releases {
             self.release(*release);
         }
+        self.head.changed.notify();
         self.update_pacing();
         if self.write_back_goal().is_some() {
             self.write_back.notify();
         }
     }
 
+    fn handle_ring_changed(&self) {
+        self.head.changed.notify();
+    }
+
     fn handle_poisoned(&self, error: &DiskError) {
+        self.head.changed.notify();
         tracing::error!(%error, "journal failed; no further appends are acknowledged");
         self.early.wake();
         self.write_queue_changed.notify();

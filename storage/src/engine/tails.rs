@@ -21,7 +21,7 @@ use crate::partition::producers::ProducerReplay;
 use crate::partition::segments::SegmentList;
 use crate::segment::{
     ClosedSegment, FileKind, KnownTail, Segment, SegmentError, SegmentOptions, SegmentStore,
-    file_path, parse_file_name, remove_log_files,
+    TailStop, file_path, parse_file_name, remove_log_files,
 };
 use crate::side_table::SideTable;
 
@@ -39,6 +39,8 @@ pub(crate) struct FoundSegments<D: Disk> {
     pub(crate) scanned_bytes: u64,
     /// Batches were given up.
     pub(crate) was_cut: bool,
+    /// The scan stopped at bytes that are no valid batch of this log: a torn write, or corruption.
+    pub(crate) has_remnants: bool,
     pub(crate) damage: Option<Corrupt>,
     /// The producers of the checkpoint and of the batches that were scanned.
     pub(crate) producers: ProducerReplay,
@@ -49,7 +51,7 @@ pub(crate) async fn recover_segments<D: Disk>(
     store: &SegmentStore<D>,
     replayed: &ReplayedLog,
     producers: ProducerReplay,
-    halts_unreadable_logs: bool,
+    is_cluster_member: bool,
 ) -> Result<FoundSegments<D>, OpenError> {
     let directory: Rc<str> = Rc::from(replayed.directory());
     // A crash or a failure may have interrupted the switch of a compaction.
@@ -78,7 +80,7 @@ pub(crate) async fn recover_segments<D: Disk>(
         Ok(()) => tails.scan().await,
         Err(error) => Err(error),
     };
-    match scanned.map_err(|error| error.unreadable_as_corrupt(halts_unreadable_logs)) {
+    match scanned.map_err(|error| error.unreadable_as_corrupt(is_cluster_member)) {
         Ok(()) => {}
         Err(SegmentError::Disk(error)) => return Err(error.into()),
         Err(SegmentError::Replaced) => {}
@@ -150,6 +152,7 @@ impl<'a, D: Disk> Tails<'a, D> {
                 durable: None,
                 scanned_bytes: 0,
                 was_cut: false,
+                has_remnants: false,
                 damage: None,
                 producers,
             },
@@ -265,18 +268,24 @@ impl<'a, D: Disk> Tails<'a, D> {
         let active = self
             .known_active()
             .filter(|_| !may_be_gone)
-            .map(|(base, position, _)| (base, position));
+            .map(|(base, position, _)| (base, position, false));
+        // A longer closed segment is a version from before its compaction, or before it was closed.
+        let is_exact = checkpoint.replica.is_some();
         let closed = self.found.segments.closed.iter();
-        let known = closed.map(|closed| (closed.base_offset, closed.size_bytes));
+        let known = closed.map(|closed| (closed.base_offset, closed.size_bytes, is_exact));
         let mut damage = None;
-        for (base_offset, size) in known.chain(active) {
+        for (base_offset, size, is_exact) in known.chain(active) {
             let found = files.iter().find(|(base, _)| *base == base_offset);
             let length = found.map(|(_, length)| *length);
-            if size > 0 && length.is_none_or(|length| length < u64::from(size)) {
+            let is_long = is_exact && length > Some(u64::from(size));
+            if is_long || size > 0 && length.is_none_or(|length| length < u64::from(size)) {
                 damage.get_or_insert_with(|| Corrupt {
                     file: file_path(&self.directory, base_offset, FileKind::Log),
                     position: length.unwrap_or(0),
-                    expected: format!("a file of at least {size} bytes"),
+                    expected: match is_long {
+                        true => format!("a file of {size} bytes"),
+                        false => format!("a file of at least {size} bytes"),
+                    },
                     got: length
                         .map_or_else(|| "no file".to_owned(), |length| format!("{length} bytes")),
                 });
@@ -369,6 +378,11 @@ impl<'a, D: Disk> Tails<'a, D> {
             })
             .await?;
         self.found.end_offset = scan.next_offset;
+        let is_clean_end = matches!(scan.stop, TailStop::EndOfFile | TailStop::Zeroes);
+        self.found.has_remnants = match bad {
+            Some((_, offset)) => offset < cut,
+            None => !is_clean_end && scan.next_offset < cut,
+        };
         if let Some((position, offset)) = bad {
             segment.truncate(position, offset).await?;
             self.found.end_offset = offset;

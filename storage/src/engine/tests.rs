@@ -6,6 +6,7 @@ mod compaction;
 mod crash;
 mod damage;
 mod early;
+mod evidence;
 mod full_disk;
 mod install;
 mod log_start;

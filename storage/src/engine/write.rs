@@ -83,6 +83,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                     segment.append(&pieces, durability).await?;
                     log.state.borrow_mut().written_end_offset = end_offset;
                     if synced {
+                        self.head.track(log.slot);
                         self.note_synced(log, end_offset, segment.durable_position());
                     }
                     self.note_segment_bytes(bytes);

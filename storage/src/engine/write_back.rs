@@ -339,6 +339,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             .set(self.unchecked_bytes.get() - known_bytes);
         self.unchecked_buffer_bytes
             .update(|bytes| bytes - known_buffer_bytes);
+        self.advance_head(&checkpoint);
         self.replay_from.set(checkpoint.replay_from);
         self.journal.free_below(checkpoint.replay_from);
         for (log, end_offset) in kept {

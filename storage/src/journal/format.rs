@@ -76,6 +76,8 @@ pub(crate) enum NotCommit {
     Short(u64),
     /// Magic but wrong CRC or senseless lengths.
     Damaged,
+    /// A right CRC, and this later version.
+    Newer(u16),
 }
 
 /// Fills in the header of `buffer`, whose first [`COMMIT_HEADER_BYTES`] are reserved, pads it and
@@ -112,6 +114,18 @@ pub(crate) fn put(target: &mut [u8], position: usize, bytes: &[u8]) {
     }
 }
 
+/// Whether `bytes` begin with what is left of commit `number`: two of its magic, its number and the
+/// CRC of its predecessor. Stale data has at most the magic.
+pub(crate) fn is_remnant_of(bytes: &[u8], number: u64, previous_crc: u32) -> bool {
+    let has = |at: usize, field: &[u8]| bytes.get(at..).is_some_and(|rest| rest.starts_with(field));
+    let matches = [
+        has(0, &COMMIT_MAGIC.to_le_bytes()),
+        has(16, &number.to_le_bytes()),
+        has(40, &previous_crc.to_le_bytes()),
+    ];
+    matches.iter().filter(|is_match| **is_match).count() >= 2
+}
+
 /// Decodes the commit at the start of `bytes`; at most `length_maximum` bytes are believed.
 pub(crate) fn decode_commit(
     bytes: &[u8],
@@ -125,8 +139,10 @@ pub(crate) fn decode_commit(
     }
     let header = decode_header(&mut reader).ok_or(NotCommit::Short(COMMIT_HEADER_BYTES as u64))?;
     let (crc, length, mask, header) = header;
+    let version = bytes.get(12..).and_then(|rest| Reader::new(rest).u16());
+    let newer = version.filter(|version| *version > 1);
     let sensible = (COMMIT_HEADER_BYTES as u64..=length_maximum).contains(&u64::from(length))
-        && (9..=16).contains(&header.block_bytes.trailing_zeros());
+        && (newer.is_some() || (9..=16).contains(&header.block_bytes.trailing_zeros()));
     if !sensible {
         return Err(NotCommit::Damaged);
     }
@@ -136,6 +152,9 @@ pub(crate) fn decode_commit(
     };
     if crc32c::crc32c(whole.get(CRC_START..).unwrap_or_default()) != crc {
         return Err(NotCommit::Damaged);
+    }
+    if let Some(version) = newer {
+        return Err(NotCommit::Newer(version));
     }
     Ok(FoundCommit {
         header,

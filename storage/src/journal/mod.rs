@@ -14,6 +14,7 @@
 
 mod commit;
 pub(crate) mod format;
+pub(crate) mod head;
 mod mask;
 mod release;
 pub(crate) mod ring;

@@ -30,6 +30,8 @@ pub(crate) enum Release {
 pub(crate) trait CommitSink {
     /// The commit with these releases is on stable storage, and so are all before it.
     fn handle_released(&self, releases: &[Release]);
+    /// The ring has got a file, or zeros.
+    fn handle_ring_changed(&self);
     /// The journal failed; nothing more will be released.
     fn handle_poisoned(&self, error: &DiskError);
 }

@@ -245,6 +245,12 @@ impl<F: Clone> Ring<F> {
             })
     }
 
+    /// Number and length of each file.
+    pub(crate) fn lengths(&self) -> Vec<(u32, u64)> {
+        let files = self.files.iter();
+        files.map(|file| (file.index, file.bytes)).collect()
+    }
+
     /// Number of the current file and the position in it.
     pub(crate) fn position(&self) -> (u32, u64) {
         let index = self.files.get(self.current).map_or(0, |file| file.index);

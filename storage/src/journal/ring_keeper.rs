@@ -24,7 +24,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 return;
             }
             match self.keep_ring().await {
-                Ok(true) => {}
+                Ok(true) => sink.handle_ring_changed(),
                 Ok(false) => self.ring_changed.after(seen).await,
                 Err(error @ DiskError::Full { .. }) => {
                     if self.take_growth_telling() {

@@ -10,7 +10,7 @@
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, OpenMode};
 use crate::error::Corrupt;
-use crate::journal::format::{FoundCommit, NotCommit, decode_commit};
+use crate::journal::format::{FoundCommit, NotCommit, decode_commit, is_remnant_of};
 use crate::journal::ring::RingFile;
 use crate::journal::{RING_MODE, ring_path};
 use crate::limits;
@@ -50,6 +50,8 @@ pub(crate) struct ScannedRing<F> {
     pub(crate) previous_crc: u32,
     /// Highest incarnation of any sound commit that was met.
     pub(crate) incarnation: u64,
+    /// A commit after the end was begun: it is torn, or corrupt.
+    pub(crate) has_remnants: bool,
 }
 
 /// Why the ring cannot be read.
@@ -57,6 +59,11 @@ pub(crate) struct ScannedRing<F> {
 pub(crate) enum ScanError {
     Disk(DiskError),
     Damaged(Corrupt),
+    /// A commit has a right CRC, and something that only a later release writes.
+    Newer {
+        file: String,
+        found: String,
+    },
 }
 
 impl From<DiskError> for ScanError {
@@ -86,7 +93,7 @@ pub(crate) async fn scan_ring<D: Disk>(
     loop {
         match scan.read_commit(&mut cursor, apply).await? {
             Found::Commit => {}
-            Found::Rejected => return Err(scan.damaged(&cursor, "valid entries")),
+            Found::Rejected => return Err(scan.newer(cursor.place, "an unknown kind of entry")),
             Found::Nothing => {
                 if !scan.go_to_next_file(&mut cursor).await? {
                     break;
@@ -94,6 +101,7 @@ pub(crate) async fn scan_ring<D: Disk>(
             }
         }
     }
+    scan.examine_end(&cursor).await?;
     if start.acknowledged >= cursor.number || scan.is_acknowledged(&cursor).await? {
         let expected = format!("acknowledged commit {}", cursor.number);
         return Err(scan.damaged(&cursor, &expected));
@@ -110,6 +118,7 @@ pub(crate) async fn scan_ring<D: Disk>(
         next_number: cursor.number,
         previous_crc: cursor.previous_crc,
         incarnation: cursor.incarnation.max(scan.incarnation_seen),
+        has_remnants: scan.has_remnants,
     })
 }
 
@@ -160,6 +169,7 @@ struct Scanner<'a, D: Disk> {
     window_place: usize,
     window_start: u64,
     incarnation_seen: u64,
+    has_remnants: bool,
 }
 
 impl<'a, D: Disk> Scanner<'a, D> {
@@ -177,6 +187,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
             window_place: usize::MAX,
             window_start: 0,
             incarnation_seen: 0,
+            has_remnants: false,
         }
     }
 
@@ -340,6 +351,24 @@ impl<'a, D: Disk> Scanner<'a, D> {
         Ok(false)
     }
 
+    /// Checks the places where the next commit would be for its remnants, and for a later format.
+    async fn examine_end(&mut self, cursor: &Cursor) -> Result<(), ScanError> {
+        let starts = (0..self.files.len()).map(|place| (place, 0));
+        for (place, position) in starts.chain([(cursor.place, cursor.position)]) {
+            match self.commit_at(place, position).await?.err() {
+                Some(NotCommit::Newer(version)) => {
+                    return Err(self.newer(place, &format!("a commit of version {version}")));
+                }
+                Some(NotCommit::Absent | NotCommit::Short(_) | NotCommit::Damaged) => {}
+                None => continue,
+            }
+            let length = self.files.get(place).map_or(0, |file| file.bytes);
+            self.has_remnants |= position < length
+                && is_remnant_of(self.bytes_at(position), cursor.number, cursor.previous_crc);
+        }
+        Ok(())
+    }
+
     /// Whether a sound commit after the end of the chain says that the next one had been
     /// acknowledged.
     async fn is_acknowledged(&mut self, cursor: &Cursor) -> Result<bool, DiskError> {
@@ -375,16 +404,24 @@ impl<'a, D: Disk> Scanner<'a, D> {
                 let header = commit.header;
                 next = position + commit.padded_bytes.max(step);
                 self.incarnation_seen = self.incarnation_seen.max(header.incarnation);
-                if header.number >= cursor.number
-                    && header.acknowledged >= cursor.number
-                    && header.incarnation >= cursor.incarnation
-                {
-                    return Ok(true);
+                if header.number >= cursor.number && header.incarnation >= cursor.incarnation {
+                    self.has_remnants = true;
+                    if header.acknowledged >= cursor.number {
+                        return Ok(true);
+                    }
                 }
             }
             position = next;
         }
         Ok(false)
+    }
+
+    fn newer(&self, place: usize, found: &str) -> ScanError {
+        let index = self.files.get(place).map_or(0, |file| file.index);
+        ScanError::Newer {
+            file: ring_path(self.directory, index),
+            found: found.to_owned(),
+        }
     }
 
     fn damaged(&self, cursor: &Cursor, expected: &str) -> ScanError {

@@ -13,6 +13,7 @@ use crate::disk::{Clock, Disk, DiskError};
 use crate::errors::{AppendError, ChangeError};
 use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
+use crate::partition::repair::UNREACHABLE_MARK;
 use crate::partition::segments::SegmentList;
 use crate::segment::{ClosedSegment, Segment, SegmentError, SegmentOptions, parse_file_name};
 
@@ -115,6 +116,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             cut = rebuilt.await.map_err(ChangeError::from);
         } else if let Err(ChangeError::Disk(error)) = &cut {
             self.shared.failed_cut.replace(Some(error.clone()));
+        } else {
+            // The other logs need checkpoints. One that has this log half cut must halt it.
+            self.log.state.borrow_mut().marked_end_offset = UNREACHABLE_MARK;
         }
         // Memory is cut and the files are not: the next start would cut what is appended now.
         cut.inspect_err(|error| self.shared.fail_log(&self.log, stopped_by(error)))

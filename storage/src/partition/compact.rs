@@ -87,6 +87,13 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             remove_log_files(&self.shared.disk, &directory).await?;
             return Ok(stopped);
         }
+        if self.is_repairable() && self.segments().closed != closed {
+            // Until then recovery believes the files, in which lost records pass for compacted.
+            let _turn = self.shared.write_back_gate.enter().await;
+            if let Err(error) = self.shared.checkpoint(false).await {
+                tracing::debug!(%error, "failed to checkpoint after a compaction");
+            }
+        }
         let error = match result {
             Ok(figures) => return Ok(figures),
             Err(error) => error,

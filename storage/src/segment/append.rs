@@ -142,6 +142,14 @@ impl<D: Disk> Segment<D> {
         }
     }
 
+    /// Durably cuts what recovery has found after the last valid batch.
+    pub(crate) async fn cut_remnants(&self) -> Result<(), SegmentError> {
+        let _turn = self.writing.acquire().await;
+        self.check_usable()?;
+        self.cut_leftover(self.end_position()).await?;
+        self.sync_writes().await
+    }
+
     /// Cuts what a failed append or a torn tail left after `end`, so that no old batch can ever
     /// follow a new one.
     async fn cut_leftover(&self, end: u32) -> Result<(), SegmentError> {

@@ -130,7 +130,8 @@ impl Scenario {
             segment_writers: 2,
             cache_bytes: 16 * 1024,
             open_files: 4,
-            halts_unreadable_logs: true,
+            is_cluster_member: true,
+            keeps_head: true,
             ..Options::gateway(0)
         }
     }

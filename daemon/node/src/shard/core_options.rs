@@ -35,7 +35,8 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
             .storage_commit_interval
             .map_or(auto, CommitInterval::Fixed),
         producer_expiration: Duration::from_millis(u64::try_from(expiration_ms).unwrap_or(0)),
-        halts_unreadable_logs: shard.is_clustered(),
+        is_cluster_member: shard.is_clustered(),
+        keeps_head: true,
         store_nothing: config.storage_discard,
         ..sizes
     }

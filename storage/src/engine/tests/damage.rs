@@ -183,3 +183,26 @@ fn a_cut_that_fails_halfway_stops_the_log_and_is_finished_by_the_next_start() {
     let harness = Harness::open(&disk, small_ring());
     assert_eq!(harness.engine.log(key(1)).unwrap().log_end_offset(), 2);
 }
+
+#[test]
+fn a_log_whose_truncation_stopped_at_a_corrupt_segment_stays_halted_after_a_checkpoint() {
+    let disk = written();
+    let intact = disk.content(FIRST_LOG).unwrap();
+    let (mut harness, log) = opened(&disk);
+    // The second batch of the first segment, whose header breaks once the cut has begun.
+    let mut cut = std::pin::pin!(log.truncate_from(4));
+    disk.hold_writes(Some(".journal"));
+    let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(cut.as_mut().poll(context).is_pending());
+    let mut corrupt = intact.clone();
+    corrupt[headers(&intact)[1].0 as usize..].fill(0xff);
+    disk.set_content(FIRST_LOG, &corrupt);
+    disk.hold_writes(None);
+    let error = harness.run(cut).unwrap_err();
+    assert!(matches!(error, crate::ChangeError::Corrupt(_)), "{error}");
+    let engine = harness.engine.clone();
+    harness.run(engine.shutdown()).unwrap();
+    disk.set_content(FIRST_LOG, &intact);
+    let (_harness, log) = opened(&disk);
+    assert!(matches!(log.failure(), Some(AppendError::Halted(_))));
+}

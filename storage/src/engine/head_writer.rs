@@ -1,0 +1,185 @@
+//! Keeps the journal head up to date, off the path of every acknowledgement.
+//!
+//! The head is overwritten in the page cache and flushed only at a start, at a stop, when the ring
+//! gets a file and after a cluster member's checkpoint. Otherwise it costs the device one block per
+//! write-back interval of the kernel.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use crate::checkpoint::Checkpoint;
+use crate::disk::{Clock, Disk, DiskError, OpenMode};
+use crate::engine::{Engine, EngineState};
+use crate::journal::head::{CheckpointId, Head, LogEnd, head_path};
+use crate::journal::ring::Ring;
+use crate::limits;
+use crate::notify::{Changes, Gate};
+use crate::partition::state::Log;
+
+const HEAD_MODE: OpenMode = OpenMode {
+    create: true,
+    write: true,
+    durable: false,
+    direct: false,
+};
+
+/// The state of a shard's head.
+pub(crate) struct HeadWriter<D: Disk> {
+    /// Something that the head records may have changed.
+    pub(crate) changed: Changes,
+    checkpoint: Cell<CheckpointId>,
+    /// Slots of the logs with large batches that no checkpoint covers.
+    slots: RefCell<BTreeSet<u32>>,
+    file: RefCell<Option<D::File>>,
+    written: RefCell<Head>,
+    gate: Rc<Gate>,
+}
+
+impl<D: Disk> Default for HeadWriter<D> {
+    fn default() -> Self {
+        Self {
+            changed: Changes::default(),
+            checkpoint: Cell::default(),
+            slots: RefCell::default(),
+            file: RefCell::default(),
+            written: RefCell::default(),
+            gate: Rc::default(),
+        }
+    }
+}
+
+impl<D: Disk> HeadWriter<D> {
+    pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointId) {
+        self.checkpoint.set(checkpoint);
+    }
+
+    /// A log has batches that only its segments know of.
+    pub(crate) fn track(&self, slot: u32) {
+        let mut slots = self.slots.borrow_mut();
+        if slots.len() < limits::HEAD_LOGS_MAX {
+            slots.insert(slot);
+        }
+        self.changed.notify();
+    }
+}
+
+impl<D: Disk, C: Clock> Engine<D, C> {
+    /// Whether the head covers everything that has been acknowledged.
+    pub fn is_head_current(&self) -> bool {
+        *self.shared.head.written.borrow() == self.shared.build_head()
+    }
+}
+
+impl<D: Disk, C: Clock> EngineState<D, C> {
+    /// Writes the head after each change, at most once per interval, until the engine stops.
+    pub(crate) async fn run_head_writer(&self) {
+        // The old head may be the only evidence for the suspicions that recovery has queued.
+        if self.journal.flush().await.is_err() {
+            return;
+        }
+        let mut has_warned = false;
+        while !self.stopped() {
+            let seen = self.head.changed.seen();
+            let pause = match self.write_head(false).await {
+                Ok(()) => limits::HEAD_INTERVAL,
+                Err(error) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "failed to write the journal head");
+                    }
+                    limits::DISK_FULL_PAUSE
+                }
+            };
+            self.clock.sleep(pause).await;
+            self.head.changed.after(seen).await;
+        }
+    }
+
+    /// Writes the head if it has changed.
+    pub(crate) async fn write_head(&self, is_last: bool) -> Result<(), DiskError> {
+        if !self.options.keeps_head {
+            return Ok(());
+        }
+        let _turn = self.head.gate.enter().await;
+        let head = self.build_head();
+        if !is_last && *self.head.written.borrow() == head {
+            return Ok(());
+        }
+        let path = head_path(self.options.shard);
+        let buffer = head.encode().map_err(|error| DiskError::Io {
+            operation: "encode",
+            path: path.clone(),
+            reason: error.to_string(),
+        })?;
+        // After a failure the file is gone from here, and the next attempt makes a new one.
+        let Some(file) = self.head.file.take() else {
+            let temporary = format!("{path}.tmp");
+            let file = self.disk.open(&temporary, HEAD_MODE).await?;
+            self.disk.write(&file, 0, buffer).await.0?;
+            self.disk.sync(&file).await?;
+            self.disk.rename(&temporary, &path).await?;
+            self.head.keep(file, head);
+            return Ok(());
+        };
+        self.disk.write(&file, 0, buffer).await.0?;
+        let is_flush_due = {
+            let written = self.head.written.borrow();
+            written.ring != head.ring
+                || written.checkpoint != head.checkpoint && self.options.is_cluster_member
+        };
+        if is_last || is_flush_due {
+            self.disk.sync(&file).await?;
+        }
+        self.head.keep(file, head);
+        Ok(())
+    }
+
+    /// A checkpoint is durable, and takes over what the head said about logs.
+    pub(crate) fn advance_head(&self, checkpoint: &Checkpoint) {
+        self.head.set_checkpoint(CheckpointId::of(checkpoint));
+        self.head.slots.borrow_mut().retain(|slot| {
+            let stored = checkpoint.logs.binary_search_by_key(slot, |log| log.slot);
+            let stored = stored.ok().and_then(|index| checkpoint.logs.get(index));
+            let covered = stored.map_or(0, |log| log.segments_end_offset);
+            let log = self.log(*slot);
+            log.is_some_and(|log| log.state.borrow().segments_end_offset > covered)
+        });
+        self.head.changed.notify();
+    }
+
+    fn build_head(&self) -> Head {
+        let slots = self.head.slots.borrow();
+        let logs = slots.iter().filter_map(|slot| self.log(*slot));
+        Head {
+            incarnation: self.journal.incarnation(),
+            acknowledged: self.journal.acknowledged(),
+            checkpoint: self.head.checkpoint.get(),
+            ring: self.journal.with_ring(Ring::lengths),
+            logs: logs.map(|log| log_end(&log)).collect(),
+        }
+    }
+}
+
+impl<D: Disk> HeadWriter<D> {
+    fn keep(&self, file: D::File, written: Head) {
+        self.file.replace(Some(file));
+        self.written.replace(written);
+    }
+}
+
+fn log_end<D: Disk>(log: &Log<D>) -> LogEnd {
+    let state = log.state.borrow();
+    // Recovery does not read a segment until the journal mentions its log, which an
+    // acknowledgement waits for.
+    let released = state.durable.released_index();
+    let acknowledged = state.side.offset_of_index(released + 1);
+    LogEnd {
+        slot: log.slot,
+        generation: state.replica.generation,
+        end_offset: match state.lasting_side {
+            // Recovery has halted it, and the next one must do the same.
+            Some(_) => state.marked_end_offset,
+            None => state.segments_end_offset.min(acknowledged),
+        },
+    }
+}

@@ -1,0 +1,190 @@
+//! Suspect logs: those of a cluster member that may have lost something it had acknowledged.
+//!
+//! Recovery cannot tell a torn write from corruption in the last write. It marks the logs concerned,
+//! and their replicas compare themselves with the other voters before they take part again.
+//!
+//! Invariant         a mark is durable before the evidence for it is overwritten, and stays over
+//!                   restarts until its owner clears it.
+//! Layout            cursors of the shard; docs/formats/journal-head.md
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::rc::Rc;
+
+use crate::disk::{Clock, Disk};
+use crate::engine::{Engine, EngineState};
+use crate::journal::format::JournalEntry;
+use crate::log_key::LogKey;
+use crate::partition::PartitionLog;
+use crate::partition::state::Log;
+
+/// The name of the shard's mark, and the start of the name of each log's.
+pub(super) const PREFIX: &[u8] = b"suspect/";
+
+/// Why a log is suspect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Suspicion {
+    /// The last commit of the journal was incomplete or corrupt.
+    JournalTail = 1,
+    /// The journal head was corrupt, so recovery could not be checked.
+    JournalHead = 2,
+    /// The end of the log's segments was incomplete or corrupt.
+    SegmentTail = 3,
+    /// The owner has reason to think that the data directory is an older copy.
+    Directory = 4,
+    /// The leader knows that the log was longer.
+    Leader = 5,
+}
+
+impl Suspicion {
+    fn decode(value: &[u8]) -> Self {
+        match value.first() {
+            Some(1) => Self::JournalTail,
+            Some(2) => Self::JournalHead,
+            Some(3) => Self::SegmentTail,
+            Some(5) => Self::Leader,
+            _ => Self::Directory,
+        }
+    }
+}
+
+impl fmt::Display for Suspicion {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::JournalTail => "the last journal commit was incomplete or corrupt",
+            Self::JournalHead => "the journal head was corrupt",
+            Self::SegmentTail => "the end of the last segment was incomplete or corrupt",
+            Self::Directory => "the data directory may be an older copy",
+            Self::Leader => "the log is shorter than what it had acknowledged to its leader",
+        })
+    }
+}
+
+fn name_of(key: LogKey) -> Vec<u8> {
+    [PREFIX, &key.topic_id, &key.partition.to_be_bytes()].concat()
+}
+
+impl<D: Disk, C: Clock> EngineState<D, C> {
+    /// Marks the shard. That makes all its logs suspect, and those that are created until
+    /// [`Engine::confirm_logs`]: whole logs may be missing.
+    pub(super) fn suspect_shard(&self, cause: Option<Suspicion>) {
+        if let Some(cause) = cause {
+            self.queue_cursor(PREFIX, &[cause as u8]);
+        }
+    }
+
+    /// After recovery: passes the shard's mark on to the logs, and drops marks without a log.
+    pub(super) fn complete_suspicions(&self) {
+        if !self
+            .cursors
+            .borrow()
+            .keys()
+            .any(|name| name.starts_with(PREFIX))
+        {
+            return;
+        }
+        let logs: Vec<Rc<Log<D>>> = self.logs.borrow().values().cloned().collect();
+        for log in &logs {
+            self.inherit_suspicion(log);
+        }
+        // A change of the number of shards gives every shard all marks.
+        let slots = self.slots.borrow();
+        let names: BTreeSet<_> = slots.keys().copied().map(name_of).collect();
+        self.cursors.borrow_mut().retain(|name, _| {
+            !name.starts_with(PREFIX) || name.as_slice() == PREFIX || names.contains(name)
+        });
+    }
+
+    /// Gives a log the shard's mark, if there is one.
+    pub(super) fn inherit_suspicion(&self, log: &Log<D>) {
+        if let Some(cause) = self.suspicion_named(PREFIX) {
+            self.suspect(log, cause);
+        }
+    }
+
+    pub(super) fn suspect(&self, log: &Log<D>, cause: Suspicion) {
+        let name = name_of(log.key);
+        if self.suspicion_named(&name).is_none() {
+            let commit = self.queue_cursor(&name, &[cause as u8]);
+            // The next write to the segment cuts what recovery has stopped at.
+            let mut state = log.state.borrow_mut();
+            state.last_side_commit = state.last_side_commit.max(commit);
+        }
+    }
+
+    pub(super) fn clear_suspicion(&self, key: LogKey) {
+        if self.suspicion_of(key).is_some() {
+            self.queue_cursor(&name_of(key), &[]);
+        }
+    }
+
+    pub(super) fn suspicion_of(&self, key: LogKey) -> Option<Suspicion> {
+        self.suspicion_named(&name_of(key))
+    }
+
+    fn suspicion_named(&self, name: &[u8]) -> Option<Suspicion> {
+        let cursors = self.cursors.borrow();
+        cursors.get(name).map(|value| Suspicion::decode(value))
+    }
+
+    /// Sets a cursor, or removes it if `value` is empty. Returns the commit that stores that.
+    pub(super) fn queue_cursor(&self, key: &[u8], value: &[u8]) -> u64 {
+        let mut cursors = self.cursors.borrow_mut();
+        if value.is_empty() {
+            cursors.remove(key);
+        } else {
+            cursors.insert(key.to_vec(), value.to_vec());
+        }
+        let entry = JournalEntry::Cursor { key, value };
+        let added = self.journal.add(u32::MAX, &entry, None, true);
+        added.unwrap_or_else(|_| self.journal.open_number())
+    }
+
+    /// Cuts the bytes that recovery has stopped at, so that the next start does not suspect the
+    /// same logs again.
+    pub(super) async fn cut_remnants(&self, logs: Vec<Rc<Log<D>>>) {
+        if self.journal.flush().await.is_err() {
+            return;
+        }
+        for log in logs {
+            let _turn = log.gate.enter().await;
+            let active = {
+                let state = log.state.borrow();
+                let active = state.segments.active.clone();
+                active.filter(|_| state.failure.is_none())
+            };
+            if let Some(active) = active
+                && let Err(error) = active.cut_remnants().await
+            {
+                self.survives(&log, error);
+            }
+        }
+    }
+}
+
+impl<D: Disk, C: Clock> Engine<D, C> {
+    /// States that every log exists again that the shard may have lost whole. Logs that are created
+    /// from now on are not suspect.
+    pub fn confirm_logs(&self) {
+        if self.shared.suspicion_named(PREFIX).is_some() {
+            self.shared.queue_cursor(PREFIX, &[]);
+        }
+    }
+}
+
+impl<D: Disk, C: Clock> PartitionLog<D, C> {
+    /// Why the log may lack entries, or a vote, that it had acknowledged.
+    pub fn suspicion(&self) -> Option<Suspicion> {
+        self.shared.suspicion_of(self.log.key)
+    }
+
+    /// Marks the log as suspect, unless it is already.
+    pub fn suspect(&self, cause: Suspicion) {
+        self.shared.suspect(&self.log, cause);
+    }
+
+    /// Removes the mark. That is durable after everything that is queued in the journal.
+    pub fn clear_suspicion(&self) {
+        self.shared.clear_suspicion(self.log.key);
+    }
+}
