@@ -78,6 +78,16 @@ pub enum Bug {
     RepairEndsAtCommit,
     /// A replica votes although recovery found that it has lost entries.
     VotesWithLostEntries,
+    /// A replica votes although recovery has discarded something that may have been acknowledged.
+    SuspectReplicaVotes,
+    /// A suspect replica does not wait for the last of the other voters.
+    SurveyOfMajority,
+    /// A suspect replica votes freely once all have reported, before it has caught up.
+    SuspicionEndsEarly,
+    /// Recovery takes a journal or a segment that has become shorter for a complete one.
+    JournalHeadIgnored,
+    /// A directory that is known to be an older copy takes part like any other.
+    OlderCopyTrusted,
     /// A witness drops records that a data node still lacks.
     WitnessDropsCommitted,
     /// A witness passes its own log start on to the data nodes.

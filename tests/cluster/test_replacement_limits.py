@@ -68,7 +68,7 @@ def test_a_dead_node_does_not_hold_back_the_version_that_it_needs_to_leave(
     else:
         first.cli("cluster", "remove", "4")
     wait_for_members(first, dict.fromkeys([1, 2, 3, 5] if is_replaced else [1, 2, 3], "data"))
-    assert first.admin_json("/cluster")["protocol_version"] == 2
+    assert first.admin_json("/cluster")["protocol_version"] == 3
     assert values(cluster, "t") == [b"one"]
 
 

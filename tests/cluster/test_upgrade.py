@@ -74,11 +74,11 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
         for node in (first, third):
             node.program = None
             restart(cluster, node, workload)
-        wait_until(lambda: all(agreed(node) == 2 for node in cluster.nodes), "version 2")
+        wait_until(lambda: all(agreed(node) == 3 for node in cluster.nodes), "version 3")
         third.stop()
         third.program = old_build
         assert third.try_start() == REFUSED
-        assert "the cluster uses protocol version 2" in third.log().splitlines()[-1]
+        assert "the cluster uses protocol version 3" in third.log().splitlines()[-1]
         third.program = None
         cluster.start(third)
         print(workload.judge(tmp_path))
@@ -102,4 +102,4 @@ def test_a_witness_waits_while_one_node_holds_the_version_back(make_cluster):
     cluster.start(first)
     assert witness.wait_until_serving() is None
     wait_for_health(first, healthy=True, failures_tolerated=1)
-    assert agreed(first) == 2
+    assert agreed(first) == 3

@@ -38,7 +38,7 @@ def test_a_stored_witness_brings_the_second_gateway_up_to_date(tmp_path):
     try:
         cluster.start(second, witness)
         assert roles(second) == {1: "data", 2: "data", 3: "witness"}
-        assert second.admin_json("/cluster")["protocol_version"] == 2
+        assert second.admin_json("/cluster")["protocol_version"] >= 2
         assert [one.value for one in cluster.read("t")] == VALUES
     finally:
         cluster.close()

@@ -23,3 +23,4 @@ pub mod shard;
 pub mod shard_state;
 mod shared_settings;
 mod storage_metrics;
+mod suspects;

@@ -26,6 +26,7 @@ use crate::partition::Partition;
 use crate::peers::{self, Call};
 use crate::route;
 use crate::shard::Shard;
+use crate::suspects::{self, SuspectReplica, Suspects};
 
 /// Interval at which a node repeats that its disk is failing.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,6 +42,7 @@ const LISTED_MAX: usize = 20;
 pub struct Repairs {
     set_aside: Vec<SetAside>,
     state: Mutex<State>,
+    pub(crate) suspects: Suspects,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +62,10 @@ pub struct RepairReport {
     pub corrupt: usize,
     /// The first of them.
     pub corrupt_replicas: Vec<CorruptReplica>,
+    /// Replicas on this node that may have lost something they had acknowledged.
+    pub suspect: usize,
+    /// The first of them.
+    pub suspect_replicas: Vec<SuspectReplica>,
     /// Logs that a copy has repaired since the start.
     pub repaired_logs: u64,
     /// Segment indexes that were rewritten since the start.
@@ -98,17 +104,20 @@ impl Repairs {
         Self {
             set_aside: set_aside_directories(root),
             state: Mutex::default(),
+            suspects: Suspects::default(),
         }
     }
 }
 
 impl RepairReport {
-    /// The sentence for the cluster's health while a replica is corrupt.
-    pub(crate) fn problem(&self) -> Option<String> {
-        let (count, first) = (self.corrupt, &self.corrupt_replicas.first()?.partition);
-        Some(format!(
-            "corrupt replicas on this node that wait for a repair: {count}, first {first}"
-        ))
+    /// The sentences for the cluster's health while a replica is corrupt or suspect.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
+        let corrupt = self.corrupt_replicas.first().map(|first| {
+            let (count, first) = (self.corrupt, &first.partition);
+            format!("corrupt replicas on this node that wait for a repair: {count}, first {first}")
+        });
+        let suspect = suspects::problem(self.suspect, &self.suspect_replicas);
+        corrupt.into_iter().chain(suspect)
     }
 }
 
@@ -119,6 +128,7 @@ fn state(shard: &Shard) -> MutexGuard<'_, State> {
 
 /// Describes the repairs of the whole node.
 pub(crate) fn report(shard: &Shard) -> RepairReport {
+    let (suspect, suspect_replicas) = suspects::report(shard);
     let state = state(shard);
     let rebuilds = shard.process().repairs.set_aside.iter();
     let rebuilds = rebuilds.cloned().map(|one| RebuildReport {
@@ -129,6 +139,8 @@ pub(crate) fn report(shard: &Shard) -> RepairReport {
     RepairReport {
         corrupt: state.corrupt.len(),
         corrupt_replicas: state.corrupt.values().take(LISTED_MAX).cloned().collect(),
+        suspect,
+        suspect_replicas,
         repaired_logs: state.logs,
         repaired_indexes: state.indexes,
         repaired_journals: state.journals,
@@ -160,7 +172,7 @@ pub(crate) fn handle_failed(shard: &Rc<Shard>, partition: &Partition) {
 
 /// Records that a copy has replaced a failed log.
 pub(crate) fn handle_repaired(shard: &Shard, partition: &Partition) {
-    forget(shard, partition);
+    state(shard).corrupt.remove(&partition.log().key());
     state(shard).logs += 1;
     let bytes = partition.log().size_bytes();
     info!(?partition, bytes, "repaired the replica from its leader");
@@ -173,8 +185,9 @@ pub(crate) fn count_indexes(shard: &Shard, count: u16) {
     }
 }
 
-/// A replica needs no repair any more.
+/// A replica is closed.
 pub(crate) fn forget(shard: &Shard, partition: &Partition) {
+    suspects::forget(shard, partition);
     state(shard).corrupt.remove(&partition.log().key());
 }
 
@@ -246,6 +259,7 @@ pub(crate) async fn handle_rebuild(shard: &Rc<Shard>, request: RebuildRequest) -
     if request.cluster_id.as_ref().is_some_and(|id| id != own) {
         return VisitResponse::Unavailable("it belongs to another cluster".to_owned());
     }
+    suspects::handle_lost_directory(shard, &request.rpc_host, request.rpc_port);
     if controller::catch_up(shard).await.is_err() {
         return VisitResponse::Unavailable("it reaches no majority".to_owned());
     }
@@ -283,6 +297,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
         };
         let report = report(&shard);
         collector.number(&CORRUPT, &[], report.corrupt as u64);
+        collector.number(&SUSPECT, &[], report.suspect as u64);
         collector.number(&REPAIRS, &[("kind", "log")], report.repaired_logs);
         collector.number(&REPAIRS, &[("kind", "index")], report.repaired_indexes);
         collector.number(&REPAIRS, &[("kind", "journal")], report.repaired_journals);
@@ -294,6 +309,11 @@ pub(crate) fn start(shard: &Rc<Shard>) {
 static CORRUPT: Family = Family {
     name: "sluice_cluster_replicas_corrupt",
     help: "Replicas on this node that wait for a copy from a healthy one.",
+    kind: Kind::Gauge,
+};
+static SUSPECT: Family = Family {
+    name: "sluice_cluster_replicas_suspect",
+    help: "Replicas on this node that may have lost acknowledged records, and do not vote freely.",
     kind: Kind::Gauge,
 };
 static REPAIRS: Family = Family {

@@ -90,6 +90,8 @@ pub enum Event {
     Repaired,
     /// The log accepts nothing more.
     Failed(AppendError),
+    /// The replica has another [`crate::SuspectStatus`], or none any more.
+    SuspicionChanged,
     /// A follower is short of disk space and asks this leader to move the log start here.
     LogStartRequested(i64),
 }

@@ -12,6 +12,7 @@ pub mod link;
 pub mod liveness;
 pub mod message;
 mod replica;
+mod survey;
 pub mod time;
 
 pub use groups::{GroupStats, Groups};
@@ -22,5 +23,5 @@ pub use host::{
 pub use message::{GroupFrame, GroupHeader};
 pub use replica::{
     Admission, CompactionPermit, Conditions, CopyProgress, DeleteError, OpenError, Replica,
-    voters_version,
+    SuspectStatus, voters_version,
 };

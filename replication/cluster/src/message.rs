@@ -4,7 +4,7 @@
 //! Layout: docs/formats/replication.md.
 
 use bytes::Bytes;
-use replication::{AppendRequest, InstallRequest, Message, VoterSet};
+use replication::{AppendRequest, EntryId, InstallRequest, Message, Term, VoterSet};
 use serde::{Deserialize, Serialize};
 use storage::{LogKey, SideKind};
 
@@ -69,6 +69,23 @@ pub enum GroupMessage {
     RequestLogStart(i64),
     /// The sender's log has failed: it neither leads nor follows until a copy repairs it.
     Failed,
+    /// The sender is suspect, and asks for a report. From protocol version 3 on, as the next two.
+    ReportRequest,
+    /// The response to a report request.
+    Report(LogReport),
+    /// From the leader: the receiver's log is shorter than what it had acknowledged.
+    EntriesLost,
+}
+
+/// What a replica tells a suspect one about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogReport {
+    /// Its term.
+    pub term: Term,
+    /// Its last entry; zero if it cannot become the leader.
+    pub last: EntryId,
+    /// The voter set in force in its log.
+    pub voters: VoterSet,
 }
 
 /// What travels with every Raft message. It is outside the log because a follower with a full disk

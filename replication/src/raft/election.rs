@@ -288,12 +288,25 @@ impl Raft {
         if planted!(VoteIgnoresLastTerm) {
             return last.index >= ours.index;
         }
-        (last.term, last.index) >= (ours.term, ours.index) || planted!(VoteIgnoresLog)
+        let is_recent = |ours: EntryId| (last.term, last.index) >= (ours.term, ours.index);
+        is_recent(ours)
+            && self
+                .required_entry
+                .as_deref()
+                .copied()
+                .is_none_or(is_recent)
+            || planted!(VoteIgnoresLog)
     }
 
-    /// Tells whether this node may stand for election: as a voter, also one that a set removed
-    /// which is not known to be committed (thesis §4.2.2: it may still be needed).
     pub(super) fn may_stand(&self) -> bool {
+        self.is_eligible() && !self.is_suspect()
+    }
+
+    /// Tells whether this node may stand for election unless it is suspect: as a voter, also one
+    /// that a set removed which is not known to be committed (thesis §4.2.2: it may still be
+    /// needed).
+    #[must_use]
+    pub fn is_eligible(&self) -> bool {
         let current = self.voters.current();
         let was_voter = current.index > self.commit_index
             && self

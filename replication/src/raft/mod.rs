@@ -16,6 +16,7 @@ mod install;
 mod invariants;
 mod membership;
 mod sleep;
+mod suspect;
 mod transfer;
 
 #[cfg(test)]
@@ -110,6 +111,8 @@ pub struct Raft {
     is_asleep: bool,
     /// It neither votes nor stands for election.
     is_abstaining: bool,
+    /// The last entry that the replica may have lost; see `suspect`.
+    required_entry: Option<Box<EntryId>>,
     /// A granted vote waits for stable storage.
     vote_response_due: bool,
     /// The leader waits to hear what is persisted.
@@ -259,6 +262,7 @@ impl Raft {
             hurry_end: 0,
             is_asleep: false,
             is_abstaining: false,
+            required_entry: None,
             vote_response_due: false,
             append_response_due: false,
             role_changed: true,

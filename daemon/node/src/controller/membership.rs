@@ -54,6 +54,7 @@ impl Controller {
         let Some(starts) = self.count_start(&shard).await else {
             return;
         };
+        crate::suspects::confirm_logs(&shard);
         let offered = peers::offered_version(&shard, shard.node_id());
         let plan = move |catalog: &Catalog, context: &PlanContext| {
             let state = NodeState {
@@ -194,6 +195,10 @@ pub(super) async fn handle_visit(shard: Rc<Shard>, request: Vec<u8>) -> Vec<u8> 
 async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, version_max: u16) -> VisitResponse {
     let identity = &shard.process().identity;
     let founder = identity.founder.unwrap_or(identity.node_id).cast_signed();
+    let NodeRegistration {
+        rpc_host, rpc_port, ..
+    } = &request.registration;
+    crate::suspects::handle_lost_directory(shard, rpc_host, *rpc_port);
     // The founder's id and limit must be in the catalog before any other node's.
     if shard.catalog().node_state(shard.node_id()).is_none() {
         return VisitResponse::Unavailable("still starting".to_owned());

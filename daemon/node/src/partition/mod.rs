@@ -100,6 +100,12 @@ impl Observer for Partition {
                     repair::handle_repaired(&shard, self);
                 }
             }
+            Event::SuspicionChanged => {
+                if let Some(shard) = self.shard.upgrade() {
+                    crate::suspects::handle_changed(&shard, self);
+                }
+                return;
+            }
             Event::StatusChanged => return self.announce(),
             Event::Installed => return,
             Event::LogStartRequested(offset) => {

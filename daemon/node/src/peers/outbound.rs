@@ -96,7 +96,9 @@ async fn pump_all(
         outbound.announce(key);
     }
     session.outbound.replace(Some(Rc::clone(&outbound)));
-    shard.state().groups().handle_peer_up(raft_id(node));
+    let groups = shard.state().groups();
+    groups.set_peer_version(raft_id(node), session.card.versions.max);
+    groups.handle_peer_up(raft_id(node));
     let [control, data, requests, responses] = &mut *links;
     let ended = async {
         monoio::select! {

@@ -173,7 +173,7 @@ pub fn report(shard: &Shard) -> ClusterReport {
         .extend(crate::shared_settings::differences(&catalog));
     health.problems.extend(unfinished_changes(&catalog));
     let repair = crate::repair::report(shard);
-    health.problems.extend(repair.problem());
+    health.problems.extend(repair.problems());
     health.problems.extend(survival::problems(&catalog));
     let clocks = shard.peers().watch.clocks.agreement();
     for (node, member) in &mut members {

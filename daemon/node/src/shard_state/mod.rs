@@ -223,6 +223,11 @@ impl ShardState {
         self.opening.is_taken()
     }
 
+    /// Waits until all that the first catalog places here is open.
+    pub(crate) async fn wait_until_open(&self) {
+        self.opening.taken().await;
+    }
+
     /// The log engine.
     ///
     /// # Panics

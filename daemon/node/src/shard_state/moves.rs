@@ -55,6 +55,10 @@ impl ShardState {
         let drained = nodes.filter(|node| catalog.availability(**node) != Availability::Active);
         let drained = drained.map(|node| NodeId(node.unsigned_abs()));
         self.groups().set_drained_nodes(drained.collect());
+        let nodes = catalog.nodes().keys();
+        let leaving = nodes.filter(|node| catalog.availability(**node) == Availability::Removing);
+        let leaving = leaving.map(|node| NodeId(node.unsigned_abs()));
+        self.groups().set_leaving_nodes(leaving.collect());
         if has_work(&catalog) && !self.moves.is_watching.replace(true) {
             drop(monoio::spawn(watch(Rc::clone(shard))));
         }

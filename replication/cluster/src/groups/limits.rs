@@ -80,3 +80,11 @@ pub(crate) const THROTTLE_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Longest sleep of the throttle, after which a new rate takes effect.
 pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// Interval at which a suspect replica repeats its requests for reports: a peer may not have opened
+/// its replica yet.
+pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Time for which a suspect replica waits for a voter that is down and is being removed. That node
+/// may only be starting too.
+pub(crate) const LEAVING_NODE_TIMEOUT: Duration = Duration::from_secs(10);

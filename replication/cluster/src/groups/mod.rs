@@ -174,6 +174,7 @@ impl<H: Host> Groups<H> {
         let now = self.shared.now();
         let peer = self.shared.peer(node);
         peer.up_since.set(Some(now));
+        peer.is_lost.set(false);
         peer.control.replace(VecDeque::new());
         for replica in self.all() {
             replica.handle_peer_up(node);
@@ -190,6 +191,22 @@ impl<H: Host> Groups<H> {
         for replica in self.all() {
             replica.handle_peer_down(node);
         }
+    }
+
+    /// States the newest protocol version that a node offers, before it is reported as up.
+    pub fn set_peer_version(&self, node: NodeId, version: u16) {
+        self.shared.peer(node).version.set(version);
+    }
+
+    /// A node that is down has lost its data directory. No suspect replica waits for it, unless it
+    /// comes up again.
+    pub fn handle_peer_lost(&self, node: NodeId) {
+        self.shared.peer(node).is_lost.set(!self.shared.is_up(node));
+    }
+
+    /// Names the nodes that are being removed or replaced.
+    pub fn set_leaving_nodes(&self, nodes: Vec<NodeId>) {
+        self.shared.leaving_nodes.replace(nodes);
     }
 
     /// While set, leaders hand over and no replica stands for election.

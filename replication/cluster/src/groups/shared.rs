@@ -12,6 +12,7 @@ use storage::notify::Changes;
 use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING_INTERVAL};
 use super::throttle::Throttle;
 use crate::host::{Host, Roles, Settings};
+use crate::link::VERSIONS;
 use crate::message::GroupHeader;
 use crate::replica::Replica;
 
@@ -27,6 +28,8 @@ pub(crate) struct Shared<H: Host> {
     pub(super) replica_count: Cell<usize>,
     pub(crate) is_draining: Cell<bool>,
     pub(super) drained_nodes: RefCell<Vec<NodeId>>,
+    /// The nodes that are being removed or replaced.
+    pub(super) leaving_nodes: RefCell<Vec<NodeId>>,
     pub(crate) throttle: Throttle<H>,
     /// Version of the catalog from which the replicas have their wanted members.
     pub(crate) catalog_version: Cell<u64>,
@@ -45,6 +48,10 @@ pub(crate) struct Peer<H: Host> {
     /// `None` while it is down.
     pub(super) up_since: Cell<Option<Duration>>,
     pub(super) is_draining: Cell<bool>,
+    /// The newest protocol version that it offers.
+    pub(super) version: Cell<u16>,
+    /// It is down, and its data directory is known to be empty or corrupt.
+    pub(super) is_lost: Cell<bool>,
     pub(super) control: RefCell<VecDeque<GroupHeader>>,
     pub(super) control_queued: Changes,
     /// Replicas that have entries or a part of a copy for it, each at most once.
@@ -64,6 +71,7 @@ impl<H: Host> Shared<H> {
             replica_count: Cell::new(0),
             is_draining: Cell::new(false),
             drained_nodes: RefCell::default(),
+            leaving_nodes: RefCell::default(),
             throttle: Throttle::new(settings.copy_bytes_per_second),
             catalog_version: Cell::new(0),
             failing_disks: RefCell::default(),
@@ -86,6 +94,8 @@ impl<H: Host> Shared<H> {
             Rc::new(Peer {
                 up_since: Cell::new(None),
                 is_draining: Cell::new(false),
+                version: Cell::new(VERSIONS.max),
+                is_lost: Cell::new(false),
                 control: RefCell::default(),
                 control_queued: Changes::default(),
                 data: RefCell::default(),
@@ -101,6 +111,21 @@ impl<H: Host> Shared<H> {
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.up_since(node).is_some()
+    }
+
+    pub(crate) fn peer_version(&self, node: NodeId) -> u16 {
+        let peers = self.peers.borrow();
+        peers.get(&node).map_or(0, |peer| peer.version.get())
+    }
+
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        let peers = self.peers.borrow();
+        peers.get(&node).is_some_and(|peer| peer.is_lost.get())
+    }
+
+    /// Whether a node is down and is being removed.
+    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
+        !self.is_up(node) && self.leaving_nodes.borrow().contains(&node)
     }
 
     /// A node with a failing disk counts as drained too.

@@ -8,7 +8,10 @@ use thiserror::Error;
 use super::Lane;
 
 /// The protocol versions of this release.
-pub const VERSIONS: Versions = Versions { min: 1, max: 2 };
+pub const VERSIONS: Versions = Versions { min: 1, max: 3 };
+
+/// The protocol version from which replicas report their logs to a suspect one.
+pub const SURVEY_VERSION: u16 = 3;
 
 /// A range of protocol versions, inclusive. A link uses the highest that both ends have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,7 +14,9 @@ pub use self::frame::{
     FrameLimits, FrameSize, PREAMBLE_BYTES, PREFIX_BYTES, Preamble, WireError, decode,
     decode_first, encode_frame,
 };
-pub use self::greeting::{Greeting, GreetingResponse, NodeCard, Refusal, VERSIONS, Versions};
+pub use self::greeting::{
+    Greeting, GreetingResponse, NodeCard, Refusal, SURVEY_VERSION, VERSIONS, Versions,
+};
 use crate::leaders::Announcement;
 use crate::message::GroupHeader;
 

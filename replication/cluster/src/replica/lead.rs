@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use replication::{NodeId, Role, TransferError, VoterSet};
+use replication::{LogIndex, NodeId, Role, TransferError, VoterSet};
 
 use super::Replica;
 use super::copy_send::Sending;
@@ -36,6 +36,8 @@ pub(super) struct Follower {
     pub(super) is_full: bool,
     pub(super) has_failed: bool,
     pub(super) is_in_sync: bool,
+    /// Its match index before it returned, until its first response.
+    pub(super) acknowledged: LogIndex,
     /// A commit index that it has not reached, and when that was the commit index.
     lag: Option<(u64, Duration)>,
     /// Its match index while that is below the commit index, and since when it has not moved.
@@ -53,6 +55,7 @@ impl Follower {
             is_full: false,
             has_failed: false,
             is_in_sync,
+            acknowledged: LogIndex::ZERO,
             lag: None,
             stalled: None,
         }

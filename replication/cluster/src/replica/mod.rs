@@ -8,7 +8,7 @@
 //! 5. No `RefCell` is borrowed while the host or the observer is called.
 //!
 //! Reading order: this file, `propose`, `send`, `receive`, `write`, `lead`, `moving`, `trim`,
-//! `copy_send`, `copy_receive`, `repair`.
+//! `copy_send`, `copy_receive`, `repair`, `suspect`.
 
 mod copy_receive;
 mod copy_send;
@@ -21,6 +21,7 @@ mod recover;
 mod repair;
 mod send;
 mod standby;
+mod suspect;
 mod timers;
 mod trim;
 mod witness;
@@ -44,6 +45,8 @@ pub use self::propose::{Admission, Conditions};
 pub use self::recover::OpenError;
 use self::recover::stored_term;
 use self::repair::Repair;
+use self::suspect::Suspect;
+pub use self::suspect::SuspectStatus;
 use self::trim::Trimming;
 pub use self::trim::{CompactionPermit, DeleteError};
 use self::write::{Write, Writes};
@@ -98,6 +101,8 @@ pub struct Replica<H: Host> {
     is_listed: Cell<bool>,
     failure: RefCell<Option<Box<AppendError>>>,
     repair: Repair,
+    /// Only while the log may lack something that it had acknowledged.
+    suspect: RefCell<Option<Box<Suspect>>>,
     is_closed: Cell<bool>,
     /// Notified after every change of state.
     changed: Changes,
@@ -132,8 +137,7 @@ impl<H: Host> Replica<H> {
         log: Log<H>,
         options: GroupOptions,
     ) -> Result<Rc<Self>, OpenError> {
-        let abstains = moving::must_abstain(&options.wanted, &log);
-        let raft = recover::raft(shared, &log, &options.founders, abstains)?;
+        let raft = recover::raft(shared, &log, &options)?;
         Ok(Rc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             shared: Rc::clone(shared),
@@ -163,6 +167,7 @@ impl<H: Host> Replica<H> {
             is_listed: Cell::new(false),
             failure: RefCell::new(None),
             repair: Repair::new(log.failure().is_some()),
+            suspect: RefCell::new(None),
             is_closed: Cell::new(false),
             changed: Changes::default(),
             log,
@@ -173,6 +178,7 @@ impl<H: Host> Replica<H> {
     pub(crate) fn start(&self, observer: Weak<dyn Observer>) {
         self.apply_log_config();
         self.update_repairable();
+        self.start_survey();
         if self.has_peers.get() {
             match self.log.failure() {
                 Some(error) => self.fail(&error),
@@ -280,6 +286,7 @@ impl<H: Host> Replica<H> {
     /// Reports what has changed. Handlers may call back, so each step updates its state first.
     fn settle(&self) {
         self.end_abstention();
+        self.check_caught_up();
         let is_readable = self.advance_applied();
         self.finish_waiters();
         self.update_leadership();
@@ -525,5 +532,7 @@ impl<H: Host> Replica<H> {
 
 fn has_peers(raft: &Raft) -> bool {
     let set = &raft.voters().set;
-    raft.is_abstaining() || !(set.is_sole_voter(raft.node()) && set.learners().is_empty())
+    raft.is_abstaining()
+        || raft.is_suspect()
+        || !(set.is_sole_voter(raft.node()) && set.learners().is_empty())
 }

@@ -82,7 +82,10 @@ impl<H: Host> Replica<H> {
             GroupMessage::CopyRequest { copy, .. } => u64::from(copy.term),
             GroupMessage::CopyResponse { .. }
             | GroupMessage::RequestLogStart(_)
-            | GroupMessage::Failed => return false,
+            | GroupMessage::Failed
+            | GroupMessage::ReportRequest
+            | GroupMessage::Report(_)
+            | GroupMessage::EntriesLost => return false,
         };
         self.moving()
             .is_none_or(|moving| term < u64::from(moving.earlier_term))

@@ -12,6 +12,9 @@ use crate::message::{GroupMessage, SenderState, SentSide, StoredVoters};
 
 impl<H: Host> Replica<H> {
     pub(crate) fn handle_message(&self, from: NodeId, message: GroupMessage, payload: Bytes) {
+        let Some(message) = self.screen(from, message) else {
+            return;
+        };
         let is_copy = matches!(message, GroupMessage::CopyRequest { .. });
         if self.is_stopped() && !(is_copy && self.awaits_repair()) {
             return self.handle_while_stopped(from, message);
@@ -48,6 +51,7 @@ impl<H: Host> Replica<H> {
                 }
             }
             GroupMessage::Failed => self.handle_peer_failed(from),
+            GroupMessage::ReportRequest | GroupMessage::Report(_) | GroupMessage::EntriesLost => {}
         }
     }
 
@@ -73,6 +77,7 @@ impl<H: Host> Replica<H> {
             // A replica that waits for a repair reports itself as full, and acknowledges nothing.
             follower.has_failed &= state.is_full && !is_append_response;
         });
+        self.check_returned_follower(from, &message);
         self.step(from, message);
         if is_append_response {
             self.announce_commit();

@@ -7,9 +7,11 @@ use replication::{
 use storage::{SideKind, SideTable};
 
 use super::Log;
+use super::moving::must_abstain;
+use super::suspect::{UNKNOWN_ENTRY, is_suspect};
 use crate::groups::limits::IN_FLIGHT_MAX;
 use crate::groups::shared::Shared;
-use crate::host::Host;
+use crate::host::{GroupOptions, Host};
 use crate::message::StoredVoters;
 
 /// Why a replica does not start.
@@ -43,9 +45,9 @@ pub(super) fn stored_term(term: Term) -> u32 {
 pub(super) fn raft<H: Host>(
     shared: &Shared<H>,
     log: &Log<H>,
-    founders: &[NodeId],
-    abstains: bool,
+    group_options: &GroupOptions,
 ) -> Result<Raft, OpenError> {
+    let (founders, wanted) = (&group_options.founders, &group_options.wanted);
     let (settings, recovered) = (&shared.settings, recovered(shared, log, founders)?);
     let [.., a, b, c, d] = log.key().topic_id;
     let group = u64::from(u32::from_be_bytes([a, b, c, d]))
@@ -57,10 +59,18 @@ pub(super) fn raft<H: Host>(
         in_flight_max: IN_FLIGHT_MAX,
         seed: group ^ settings.seed.rotate_left(48),
     };
+    let (now, abstains) = (shared.now(), must_abstain(wanted, log));
+    let voters = recovered.voters.last().map(|entry| &entry.set);
+    if voters.is_some_and(|set| is_suspect::<H>(log, set, settings.node, wanted)) {
+        let mut raft = Raft::new_abstaining(options, recovered)?;
+        raft.set_required_entry(now, Some(UNKNOWN_ENTRY));
+        raft.set_abstaining(now, abstains);
+        return Ok(raft);
+    }
     if abstains {
         return Ok(Raft::new_abstaining(options, recovered)?);
     }
-    Ok(Raft::new(shared.now(), options, recovered)?)
+    Ok(Raft::new(now, options, recovered)?)
 }
 
 /// What a log holds, in Raft's terms.

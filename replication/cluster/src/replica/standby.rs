@@ -37,7 +37,8 @@ impl<H: Host> Replica<H> {
             let is_both = own != lost && set.is_voter(own) && set.is_voter(lost);
             is_both && set.voters().len() == 2 && !set.is_joint() && !raft.is_abstaining()
         };
-        if !is_pair || self.is_stopped() {
+        // A suspect one first learns whether the voter set has changed.
+        if !is_pair || self.is_stopped() || self.raft.borrow().is_suspect() {
             return;
         }
         if self.shared.may_warn() {
@@ -58,7 +59,9 @@ impl<H: Host> Replica<H> {
         let (is_alone, is_committed) = {
             let raft = self.raft.borrow();
             let (voters, leads) = (raft.voters(), raft.role() == Role::Leader);
-            let is_alone = voters.set.is_sole_voter(raft.node()) && !raft.is_abstaining();
+            let is_alone = voters.set.is_sole_voter(raft.node())
+                && !raft.is_abstaining()
+                && !raft.is_suspect();
             (is_alone, leads && voters.index <= raft.commit_index())
         };
         if is_alone {
@@ -70,6 +73,7 @@ impl<H: Host> Replica<H> {
         // The lost nodes may have had a newer catalog, and a log start beyond the end of this log.
         self.voters_version.set(self.shared.catalog_version.get());
         self.trimming.limit_start(self.log.log_end_offset());
+        self.end_suspicion();
         self.raft.borrow_mut().handle_force_sole_voter();
         self.drive();
         false

@@ -73,6 +73,7 @@ impl<H: Host> Replica<H> {
     }
 
     pub(crate) fn handle_peer_up(&self, node: NodeId) {
+        self.request_reports();
         if !self.concerns(node) {
             return;
         }
@@ -81,7 +82,12 @@ impl<H: Host> Replica<H> {
         }
         if self.leading.borrow().is_some() {
             // After a restart its log may work again, or have space.
-            self.with_follower(node, |one| (one.has_failed, one.is_full) = (false, false));
+            let progress = self.raft.borrow().peers().find(|peer| peer.node == node);
+            let matched = progress.map_or(LogIndex::ZERO, |peer| peer.match_index);
+            self.with_follower(node, |one| {
+                (one.has_failed, one.is_full) = (false, false);
+                one.acknowledged = one.acknowledged.max(matched);
+            });
             if !planted!(SleepsThroughPeerReturn) {
                 self.raft.borrow_mut().handle_peer_returned(node);
                 self.wake();
@@ -156,7 +162,7 @@ impl<H: Host> Replica<H> {
         self.stand_after(delay);
     }
 
-    fn stand_after(&self, delay: Duration) {
+    pub(super) fn stand_after(&self, delay: Duration) {
         let now = self.shared.now();
         self.raft.borrow_mut().handle_leader_lost(now, delay);
         self.run_raft_timers();

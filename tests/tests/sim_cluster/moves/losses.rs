@@ -155,6 +155,7 @@ async fn replace(world: &Rc<World>, node: usize) {
     switch_off(world, node);
     world.active_faults.set(world.active_faults.get() + 1);
     world.sleep(world.between_ms(1, 2000)).await;
+    announce_loss(world, node);
     let view = moves(world).view();
     if let Some(lost) = view.nodes().get(&id(node)) {
         join(world, lost.rpc_port, world.site.is_witness(node)).await;
@@ -209,10 +210,18 @@ pub(crate) async fn handle_failed_recovery(world: &Rc<World>, node: usize, error
     let offered = |node: i32| world.nodes[number(node)].process().map(|_| 2);
     loop {
         world.sleep(world.between_ms(1, 500)).await;
+        announce_loss(world, node);
         match plan_rebuild(&moves(world).view(), &request, in_sync, offered) {
             Ok(rebuild) => break world.report("rebuilds", (node, rebuild)),
             Err(reason) => world.report("postponed rebuilds", reason),
         }
     }
     world.spawn(|world| async move { replace(&world, node).await });
+}
+
+/// What the visits of an empty or corrupt directory at the address of `node` tell the members.
+fn announce_loss(world: &World, node: usize) {
+    for process in world.nodes.iter().filter_map(|node| node.process()) {
+        process.groups.handle_peer_lost(node_id(node));
+    }
 }

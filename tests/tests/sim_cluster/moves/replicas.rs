@@ -37,6 +37,10 @@ pub(super) async fn apply(world: &Rc<World>, process: &Process, view: &CatalogSn
     let drained = nodes.filter(|node| view.availability(*node) != Availability::Active);
     let drained = drained.map(|node| node_id(number(node))).collect();
     process.groups.set_drained_nodes(drained);
+    let nodes = view.nodes().keys().copied();
+    let leaving = nodes.filter(|node| view.availability(*node) == Availability::Removing);
+    let leaving = leaving.map(|node| node_id(number(node))).collect();
+    process.groups.set_leaving_nodes(leaving);
     for partition in 0..DATA_PARTITIONS {
         let log = process.engine.log(log_key(partition));
         let is_current = log.is_some_and(|log| voters_version(&log) <= view.version());

@@ -169,6 +169,12 @@ fn repair(broker: &Snapshot) -> Option<Check> {
             count(corrupt, "corrupt replica")
         );
         Some(Check::warning("repair", detail))
+    } else if let suspect @ 1.. = number(report, "suspect") {
+        let detail = format!(
+            "{} may have lost records, and cannot vote freely",
+            count(suspect, "replica")
+        );
+        Some(Check::warning("repair", detail).advise("start all other nodes"))
     } else if let Some(directory) = kept.and_then(|one| text(one, "directory")) {
         let detail = format!("{directory} holds records that other nodes may not have");
         Some(Check::warning("repair", detail).advise("save what you need, then delete it"))
@@ -205,6 +211,10 @@ fn storage(broker: &Snapshot) -> Check {
         broker.setting("data.dir").unwrap_or("data.dir"),
     );
     match metric("sluice_partitions_stopped") {
+        0 if metric("sluice_journal_incomplete") > 0 => {
+            let detail = "the journal had lost its end at this start; the newest records are gone";
+            Check::warning("storage", detail).advise("the broker's log names the file")
+        }
         0 => Check::ok("storage", detail),
         halted => Check::failed("storage", format!("{} halted", count(halted, "partition")))
             .advise("the broker's log names the corrupt files"),

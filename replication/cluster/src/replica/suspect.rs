@@ -1,0 +1,301 @@
+//! A replica whose log may lack entries, or a vote, that it had acknowledged.
+//!
+//! 1. It ignores Raft until every other voter has reported its term and its last entry.
+//! 2. It then follows again, but votes as if it had the most recent of those logs.
+//! 3. Once its own flushed log is that recent, it is an ordinary replica.
+//!
+//! The reasons are in [`crate::survey`].
+
+use std::time::Duration;
+
+use replication::{AppendResult, EntryId, LogIndex, Message, NodeId, Term, VoterSet, planted};
+use storage::Suspicion;
+use storage::disk::Clock;
+
+use super::{Log, Replica};
+use crate::groups::limits::{LEAVING_NODE_TIMEOUT, SURVEY_INTERVAL};
+use crate::host::{Event, Host, Members};
+use crate::link::SURVEY_VERSION;
+use crate::message::{GroupMessage, LogReport};
+use crate::survey::{Survey, recency};
+
+/// What a replica requires before it knows better.
+pub(super) const UNKNOWN_ENTRY: EntryId = EntryId {
+    index: LogIndex(u64::MAX),
+    term: Term(u64::MAX),
+};
+
+/// The state of a suspect replica.
+#[derive(Debug)]
+pub(super) struct Suspect {
+    cause: Suspicion,
+    since: Duration,
+    survey: Survey,
+    /// The voters that have not reported yet.
+    missing: Vec<NodeId>,
+    /// `None` until all have.
+    required: Option<EntryId>,
+    /// The last node that has sent a Raft message. It may be of a voter set that this log lacks.
+    sender: Option<NodeId>,
+}
+
+/// Why a replica takes no full part in its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SuspectStatus {
+    /// What was found.
+    pub cause: Suspicion,
+    /// The voters that have not reported yet. Without any, it waits for entries from a leader.
+    pub waits_for: Vec<NodeId>,
+}
+
+/// Whether a log that was just opened is suspect. Nobody can know more than an only replica.
+pub(super) fn is_suspect<H: Host>(
+    log: &Log<H>,
+    set: &VoterSet,
+    own: NodeId,
+    wanted: &Members,
+) -> bool {
+    if log.suspicion().is_none() {
+        return false;
+    }
+    let is_alone = set.members() == [own] && wanted.voters.iter().all(|node| *node == own);
+    if is_alone || planted!(SuspectReplicaVotes) {
+        log.clear_suspicion();
+    }
+    log.suspicion().is_some()
+}
+
+impl<H: Host> Replica<H> {
+    /// What the replica waits for, if it is suspect.
+    pub fn suspect_status(&self) -> Option<SuspectStatus> {
+        let suspect = self.suspect.borrow();
+        suspect.as_ref().map(|suspect| SuspectStatus {
+            cause: suspect.cause,
+            waits_for: suspect.missing.clone(),
+        })
+    }
+
+    /// Begins to ask the other voters, if the log is marked as suspect.
+    pub(super) fn start_survey(&self) {
+        let Some(cause) = self.log.suspicion() else {
+            return;
+        };
+        let since = self.shared.now();
+        self.suspect.replace(Some(Box::new(Suspect {
+            cause,
+            since,
+            survey: Survey::default(),
+            missing: Vec::new(),
+            required: None,
+            sender: None,
+        })));
+        self.spawn(|this| async move {
+            let is_current = || {
+                let suspect = this.suspect.borrow();
+                !this.is_closed.get() && suspect.as_ref().is_some_and(|one| one.since == since)
+            };
+            this.evaluate_survey();
+            this.emit(Event::SuspicionChanged);
+            while is_current() {
+                this.request_reports();
+                this.shared.clock.sleep(SURVEY_INTERVAL).await;
+                this.evaluate_survey();
+            }
+        });
+    }
+
+    /// Handles the messages of this file, and drops all others while reports are missing. Returns
+    /// the message if it is still to be handled.
+    pub(super) fn screen(&self, from: NodeId, message: GroupMessage) -> Option<GroupMessage> {
+        match message {
+            _ if self.is_closed.get() => return Some(message),
+            GroupMessage::ReportRequest => self.send_report(from),
+            GroupMessage::Report(report) => {
+                if let Some(suspect) = self.suspect.borrow_mut().as_mut() {
+                    suspect.survey.handle_report(from, report);
+                }
+                self.evaluate_survey();
+            }
+            GroupMessage::EntriesLost => self.handle_entries_lost(),
+            GroupMessage::Raft { .. }
+            | GroupMessage::Append { .. }
+            | GroupMessage::CopyRequest { .. }
+            | GroupMessage::CopyResponse { .. }
+            | GroupMessage::RequestLogStart(_)
+            | GroupMessage::Failed => {
+                let mut suspect = self.suspect.borrow_mut();
+                let Some(suspect) = suspect.as_mut().filter(|one| one.required.is_none()) else {
+                    return Some(message);
+                };
+                suspect.sender = Some(from);
+            }
+        }
+        None
+    }
+
+    fn send_report(&self, to: NodeId) {
+        let raft = self.raft.borrow();
+        // A log that cannot become the leader's would be waited for in vain.
+        let can_lead = raft.is_eligible() && !self.is_stopped();
+        let report = LogReport {
+            term: raft.term(),
+            last: match can_lead {
+                true => raft.log().last(),
+                false => EntryId::ZERO,
+            },
+            voters: raft.voters().set.clone(),
+        };
+        self.send_control(to, GroupMessage::Report(report));
+    }
+
+    /// Asks those that have not reported. Without a leader it also asks those that are ahead again:
+    /// they may have lost unflushed entries since.
+    pub(super) fn request_reports(&self) {
+        let suspect = self.suspect.borrow();
+        let Some(suspect) = suspect.as_ref() else {
+            return;
+        };
+        let mut nodes = self.electorate(&suspect.survey);
+        nodes.extend(self.wanted.borrow().voters.iter().chain(&suspect.sender));
+        nodes.sort_unstable();
+        nodes.dedup();
+        let raft = self.raft.borrow();
+        let is_due = |node: &NodeId| match suspect.survey.last_of(*node) {
+            None => suspect.required.is_none(),
+            Some(last) => raft.leader().is_none() && recency(last) > recency(raft.log().last()),
+        };
+        for node in nodes.into_iter().filter(is_due) {
+            if node != raft.node() && self.shared.peer_version(node) >= SURVEY_VERSION {
+                self.send_control(node, GroupMessage::ReportRequest);
+            }
+        }
+    }
+
+    /// The other nodes that may know what this replica has acknowledged.
+    fn electorate(&self, survey: &Survey) -> Vec<NodeId> {
+        let raft = self.raft.borrow();
+        let newer = survey.newer_voters(raft.log().last());
+        let set = newer.unwrap_or(&raft.voters().set);
+        let mut nodes = [set.voters(), set.outgoing()].concat();
+        if set.is_sole_voter(raft.node()) {
+            // A founder may have lost the very entry that gave the others their votes.
+            nodes = self.wanted_with_standby().voters;
+            if nodes.is_empty() {
+                nodes = set.learners().to_vec();
+            }
+        }
+        nodes.retain(|node| *node != raft.node());
+        nodes.sort_unstable();
+        nodes.dedup();
+        nodes
+    }
+
+    /// Lets the replica follow once all have reported, and keeps the required entry up to date.
+    pub(super) fn evaluate_survey(&self) {
+        let mut guard = self.suspect.borrow_mut();
+        let Some(suspect) = guard.as_mut().filter(|_| !self.is_closed.get()) else {
+            return;
+        };
+        let (now, shared) = (self.shared.now(), &self.shared);
+        let has_waited = now.saturating_sub(suspect.since) >= LEAVING_NODE_TIMEOUT;
+        let is_lost = |node| shared.is_lost(node) || has_waited && shared.is_gone(node);
+        let mut missing = Vec::new();
+        if suspect.required.is_none() {
+            // An older release cannot report. Being up, it can at least be elected.
+            let is_excused =
+                |node| shared.is_up(node) && shared.peer_version(node) < SURVEY_VERSION;
+            missing = self.electorate(&suspect.survey);
+            missing.retain(|node| {
+                suspect.survey.last_of(*node).is_none() && !is_lost(*node) && !is_excused(*node)
+            });
+            if planted!(SurveyOfMajority) && missing.len() == 1 {
+                missing.clear();
+            }
+        }
+        let is_changed = suspect.missing != missing;
+        let required = suspect.survey.required_entry(is_lost);
+        let is_due = missing.is_empty() && suspect.required != Some(required);
+        suspect.missing = missing;
+        if is_due {
+            let mut raft = self.raft.borrow_mut();
+            if suspect.required.replace(required).is_none() {
+                raft.handle_votes_forgotten(now, suspect.survey.term());
+            }
+            raft.set_required_entry(now, Some(required));
+        }
+        drop(guard);
+        if is_due {
+            self.drive();
+        }
+        if is_changed {
+            self.emit(Event::SuspicionChanged);
+        }
+    }
+
+    /// Ends the suspicion once the flushed log is as recent as all that were reported.
+    pub(super) fn check_caught_up(&self) {
+        let Some(required) = self.suspect.borrow().as_ref().and_then(|one| one.required) else {
+            return;
+        };
+        let flushed = {
+            let raft = self.raft.borrow();
+            let index = raft.log().persisted_index();
+            let term = raft.log().term_at(index);
+            term.map(|term| EntryId { index, term })
+        };
+        let has_caught_up = flushed.is_some_and(|flushed| recency(flushed) >= recency(required));
+        if (has_caught_up || planted!(SuspicionEndsEarly))
+            && !self.is_stopped()
+            && !self.is_log_diverged()
+        {
+            self.end_suspicion();
+            let own = self.shared.settings.node;
+            if self.with_raft(|raft| raft.voters().set.is_sole_voter(own)) {
+                self.stand_after(Duration::ZERO);
+            } else if self.leader().is_none() {
+                self.expect_leader();
+            }
+        }
+    }
+
+    pub(super) fn end_suspicion(&self) {
+        if self.suspect.take().is_some() {
+            let now = self.shared.now();
+            self.raft.borrow_mut().set_required_entry(now, None);
+            self.log.clear_suspicion();
+            self.follow_members();
+            self.emit(Event::SuspicionChanged);
+        }
+    }
+
+    /// On the leader: compares the first responses of a follower that has returned with what it
+    /// had acknowledged before.
+    pub(super) fn check_returned_follower(&self, from: NodeId, message: &Message) {
+        let Message::AppendResponse { term, result } = message else {
+            return;
+        };
+        if *term != self.raft.borrow().term() {
+            return;
+        }
+        let acknowledged = self.with_follower(from, |one| std::mem::take(&mut one.acknowledged));
+        if let AppendResult::Rejected { hint, .. } = result
+            && acknowledged.is_some_and(|index| hint.index < index)
+            && self.shared.peer_version(from) >= SURVEY_VERSION
+        {
+            self.send_control(from, GroupMessage::EntriesLost);
+        }
+    }
+
+    fn handle_entries_lost(&self) {
+        if self.suspect.borrow().is_some() || self.is_stopped() {
+            return;
+        }
+        self.log.suspect(Suspicion::Leader);
+        let (now, mut raft) = (self.shared.now(), self.raft.borrow_mut());
+        raft.handle_resign(now);
+        raft.set_required_entry(now, Some(UNKNOWN_ENTRY));
+        drop(raft);
+        self.start_survey();
+        self.drive();
+    }
+}

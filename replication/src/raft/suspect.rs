@@ -1,0 +1,34 @@
+//! A replica that may have lost entries or a vote that it had acknowledged.
+//!
+//! The owner learns from the other voters what the replica may have had. Until its log is that
+//! recent again, it votes as if it had that log, and does not stand for election.
+
+use std::time::Duration;
+
+use super::{Raft, micros};
+use crate::{EntryId, Term};
+
+impl Raft {
+    /// While `entry` is set, the replica does not stand for election, and votes only for a
+    /// candidate whose log is at least as recent as that entry.
+    pub fn set_required_entry(&mut self, now: Duration, entry: Option<EntryId>) {
+        self.required_entry = entry.map(Box::new);
+        self.reset_election_deadline(micros(now));
+    }
+
+    /// Tells whether an entry is required.
+    #[must_use]
+    pub fn is_suspect(&self) -> bool {
+        self.required_entry.is_some()
+    }
+
+    /// Records that the replica may have voted in any term up to `term`. It votes no more in those.
+    pub fn handle_votes_forgotten(&mut self, now: Duration, term: Term) {
+        if term > self.hard_state.term {
+            self.follow(micros(now), term, None);
+        }
+        if term == self.hard_state.term && term > Term::ZERO && self.hard_state.vote.is_none() {
+            self.set_hard_state(term, Some(self.node));
+        }
+    }
+}
