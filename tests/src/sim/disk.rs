@@ -234,6 +234,11 @@ impl SimDisk {
         world.names.insert(path.to_owned(), number);
     }
 
+    /// Takes a file away, as a file system check may.
+    pub fn unlink(&self, path: &str) {
+        self.world.borrow_mut().names.remove(path);
+    }
+
     /// All paths, in order.
     pub fn paths(&self) -> Vec<String> {
         self.world.borrow().names.keys().cloned().collect()

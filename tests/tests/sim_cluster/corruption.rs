@@ -65,6 +65,10 @@ impl Corruption {
         self.hit.borrow().contains(&(partition, node))
     }
 
+    pub(crate) fn note_hit(&self, partition: usize, node: usize) {
+        self.hit.borrow_mut().insert((partition, node));
+    }
+
     pub(crate) fn was_partition_hit(&self, partition: usize) -> bool {
         self.hit.borrow().iter().any(|hit| hit.0 == partition)
     }
@@ -223,7 +227,7 @@ fn corrupt_segment(world: &World, hosted: &Hosted) -> bool {
 }
 
 /// A byte of some batch from its byte `first` on; often one that the CRC does not cover.
-fn choose_position(world: &World, mut rest: &[u8], first: usize) -> usize {
+pub(crate) fn choose_position(world: &World, mut rest: &[u8], first: usize) -> usize {
     let (mut batches, mut start) = (Vec::new(), 0);
     while let Ok(Some((batch, later))) = BatchView::split_first(rest) {
         batches.push((start, batch.header().size_bytes));

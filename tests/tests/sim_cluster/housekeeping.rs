@@ -42,7 +42,7 @@ async fn run_compaction(world: Rc<World>, hosted: Rc<Hosted>) {
         }
         let log = hosted.replica.log();
         if world.happens(50) {
-            tolerate(log.roll().await);
+            tolerate(&world, log.roll().await);
         }
         let Some(permit) = hosted.replica.begin_compaction().await else {
             continue;
@@ -71,7 +71,7 @@ async fn run_compaction(world: Rc<World>, hosted: Rc<Hosted>) {
         let bytes_per_second = *world.choose(&[0, 0, 100_000]);
         let mut pace = Pace::new(world.executor.clone(), bytes_per_second);
         hosted.set_compacting(true);
-        tolerate(log.compact(request, &mut pace).await);
+        tolerate(&world, log.compact(request, &mut pace).await);
         hosted.set_compacting(false);
     }
 }
@@ -135,9 +135,10 @@ async fn run_consumer(world: Rc<World>, hosted: Rc<Hosted>) {
 }
 
 /// A full or failing disk may stop housekeeping. So may corruption, in the runs that have it.
-fn tolerate<T>(result: Result<T, ChangeError>) {
+fn tolerate<T>(world: &World, result: Result<T, ChangeError>) {
     if let Err(ChangeError::Corrupt(damage)) = result
         && !crate::corruption::is_enabled()
+        && world.counted("damaged disks") == 0
     {
         panic!("[read] {damage}");
     }

@@ -25,6 +25,7 @@ mod append;
 mod audit;
 mod calls;
 mod corruption;
+mod damage;
 mod faults;
 mod fence;
 mod full_disk;

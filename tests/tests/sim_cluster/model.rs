@@ -19,6 +19,8 @@ struct Proposal {
     batch: Rc<Batch>,
     /// Nodes whose storage has reported it as flushed.
     flushed_on: Vec<usize>,
+    /// Those of them whose disk was damaged since.
+    excused: Vec<usize>,
 }
 
 pub(crate) struct CommittedRecord {
@@ -84,6 +86,10 @@ struct Promised {
     flushed_vote: (u32, Option<i32>),
     /// The partition has moved off the node, so the whole log may go.
     may_be_deleted: bool,
+    /// Its disk was damaged after its latest vote. It may forget that, but not vote again.
+    may_forget_vote: bool,
+    /// Its disk was damaged at some time.
+    was_excused: bool,
 }
 
 #[derive(Default)]
@@ -131,6 +137,7 @@ impl PartitionModel {
         let proposal = Proposal {
             batch: batch.clone(),
             flushed_on: Vec::new(),
+            excused: Vec::new(),
         };
         let earlier = self.proposals.insert((base_offset, term), proposal);
         assert!(
@@ -166,9 +173,16 @@ impl PartitionModel {
 
     /// `node` has told another that it votes for `candidate`.
     pub(crate) fn handle_vote(&mut self, node: usize, term: u32, candidate: usize) {
+        let Promised {
+            vote,
+            may_forget_vote,
+            ..
+        } = self.promised[node];
+        // A candidate that has forgotten its candidacy counts no votes for it.
+        let is_void = may_forget_vote && vote.is_some_and(|vote| self.promised[vote].was_excused);
         let promised = &mut self.promised[node];
         assert!(
-            term != promised.term || promised.vote == Some(candidate),
+            term != promised.term || promised.vote == Some(candidate) || is_void,
             "[vote] p{}: n{node} votes twice in term {term}",
             self.number
         );
@@ -181,6 +195,7 @@ impl PartitionModel {
         );
         if term > promised.term {
             (promised.term, promised.vote) = (term, Some(candidate));
+            promised.may_forget_vote = false;
         }
     }
 
@@ -204,6 +219,16 @@ impl PartitionModel {
             self.number,
             batch.fence
         );
+    }
+
+    /// The disk of `node` was damaged, so it need not have what it had flushed.
+    pub(crate) fn excuse(&mut self, node: usize) {
+        let promised = &mut self.promised[node];
+        (promised.end, promised.may_forget_vote) = (0, true);
+        promised.was_excused = true;
+        for proposal in self.proposals.values_mut() {
+            proposal.excused.push(node);
+        }
     }
 
     pub(crate) fn allow_deletion(&mut self, node: usize) {
@@ -295,7 +320,9 @@ impl PartitionModel {
         );
         let Promised { term, vote, .. } = self.promised[node];
         assert!(
-            new.term > term || new.term == term && new.vote == vote,
+            new.term > term
+                || new.term == term && new.vote == vote
+                || self.promised[node].may_forget_vote,
             "[vote] p{number}: n{node} has forgotten its vote for {vote:?} in term {term}"
         );
         if new.leads {
@@ -364,7 +391,12 @@ impl PartitionModel {
     fn commit_next(&mut self, node: usize, log: &SimLog, old: &View, new: &View) {
         let (number, offset) = (self.number, self.committed_end());
         let term = term_at(log, offset).unwrap_or(0);
-        let Some(Proposal { batch, flushed_on }) = self.proposals.remove(&(offset, term)) else {
+        let Some(Proposal {
+            batch,
+            flushed_on,
+            excused,
+        }) = self.proposals.remove(&(offset, term))
+        else {
             panic!("[agreement] p{number} n{node}: no batch began at {offset} in term {term}");
         };
         assert!(
@@ -400,7 +432,7 @@ impl PartitionModel {
         let term = new.term + u32::from(!new.leads);
         let reached = self.committed_in.entry(term).or_default();
         *reached = end.max(*reached);
-        for holder in flushed_on {
+        for holder in flushed_on.into_iter().filter(|one| !excused.contains(one)) {
             self.promised[holder].end = end;
         }
     }

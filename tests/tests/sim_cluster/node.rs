@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster::{Event, Groups, Host, Members, Observer, Outcome, Replica, Settings};
 use storage::disk::Clock;
 use storage::notify::Changes;
-use storage::{AppendError, Engine, LogEvents, PartitionLog};
+use storage::{AppendError, Engine, LogEvents, PartitionLog, Suspicion};
 use tests::sim::disk::{Loss, SimDisk};
 use tests::sim::executor::{Executor, LocalFuture};
 
@@ -18,7 +18,7 @@ use crate::model::View;
 use crate::moves::losses;
 use crate::scenario::{GROWING_PARTITION, log_config, log_key, ms, node_id};
 use crate::world::World;
-use crate::{audit, housekeeping, mirroring, peers};
+use crate::{audit, damage, housekeeping, mirroring, peers};
 
 pub(crate) type SimLog = PartitionLog<SimDisk, Executor>;
 
@@ -203,11 +203,12 @@ async fn start(world: Rc<World>, number: usize) {
         world: Rc::downgrade(&world),
         node: number,
     });
-    let options = world.scenario.storage_options();
+    let options = damage::before_start(&world, number);
     crate::corruption::before_start(&world, number);
     losses::before_start(&world, number);
     let opened = match Engine::open(disk, executor.clone(), options, events).await {
         Ok(opened) => opened,
+        Err(error) if damage::handle_failed_recovery(&world, number, &error).await => return,
         Err(error) => return losses::handle_failed_recovery(&world, number, &error).await,
     };
     for log in &opened.logs {
@@ -243,6 +244,8 @@ async fn start(world: Rc<World>, number: usize) {
             Some(_) => crate::moves::start(&world, &process),
             None => process.apply_catalog(&world),
         }
+        let confirming = damage::after_start(world.clone(), number);
+        process.executor.spawn(confirming);
         world.reset_all(number);
         peers::start(&world, &process);
         mirroring::start(&world, &process);
@@ -560,6 +563,18 @@ impl Observer for Listener {
         };
         match event {
             Event::Readable | Event::StatusChanged => {}
+            Event::SuspicionChanged => {
+                let hosted = world.nodes[self.node].hosted(self.partition);
+                let status = hosted.and_then(|hosted| hosted.replica.suspect_status());
+                let is_accused = status.as_ref().map(|one| one.cause) == Some(Suspicion::Leader);
+                assert!(
+                    !is_accused || world.corruption.was_hit(self.partition, self.node),
+                    "[needless suspicion] p{} n{} has lost nothing",
+                    self.partition,
+                    self.node
+                );
+                world.report("suspect replicas", (self.partition, self.node, status));
+            }
             Event::LeadershipGained(_) | Event::LeadershipLost(_) => {
                 let leads = matches!(event, Event::LeadershipGained(_));
                 let has_changed = self.leads.replace(leads) != leads;

@@ -9,7 +9,7 @@ use tests::sim::disk::Loss;
 use crate::node::{Ending, Hosted};
 use crate::scenario::{GROWING_PARTITION, ms, node_id};
 use crate::world::World;
-use crate::{audit, faults, fence, operator};
+use crate::{audit, damage, faults, fence, operator};
 
 /// The time that a healed cluster has for each step. It is virtual, so a busy machine cannot
 /// exceed it.
@@ -23,6 +23,7 @@ pub(crate) async fn run(world: Rc<World>) {
     }
     fence::start(&world);
     disturb(&world).await;
+    damage::wait_for_strikes(&world).await;
     heal(&world).await;
     converge(&world).await;
     fall_asleep(&world).await;

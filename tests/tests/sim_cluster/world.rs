@@ -15,6 +15,7 @@ use tests::sim::random::Random;
 
 use crate::append::Waiter;
 use crate::corruption::Corruption;
+use crate::damage::Damage;
 use crate::faults::Trap;
 use crate::mirroring::Mirroring;
 use crate::model::PartitionModel;
@@ -56,6 +57,7 @@ pub(crate) struct World {
     /// Only in the runs with a mirror.
     pub(crate) mirroring: Option<Mirroring>,
     pub(crate) corruption: Corruption,
+    pub(crate) damage: Damage,
     pub(crate) counters: RefCell<Counters>,
     pub(crate) trace: Option<RefCell<Vec<String>>>,
     pub(crate) executor: Executor,
@@ -95,6 +97,7 @@ impl World {
             active_faults: Cell::new(0),
             mirroring: None,
             corruption: Corruption::default(),
+            damage: Damage::default(),
             counters: RefCell::default(),
             trace: is_traced.then(RefCell::default),
             executor,
