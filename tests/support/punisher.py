@@ -14,11 +14,14 @@ from typing import Any
 from faults.wall_clock import WallClock
 
 from .cluster import BATCH_PREFIX, Cluster, Node
+from .damage import KINDS, damage, used_bytes
 from .waiting import wait_until
 
 DAY_SECONDS = 86_400
 # A replacement copies everything that a node held.
 HEALING_SECONDS = 300
+# A higher number there makes a checkpoint one of a newer release, which is refused.
+VERSION_FIELD = range(8, 12)
 
 
 class PunishedNode(Node):
@@ -61,6 +64,12 @@ def _flip_bit(path: Path, position: int, bit: int) -> Callable[[], bool]:
     return is_wrong
 
 
+def _has_bytes(path: Path, stored: bytes) -> bool:
+    with contextlib.suppress(FileNotFoundError):
+        return path.read_bytes() == stored
+    return False
+
+
 def _batch_bytes(segment: Path) -> int:
     """The length of the batches in a segment, without its last, which may be incomplete."""
     stored, position, last = segment.read_bytes(), 0, 0
@@ -85,6 +94,8 @@ class Punisher:
             "wipe": self._wipe,
             "flip-records": self._flip_records,
             "flip-metadata": self._flip_metadata,
+            "damage-file": self._damage_file,
+            "restore": self._restore,
             "full-disk": self._fill_disk,
             "partition": self._partition,
             "clock-jump": self._jump_clock,
@@ -117,7 +128,7 @@ class Punisher:
 
         def is_whole() -> bool:
             time.sleep(0.2)
-            problems[:] = ["a flipped bit is still stored"] if self._is_corrupt() else []
+            problems[:] = ["a corrupt segment is still stored"] if self._is_corrupt() else []
             problems.extend(one for node in self._cluster.nodes for one in self._problems(node))
             return not problems
 
@@ -193,10 +204,46 @@ class Punisher:
             path = self._chance.choice(paths)
             if length := len(path.read_bytes().rstrip(b"\0")):
                 position, bit = self._chance.randrange(length), self._chance.randrange(8)
+                if not path.suffix and position in VERSION_FIELD:
+                    continue
                 print(f"  bit {bit} of byte {position} of {path.relative_to(node.data_dir)}")
                 _flip_bit(path, position, bit)
                 self.counts["bits flipped in other files"] += 1
                 return
+
+    def _take_image(self, node: Node) -> Path:
+        """Copies the directory of a node, which then goes on for a moment and is killed."""
+        image = node.config_file.with_name("image")
+        shutil.rmtree(image, ignore_errors=True)
+        node.pause()
+        shutil.copytree(node.data_dir, image)
+        node.resume()
+        time.sleep(self._chance.uniform(0.5, 2))
+        node.kill()
+        return image
+
+    def _damage_file(self, node: Node) -> None:
+        """Any kind of file is missing, empty, cut short, zeroed or older."""
+        image, by_kind = self._take_image(node), collections.defaultdict(list)
+        for path in sorted(node.data_dir.rglob("*")):
+            name = path.relative_to(node.data_dir)
+            if path.is_file() and name.parts[0] != "corrupt" and used_bytes(path):
+                by_kind[path.suffix or path.name.rstrip("0123456789")].append(name)
+        name = self._chance.choice(self._chance.choice(list(by_kind.values())))
+        kind = self._chance.choice([kind for kind in KINDS if kind != "flipped"])
+        path = node.data_dir / name
+        position = self._chance.randrange(used_bytes(path))
+        print(f"  {name}: {kind} at {position}")
+        damage(path, kind, position, image / name)
+        if path.suffix == ".log" and kind == "zeroed":
+            stored = path.read_bytes()
+            self._is_corrupt = lambda: _has_bytes(path, stored)
+
+    def _restore(self, node: Node) -> None:
+        """The whole directory is replaced by a copy from a moment ago."""
+        image = self._take_image(node)
+        shutil.rmtree(node.data_dir)
+        shutil.copytree(image, node.data_dir)
 
     def _fill_disk(self, node: Node) -> None:
         with self._ballast(node).open("wb") as ballast:
