@@ -35,13 +35,6 @@ pub const CERTIFICATE_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// `[[listener]]` tables: several for each protocol. More are refused.
 pub const LISTENERS_MAX: usize = 32;
 
-/// Bytes of the status line and headers of a proxy's response. A longer one fails the connection.
-pub const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
-
-/// Time for a proxy or an OAuth server to accept a connection, and their longest silence; generous
-/// for a mobile link. Then the attempt fails.
-pub const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Time for which a bearer token is used at least, and after which a token file is read again.
 pub const TOKEN_REFRESH_MIN: Duration = Duration::from_secs(1);
 

@@ -2,22 +2,19 @@
 //!
 //! Invariants        1. the client secret goes only to an https URL or to this machine.
 //!                   2. no error shows the secret or a token.
-//! Source            RFC 6749 §2.3.1, §4.4 and §5; KIP-768.
 
 use std::fmt;
-use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_lite::sasl::Credentials;
-use runtime::stream::blocking::BlockingStream;
+use runtime::http::oauth::TokenRequest;
+use runtime::http::proxy::Proxy;
 use rustls::ClientConfig;
-use serde_json::Value;
 
 use crate::HostPort;
-use crate::limits::{SECRET_FILE_BYTES_MAX, TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
-use crate::proxy::{self, Proxy, basic_authorization};
+use crate::limits::{TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
 use crate::security::{client_tls, read_password};
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, list, path, printable};
@@ -75,13 +72,6 @@ impl Endpoint {
             has_tls,
             path: format!("/{path}"),
         })
-    }
-
-    /// The `Host` header, without the port that the scheme implies.
-    fn host(&self) -> String {
-        let address = self.address.to_string();
-        let implied = if self.has_tls { ":443" } else { ":80" };
-        address.strip_suffix(implied).unwrap_or(&address).to_owned()
     }
 }
 
@@ -165,10 +155,19 @@ impl TokenSource {
                 (read_password(file).map_err(refused)?, Duration::ZERO)
             }
             (None, Some(endpoint)) => {
-                let refused = |reason| format!("OAuth server {}: {reason}", endpoint.address);
-                let response = self.post(endpoint, &self.secret()?);
-                let response = response.map_err(|error| refused(error.to_string()))?;
-                token_of(&response).map_err(refused)?
+                let request = TokenRequest {
+                    host: &endpoint.address.host,
+                    port: endpoint.address.port,
+                    path: &endpoint.path,
+                    tls: self.tls.clone(),
+                    proxy: self.proxy.as_ref(),
+                    client_id: self.config.client_id.as_deref().unwrap_or_default(),
+                    secret: &self.secret()?,
+                    scope: self.config.scope.as_deref(),
+                };
+                request.send().map_err(|reason| {
+                    format!("OAuth server {}: {}", endpoint.address, printable(&reason))
+                })?
             }
             (None, None) => return Err(format!("{PREFIX}token.file is missing")),
         };
@@ -187,33 +186,6 @@ impl TokenSource {
         let refused = |reason| format!("{PREFIX}client.secret.file {}: {reason}", file.display());
         read_password(file).map_err(refused)
     }
-
-    fn post(&self, endpoint: &Endpoint, secret: &str) -> io::Result<Vec<u8>> {
-        let client_id = self.config.client_id.as_deref().unwrap_or_default();
-        let scope = self
-            .config
-            .scope
-            .as_ref()
-            .map(|scope| format!("&scope={}", form_encode(scope)));
-        let body = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
-        let request = format!(
-            "POST {} HTTP/1.1\r\nHost: {}\r\nAuthorization: {}\r\nAccept: application/json\r\n\
-             Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\
-             User-Agent: sluice\r\nConnection: close\r\n\r\n{body}",
-            endpoint.path,
-            endpoint.host(),
-            basic_authorization(&form_encode(client_id), &form_encode(secret)),
-            body.len(),
-        );
-        let socket = proxy::connect(&endpoint.address, self.proxy.as_ref())?;
-        let mut stream = BlockingStream::new(socket, self.tls.clone(), &endpoint.address.host)?;
-        stream.write_all(request.as_bytes())?;
-        let mut response = Vec::new();
-        stream
-            .take(SECRET_FILE_BYTES_MAX)
-            .read_to_end(&mut response)?;
-        Ok(response)
-    }
 }
 
 impl fmt::Debug for TokenSource {
@@ -222,90 +194,16 @@ impl fmt::Debug for TokenSource {
     }
 }
 
-fn form_encode(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
-}
-
-/// The token of an HTTP response and its lifetime.
-fn token_of(bytes: &[u8]) -> Result<(String, Duration), String> {
-    let mut headers = [httparse::EMPTY_HEADER; 128];
-    let mut response = httparse::Response::new(&mut headers);
-    let Ok(httparse::Status::Complete(head_bytes)) = response.parse(bytes) else {
-        return Err("the response is not HTTP".to_owned());
-    };
-    let mut body = bytes.get(head_bytes..).unwrap_or_default().to_vec();
-    if response
-        .headers
-        .iter()
-        .any(|one| one.name.eq_ignore_ascii_case("transfer-encoding"))
-    {
-        body = join_chunks(&body).unwrap_or_default();
-    }
-    let json: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let text = |name: &str| json.get(name).and_then(Value::as_str);
-    let code = response.code.unwrap_or(0);
-    let Some(token) = text("access_token").filter(|_| code == 200) else {
-        let reason = printable(text("error").unwrap_or("no access_token in the response"));
-        return Err(format!("HTTP {code}: {reason}"));
-    };
-    // Some servers send the number as a string, and some leave it out.
-    let seconds = json.get("expires_in").and_then(Value::as_u64);
-    let seconds = seconds.or_else(|| text("expires_in")?.parse().ok());
-    Ok((
-        token.to_owned(),
-        Duration::from_secs(seconds.unwrap_or(120)),
-    ))
-}
-
-fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
-    let mut body = Vec::new();
-    loop {
-        let httparse::Status::Complete((start, size)) = httparse::parse_chunk_size(rest).ok()?
-        else {
-            return None;
-        };
-        if size == 0 {
-            return Some(body);
-        }
-        let (chunk, after) = rest
-            .get(start..)?
-            .split_at_checked(usize::try_from(size).ok()?)?;
-        body.extend_from_slice(chunk);
-        rest = after.strip_prefix(b"\r\n")?;
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use super::{Endpoint, token_of};
-
-    #[test]
-    fn a_token_is_read_from_a_plain_or_a_chunked_response() {
-        let expected = Ok(("t0".to_owned(), Duration::from_secs(60)));
-        let plain = "HTTP/1.1 200 OK\r\n\r\n{\"access_token\":\"t0\",\"expires_in\":60}";
-        assert_eq!(token_of(plain.as_bytes()), expected);
-        let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n\
-                       15\r\n{\"access_token\":\"t0\",\r\n12\r\n\"expires_in\":\"60\"}\r\n0\r\n\r\n";
-        assert_eq!(token_of(chunked.as_bytes()), expected);
-        let refused = b"HTTP/1.1 401 No\r\n\r\n{\"error\":\"invalid_client\"}";
-        assert_eq!(
-            token_of(refused),
-            Err("HTTP 401: invalid_client".to_owned())
-        );
-    }
+    use super::Endpoint;
 
     #[test]
     fn the_secret_leaves_this_machine_only_through_tls() {
         let endpoint = Endpoint::parse("https://login.example/a/token?b=1").unwrap();
         assert_eq!(
-            (&*endpoint.host(), &*endpoint.path),
-            ("login.example", "/a/token?b=1")
+            (&*endpoint.address.to_string(), &*endpoint.path),
+            ("login.example:443", "/a/token?b=1")
         );
         Endpoint::parse("http://127.0.0.1:8080/token").unwrap();
         for url in [

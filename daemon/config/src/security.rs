@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use kafka_lite::sasl::{Credentials, Mechanism};
 use mirror::options::Login;
+use runtime::http::proxy::Proxy;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -19,7 +20,6 @@ use rustls::{ClientConfig, RootCertStore};
 use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
 use crate::oauth::TokenSource;
-use crate::proxy::Proxy;
 use crate::text_file;
 use crate::tls_files::TlsFiles;
 

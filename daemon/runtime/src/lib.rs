@@ -6,6 +6,7 @@
 
 pub mod data_directory;
 pub mod frame_pool;
+pub mod http;
 pub mod io;
 pub mod limits;
 pub mod machine;

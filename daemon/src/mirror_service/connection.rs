@@ -206,7 +206,7 @@ async fn open<H: Host>(host: &H, link: &Link, address: &Address) -> io::Result<S
     }
     let socket = dial(host, &transport.first_hop(address)).await;
     let mut stream = Stream::new(socket.map_err(|error| match &transport.proxy {
-        Some(proxy) => io::Error::other(format!("proxy {}: {error}", proxy.address)),
+        Some(proxy) => io::Error::other(format!("proxy {proxy}: {error}")),
         None => error,
     })?);
     if !link.is_closed.get() {

@@ -4,9 +4,8 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::HostPort;
-use config::proxy::Proxy;
 use mirror::Address;
+use runtime::http::proxy::Proxy;
 use runtime::stream::blocking::server_name;
 use runtime::stream::{Stream, tls_error};
 use rustls::ClientConfig;
@@ -25,11 +24,11 @@ pub(super) struct Transport {
 impl Transport {
     /// Where the socket for a broker connects.
     pub(super) fn first_hop(&self, broker: &Address) -> Address {
-        let proxy = self.proxy.as_ref().map(|proxy| proxy.address.clone());
-        proxy.map_or_else(
-            || broker.clone(),
-            |HostPort { host, port }| Address { host, port },
-        )
+        let address = |proxy: &Proxy| Address {
+            host: proxy.host.clone(),
+            port: proxy.port,
+        };
+        self.proxy.as_ref().map_or_else(|| broker.clone(), address)
     }
 
     /// Opens the tunnel and performs the TLS handshake, where the mirror has them. Shutting the
@@ -41,16 +40,15 @@ impl Transport {
         name: Option<&str>,
     ) -> io::Result<()> {
         if let Some(proxy) = &self.proxy {
-            let (host, port) = (broker.host.clone(), broker.port);
             stream
                 .writer
-                .write_all(proxy.request(&HostPort { host, port })?.into())
+                .write_all(proxy.request(&broker.host, broker.port)?.into())
                 .await?;
             let mut head = Vec::new();
             // Byte by byte, so that nothing after the response is taken.
             while !proxy.is_open(&head)? {
                 let byte = stream.reader.read_exact(vec![0], drop).await;
-                let lost = |error| io::Error::other(format!("proxy {}: {error}", proxy.address));
+                let lost = |error| io::Error::other(format!("proxy {proxy}: {error}"));
                 head.extend(byte.map_err(lost)?);
             }
         }

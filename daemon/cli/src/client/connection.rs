@@ -334,21 +334,10 @@ impl Answer {
 /// # Errors
 /// The error of the last address.
 pub fn dial(name: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(
-        io::ErrorKind::NotFound,
-        "the host name resolves to no address",
-    );
-    for target in name.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&target, CONNECT_TIMEOUT) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
-                return Ok(stream);
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+    let stream = runtime::http::connect(name, CONNECT_TIMEOUT)?;
+    stream.set_nodelay(true)?;
+    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+    Ok(stream)
 }
 
 fn unreachable_at(address: &Address, error: &io::Error) -> ClientError {

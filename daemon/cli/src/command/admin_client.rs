@@ -1,11 +1,11 @@
 //! One question to the admin listener of a running broker.
 
-use std::io::{self, Read, Write};
-use std::net::ToSocketAddrs;
+use std::io;
 use std::time::Duration;
 
 use clap::Args;
 use config::value::{ADMIN, printable, remote_address};
+use runtime::http::{HttpError, Request, Response};
 use serde_json::Value;
 
 use super::client::CommandError;
@@ -17,9 +17,6 @@ use crate::client::login::{Login, explain};
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Headers of a response that are parsed; the admin listener sends three.
-const HEADERS_MAX: usize = 64;
 
 /// Where the broker's admin listener is.
 #[derive(Debug, Args)]
@@ -70,82 +67,67 @@ pub(super) fn ask_admin(address: &str, method: &str, path: &str) -> Result<Strin
 }
 
 fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, CommandError> {
-    let length = body.len();
-    // HTTP/1.0: the answer ends with the connection and comes in one piece.
     let login = Login::current().authorization.iter();
-    let login: String = login
-        .flat_map(|value| ["Authorization: ", value, "\r\n"])
-        .collect();
-    let request = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {address}\r\n{login}Content-Length: {length}\r\n\r\n"
-    );
-    let request = [request.as_bytes(), body].concat();
+    let login: Vec<_> = login.map(|one| ("Authorization", one.as_str())).collect();
     let remote = remote_address(address, ADMIN).map_err(CommandError::Usage)?;
     if !login.is_empty() && Login::current().tls.is_none() && !remote.is_loopback() {
         let line = format!("the password would go to {address} in clear text; add --tls");
         return Err(CommandError::Usage(line));
     }
-    let failed = |error: io::Error| {
-        let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
-        let hint = if is_reset {
-            NOT_ADMIN
-        } else {
-            "is the broker running?"
-        };
-        let reason = system_words(&error);
-        ClientError::Other(format!(
-            "cannot reach the admin listener {address}: {reason}; {hint}"
-        ))
+    let request = Request {
+        method,
+        path,
+        host: address,
+        headers: &login,
+        body,
     };
-    let response = exchange(address, &remote.host, &request).map_err(failed)?;
-    Ok(body_of(address, &response).map_err(ClientError::Other)?)
+    let response = exchange(&request, &remote.host);
+    Ok(body_of(address, response).map_err(ClientError::Other)?)
+}
+
+fn exchange(request: &Request<'_>, server_name: &str) -> Result<Response, HttpError> {
+    let stream = Login::current().secure(dial(request.host)?, server_name)?;
+    stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    request.send(stream, ADMIN_RESPONSE_BYTES_MAX)
 }
 
 const NOT_ADMIN: &str =
     "is this the Kafka or MQTT port? --admin takes the address of admin.listen (port 9644)";
 
 /// The body of a response with status 200; otherwise one line that says what came instead.
-fn body_of(address: &str, bytes: &[u8]) -> Result<String, String> {
-    if bytes.starts_with(&TLS_ALERT) {
-        return Err(format!("{address} speaks TLS; add --tls or --tls-ca"));
-    }
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut headers);
-    let Ok(httparse::Status::Complete(head_bytes)) = response.parse(bytes) else {
-        return Err(format!("{address} sent no HTTP response; {NOT_ADMIN}"));
-    };
-    let body = String::from_utf8_lossy(bytes.get(head_bytes..).unwrap_or_default());
-    let (code, reason) = (
-        response.code.unwrap_or(0),
-        response.reason.unwrap_or_default(),
-    );
+fn body_of(address: &str, response: Result<Response, HttpError>) -> Result<String, String> {
+    let response = response.map_err(|error| describe(address, error))?;
+    let body = String::from_utf8_lossy(&response.body);
     match body.trim() {
-        _ if code == 200 => Ok(body.into_owned()),
+        _ if response.status == 200 => Ok(body.into_owned()),
         // The broker explains a refusal in plain text; HTML comes from another server.
         text if !text.is_empty() && !text.starts_with('<') => Err(printable(text)),
         _ => Err(format!(
-            "request to {address} failed: HTTP {code} {}",
-            printable(reason)
+            "request to {address} failed: HTTP {} {}",
+            response.status,
+            printable(&response.reason)
         )),
     }
 }
 
-/// Sends a request to the first address of the name that answers; returns all that comes.
-fn exchange(
-    name: impl ToSocketAddrs,
-    host: &str,
-    request: impl AsRef<[u8]>,
-) -> io::Result<Vec<u8>> {
-    let mut stream = Login::current().secure(dial(name)?, host)?;
-    stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    stream.write_all(request.as_ref())?;
-    let mut response = Vec::new();
-    let mut limited = stream.take(ADMIN_RESPONSE_BYTES_MAX);
-    limited.read_to_end(&mut response).map_err(explain)?;
-    if limited.limit() == 0 {
-        return Err(io::Error::other("the response is too large"));
+fn describe(address: &str, error: HttpError) -> String {
+    match error {
+        HttpError::Io(error) => {
+            let hint = match error.kind() == io::ErrorKind::ConnectionReset {
+                true => NOT_ADMIN,
+                false => "is the broker running?",
+            };
+            let reason = system_words(&explain(error));
+            format!("cannot reach the admin listener {address}: {reason}; {hint}")
+        }
+        HttpError::NotHttp(bytes) if bytes.starts_with(&TLS_ALERT) => {
+            format!("{address} speaks TLS; add --tls or --tls-ca")
+        }
+        HttpError::NotHttp(_) => format!("{address} sent no HTTP response; {NOT_ADMIN}"),
+        HttpError::Incomplete | HttpError::TooLarge(_) => {
+            format!("request to {address} failed: {error}")
+        }
     }
-    Ok(response)
 }
 
 /// The values of these names, in their order; null for what is not there.
@@ -156,30 +138,11 @@ pub(super) fn cells(value: &Value, names: &[&str]) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
-    use std::net::TcpListener;
-
-    use super::{admin_address, body_of, exchange};
-
-    /// `localhost` is ::1 first on many machines, and the listener is at 127.0.0.1.
-    #[test]
-    fn every_address_of_a_name_is_tried() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let good = listener.local_addr().unwrap();
-        let closed = format!("127.0.0.2:{}", good.port()).parse().unwrap();
-        let broker = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            stream.read_exact(&mut [0; 4]).unwrap();
-            stream.write_all(b"fine").unwrap();
-        });
-        let answer = exchange([closed, good].as_slice(), "localhost", "GET ");
-        assert_eq!(answer.unwrap(), b"fine");
-        broker.join().unwrap();
-    }
+    use super::{Response, admin_address, body_of};
 
     #[test]
     fn what_is_not_a_good_response_is_named() {
-        let body = |text: &str| body_of("a:1", text.as_bytes());
+        let body = |text: &str| body_of("a:1", Response::parse(text.into()));
         assert_eq!(
             body("HTTP/1.0 200 OK\r\na: b\r\n\r\n{}"),
             Ok("{}".to_owned())

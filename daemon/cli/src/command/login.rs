@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Arg, ArgMatches};
-use config::proxy::basic_authorization;
 use config::security::{client_tls, read_password};
 use config::tls_files::TlsFiles;
 use config::value::{boolean, one_of, path};
 use kafka_lite::sasl::{Credentials, Mechanism};
+use runtime::http::basic_authorization;
 
 use crate::client::login::Login;
 

@@ -2,8 +2,8 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 
+use config::HostPort;
 use config::security::Security;
-use config::{HostPort, proxy};
 use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
@@ -12,6 +12,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::header::decode_response_header;
 use kafka_lite::sasl::{Exchange, SaltedPassword, nonce};
 use mirror::Login;
+use runtime::http::proxy;
 use runtime::stream::blocking::BlockingStream;
 
 /// Largest response that is read. Doctor may run next to a broker on a very small board.
@@ -52,10 +53,12 @@ impl Connection {
         server_name: Option<&str>,
         security: &Security,
     ) -> Result<Self, Problem> {
-        let socket = proxy::connect(address, security.proxy.as_ref()).map_err(|error| {
-            let detail = format!("cannot connect to {address}: {error}");
-            Problem::new(detail, "check the address, DNS, the uplink and firewalls")
-        })?;
+        let socket = proxy::connect(&address.host, address.port, security.proxy.as_ref()).map_err(
+            |error| {
+                let detail = format!("cannot connect to {address}: {error}");
+                Problem::new(detail, "check the address, DNS, the uplink and firewalls")
+            },
+        )?;
         let name = server_name.unwrap_or(&address.host);
         let stream = BlockingStream::new(socket, security.tls.clone(), name);
         let stream = stream.map_err(|error| transport_problem(address, &error))?;

@@ -1,0 +1,268 @@
+//! The HTTP client of the broker and its commands: one blocking request per connection.
+//!
+//! Source            RFC 9112; RFC 7617 for Basic authentication.
+
+pub mod oauth;
+pub mod proxy;
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use thiserror::Error;
+
+use crate::limits::HTTP_HEADERS_MAX;
+
+/// A request. Its texts must be free of line breaks.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// Such as `GET`.
+    pub method: &'a str,
+    /// The path with its query.
+    pub path: &'a str,
+    /// The value of the `Host` header.
+    pub host: &'a str,
+    /// Further headers.
+    pub headers: &'a [(&'a str, &'a str)],
+    /// May be empty.
+    pub body: &'a [u8],
+}
+
+/// A complete response.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Response {
+    /// Such as 200.
+    pub status: u16,
+    /// The text after the status.
+    pub reason: String,
+    /// Without its transfer encoding.
+    pub body: Vec<u8>,
+}
+
+/// Why there is no response.
+#[derive(Debug, Error)]
+pub enum HttpError {
+    /// The connection failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// These bytes came instead.
+    #[error("the response is not HTTP")]
+    NotHttp(Vec<u8>),
+    /// The connection ended inside the body.
+    #[error("the response is incomplete")]
+    Incomplete,
+    /// The response is above the caller's limit.
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(u64),
+}
+
+/// The value of a header for Basic authentication.
+pub fn basic_authorization(username: &str, password: &str) -> String {
+    format!("Basic {}", BASE64.encode(format!("{username}:{password}")))
+}
+
+/// `HOST:PORT`, with an IPv6 address in brackets.
+fn authority(host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+/// Connects to the first address of a name that accepts within `timeout`.
+///
+/// # Errors
+/// That of the lookup, or of the last address.
+pub fn connect(name: impl ToSocketAddrs, timeout: Duration) -> io::Result<TcpStream> {
+    let reason = "the host name resolves to no address";
+    let mut connected = Err(io::Error::new(io::ErrorKind::NotFound, reason));
+    for address in name.to_socket_addrs()? {
+        connected = connected.or_else(|_| TcpStream::connect_timeout(&address, timeout));
+    }
+    connected
+}
+
+impl Request<'_> {
+    /// Sends the request and reads a response of at most `bytes_max`, headers included. The
+    /// timeouts are those of the stream.
+    ///
+    /// # Errors
+    /// [`HttpError`].
+    pub fn send(
+        &self,
+        mut stream: impl Read + Write,
+        bytes_max: u64,
+    ) -> Result<Response, HttpError> {
+        stream.write_all(&self.encode())?;
+        let mut bytes = Vec::new();
+        let mut limited = stream.take(bytes_max.saturating_add(1));
+        limited.read_to_end(&mut bytes)?;
+        match limited.limit() {
+            0 => Err(HttpError::TooLarge(bytes_max)),
+            _ => Response::parse(bytes),
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut head = format!(
+            "{} {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: sluice\r\nConnection: close\r\n\
+             Content-Length: {}\r\n",
+            self.method,
+            self.path,
+            self.host,
+            self.body.len()
+        );
+        for (name, value) in self.headers {
+            head.extend([*name, ": ", *value, "\r\n"]);
+        }
+        [head.as_bytes(), b"\r\n", self.body].concat()
+    }
+}
+
+impl Response {
+    /// Reads all that a server sent before it closed the connection.
+    ///
+    /// # Errors
+    /// [`HttpError::NotHttp`] or [`HttpError::Incomplete`].
+    pub fn parse(mut bytes: Vec<u8>) -> Result<Self, HttpError> {
+        let Ok(Some(head)) = Head::parse(&bytes) else {
+            return Err(HttpError::NotHttp(bytes));
+        };
+        bytes.drain(..head.size_bytes);
+        let body = match (head.is_chunked, head.content_length) {
+            (true, _) => join_chunks(&bytes),
+            (false, Some(length)) if bytes.len() < length => None,
+            (false, length) => {
+                bytes.truncate(length.unwrap_or(usize::MAX));
+                Some(bytes)
+            }
+        };
+        Ok(Self {
+            status: head.status,
+            reason: head.reason,
+            body: body.ok_or(HttpError::Incomplete)?,
+        })
+    }
+}
+
+/// The status line and the headers of a response.
+struct Head {
+    status: u16,
+    reason: String,
+    size_bytes: usize,
+    is_chunked: bool,
+    content_length: Option<usize>,
+}
+
+impl Head {
+    /// `None` if more bytes must come.
+    fn parse(bytes: &[u8]) -> Result<Option<Self>, httparse::Error> {
+        let mut headers = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+        let mut response = httparse::Response::new(&mut headers);
+        let httparse::Status::Complete(size_bytes) = response.parse(bytes)? else {
+            return Ok(None);
+        };
+        let header = |name: &str| {
+            let mut all = response.headers.iter();
+            let found = all.find(|one| one.name.eq_ignore_ascii_case(name))?;
+            std::str::from_utf8(found.value).ok()
+        };
+        Ok(Some(Self {
+            status: response.code.unwrap_or(0),
+            reason: response.reason.unwrap_or_default().to_owned(),
+            size_bytes,
+            is_chunked: header("transfer-encoding").is_some(),
+            content_length: header("content-length").and_then(|text| text.trim().parse().ok()),
+        }))
+    }
+}
+
+fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
+    let mut body = Vec::new();
+    loop {
+        let httparse::Status::Complete((start, size)) = httparse::parse_chunk_size(rest).ok()?
+        else {
+            return None;
+        };
+        if size == 0 {
+            return Some(body);
+        }
+        let (chunk, after) = rest
+            .get(start..)?
+            .split_at_checked(usize::try_from(size).ok()?)?;
+        body.extend_from_slice(chunk);
+        rest = after.strip_prefix(b"\r\n")?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use super::{HttpError, Request, Response, connect};
+
+    #[test]
+    fn a_body_ends_with_its_length_its_last_chunk_or_the_connection() {
+        let parse = |rest: &str| Response::parse(format!("HTTP/1.1 200 OK\r\n{rest}").into());
+        for whole in [
+            "\r\nabc",
+            "Content-Length: 3\r\n\r\nabc\r\n",
+            "Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\n\r\n",
+        ] {
+            assert_eq!(parse(whole).unwrap().body, b"abc");
+        }
+        for short in [
+            "content-length: 4\r\n\r\nabc",
+            "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
+            "Transfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nabc",
+        ] {
+            assert!(
+                matches!(parse(short), Err(HttpError::Incomplete)),
+                "{short}"
+            );
+        }
+        for other in ["", "SSH-2.0-OpenSSH\r\n", "HTTP/1.1 200 OK\r\n"] {
+            let parsed = Response::parse(other.into());
+            assert!(matches!(parsed, Err(HttpError::NotHttp(bytes)) if bytes == other.as_bytes()));
+        }
+    }
+
+    /// `localhost` is ::1 first on many machines, and the listener is at 127.0.0.1.
+    #[test]
+    fn every_address_of_a_name_is_tried_and_the_response_is_bounded() {
+        const SENT: &[u8] = b"POST /a HTTP/1.1\r\nHost: h\r\nUser-Agent: sluice\r\n\
+                              Connection: close\r\nContent-Length: 2\r\nA: b\r\n\r\n{}";
+        const RESPONSE: &[u8] = b"HTTP/1.1 404 No\r\n\r\nfine";
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let good = listener.local_addr().unwrap();
+        let closed = format!("127.0.0.2:{}", good.port()).parse().unwrap();
+        let server = std::thread::spawn(move || {
+            for stream in listener.incoming().take(2) {
+                let (mut stream, mut request) = (stream.unwrap(), [0; SENT.len()]);
+                stream.read_exact(&mut request).unwrap();
+                assert_eq!(request, SENT);
+                stream.write_all(RESPONSE).unwrap();
+            }
+        });
+        let request = Request {
+            method: "POST",
+            path: "/a",
+            host: "h",
+            headers: &[("A", "b")],
+            body: b"{}",
+        };
+        let send = |bytes_max| {
+            let socket = connect([closed, good].as_slice(), Duration::from_secs(60));
+            request.send(socket.unwrap(), bytes_max)
+        };
+        let response = send(RESPONSE.len() as u64).unwrap();
+        assert_eq!((response.status, &*response.body), (404, &b"fine"[..]));
+        let too_large = send(RESPONSE.len() as u64 - 1);
+        assert!(matches!(too_large, Err(HttpError::TooLarge(_))));
+        server.join().unwrap();
+    }
+}
