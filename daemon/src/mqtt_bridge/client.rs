@@ -20,7 +20,6 @@ use config::security::{read_password, tls};
 use mqtt::bridge::BridgeFilter;
 use mqtt::message::{Message, Qos};
 use rumqttc::mqttbytes::Error as CodecError;
-use rumqttc::tokio_rustls::TlsConnector;
 use rumqttc::{
     Connect, ConnectReturnCode, Packet, PubAck, Publish, QoS, Subscribe, SubscribeFilter,
     SubscribeReasonCode,
@@ -29,6 +28,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 use super::certificates;
 use crate::mqtt_server::limits::{MQTT_BRIDGE_CONNECT_SECONDS, MQTT_READ_AHEAD_BYTES};
