@@ -3,6 +3,7 @@
 //! What it is not    settings: nothing here reads these entries.
 //! Source            Kafka 4.3 `KafkaConfig`; DescribeConfigs of a broker.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use kafka_lite::topic_config::broker_config;
@@ -11,6 +12,10 @@ use runtime::data_directory::Owner;
 
 use super::{Config, HostPort};
 use crate::limits::FETCH_RESPONSE_BYTES_MAX;
+use crate::listener::{Authentication, ListenerConfig, ListenerProtocol};
+
+/// Tools only test whether `authorizer.class.name` is empty.
+const AUTHORIZER: &str = "sluice.StandardAuthorizer";
 
 impl Config {
     /// Who this configuration expects the data directory to belong to.
@@ -42,6 +47,60 @@ impl Config {
                 self.socket_request_max_bytes.to_string(),
             ),
         ];
+        self.tell(told);
+    }
+
+    /// Adds the Kafka `[[listener]]` tables, with the port that each is bound to and the address
+    /// that it advertises, and says whether ACLs apply. To be called after `tell_in_force`.
+    pub fn tell_listeners<'a>(
+        &mut self,
+        bound: impl Iterator<Item = (&'a ListenerConfig, u16, &'a HostPort)>,
+    ) {
+        let known = |name: &str| self.broker_configs.get(name).cloned().unwrap_or_default();
+        let (mut listen, mut advertise) = (known("listeners"), known("advertised.listeners"));
+        let mut protocols = "PLAINTEXT:PLAINTEXT".to_owned();
+        let mut mechanisms = BTreeSet::new();
+        let mut names = BTreeSet::from(["PLAINTEXT".to_owned()]);
+        let of_kafka = bound.filter(|(table, ..)| table.protocol == ListenerProtocol::Kafka);
+        for (table, port, advertised) in of_kafka {
+            // Kafka's listener names are in upper case, and must differ there.
+            let mut name = table.name.to_ascii_uppercase();
+            while !names.insert(name.clone()) {
+                name.push('_');
+            }
+            let has_sasl = table.authentication == Some(Authentication::Sasl);
+            let protocol = match (has_sasl, table.has_tls()) {
+                (false, false) => "PLAINTEXT",
+                (false, true) => "SSL",
+                (true, false) => "SASL_PLAINTEXT",
+                (true, true) => "SASL_SSL",
+            };
+            if has_sasl {
+                mechanisms.extend(["SCRAM-SHA-256", "SCRAM-SHA-512"]);
+                mechanisms.extend(table.has_tls().then_some("PLAIN"));
+            }
+            let host = table.listen.host.clone();
+            listen += &format!(",{name}://{}", HostPort { host, port });
+            advertise += &format!(",{name}://{advertised}");
+            protocols += &format!(",{name}:{protocol}");
+        }
+        let authorizer = self.has_authentication().then_some(AUTHORIZER);
+        self.tell([
+            ("advertised.listeners", advertise),
+            (
+                "authorizer.class.name",
+                authorizer.unwrap_or_default().to_owned(),
+            ),
+            ("listener.security.protocol.map", protocols),
+            ("listeners", listen),
+            (
+                "sasl.enabled.mechanisms",
+                Vec::from_iter(mechanisms).join(","),
+            ),
+        ]);
+    }
+
+    fn tell(&mut self, told: impl IntoIterator<Item = (&'static str, String)>) {
         for (name, value) in told {
             let default = broker_config(name).and_then(|definition| definition.default);
             if default != Some(value.as_str()) {

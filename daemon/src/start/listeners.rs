@@ -4,8 +4,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::Config;
-use config::listener::ListenerProtocol;
+use config::listener::{ListenerConfig, ListenerProtocol};
+use config::{Config, HostPort};
 use node::shard::Protocol;
 use runtime::sys::process::StopSignals;
 
@@ -20,6 +20,17 @@ pub(super) struct Bound {
     socket: TcpListener,
     address: SocketAddr,
     pub(super) listener: Arc<Listener>,
+}
+
+impl Bound {
+    /// Its table, its port and the address that it advertises.
+    pub(super) fn addresses(&self) -> (&ListenerConfig, u16, &HostPort) {
+        let Listener {
+            config, advertised, ..
+        } = &*self.listener;
+        let advertised = advertised.as_ref().unwrap_or(&config.listen);
+        (config, self.address.port(), advertised)
+    }
 }
 
 /// Binds all of them and reads their TLS files.

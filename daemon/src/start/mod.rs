@@ -236,6 +236,8 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
     };
     let mut config = config.clone();
     config.tell_in_force(&listen, &advertised, data.path());
+    let tables = prepared.listeners.tables.iter();
+    config.tell_listeners(tables.map(|bound| bound.addresses()));
     let process = Process {
         memory_bytes: sizes.shards_memory_bytes,
         disk_bytes: prepared.disk_bytes,

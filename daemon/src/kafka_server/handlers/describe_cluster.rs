@@ -11,7 +11,7 @@ use kafka_lite::api::describe_cluster::{
 use kafka_lite::error_code::ErrorCode;
 use node::shard::Shard;
 
-use super::cluster_view::{Broker, CLUSTER_OPERATIONS, brokers, controller_id};
+use super::cluster_view::{Broker, CLUSTER_OPERATIONS, brokers, controller_id, live_nodes};
 use super::{Reply, RequestContext};
 
 /// Endpoint types of the request.
@@ -32,14 +32,20 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
             ..DescribeClusterResponse::default()
         });
     }
-    let brokers = brokers(shard, &request.connection, false);
+    let mut brokers = brokers(shard, &request.connection, body.include_fenced_brokers);
+    let (catalog, live) = (shard.catalog(), live_nodes(shard));
+    brokers.retain(|broker| !catalog.is_removed(broker.node_id));
+    // A broker that is down is what Kafka calls fenced (KIP-1073).
+    let is_fenced = |node_id| body.include_fenced_brokers && !live.contains(&node_id);
+    let brokers = brokers.iter();
+    let brokers = brokers.map(|broker| response_broker(broker, is_fenced(broker.node_id)));
     let operations = body
         .include_cluster_authorized_operations
         .then_some(CLUSTER_OPERATIONS);
     reply.send(&DescribeClusterResponse {
         cluster_id: shard.process().identity.cluster_id.as_str().into(),
         controller_id: Some(controller_id(shard)),
-        brokers: brokers.iter().map(response_broker).collect(),
+        brokers: brokers.collect(),
         cluster_authorized_operations: operations.unwrap_or(i32::MIN),
         ..DescribeClusterResponse::default()
     });
@@ -61,13 +67,13 @@ fn endpoint_fault(endpoint_type: i8) -> Option<(ErrorCode, &'static str)> {
     }
 }
 
-fn response_broker(broker: &Broker) -> DescribeClusterBroker<'_> {
+fn response_broker(broker: &Broker, is_fenced: bool) -> DescribeClusterBroker<'_> {
     DescribeClusterBroker {
         broker_id: broker.node_id,
         host: broker.host.as_str().into(),
         port: broker.port,
         rack: broker.rack.as_deref().map(Into::into),
-        is_fenced: false,
+        is_fenced,
     }
 }
 

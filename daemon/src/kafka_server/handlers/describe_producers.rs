@@ -1,4 +1,4 @@
-//! DescribeProducers: the idempotent producers that partitions remember.
+//! DescribeProducers: the idempotent producers that replicas remember. Followers answer too.
 //!
 //! Source            KIP-664; Kafka 4.3 `ReplicaManager.activeProducerState`. Without transactions
 //!                   no producer has a coordinator or an open transaction.
@@ -15,7 +15,7 @@ use kafka_lite::producer::ProducerDescription;
 use node::partition::Partition;
 use node::shard::Shard;
 
-use super::fan_out::{ByTopic, ask_partitions, find};
+use super::fan_out::{ByTopic, ask_replicas, find};
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
 
@@ -42,7 +42,7 @@ async fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
         is_new.then(|| (topic.name.clone().into_owned(), questions))
     });
     let questions: ByTopic<_> = topics.collect();
-    let found = ask_partitions(shard, None, questions, look).await;
+    let found = ask_replicas(shard, None, questions, look).await;
     let topics = found.into_iter().map(|(name, partitions)| TopicResponse {
         name: name.into(),
         partitions: partitions.into_iter().map(response).collect(),

@@ -47,10 +47,31 @@ pub(super) fn locate(shard: &Shard, topic: &Topic, index: i32) -> Result<Locatio
     })
 }
 
-/// Asks each partition on its shard; a question that is an error already is its own answer.
+/// As [`ask_replicas`], for what only a partition's leader may answer.
+pub(super) async fn ask_partitions<K, T, L>(
+    shard: &Rc<Shard>,
+    timeout_ms: Option<i32>,
+    questions: ByTopic<Question<K>>,
+    look: L,
+) -> ByTopic<Result<T, ErrorCode>>
+where
+    K: Send + 'static,
+    T: Send + 'static,
+    L: AsyncFn(Rc<Partition>, K) -> Result<T, ErrorCode> + Copy + Send + 'static,
+{
+    let as_leader = async move |partition: Rc<Partition>, what: K| {
+        if !partition.is_ready() {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        look(partition, what).await
+    };
+    ask_replicas(shard, timeout_ms, questions, as_leader).await
+}
+
+/// Asks each replica on its shard; a question that is an error already is its own answer.
 /// Questions that need the disk come with `timeout_ms` of the client: they take turns with others
 /// of their kind, and all answers are REQUEST_TIMED_OUT when they are not there in time.
-pub(super) async fn ask_partitions<K, T, L>(
+pub(super) async fn ask_replicas<K, T, L>(
     shard: &Rc<Shard>,
     timeout_ms: Option<i32>,
     questions: ByTopic<Question<K>>,
@@ -159,7 +180,7 @@ where
             .by_ref()
             .take(PARTITION_QUESTIONS_AT_ONCE)
             .map(|(number, place, what)| {
-                let partition = serving(shard, place);
+                let partition = replica_at(shard, place);
                 let answer = async move { look(partition?, what).await };
                 (number, monoio::spawn(answer))
             })
@@ -171,15 +192,12 @@ where
     answers
 }
 
-/// The partition, if it serves clients now.
-fn serving(shard: &Shard, place: Location) -> Result<Rc<Partition>, ErrorCode> {
+/// This shard's replica of the partition.
+fn replica_at(shard: &Shard, place: Location) -> Result<Rc<Partition>, ErrorCode> {
     let partition = shard.state().partitions().get(place.topic_id, place.index);
     let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
     if partition.is_deleted() {
         return Err(ErrorCode::UnknownTopicOrPartition);
-    }
-    if !partition.is_ready() {
-        return Err(ErrorCode::NotLeaderOrFollower);
     }
     Ok(partition)
 }

@@ -20,8 +20,11 @@ use node::partition::Partition;
 use node::shard::Shard;
 use storage::ReadError;
 
-use super::fan_out::{ByTopic, Question, ask_partitions, find};
+use super::fan_out::{ByTopic, Question, ask_partitions, ask_replicas, find};
 use super::{Reply, RequestContext};
+
+/// With this replica id, a follower answers too, from what it knows to be committed.
+const DEBUGGING_REPLICA_ID: i32 = -2;
 
 /// What a timestamp asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,9 +75,13 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     });
     let searches: ByTopic<_> = topics.collect();
     let timeout_ms = needs_disk(&searches).then_some(body.timeout_ms);
+    let is_for_any_replica = body.replica_id == DEBUGGING_REPLICA_ID;
     let shard = Rc::clone(shard);
     request.connection.spawn(async move {
-        let found = ask_partitions(&shard, timeout_ms, searches, look).await;
+        let found = match is_for_any_replica {
+            true => ask_replicas(&shard, timeout_ms, searches, look).await,
+            false => ask_partitions(&shard, timeout_ms, searches, look).await,
+        };
         let topics = found
             .into_iter()
             .map(|(name, partitions)| ListOffsetsTopicResponse {

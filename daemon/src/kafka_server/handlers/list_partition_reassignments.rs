@@ -14,14 +14,19 @@ use kafka_lite::catalog::{CatalogSnapshot, Move, Topic};
 use node::controller;
 use node::shard::Shard;
 
+use super::deadline::within;
 use super::measured::{self, Built};
 use super::{Reply, RequestContext};
 
 /// Answers ListPartitionReassignments, with every move that any node has accepted before.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
+    let timeout_ms = match request.decode::<ListPartitionReassignmentsRequest<'_>>(shard) {
+        Ok(body) => body.timeout_ms,
+        Err(error) => return reply.close_undecodable(&error),
+    };
     let (shard, kept) = (Rc::clone(shard), request.clone());
     request.connection.spawn(async move {
-        if let Err(error_code) = controller::catch_up(&shard).await {
+        if let Err(error_code) = within(timeout_ms, controller::catch_up(&shard)).await {
             return reply.send(&ListPartitionReassignmentsResponse {
                 error_code,
                 error_message: controller::explain(error_code).map(Into::into),
