@@ -72,3 +72,9 @@ pub(crate) const MQTT_STATUS_CLIENTS_MAX: usize = 1_000;
 
 /// Shared subscriptions that one answer of `sluice mqtt status` shows. The others are only counted.
 pub(crate) const MQTT_STATUS_SHARES_MAX: usize = 1_000;
+
+/// Pairs of group and topic whose lag one node shows in `/metrics`. The others are only counted.
+pub(crate) const GROUP_LAG_SERIES_MAX: usize = 1_000;
+
+/// Committed offsets that one scrape compares, 16 bytes each. Further lags are only counted.
+pub(crate) const GROUP_LAG_COMMITS_MAX: usize = 50_000;

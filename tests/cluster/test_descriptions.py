@@ -39,7 +39,9 @@ def test_broker_configs_name_the_kafka_listeners_and_the_authorizer(tmp_path):
 def test_followers_describe_producers_and_offsets_and_a_dead_broker_is_fenced(make_cluster):
     cluster = make_cluster()
     cluster.create_topic("t", replicas=[1, 2])
-    cluster.produce("t", 0, batch([Record(None, b"v", int(time.time() * 1000))], producer=(7, 0, 0)))
+    cluster.produce(
+        "t", 0, batch([Record(None, b"v", int(time.time() * 1000))], producer=(7, 0, 0))
+    )
     leader = cluster.leader("t")
     follower, outsider = cluster.others(leader)
 

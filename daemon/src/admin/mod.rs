@@ -9,6 +9,7 @@
 pub(crate) mod access;
 mod cluster;
 pub(crate) mod degraded;
+mod group_lag;
 mod listener;
 mod mirrors;
 mod moves;
@@ -192,8 +193,18 @@ fn answer(trouble: Option<String>) -> Response {
     }
 }
 
-async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
-    let text = prometheus::render(&admin.samples().await);
+async fn metrics(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<access::Caller>,
+) -> Response {
+    let rights = caller.access().clone();
+    let lags = admin
+        .control
+        .ask_async(0, move |shard| group_lag::samples(shard, rights));
+    // A silent shard is reported by the other samples.
+    let (mut samples, lags) = futures_util::future::join(admin.samples(), lags).await;
+    samples.extend(lags.unwrap_or_default());
+    let text = prometheus::render(&samples);
     ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
 }
 

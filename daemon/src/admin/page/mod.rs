@@ -36,6 +36,7 @@ pub(super) use self::history::start_sampling;
 use self::limits::{PAGES_MAX, SEARCHES_MAX};
 use self::questions::Asker;
 pub(super) use self::questions::serve;
+pub(super) use self::views::partition_ends;
 use super::Admin;
 use super::access::Caller;
 use crate::access::Listener;

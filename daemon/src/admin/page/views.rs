@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use mirror::DEAD_LETTER_SUFFIX;
 use node::route;
+use node::shard::Shard;
 use security::access::{Access, Resource};
 use security::acl::Operation;
 use serde_json::Value;
@@ -35,6 +36,24 @@ async fn extents(asker: &Asker, question: Extents) -> BTreeMap<(usize, i32), Ext
         .into_iter()
         .flat_map(|(_, extents)| extents)
         .collect()
+}
+
+/// The high watermarks of all partitions of these topics, by position of the topic and partition.
+/// Those whose leader does not respond are missing.
+pub(in crate::admin) async fn partition_ends(
+    shard: Rc<Shard>,
+    topics: &[String],
+) -> BTreeMap<(usize, i32), i64> {
+    let wanted = topics.iter().map(|name| (name.clone(), 0..i32::MAX));
+    let asker = Asker::new(shard, Vec::new());
+    let answers = asker.ask_all(Extents(wanted.collect())).await;
+    let mut ends = BTreeMap::new();
+    for (key, extent) in answers.into_iter().flat_map(|(_, extents)| extents) {
+        // A deposed leader may answer too.
+        let end = ends.entry(key).or_insert(extent.end);
+        *end = extent.end.max(*end);
+    }
+    ends
 }
 
 /// One page of topics and one more, with the broker's own topics last.
