@@ -94,6 +94,10 @@ pub enum Bug {
     WitnessSharesLogStart,
     /// A witness that is elected serves clients.
     WitnessServes,
+    /// A state log whose read fails serves the records before it.
+    ServesPartialLoad,
+    /// A leader responds from memory without asking a majority whether it still leads.
+    AnswersAfterDeposed,
 }
 
 thread_local! {

@@ -148,6 +148,9 @@ impl Raft {
                     self.continue_transfer();
                 }
             }
+            AppendResult::Rejected { previous_index, .. } if previous_index > log.last_index() => {
+                self.handle_confirmation_response(from, previous_index);
+            }
             AppendResult::Rejected {
                 previous_index,
                 hint,
@@ -176,6 +179,9 @@ impl Raft {
         };
         if now >= leading.heartbeat_deadline {
             self.send_heartbeats();
+            // The voter set may have changed, or a request may have been lost.
+            self.complete_round();
+            self.send_confirmation_requests();
             self.schedule_heartbeat(now);
         }
     }

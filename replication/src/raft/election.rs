@@ -355,6 +355,7 @@ impl Raft {
             quorum_deadline: NEVER,
             term_start: next,
             transfer: None,
+            rounds: None,
         };
         self.set_state(State::Leader(Box::new(leading)), Some(self.node));
         self.append_side_entry(SideEntryKind::TermStart);

@@ -9,6 +9,7 @@
 
 mod append_entries;
 mod commit;
+mod confirm;
 mod election;
 mod follow;
 mod force;
@@ -154,6 +155,8 @@ struct Leading {
     /// Index of the term start of this leadership.
     term_start: LogIndex,
     transfer: Option<Transfer>,
+    /// Only once somebody has asked for a confirmation.
+    rounds: Option<Box<confirm::Rounds>>,
 }
 
 #[derive(Clone, Copy, Debug)]

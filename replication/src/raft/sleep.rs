@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use super::confirm::Rounds;
 use super::{Raft, State, micros};
 use crate::quorum::{VoteResult, vote_result};
 use crate::{LogIndex, Message, MessageError, NodeId, planted};
@@ -24,6 +25,7 @@ impl Raft {
         let is_idle = self.commit_index == last_index
             && self.log.persisted_index() == last_index
             && leading.transfer.is_none()
+            && !self.rounds().is_some_and(Rounds::is_in_flight)
             && reachable()
                 .all(|peer| peer.match_index == last_index || planted!(SleepsWhileFollowerLags))
             && vote_result(self.voter_set(), vote) == VoteResult::Won;

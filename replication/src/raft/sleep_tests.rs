@@ -169,3 +169,57 @@ fn a_false_report_of_a_lost_leader_changes_no_term() {
         assert_eq!((raft.leader(), raft.term()), (Some(node(0)), term));
     }
 }
+
+#[test]
+fn a_confirmation_wakes_the_group_writes_nothing_and_lets_it_sleep_again() {
+    let mut group = Group::asleep();
+    let last = group.replicas[0].log().last();
+    let rounds = [(); 3].map(|()| group.replicas[0].handle_confirm_leadership(group.now));
+    assert_eq!(rounds, [Some(1), Some(2), Some(2)], "later calls share one");
+    assert!(!group.replicas[0].handle_idle(|_| true));
+    group.deliver();
+    assert_eq!(group.replicas[0].confirmed_round(), 2);
+    assert!(group.replicas.iter().all(|raft| raft.log().last() == last));
+    assert!(group.replicas[0].is_replicating(node(1)));
+    assert!(group.replicas[0].handle_idle(|_| true));
+    assert_eq!(group.replicas[1].handle_confirm_leadership(group.now), None);
+}
+
+#[test]
+fn a_lost_confirmation_request_is_repeated_with_the_heartbeat() {
+    let mut group = Group::asleep();
+    group.down = vec![1, 2];
+    group.replicas[0].handle_confirm_leadership(group.now);
+    group.deliver();
+    assert_eq!(group.replicas[0].confirmed_round(), 0);
+    group.down = vec![2];
+    group.pass(HEARTBEAT);
+    assert_eq!(group.replicas[0].confirmed_round(), 1);
+}
+
+#[test]
+fn a_response_from_before_the_call_confirms_no_deposed_leader() {
+    let mut group = Group::asleep();
+    let now = group.now;
+    group.replicas[0].handle_confirm_leadership(now);
+    let request = group.replicas[0].poll_output().unwrap().messages.remove(0);
+    let handled = group.replicas[1].handle_message(now, node(0), request.message);
+    handled.unwrap();
+    let response = group.replicas[1].poll_output().unwrap().messages.remove(0);
+    group.down = vec![0];
+    group.replicas[1].handle_leader_lost(now, Duration::ZERO);
+    group.replicas[2].handle_leader_lost(now, 5 * HEARTBEAT);
+    group.pass(Duration::ZERO);
+    assert!(group.replicas[1].is_ready_leader());
+
+    let deposed = &mut group.replicas[0];
+    assert_eq!(deposed.handle_confirm_leadership(now), Some(2));
+    for _duplicate in 0..2 {
+        let late = response.message.clone();
+        deposed.handle_message(now, node(1), late).unwrap();
+    }
+    assert_eq!(deposed.confirmed_round(), 1);
+    group.down.clear();
+    group.deliver();
+    assert_eq!(group.replicas[0].role(), Role::Follower);
+}

@@ -10,6 +10,7 @@
 //! Reading order: this file, `propose`, `send`, `receive`, `write`, `lead`, `moving`, `trim`,
 //! `copy_send`, `copy_receive`, `repair`, `suspect`.
 
+mod confirm;
 mod copy_receive;
 mod copy_send;
 mod invariants;

@@ -33,6 +33,18 @@ struct Batches {
 
 impl<H: Host> Replica<H> {
     pub(super) fn send(&self, to: NodeId, message: Message) {
+        if let Message::AppendRequest(request) = &message
+            && request.previous.index > self.raft.borrow().log().last_index()
+        {
+            // It asks for a confirmation of the leadership, and must not queue behind entries.
+            let confirmation = GroupMessage::Append {
+                request: request.clone(),
+                state: self.sender_state(to),
+                sides: Vec::new(),
+                overlap: 0,
+            };
+            return self.send_control(to, confirmation);
+        }
         let is_data = matches!(
             message,
             Message::AppendRequest(_) | Message::InstallRequest(_)
