@@ -51,6 +51,7 @@ pub fn register(shard: &Rc<Shard>) {
         collector.number(&STOPPED, &[], stopped);
         let is_incomplete = engine.lost_commits().is_some();
         collector.number(&JOURNAL_INCOMPLETE, &[], u64::from(is_incomplete));
+        shard.state_logs.collect(collector);
     });
 }
 

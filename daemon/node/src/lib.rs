@@ -22,5 +22,6 @@ pub mod route;
 pub mod shard;
 pub mod shard_state;
 mod shared_settings;
+pub mod state;
 mod storage_metrics;
 mod suspects;

@@ -237,7 +237,7 @@ pub(super) async fn read(
 /// Lets another replica serve sessions or retained messages that are corrupt here. Returns false
 /// for other topics, and if there is no such replica.
 fn hand_over_state(partition: &Partition, offset: i64) -> bool {
-    let has_successor = is_internal(partition.topic()) && partition.hand_over();
+    let has_successor = is_internal(partition.topic()) && partition.replica().hand_over();
     if has_successor {
         warn!(
             ?partition,

@@ -12,6 +12,7 @@ pub mod link;
 pub mod liveness;
 pub mod message;
 mod replica;
+mod state;
 mod survey;
 pub mod time;
 
@@ -24,4 +25,8 @@ pub use message::{GroupFrame, GroupHeader};
 pub use replica::{
     Admission, CompactionPermit, Conditions, CopyProgress, DeleteError, OpenError, Replica,
     SuspectStatus, voters_version,
+};
+pub use state::{
+    AppendCallback, GroupCoordinator, GroupHost, OnCorruption, StateError, StateLog, StateRecord,
+    StateWriter,
 };

@@ -23,23 +23,6 @@ impl Partition {
         own_offset.unwrap_or_else(|| self.log().log_end_offset())
     }
 
-    /// Starts to hand the leadership to the voter that has the most of the log, because this
-    /// replica cannot be read. Returns false if no other replica can lead.
-    pub fn hand_over(&self) -> bool {
-        let successor = self.replica.with_raft(|raft| {
-            let voters = raft
-                .peers()
-                .filter(|peer| raft.voters().set.is_voter(peer.node));
-            let furthest = voters.max_by_key(|peer| peer.match_index);
-            furthest.map(|peer| peer.node)
-        });
-        match successor {
-            Some(node) => self.replica.transfer_leadership(node).is_ok(),
-            // Only a leader knows its peers.
-            None => self.replica.has_peers() && !self.is_ready(),
-        }
-    }
-
     /// Waits until this replica leads and has committed an entry of its term, or never will.
     pub async fn wait_until_ready(&self) {
         self.wait_until(|| self.is_ready() || self.failure().is_some() || self.is_deleted())

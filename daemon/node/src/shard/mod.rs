@@ -52,6 +52,7 @@ use crate::controller::Controller;
 use crate::intake::Intake;
 use crate::peers::{Endpoint, Peers};
 use crate::shard_state::ShardState;
+use crate::state::StateLogs;
 
 /// Number of a shard, from 0.
 pub type ShardId = u16;
@@ -132,6 +133,7 @@ pub struct Shard {
     next_connection_id: Cell<ConnectionId>,
     metrics: ShardMetrics,
     pub(crate) intake: Intake,
+    pub(crate) state_logs: StateLogs,
     budgets: ShardBudgets,
     helper: Helper,
     disk: FileDisk,
@@ -197,6 +199,7 @@ impl Shard {
             next_connection_id: Cell::new(0),
             metrics: ShardMetrics::default(),
             intake: Intake::default(),
+            state_logs: StateLogs::default(),
             budgets: parts.budgets,
             helper: parts.helper,
             disk: parts.disk,

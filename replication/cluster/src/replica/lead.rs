@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use replication::{LogIndex, NodeId, Role, TransferError, VoterSet};
+use replication::{LogIndex, NodeId, PeerProgress, Role, TransferError, VoterSet};
 
 use super::Replica;
 use super::copy_send::Sending;
@@ -167,6 +167,22 @@ impl<H: Host> Replica<H> {
         let started = self.raft.borrow_mut().handle_transfer_leadership(now, to);
         self.drive();
         started
+    }
+
+    /// Starts to hand the leadership to the voter that has the most of the log, because this
+    /// replica cannot be read. Returns false if no other replica can lead.
+    pub fn hand_over(&self) -> bool {
+        let furthest = self.with_raft(|raft| {
+            let set = &raft.voters().set;
+            let voters = raft.peers().filter(|peer| set.is_voter(peer.node));
+            let rank = |peer: &PeerProgress| (peer.match_index, !self.shared.is_witness(peer.node));
+            voters.max_by_key(rank).map(|peer| peer.node)
+        });
+        match furthest {
+            Some(node) => self.transfer_leadership(node).is_ok(),
+            // Only a leader knows its peers.
+            None => self.has_peers.get() && self.leadership.get().is_none(),
+        }
     }
 
     /// The periodic duties of a leader.

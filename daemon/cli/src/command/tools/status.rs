@@ -210,6 +210,14 @@ fn storage(broker: &Snapshot) -> Check {
         count(metric("sluice_storage_logs"), "log"),
         broker.setting("data.dir").unwrap_or("data.dir"),
     );
+    if let unavailable @ 1.. = metric("sluice_state_partitions_unavailable") {
+        let detail = format!(
+            "{} of internal topics failed to load",
+            count(unavailable, "partition")
+        );
+        return Check::failed("storage", detail)
+            .advise("groups, mirrors, transforms or MQTT are unavailable; see the broker's log");
+    }
     match metric("sluice_partitions_stopped") {
         0 if metric("sluice_journal_incomplete") > 0 => {
             let detail = "the journal had lost its end at this start; the newest records are gone";

@@ -1,0 +1,87 @@
+//! [`cluster::StateLog`] on a shard: its appends, and the metric for a state that cannot be loaded.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use cluster::{AppendCallback, StateError, StateWriter};
+use runtime::metrics::{Collector, Family, Kind};
+
+use crate::append::{Location, append_request, own_request};
+use crate::partition::{AppendRequest, Author, Leadership, Partition, ShardHost};
+use crate::shard::Shard;
+
+/// A state log of this process.
+pub type StateLog = cluster::StateLog<ShardHost>;
+
+/// On how many replicas a change of a state must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acks {
+    /// On a majority, so that an outcome is unknown only when the leadership is over.
+    Majority,
+    /// Also on `min.insync.replicas`.
+    All,
+}
+
+/// The state logs that the services of one shard hold.
+#[derive(Default)]
+pub(crate) struct StateLogs(RefCell<Vec<Weak<StateLog>>>);
+
+/// The log of a service that stores its state in a partition of this shard. It is not loaded yet.
+pub fn open(
+    shard: &Rc<Shard>,
+    partition: &Partition,
+    leadership: Leadership,
+    acks: Acks,
+) -> Rc<StateLog> {
+    let writer = Writer {
+        shard: Rc::clone(shard),
+        location: Location::of(shard, partition),
+        acks,
+    };
+    let log = StateLog::new(partition.replica(), leadership, writer);
+    let mut logs = shard.state_logs.0.borrow_mut();
+    logs.retain(|one| one.strong_count() > 0);
+    logs.push(Rc::downgrade(&log));
+    log
+}
+
+struct Writer {
+    shard: Rc<Shard>,
+    location: Location,
+    acks: Acks,
+}
+
+impl StateWriter for Writer {
+    fn timestamp_ms(&self) -> i64 {
+        self.shard.wall_clock_ms()
+    }
+
+    fn append(&self, batch: Bytes, term: u32, done: AppendCallback) {
+        let request = AppendRequest {
+            term: Some(term),
+            acks_all: self.acks == Acks::All,
+            ..own_request(&self.shard, Author::Broker, batch)
+        };
+        append_request(&self.shard, self.location, request, move |result| {
+            done(result.map(|one| one.base_offset).map_err(|one| one.error));
+        });
+    }
+}
+
+impl StateLogs {
+    pub(crate) fn collect(&self, collector: &mut Collector) {
+        let logs = self.0.borrow();
+        let checks = logs.iter().filter_map(Weak::upgrade).map(|log| log.check());
+        let failed =
+            checks.filter(|one| matches!(one, Err(StateError::Disk(_) | StateError::Corrupt(_))));
+        collector.number(&UNAVAILABLE, &[], failed.count() as u64);
+    }
+}
+
+static UNAVAILABLE: Family = Family {
+    name: "sluice_state_partitions_unavailable",
+    help: "Partitions of internal topics that failed to load; the groups, mirrors, transforms or \
+           MQTT state in them are not served.",
+    kind: Kind::Gauge,
+};

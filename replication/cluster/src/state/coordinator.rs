@@ -1,0 +1,232 @@
+//! The group coordinator of a shard on the state logs of `__consumer_offsets`.
+//!
+//! What it is not    a rule of groups: those are in `kafka_lite::group::Coordinator`.
+//! Invariants        1. after each input the outputs are drained, by one loop at a time, however
+//!                      deep the call that brought the input.
+//!                   2. each request gets one response, unless it was cancelled.
+//!                   3. a response leaves only after its own commit or a confirmation.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use kafka_lite::catalog::TopicId;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::group::{
+    AppendError, AppendId, Coordinator, GroupError, Now, Options, Output, Record, Reply, ReplyToken,
+};
+use tracing::{error, warn};
+
+use super::{OnCorruption, StateError, StateLog, StateRecord};
+use crate::host::Host;
+
+/// What the coordinator needs from its shard.
+pub trait GroupHost {
+    /// The present time.
+    fn now(&self) -> Now;
+
+    /// The id of the topic that has this name now.
+    fn topic_id(&self, name: &str) -> Option<TopicId>;
+
+    /// The coordinator has had an input: it may have reached a limit, or have another timeout.
+    fn handle_input(&self, coordinator: &mut Coordinator);
+}
+
+/// A request that waits for its reply.
+struct Request {
+    /// The partition of `__consumer_offsets` that has its groups.
+    partition: i32,
+    respond: Box<dyn FnOnce(Result<Reply, GroupError>)>,
+}
+
+/// The consumer groups of one shard.
+pub struct GroupCoordinator<H: Host> {
+    host: Box<dyn GroupHost>,
+    core: RefCell<Coordinator>,
+    logs: RefCell<BTreeMap<i32, Rc<StateLog<H>>>>,
+    requests: RefCell<BTreeMap<ReplyToken, Request>>,
+    next_token: Cell<u64>,
+    is_draining: Cell<bool>,
+}
+
+impl<H: Host> GroupCoordinator<H> {
+    /// A coordinator without partitions.
+    pub fn new(options: Options, host: impl GroupHost + 'static) -> Rc<Self> {
+        Rc::new(Self {
+            host: Box::new(host),
+            core: RefCell::new(Coordinator::new(options)),
+            logs: RefCell::default(),
+            requests: RefCell::default(),
+            next_token: Cell::new(0),
+            is_draining: Cell::new(false),
+        })
+    }
+
+    /// Loads one of the topic's `partition_count` partitions, then serves its groups. Those of a
+    /// corrupt one have no coordinator, as in Apache Kafka. The host must know every topic that an
+    /// earlier coordinator knew: offsets of other topics are deleted.
+    pub async fn load(self: Rc<Self>, log: Rc<StateLog<H>>, partition_count: i32) {
+        if log.check() == Err(StateError::NotLeader) {
+            return;
+        }
+        let index = log.replica().log().key().partition;
+        self.input(|core, _| core.start_loading(index, partition_count));
+        self.logs.borrow_mut().insert(index, Rc::clone(&log));
+        let loaded = log.load(OnCorruption::Fail, |record| {
+            let Some(key) = record.key else { return Ok(()) };
+            if let Err(error) = self.core.borrow_mut().load_record(index, key, record.value) {
+                warn!(index, offset = record.offset, %error, "skipping invalid group record");
+            }
+            Ok(())
+        });
+        match loaded.await {
+            Ok(()) => self.input(|core, now| {
+                core.finish_loading(now, index);
+                core.forget_missing_topics(now, index, |name| self.host.topic_id(name).is_some());
+            }),
+            // The end of the leadership unloads it, and a later one may be loading by now.
+            Err(StateError::NotLeader) => {}
+            Err(_) => {
+                error!(partition = ?log.replica(), "the groups of this partition are unavailable");
+                self.input(|core, _| core.unload(index));
+            }
+        }
+    }
+
+    /// The leadership of a partition has ended.
+    pub fn unload(self: &Rc<Self>, index: i32) {
+        self.logs.borrow_mut().remove(&index);
+        self.input(|core, _| core.unload(index));
+    }
+
+    /// Gives the coordinator a request about groups of one partition. `respond` gets the reply, now
+    /// or later, or NOT_COORDINATOR if the leadership was not confirmed.
+    pub fn submit(
+        self: &Rc<Self>,
+        partition: i32,
+        input: impl FnOnce(&mut Coordinator, Now, ReplyToken),
+        respond: impl FnOnce(Result<Reply, GroupError>) + 'static,
+    ) -> ReplyToken {
+        let token = ReplyToken(self.next_token.replace(self.next_token.get() + 1));
+        let respond = Box::new(respond);
+        let request = Request { partition, respond };
+        self.requests.borrow_mut().insert(token, request);
+        self.input(|core, now| input(core, now, token));
+        token
+    }
+
+    /// The client of a request has left.
+    pub fn cancel(self: &Rc<Self>, token: ReplyToken) {
+        let request = self.requests.borrow_mut().remove(&token);
+        if request.is_some() {
+            self.input(|core, now| core.handle_disconnect(now, token));
+        }
+    }
+
+    /// Reads the groups of one partition, or of all with `None`, for a client.
+    ///
+    /// # Errors
+    /// NOT_COORDINATOR: the leadership of a partition that is loaded was not confirmed.
+    pub async fn read<T>(
+        &self,
+        partition: Option<i32>,
+        read: impl FnOnce(&Coordinator) -> T,
+    ) -> Result<T, GroupError> {
+        let value = self.inspect(read);
+        let range = partition.unwrap_or(i32::MIN)..=partition.unwrap_or(i32::MAX);
+        let indexes: Vec<i32> = self.logs.borrow().range(range).map(|one| *one.0).collect();
+        let logs = indexes.into_iter().filter_map(|one| self.served_log(one));
+        let confirmations: Vec<_> = logs.map(|log| log.confirm()).collect();
+        for confirmed in confirmations {
+            confirmed.await.map_err(|_| GroupError::NotCoordinator)?;
+        }
+        Ok(value)
+    }
+
+    /// Reads without a confirmation, for timers and monitoring: the state may be out of date.
+    pub fn inspect<T>(&self, read: impl FnOnce(&Coordinator) -> T) -> T {
+        read(&self.core.borrow())
+    }
+
+    /// Gives the coordinator an input without a reply, such as a timeout, and acts on its outputs.
+    pub fn input(self: &Rc<Self>, input: impl FnOnce(&mut Coordinator, Now)) {
+        input(&mut self.core.borrow_mut(), self.host.now());
+        self.host.handle_input(&mut self.core.borrow_mut());
+        if self.is_draining.replace(true) {
+            return;
+        }
+        loop {
+            let output = self.core.borrow_mut().poll_output();
+            match output {
+                None => break,
+                Some(Output::Reply { token, reply }) => self.respond(token, reply),
+                Some(Output::Append {
+                    id,
+                    partition,
+                    records,
+                }) => self.append(id, partition, &records),
+            }
+        }
+        self.is_draining.set(false);
+    }
+
+    /// The log of a partition from whose state the core responds. For any other it has only errors.
+    fn served_log(&self, partition: i32) -> Option<Rc<StateLog<H>>> {
+        let log = self.logs.borrow().get(&partition).cloned();
+        log.filter(|log| log.status.borrow().is_ok())
+    }
+
+    fn respond(&self, token: ReplyToken, reply: Reply) {
+        let Some(Request { partition, respond }) = self.requests.borrow_mut().remove(&token) else {
+            return;
+        };
+        let log = self.served_log(partition);
+        let log = log.filter(|log| log.replica().has_peers() && !is_committed(&reply));
+        let Some(log) = log else {
+            return respond(Ok(reply));
+        };
+        let confirmed = log.confirm();
+        log.replica().shared().host.spawn(Box::pin(async move {
+            respond(match confirmed.await {
+                Ok(()) => Ok(reply),
+                Err(_) => Err(GroupError::NotCoordinator),
+            });
+        }));
+    }
+
+    fn append(self: &Rc<Self>, id: AppendId, partition: i32, records: &[Record]) {
+        let this = Rc::clone(self);
+        let done = move |result: Result<i64, StateError>| {
+            let result = result.map(drop).map_err(|error| append_error(&error));
+            this.input(|core, now| core.handle_persisted(now, id, result));
+        };
+        let records = records.iter();
+        let records = records.map(|one| StateRecord::new(&one.key, one.value.as_deref()));
+        match self.served_log(partition) {
+            Some(log) => log.append(records, done),
+            None => done(Err(StateError::NotLeader)),
+        }
+    }
+}
+
+/// Whether a majority has stored the request itself, which confirms the leadership.
+fn is_committed(reply: &Reply) -> bool {
+    let Reply::OffsetCommit(commit) = reply else {
+        return false;
+    };
+    let mut results = commit.topics.iter().flat_map(|(_, partitions)| partitions);
+    results.any(|(_, error)| error.is_none())
+}
+
+/// If the outcome is unknown, the client retries on either code, and the next coordinator finds
+/// in the log whether the records were committed.
+fn append_error(error: &StateError) -> AppendError {
+    match error {
+        StateError::Append(ErrorCode::MessageTooLarge) => AppendError::TooLarge,
+        StateError::NotLeader => AppendError::NotLeader,
+        StateError::Loading
+        | StateError::Disk(_)
+        | StateError::Corrupt(_)
+        | StateError::Append(_) => AppendError::Unavailable,
+    }
+}

@@ -1,0 +1,204 @@
+//! Replays a state log, with one policy for everything that can go wrong.
+//!
+//! | Fault | With another voter | Only replica |
+//! |---|---|---|
+//! | A read fails | Retry; after three failures in a row, hand over | Retry |
+//! | A batch is corrupt | Hand over | [`OnCorruption`] |
+//! | The log is halted | The replica resigns and is repaired | Fail |
+//! | The service rejects a record | Fail: every replica has the same | Fail |
+
+use std::time::Duration;
+
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use replication::planted;
+use storage::disk::Clock;
+use storage::{AppendError, ReadError, join_parts};
+use tracing::{error, info, warn};
+
+use super::{StateError, StateLog};
+use crate::host::Host;
+
+/// Bytes that are read at a time.
+const READ_BYTES: usize = 256 << 10;
+
+/// Pause after a read that has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Failed reads in a row after which another replica is asked to lead.
+const READ_ATTEMPTS_MAX: u32 = 3;
+
+/// What an only replica does with a batch whose checksum is wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnCorruption {
+    /// The load fails, and nothing is served.
+    Fail,
+    /// The batch is left out, with this log message: for records that do not depend on each other.
+    Skip(&'static str),
+}
+
+type Apply<'a> = &'a mut dyn FnMut(&Record<'_>) -> Result<(), String>;
+
+/// Why a read was not applied to its end.
+enum Interruption {
+    /// Another attempt, or another replica, may succeed.
+    Retry(StateError),
+    Stop(StateError),
+}
+
+impl<H: Host> StateLog<H> {
+    /// Gives `apply` every record that was committed before this leadership, once and in order.
+    /// Call it once. A read that fails is retried for as long as the leadership lasts.
+    ///
+    /// # Errors
+    /// [`StateError::NotLeader`], or [`StateError::Corrupt`], which an error of `apply` causes too.
+    /// What was applied until then must be dropped.
+    pub async fn load(
+        &self,
+        on_corruption: OnCorruption,
+        mut apply: impl FnMut(&Record<'_>) -> Result<(), String>,
+    ) -> Result<(), StateError> {
+        let loaded = self.replay(on_corruption, &mut apply).await;
+        if let Err(error @ StateError::Corrupt(_)) = &loaded {
+            error!(partition = ?self.replica, %error, "failed to load the state; it is not served");
+        }
+        self.set_status(loaded.clone());
+        loaded
+    }
+
+    async fn replay(&self, policy: OnCorruption, apply: Apply<'_>) -> Result<(), StateError> {
+        let (replica, mut offset, mut failures) = (&self.replica, 0, 0);
+        loop {
+            self.check_log()?;
+            offset = replica.log().log_start_offset().max(offset);
+            if offset >= self.leadership.own_offset {
+                if *self.status.borrow() != Err(StateError::Loading) {
+                    info!(partition = ?replica, "loaded the state after a retry");
+                }
+                return Ok(());
+            }
+            let error = match self.replay_read(&mut offset, policy, apply).await {
+                Ok(()) => {
+                    failures = 0;
+                    continue;
+                }
+                Err(Interruption::Stop(error)) => return Err(error),
+                Err(Interruption::Retry(_)) if planted!(ServesPartialLoad) => return Ok(()),
+                Err(Interruption::Retry(error)) => error,
+            };
+            failures += 1;
+            let is_lasting = failures >= READ_ATTEMPTS_MAX || !matches!(error, StateError::Disk(_));
+            if is_lasting && replica.hand_over() {
+                warn!(partition = ?replica, %error, "failed to load the state; handing it over");
+            } else if failures == 1 {
+                warn!(partition = ?replica, %error, "failed to load the state; retrying");
+            }
+            self.set_status(Err(error));
+            replica.shared().clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Applies one read from `offset`, and moves that past each batch that it is done with.
+    async fn replay_read(
+        &self,
+        offset: &mut i64,
+        policy: OnCorruption,
+        apply: Apply<'_>,
+    ) -> Result<(), Interruption> {
+        let (log, from, end) = (self.replica.log(), *offset, self.leadership.own_offset);
+        let read = log.read(from, end, READ_BYTES, true).await;
+        self.check_log().map_err(Interruption::Stop)?;
+        let pieces = match read {
+            Ok(pieces) => join_parts(pieces),
+            // The log start has moved during the read.
+            Err(ReadError::OutOfRange { start, .. }) if start > from => return Ok(()),
+            Err(error) => return Err(self.read_failure(from, error)),
+        };
+        if pieces.is_empty() {
+            // Compaction has removed the rest.
+            *offset = end;
+            return Ok(());
+        }
+        for piece in &pieces {
+            let mut rest: &[u8] = piece;
+            while let Some((batch, after)) =
+                BatchView::split_first(rest).map_err(|error| self.corruption(*offset, error))?
+            {
+                match batch.check_crc() {
+                    Ok(()) => apply_batch(&batch, apply).map_err(Interruption::Stop)?,
+                    Err(error) => self.skip(*offset, policy, error).await?,
+                }
+                (*offset, rest) = (batch.header().next_offset(), after);
+            }
+        }
+        match *offset > from {
+            true => Ok(()),
+            false => Err(self.corruption(from, "no batch continues the log")),
+        }
+    }
+
+    /// Leaves out a batch whose checksum is wrong, if that is allowed and its end is certain.
+    async fn skip(
+        &self,
+        offset: i64,
+        policy: OnCorruption,
+        error: impl std::fmt::Display,
+    ) -> Result<(), Interruption> {
+        let (OnCorruption::Skip(message), false) = (policy, self.has_other_voters()) else {
+            return Err(self.corruption(offset, error));
+        };
+        let checked = self.replica.log().check_extent(offset).await;
+        checked.map_err(|error| self.read_failure(offset, error))?;
+        error!(partition = ?self.replica, offset, %error, "{message}");
+        Ok(())
+    }
+
+    fn read_failure(&self, offset: i64, error: ReadError) -> Interruption {
+        match error {
+            ReadError::Disk(error) => Interruption::Retry(StateError::Disk(error)),
+            ReadError::Corrupt(_) | ReadError::OutOfRange { .. } => self.corruption(offset, error),
+        }
+    }
+
+    fn corruption(&self, offset: i64, reason: impl std::fmt::Display) -> Interruption {
+        let error = StateError::Corrupt(format!("offset {offset}: {reason}"));
+        match self.has_other_voters() {
+            true => Interruption::Retry(error),
+            false => Interruption::Stop(error),
+        }
+    }
+
+    fn has_other_voters(&self) -> bool {
+        (self.replica).with_raft(|raft| !raft.voters().set.is_sole_voter(raft.node()))
+    }
+
+    /// A log that has failed may have lost its end.
+    fn check_log(&self) -> Result<(), StateError> {
+        match self.replica.failure() {
+            _ if !self.replica.is_serving(self.leadership) => Err(StateError::NotLeader),
+            Some(AppendError::Closed) => Err(StateError::NotLeader),
+            Some(failure) => Err(StateError::Corrupt(failure.to_string())),
+            None => Ok(()),
+        }
+    }
+
+    fn set_status(&self, status: Result<(), StateError>) {
+        *self.status.borrow_mut() = status;
+        self.status_changed.notify();
+    }
+}
+
+fn apply_batch(batch: &BatchView<'_>, apply: Apply<'_>) -> Result<(), StateError> {
+    if batch.header().is_control() {
+        return Ok(());
+    }
+    let base_offset = batch.header().base_offset;
+    let invalid =
+        |offset: i64, reason: String| StateError::Corrupt(format!("offset {offset}: {reason}"));
+    let mut scratch = Vec::new();
+    let records = batch.records(&DecompressLimits::default(), &mut scratch);
+    for record in records.map_err(|error| invalid(base_offset, error.to_string()))? {
+        let record = record.map_err(|error| invalid(base_offset, error.to_string()))?;
+        apply(&record).map_err(|reason| invalid(record.offset, reason))?;
+    }
+    Ok(())
+}
