@@ -174,7 +174,7 @@ fn services(shard: &Shard) -> Services {
     Services::default()
         .with(AccessService::new(shard))
         .with(KafkaService::new(shard))
-        .with(GroupService::new(shard))
+        .with(Rc::new(GroupService::default()))
         .with(MqttService::new(shard))
         .with(Rc::new(MirrorService::default()))
         .with(Rc::new(TransformService::default()))

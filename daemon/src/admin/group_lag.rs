@@ -15,7 +15,7 @@ use security::access::{Access, Resource};
 use security::acl::Operation;
 
 use super::page::partition_ends;
-use crate::kafka_server::group_service::GroupService;
+use crate::kafka_server::group_service::coordinator;
 use crate::limits::{GROUP_LAG_COMMITS_MAX, GROUP_LAG_SERIES_MAX};
 
 /// The committed offsets of one group in one topic.
@@ -80,8 +80,7 @@ pub(super) async fn samples(shard: Rc<Shard>, access: Access) -> Vec<Sample> {
     };
     for id in 0..shard.shard_count() {
         let added = shard.call(id, move |there| {
-            let groups = there.service::<GroupService>();
-            groups.look(|coordinator| positions.add_all(coordinator));
+            coordinator(there).inspect(|groups| positions.add_all(groups));
             positions
         });
         positions = added.await;

@@ -93,14 +93,8 @@ pub(crate) const FETCH_WAIT_SLACK_MAX: Duration = Duration::from_millis(63);
 /// the wait that clients have by default. A wake-up with cold caches costs as much as ten answers.
 pub(crate) const FETCH_WAIT_STEPS_SHARED: u32 = 8;
 
-/// Pause before groups are read again that could not be read for a shortage that passes.
-pub(crate) const GROUP_LOAD_PAUSE: Duration = Duration::from_secs(1);
-
 /// Pause before a new group coordinator tries again to catch up with the controller.
 pub(crate) const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
-
-/// Bytes that the coordinator reads at a time when it loads its groups.
-pub(crate) const GROUP_LOAD_READ_BYTES: usize = 256 * 1024;
 
 /// Partitions of one request that a shard looks into at the same time (ListOffsets, DeleteRecords).
 /// The others wait: each may read from the disk.

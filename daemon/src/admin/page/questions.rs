@@ -25,7 +25,7 @@ use web::search::Excerpt;
 use super::history::history;
 use super::limits::{NODE_TIMEOUT, RETAINED_PREVIEW_BYTES};
 use super::records::FindRecords;
-use crate::kafka_server::group_service::GroupService;
+use crate::kafka_server::group_service::coordinator;
 use crate::{mirror_service, mqtt_server};
 
 /// A request that any shard of a node can answer for the whole node.
@@ -126,7 +126,7 @@ impl Asker {
 async fn of_all_shards<Q, T>(
     shard: &Rc<Shard>,
     question: &Q,
-    part: fn(&Q, &Shard) -> Vec<T>,
+    part: fn(&Q, &Rc<Shard>) -> Vec<T>,
 ) -> Vec<T>
 where
     Q: Question + Clone,
@@ -150,7 +150,7 @@ impl Question for Extents {
     type Answer = Vec<((usize, i32), Extent)>;
 
     async fn answer(self, shard: &Rc<Shard>) -> Self::Answer {
-        of_all_shards(shard, &self, Self::of_shard).await
+        of_all_shards(shard, &self, |question, there| question.of_shard(there)).await
     }
 }
 
@@ -195,9 +195,7 @@ impl Question for Groups {
 
     async fn answer(self, shard: &Rc<Shard>) -> Vec<Group> {
         of_all_shards(shard, &self, |question, there| {
-            there
-                .service::<GroupService>()
-                .look(|coordinator| question.of(coordinator))
+            coordinator(there).inspect(|groups| question.of(groups))
         })
         .await
     }

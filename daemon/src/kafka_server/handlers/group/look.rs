@@ -13,9 +13,9 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{
     Coordinator, GroupDescription, GroupError, ListedGroup, MemberDescription,
 };
-use node::shard::{Shard, ShardId};
+use node::shard::Shard;
 
-use super::{Reply, RequestContext, code_of, gather, owner_of, without_owner};
+use super::{Owner, Reply, RequestContext, code_of, gather, owner_of, read_at, without_owner};
 use crate::kafka_server::handlers::measured::{self, Built};
 
 /// All operations on a group: read, delete, describe, describe and alter its configs (bits of
@@ -42,7 +42,7 @@ async fn build_descriptions(shard: &Rc<Shard>, request: &RequestContext) -> Buil
         .collect();
     let operations = body.include_authorized_operations;
     let version = request.version;
-    let mut by_owner: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
+    let mut by_owner: BTreeMap<Owner, Vec<String>> = BTreeMap::new();
     for name in &names {
         if let Ok(owner) = owner_of(shard, name) {
             by_owner.entry(owner).or_default().push(name.clone());
@@ -118,8 +118,6 @@ fn described_member(member: &MemberDescription) -> DescribedGroupMember<'_> {
     }
 }
 
-type Filters = (Vec<String>, Vec<String>);
-
 /// Answers ListGroups with the groups of all shards.
 pub(crate) fn list_groups(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     measured::answer(shard, request, reply, build_list);
@@ -137,10 +135,17 @@ async fn build_list(shard: &Rc<Shard>, request: &RequestContext) -> Built {
         .iter()
         .map(|one| one.as_ref().into())
         .collect();
-    let everywhere: BTreeMap<ShardId, Filters> = (0..shard.shard_count())
-        .map(|id| (id, (states.clone(), types.clone())))
-        .collect();
-    let found = gather(shard, everywhere, list_all).await;
+    let list = |owner| {
+        let (states, types) = (states.clone(), types.clone());
+        read_at(shard, (owner, None), move |core| core.list(&states, &types))
+    };
+    let calls: Vec<_> = (0..shard.shard_count()).map(list).collect();
+    // Clients retry ListGroups on this error, and not on NOT_COORDINATOR.
+    let unconfirmed = |_| (Some(GroupError::CoordinatorLoadInProgress), Vec::new());
+    let mut found = Vec::with_capacity(calls.len());
+    for call in calls {
+        found.push(call.await.unwrap_or_else(unconfirmed));
+    }
     let error = found.iter().find_map(|(error, _)| *error);
     let groups = found.iter().flat_map(|(_, groups)| groups).map(listed);
     Ok(request.encode(&ListGroupsResponse {
@@ -148,13 +153,6 @@ async fn build_list(shard: &Rc<Shard>, request: &RequestContext) -> Built {
         groups: groups.collect(),
         ..ListGroupsResponse::default()
     }))
-}
-
-fn list_all(
-    coordinator: &Coordinator,
-    (states, types): Filters,
-) -> (Option<GroupError>, Vec<ListedGroup>) {
-    coordinator.list(&states, &types)
 }
 
 fn listed(group: &ListedGroup) -> list_groups::ListedGroup<'_> {

@@ -19,7 +19,7 @@ use kafka_lite::catalog::OFFSETS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{Coordinator, GroupError, Now, ReplyToken, partition_for};
 
-use crate::kafka_server::group_service::GroupService;
+use crate::kafka_server::group_service::coordinator;
 
 pub(super) use self::look::{describe_groups, list_groups};
 pub(super) use self::membership::{heartbeat, join_group, leave_group, sync_group};
@@ -27,18 +27,23 @@ pub(super) use self::offset_fetch::offset_fetch;
 pub(super) use self::offsets::{delete_groups, offset_commit, offset_delete};
 use node::controller;
 use node::shard::{Shard, ShardId};
+use runtime::promise::Promise;
 
 use super::{Reply, RequestContext};
 
-/// The shard that serves a group; NOT_COORDINATOR if this node has no replica of its partition.
-fn owner_of(shard: &Rc<Shard>, group_id: &str) -> Result<ShardId, GroupError> {
+/// A shard, and the partition of `__consumer_offsets` on it.
+type Owner = (ShardId, i32);
+
+/// Where a group is served; NOT_COORDINATOR if this node has no replica of its partition.
+fn owner_of(shard: &Rc<Shard>, group_id: &str) -> Result<Owner, GroupError> {
     let catalog = shard.catalog();
     let topic = catalog
         .topic(OFFSETS_TOPIC)
         .ok_or(GroupError::NotCoordinator)?;
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-    let place = controller::place(shard, topic, partition_for(group_id, count));
-    place.ok_or(GroupError::NotCoordinator)
+    let partition = partition_for(group_id, count);
+    let owner = controller::place(shard, topic, partition);
+    Ok((owner.ok_or(GroupError::NotCoordinator)?, partition))
 }
 
 /// The error for a group that has no [`owner_of`]. A single node without `__consumer_offsets` has
@@ -65,7 +70,7 @@ fn submit<T: Send + 'static>(
     take: fn(kafka_lite::group::Reply) -> Option<T>,
     answer: impl FnOnce(Reply, Result<T, GroupError>) + 'static,
 ) {
-    let owner = match owner_of(shard, group_id) {
+    let (owner, partition) = match owner_of(shard, group_id) {
         Ok(owner) => owner,
         Err(error) => return answer(reply, Err(error)),
     };
@@ -73,10 +78,9 @@ fn submit<T: Send + 'static>(
     let mut told = Some(told);
     let caller = shard.id();
     let result = shard.call_with(owner, move |remote, answered| {
-        let groups = Rc::clone(remote.service::<GroupService>());
         let home = Rc::clone(remote);
-        let token = groups.submit(remote, input, move |reply| {
-            answered.send(&home, take(reply))
+        let token = coordinator(remote).submit(partition, input, move |reply| {
+            answered.send(&home, reply.map(take))
         });
         if let Some(told) = told.take() {
             remote.send(caller, move |_| told.fulfil(token));
@@ -90,42 +94,47 @@ fn submit<T: Send + 'static>(
             value = &mut result => value,
             () = connection.closed() => {
                 let token = token.await;
-                shard.send(owner, move |remote| {
-                    Rc::clone(remote.service::<GroupService>()).forget(remote, token);
-                });
-                None
+                shard.send(owner, move |remote| coordinator(remote).cancel(token));
+                Ok(None)
             }
         };
         answer(
             reply,
-            reply_value.ok_or(GroupError::CoordinatorNotAvailable),
+            reply_value.and_then(|value| value.ok_or(GroupError::CoordinatorNotAvailable)),
         );
     }));
 }
 
-/// Runs `look` on every shard of `wanted` and gathers what they say.
+/// Runs `read` on the coordinator of a shard, which then confirms its leadership of `partition`, or
+/// of all that it serves.
+fn read_at<T: Send + 'static>(
+    shard: &Rc<Shard>,
+    (owner, partition): (ShardId, Option<i32>),
+    read: impl FnOnce(&Coordinator) -> T + Send + 'static,
+) -> Promise<Result<T, GroupError>> {
+    shard.call_async(owner, move |there| async move {
+        coordinator(&there).read(partition, read).await
+    })
+}
+
+/// Runs `read` at every owner of `wanted` and gathers the results. An owner whose leadership is not
+/// confirmed has none, as if this node did not have its partition.
 async fn gather<K, T>(
     shard: &Rc<Shard>,
-    wanted: BTreeMap<ShardId, K>,
-    look: fn(&Coordinator, K) -> T,
+    wanted: BTreeMap<Owner, K>,
+    read: fn(&Coordinator, K) -> T,
 ) -> Vec<T>
 where
     K: Send + 'static,
     T: Send + 'static,
 {
-    let calls: Vec<_> = wanted
-        .into_iter()
-        .map(|(owner, key)| {
-            shard.call(owner, move |remote| {
-                remote
-                    .service::<GroupService>()
-                    .look(|coordinator| look(coordinator, key))
-            })
-        })
-        .collect();
+    let call = |((owner, partition), key): (Owner, K)| {
+        read_at(shard, (owner, Some(partition)), move |core| read(core, key))
+    };
+    let calls: Vec<_> = wanted.into_iter().map(call).collect();
     let mut found = Vec::with_capacity(calls.len());
     for call in calls {
-        found.push(call.await);
+        found.extend(call.await.ok());
     }
     found
 }

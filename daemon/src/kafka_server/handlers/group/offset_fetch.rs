@@ -15,9 +15,9 @@ use kafka_lite::api::offset_fetch::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{CommittedOffset, Coordinator, GroupError};
 use kafka_lite::primitive::Uuid;
-use node::shard::{Shard, ShardId};
+use node::shard::Shard;
 
-use super::{Reply, RequestContext, gather, owner_of};
+use super::{Owner, Reply, RequestContext, gather, owner_of};
 use crate::kafka_server::handlers::Encoded;
 use crate::kafka_server::handlers::measured::{self, Built};
 
@@ -60,7 +60,7 @@ async fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
         .iter()
         .map(|_| Err(GroupError::NotCoordinator))
         .collect();
-    let mut by_owner: BTreeMap<ShardId, Vec<Wanted>> = BTreeMap::new();
+    let mut by_owner: BTreeMap<Owner, Vec<Wanted>> = BTreeMap::new();
     for one in &wanted {
         if let Ok(owner) = owner_of(shard, &one.group_id) {
             by_owner.entry(owner).or_default().push(one.clone());

@@ -19,11 +19,11 @@ use kafka_lite::api::offset_delete::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{self, CommitPartition, CommitTopic, GroupError, OffsetsReply};
 use kafka_lite::primitive::Uuid;
-use node::shard::{Shard, ShardId};
+use node::shard::Shard;
 use runtime::promise::Promise;
 
-use super::{Reply, RequestContext, code_of, owner_of, submit, without_owner};
-use crate::kafka_server::group_service::GroupService;
+use super::{Owner, Reply, RequestContext, code_of, owner_of, submit, without_owner};
+use crate::kafka_server::group_service::coordinator;
 
 /// The answer to one topic of a commit, in the order of the request; codes are filled in later.
 struct CommitAnswer {
@@ -251,7 +251,7 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
         .iter()
         .map(|name| name.as_ref().into())
         .collect();
-    let mut by_owner: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
+    let mut by_owner: BTreeMap<Owner, Vec<String>> = BTreeMap::new();
     for name in &names {
         if let Ok(owner) = owner_of(shard, name) {
             by_owner.entry(owner).or_default().push(name.clone());
@@ -265,7 +265,7 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
     request.connection.spawn(async move {
         let mut codes: BTreeMap<String, ErrorCode> = BTreeMap::new();
         for call in calls {
-            if let group::Reply::DeleteGroups(results) = call.await {
+            if let Ok(group::Reply::DeleteGroups(results)) = call.await {
                 codes.extend(
                     results
                         .into_iter()
@@ -285,13 +285,16 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
 }
 
 /// Deletes groups on the shard that serves them.
-fn delete_at(shard: &Rc<Shard>, owner: ShardId, group_ids: Vec<String>) -> Promise<group::Reply> {
+fn delete_at(
+    shard: &Rc<Shard>,
+    (owner, partition): Owner,
+    group_ids: Vec<String>,
+) -> Promise<Result<group::Reply, GroupError>> {
     shard.call_with(owner, move |remote, answered| {
-        let groups = Rc::clone(remote.service::<GroupService>());
         let home = Rc::clone(remote);
-        groups.submit(
-            remote,
-            |coordinator, now, token| coordinator.handle_delete_groups(now, token, &group_ids),
+        coordinator(remote).submit(
+            partition,
+            |core, now, token| core.handle_delete_groups(now, token, &group_ids),
             move |reply| answered.send(&home, reply),
         );
     })
