@@ -87,12 +87,12 @@ impl Service for MirrorService {
 
     fn handle_leadership_gained(
         &self,
-        _shard: &Rc<Shard>,
+        shard: &Rc<Shard>,
         partition: &Rc<Partition>,
         leadership: Leadership,
     ) -> Option<Loading> {
         if &**partition.topic() == MIRROR_TOPIC {
-            self.state.lead(partition, leadership);
+            self.state.lead(shard, partition, leadership);
         }
         self.changed.notify();
         None

@@ -5,27 +5,21 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use cluster::{OnCorruption, StateError, StateRecord};
 use kafka_lite::catalog::MIRROR_TOPIC;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
-use mirror::{Admitted, Sender, StateKeeper, StateRecord, StateRequest, StateResponse, WriterId};
-use node::append::{Location, append_request, own_request};
+use mirror::{Admitted, Sender, StateKeeper, StateRequest, StateResponse, WriterId};
 use node::controller;
-use node::partition::{AppendRequest, Author, Leadership, Partition};
+use node::partition::{Leadership, Partition};
 use node::peers::{self, Call};
 use node::route;
 use node::shard::Shard;
-use runtime::notify::Step;
-use runtime::promise::promise;
+use node::state::{self, Acks, StateLog};
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
-use storage::join_parts;
 use tracing::warn;
 
 use super::MirrorService;
-use super::limits::{
-    MIRROR_CALL_TIMEOUT, MIRROR_LEADER_POLL_INTERVAL, MIRROR_LEADER_TIMEOUT,
-    MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY,
-};
+use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_POLL_INTERVAL, MIRROR_LEADER_TIMEOUT};
 
 /// The state partition, as one shard sees it.
 #[derive(Default)]
@@ -37,10 +31,8 @@ pub(super) struct MirrorState {
 }
 
 struct Led {
-    partition: Rc<Partition>,
-    leadership: Leadership,
+    log: Rc<StateLog>,
     keeper: RefCell<StateKeeper>,
-    loaded: Step,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,35 +49,24 @@ impl Call for StateCall {
 }
 
 impl MirrorState {
-    /// Replays the partition, then serves requests until the leadership ends.
-    pub(super) fn lead(&self, partition: &Rc<Partition>, leadership: Leadership) {
+    /// Loads the partition, then serves requests until the leadership ends. With a part of the
+    /// progress the mirrors would send records again, so a corrupt state stops them.
+    pub(super) fn lead(&self, shard: &Rc<Shard>, partition: &Partition, leadership: Leadership) {
         let led = Rc::new(Led {
-            partition: Rc::clone(partition),
-            leadership,
+            log: state::open(shard, partition, leadership, Acks::Majority),
             keeper: RefCell::default(),
-            loaded: Step::default(),
         });
         self.led.replace(Some(Rc::clone(&led)));
         drop(monoio::spawn(async move {
-            while let Err(reason) = led.replay().await
-                && led.is_current()
-            {
-                if !led.partition.hand_over() {
-                    warn!(
-                        reason,
-                        "the mirror state is corrupt; only the records before the corrupt one were loaded"
-                    );
-                    break;
+            let loaded = led.log.load(OnCorruption::Fail, |record| {
+                if let Some(key) = record.key {
+                    led.keeper.borrow_mut().load(key, record.value);
                 }
-                // With a part of the progress, the mirrors would send records again.
-                warn!(
-                    reason,
-                    "failed to read the mirror state; handing it to another node"
-                );
-                monoio::time::sleep(MIRROR_STATE_RETRY).await;
+                Ok(())
+            });
+            if loaded.await.is_err() {
                 led.keeper.take();
             }
-            led.loaded.take();
         }));
     }
 
@@ -95,99 +76,33 @@ impl MirrorState {
 }
 
 impl Led {
-    /// An only replica has no successor, also when its log has failed.
-    fn is_current(&self) -> bool {
-        !self.partition.replica().has_peers()
-            || self.partition.leadership() == Some(self.leadership)
-    }
-
-    async fn replay(&self) -> Result<(), String> {
-        let log = self.partition.log();
-        let (mut offset, end) = (log.log_start_offset(), self.leadership.own_offset);
-        while offset < end {
-            let pieces = log
-                .read(offset, end, MIRROR_STATE_READ_BYTES, true)
-                .await
-                .map_err(|error| error.to_string())?;
-            let before = offset;
-            for piece in &join_parts(pieces) {
-                offset = self.replay_batches(piece)?.unwrap_or(offset);
-            }
-            if offset == before {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes the records of whole batches; returns the offset after them.
-    fn replay_batches(&self, bytes: &[u8]) -> Result<Option<i64>, String> {
-        let mut next_offset = None;
-        let mut rest = bytes;
-        let mut scratch = Vec::new();
-        while let Some((view, after)) =
-            BatchView::split_first(rest).map_err(|error| error.to_string())?
-        {
-            rest = after;
-            if self.partition.replica().has_peers() {
-                view.check_crc().map_err(|error| error.to_string())?;
-            }
-            next_offset = Some(view.header().next_offset());
-            let records = view
-                .records(&DecompressLimits::default(), &mut scratch)
-                .map_err(|error| error.to_string())?;
-            for record in records {
-                let record = record.map_err(|error| error.to_string())?;
-                if let Some(key) = record.key {
-                    self.keeper.borrow_mut().load(key, record.value);
-                }
-            }
-        }
-        Ok(next_offset)
-    }
-
     async fn handle(self: Rc<Self>, shard: &Rc<Shard>, call: StateCall) -> Option<StateResponse> {
-        self.loaded.taken().await;
-        let is_meant = call.epoch < 0 || call.epoch.unsigned_abs() == self.leadership.term;
-        if !is_meant || !self.is_current() {
+        self.log.ready().await.ok()?;
+        if call.epoch >= 0 && call.epoch.unsigned_abs() != self.log.term() {
             return None;
         }
         let now = shard.clock().now();
         let admitted = (self.keeper.borrow_mut()).admit(now, call.sender, &call.request);
         match admitted {
             Admitted::Refused => return None,
-            Admitted::Read => {}
-            Admitted::Store(record) => self.store(shard, record).await?,
+            Admitted::Read => self.log.confirm().await.ok()?,
+            Admitted::Store(record) => self.store(record).await.ok()?,
         }
         let keeper = self.keeper.borrow();
         Some(keeper.respond(call.sender.writer, &call.request))
     }
 
     /// Commits a record. The keeper gets the records in the order of the log.
-    async fn store(self: &Rc<Self>, shard: &Rc<Shard>, (key, value): StateRecord) -> Option<()> {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        let built = builder.append(shard.wall_clock_ms(), Some(&key), Some(&value), &[]);
-        let batch = built.and_then(|()| builder.finish()).ok()?;
-        let request = AppendRequest {
-            term: Some(self.leadership.term),
-            // A majority, so that the outcome is unknown only when the leadership is over.
-            acks_all: false,
-            ..own_request(shard, Author::Broker, batch)
-        };
-        let (led, (fulfil, result)) = (Rc::clone(self), promise());
-        let location = Location::of(shard, &self.partition);
-        append_request(shard, location, request, move |result| {
-            if result.is_ok() {
-                led.keeper.borrow_mut().load(&key, Some(&value));
-            }
-            fulfil.fulfil(result);
-        });
-        let fault = result.await.err();
-        if let Some(fault) = fault.as_ref().filter(|_| self.is_current()) {
-            let error = fault.error.name();
+    async fn store(self: &Rc<Self>, record: mirror::StateRecord) -> Result<(), StateError> {
+        let (led, (key, value)) = (Rc::clone(self), record.clone());
+        let apply = move || led.keeper.borrow_mut().load(&key, Some(&value));
+        let record = StateRecord::new(&record.0, Some(&record.1));
+        let committed = self.log.commit(record, apply).await;
+        if let Err(StateError::Append(code)) = &committed {
+            let error = code.name();
             warn!(error, "failed to store the progress of a mirror");
         }
-        fault.is_none().then_some(())
+        committed.map(drop)
     }
 }
 
