@@ -10,22 +10,22 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::{OnCorruption, StateRecord};
 use kafka_lite::catalog::TRANSFORMS_TOPIC;
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits, Record};
-use node::append::append_in;
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use node::controller;
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
-use runtime::notify::{Notify, Step};
+use node::state::{self, Acks, StateLog};
+use runtime::notify::Notify;
 use storage::disk::Clock;
 use storage::join_parts;
-use tracing::error;
 use transform::Deployment;
 use transform::state::{Checkpoint, StateKey};
 
 use super::calls::{self, Request};
-use super::limits::{READ_BYTES, UNUSED_RECORD_AGE};
+use super::limits::UNUSED_RECORD_AGE;
 use super::{DECLARED_BIT, DEPLOYMENTS};
 
 enum Value {
@@ -44,10 +44,8 @@ struct Entry {
 pub(super) struct Store {
     shard: Rc<Shard>,
     partition: Rc<Partition>,
-    leadership: Leadership,
+    log: Rc<StateLog>,
     entries: RefCell<BTreeMap<StateKey, Entry>>,
-    loaded: Step,
-    load_fault: RefCell<Option<String>>,
     is_closed: Cell<bool>,
     /// An entry may have become unused.
     changed: Notify,
@@ -55,10 +53,8 @@ pub(super) struct Store {
 
 /// Writes a record from any shard; returns the value that is committed.
 pub(super) async fn write(shard: &Rc<Shard>, key: StateKey, value: Bytes) -> Result<Bytes, String> {
-    if shard.catalog().topic(TRANSFORMS_TOPIC).is_none() {
-        let created = controller::ensure_internal_topic(shard, TRANSFORMS_TOPIC).await;
-        created.map_err(|code| format!("failed to create {TRANSFORMS_TOPIC}: {}", code.name()))?;
-    }
+    let created = controller::ensure_internal_topic(shard, TRANSFORMS_TOPIC).await;
+    created.map_err(|code| format!("failed to create {TRANSFORMS_TOPIC}: {}", code.name()))?;
     ask(shard, Request::Write(key.encode()), value).await
 }
 
@@ -84,10 +80,8 @@ impl Store {
         let store = Rc::new(Self {
             shard: Rc::clone(shard),
             partition: Rc::clone(partition),
-            leadership,
+            log: state::open(shard, partition, leadership, Acks::All),
             entries: RefCell::default(),
-            loaded: Step::default(),
-            load_fault: RefCell::default(),
             is_closed: Cell::new(false),
             changed: Notify::default(),
         });
@@ -105,12 +99,12 @@ impl Store {
     }
 
     async fn run(self: Rc<Self>) {
-        if let Err(reason) = self.load().await {
-            error!(reason, "failed to load the state of the transforms");
-            self.load_fault.replace(Some(reason));
-            return self.loaded.take();
+        let loaded = self
+            .log
+            .load(OnCorruption::Fail, |record| self.apply(record));
+        if loaded.await.is_err() {
+            return self.entries.borrow_mut().clear();
         }
-        self.loaded.take();
         while !self.is_closed.get() {
             let has_unused = self.delete_unused().await;
             let pause = has_unused.then_some(UNUSED_RECORD_AGE);
@@ -118,25 +112,8 @@ impl Store {
         }
     }
 
-    async fn load(&self) -> Result<(), String> {
-        let mut offset = self.partition.log().log_start_offset();
-        while offset < self.partition.readable_end() {
-            let next_offset = self.visit(offset, READ_BYTES, |record| self.apply(record));
-            match next_offset.await? {
-                Some(next_offset) => offset = next_offset,
-                None => break,
-            }
-        }
-        Ok(())
-    }
-
     fn apply(&self, record: &Record<'_>) -> Result<(), String> {
-        let unknown = || {
-            format!(
-                "the record at offset {} has an unknown format",
-                record.offset
-            )
-        };
+        let unknown = || "the record has an unknown format".to_owned();
         let key = record.key.and_then(StateKey::decode).ok_or_else(unknown)?;
         match (key, record.value) {
             (_, None) => drop(self.entries.borrow_mut().remove(&key)),
@@ -157,54 +134,29 @@ impl Store {
         }
     }
 
-    /// Visits the records of one read; returns the offset after them, if there were any.
-    async fn visit(
-        &self,
-        offset: i64,
-        bytes_max: usize,
-        mut visit: impl FnMut(&Record<'_>) -> Result<(), String>,
-    ) -> Result<Option<i64>, String> {
-        let (log, end) = (self.partition.log(), self.partition.readable_end());
-        let pieces = log.read(offset, end, bytes_max, true).await.map_err(text)?;
-        let (mut next_offset, mut scratch) = (None, Vec::new());
-        for piece in join_parts(pieces) {
-            let mut rest: &[u8] = &piece;
-            while let Some((view, after)) = BatchView::split_first(rest).map_err(text)? {
-                view.check_crc().map_err(text)?;
-                let records = view.records(&DecompressLimits::default(), &mut scratch);
-                for record in records.map_err(text)? {
-                    visit(&record.map_err(text)?)?;
-                }
-                (rest, next_offset) = (after, Some(view.header().next_offset()));
-            }
-        }
-        Ok(next_offset)
-    }
-
     async fn key_when_loaded(&self, key: &[u8]) -> Result<StateKey, String> {
-        self.loaded.taken().await;
-        match self.load_fault.borrow().clone() {
-            Some(reason) => Err(reason),
-            None => StateKey::decode(key).ok_or_else(|| "the key has an unknown format".to_owned()),
-        }
+        self.log.ready().await.map_err(text)?;
+        StateKey::decode(key).ok_or_else(|| "the key has an unknown format".to_owned())
     }
 
     pub(super) async fn read(&self, key: &[u8]) -> Result<Bytes, String> {
         let key = self.key_when_loaded(key).await?;
+        self.log.confirm().await.map_err(text)?;
         let missing = || "the module is not stored; deploy it again".to_owned();
         let offset = match self.entries.borrow().get(&key).map(|entry| &entry.value) {
             Some(Value::Chunk(offset)) => *offset,
             Some(Value::Checkpoint(_)) | None => return Err(missing()),
         };
-        let mut found = None;
-        let copy = |record: &Record<'_>| {
-            if record.offset == offset {
-                found = record.value.map(Bytes::copy_from_slice);
-            }
-            Ok(())
-        };
-        self.visit(offset, 1, copy).await?;
-        found.ok_or_else(missing)
+        let (log, end) = (self.partition.log(), self.partition.readable_end());
+        let pieces = join_parts(log.read(offset, end, 1, true).await.map_err(text)?);
+        let batch = BatchView::new(pieces.first().ok_or_else(missing)?).map_err(text)?;
+        batch.check_crc().map_err(text)?;
+        let mut scratch = Vec::new();
+        let records = batch.records(&DecompressLimits::default(), &mut scratch);
+        let mut records = records.map_err(text)?.map_while(Result::ok);
+        let chunk = records.find(|record| record.offset == offset);
+        let value = chunk.and_then(|record| record.value);
+        value.map(Bytes::copy_from_slice).ok_or_else(missing)
     }
 
     pub(super) async fn write(&self, key: &[u8], value: Bytes) -> Result<Bytes, String> {
@@ -231,15 +183,10 @@ impl Store {
     }
 
     async fn append(&self, key: StateKey, value: Option<&[u8]>) -> Result<i64, String> {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        let added = builder.append(self.shard.wall_clock_ms(), Some(&key.encode()), value, &[]);
-        let batch = added.and_then(|()| builder.finish()).map_err(text)?;
-        match append_in(&self.shard, &self.partition, self.leadership, batch).await {
-            Ok(appended) => Ok(appended.base_offset),
-            Err(fault) => Err(fault
-                .message
-                .unwrap_or_else(|| fault.error.name().to_owned())),
-        }
+        let committed = self
+            .log
+            .commit(StateRecord::new(&key.encode(), value), || ());
+        committed.await.map_err(text)
     }
 
     /// Deletes the old records that nothing refers to; returns whether any unused one is left.
