@@ -18,6 +18,9 @@ use crate::mqtt_server::MqttService;
 use crate::mqtt_server::leader_reads::{self, Query};
 use crate::mqtt_server::limits::{MQTT_COMMIT_WAIT, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 
+/// The log message for a batch of sessions or retained messages that is left out.
+pub(super) const CORRUPT_STATE: &str = "stored MQTT sessions or retained messages are corrupt";
+
 /// What a partition gave.
 #[derive(Clone, Debug)]
 pub(super) struct Fetched {
@@ -319,7 +322,7 @@ pub(super) fn for_each_record(
         }
         if let Err(error) = view.check_crc() {
             let offset = view.header().base_offset;
-            error!(offset, %error, "stored MQTT sessions or retained messages are corrupt");
+            error!(offset, %error, "{CORRUPT_STATE}");
             continue;
         }
         let mut scratch = Vec::new();

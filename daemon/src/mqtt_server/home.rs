@@ -22,6 +22,7 @@ use node::partition::{AppendFault, AppendRequest, AppendResult, Author, Leadersh
 use node::peers::{FencedWriter, Sequence, append_fenced};
 use node::route::{Route, route};
 use node::shard::Shard;
+use node::state::{self, Acks};
 use runtime::promise::Promise;
 use tracing::info;
 
@@ -69,7 +70,7 @@ pub(crate) fn node(shard: &Shard) -> Option<i32> {
 
 /// Gives a cluster a home when its first client or bridge needs one.
 pub(crate) async fn establish(shard: &Rc<Shard>) {
-    if let Err(code) = sessions::ensure_topic(shard, MQTT_SESSIONS_TOPIC).await {
+    if let Err(code) = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC).await {
         let cause = code.name();
         refusals::NO_HOME.reached(format_args!("creating {MQTT_SESSIONS_TOPIC}: {cause}"));
     }
@@ -154,7 +155,7 @@ pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership
             partition.leadership() == Some(leadership)
         });
         while leads()
-            && let Err(cause) = load(&shard, &partition, term).await
+            && let Err(cause) = load(&shard, &partition, leadership).await
         {
             if leads() {
                 refusals::NO_HOME.reached(cause);
@@ -177,15 +178,21 @@ pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership
     }));
 }
 
-async fn load(shard: &Rc<Shard>, partition: &Rc<Partition>, term: u32) -> Result<(), String> {
+async fn load(
+    shard: &Rc<Shard>,
+    partition: &Partition,
+    leadership: Leadership,
+) -> Result<(), String> {
+    let term = leadership.term;
     let of_controller = |code: ErrorCode| format!("reading the catalog: {}", code.name());
     // Sessions name topics, and a missing one counts as deleted.
     controller::catch_up(shard).await.map_err(of_controller)?;
-    let created = sessions::ensure_topic(shard, MQTT_RETAINED_TOPIC).await;
+    let created = controller::ensure_internal_topic(shard, MQTT_RETAINED_TOPIC).await;
     created.map_err(|code| format!("creating {MQTT_RETAINED_TOPIC}: {}", code.name()))?;
     unload(shard).await;
     let retained = shard.call_async(0, move |zero| retained::load_as_home(zero, term));
-    let has_sessions = sessions::load(Rc::clone(shard), Rc::clone(partition)).await;
+    let log = state::open(shard, partition, leadership, Acks::All);
+    let has_sessions = sessions::load(Rc::clone(shard), log).await;
     match (has_sessions, retained.await) {
         (true, true) => Ok(()),
         (false, _) => Err(format!("failed to read {MQTT_SESSIONS_TOPIC}")),
@@ -198,6 +205,7 @@ pub(super) fn resign(shard: &Rc<Shard>) {
     if term(shard).is_some() {
         info!("this node is no longer the MQTT home; its clients have to reconnect");
     }
+    shard.service::<MqttService>().sessions.log.take();
     for id in 0..shard.shard_count() {
         shard.send(id, |there| {
             home(there).term.set(None);

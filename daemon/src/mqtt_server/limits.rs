@@ -49,7 +49,8 @@ pub(crate) const MQTT_LOADED_BYTES_PER_MESSAGE: usize = 64 * 1024;
 /// that is not cached costs a read of its whole batch. A larger message is alone in its batch.
 pub(crate) const MQTT_RETAINED_BATCH_BYTES: usize = 8 * 1024;
 
-/// Longest wait for a new `__mqtt_retained` to open. After it the retained publish is refused.
+/// Longest wait for `__mqtt_retained` to open and load. After it a retained publish is refused, and
+/// a subscriber's connection ends.
 pub(crate) const MQTT_RETAINED_LOAD_WAIT: Duration = Duration::from_secs(30);
 
 /// Retained messages that are sent to one subscriber before other tasks run.

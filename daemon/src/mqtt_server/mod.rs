@@ -59,6 +59,7 @@ use mqtt::store::{DelayedWills, Registry};
 use node::partition::{Leadership, Partition, RemoteWaits};
 use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
+use node::state::{self, Acks};
 use runtime::memory_budget::MemoryBudget;
 use storage::disk::Clock as _;
 
@@ -251,22 +252,25 @@ impl Service for MqttService {
         partition: &Rc<Partition>,
         leadership: Leadership,
     ) -> Option<Loading> {
+        let open = || state::open(shard, partition, leadership, Acks::All);
         match &**partition.topic() {
             MQTT_SESSIONS_TOPIC if shard.is_clustered() => {
                 home::take_over(shard, partition, leadership);
                 None
             }
             MQTT_SESSIONS_TOPIC => {
-                drop(monoio::spawn(sessions::load(
-                    Rc::clone(shard),
-                    Rc::clone(partition),
-                )));
+                drop(monoio::spawn(sessions::load(Rc::clone(shard), open())));
                 None
             }
-            MQTT_RETAINED_TOPIC if !shard.is_clustered() => Some(Box::pin(retained::load(
-                Rc::clone(shard),
-                Rc::clone(partition),
-            ))),
+            MQTT_RETAINED_TOPIC if !shard.is_clustered() => {
+                let log = open();
+                drop(monoio::spawn(retained::load(
+                    Rc::clone(shard),
+                    Rc::clone(&log),
+                )));
+                // The start does not wait for retries.
+                Some(Box::pin(async move { drop(log.ready().await) }))
+            }
             _ => None,
         }
     }

@@ -14,6 +14,7 @@ use mqtt::packet::{Connect, Will};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Resumed;
+use node::controller;
 use node::shard::Shard;
 use security::acl::Operation;
 use tracing::debug;
@@ -149,7 +150,7 @@ async fn resume(
 ) -> Result<Resumed, ReasonCode> {
     let (is_clean, expiry) = (connect.clean_start, connect.session_expiry_seconds);
     if expiry > 0 {
-        let made = sessions::ensure_topic(shard, MQTT_SESSIONS_TOPIC).await;
+        let made = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC).await;
         made.map_err(|_| ReasonCode::ServerUnavailable)?;
     } else if !sessions::exist(shard) {
         return Ok(Resumed::default());

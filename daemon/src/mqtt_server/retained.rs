@@ -11,26 +11,27 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use cluster::OnCorruption;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record, RecordHeader};
 use mqtt::message::Message;
 use mqtt::record::{Headers, RETAIN, StoredMessage};
 use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket};
 use mqtt::session::PartitionName;
 use node::append::Location;
+use node::controller;
 use node::ingest::{DISCARDED_OFFSET, is_transformed};
-use node::partition::Partition;
 use node::peers::Sequence;
 use node::shard::Shard;
+use node::state::StateLog;
 use runtime::notify::{Notify, Step};
 use runtime::promise::{Promise, promise};
-use tracing::error;
 
-use super::fetch::{Unreadable, fetch, scan};
+use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use super::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_LOAD_WAIT};
 use super::messages::{self, Deliverable};
-use super::sessions::{ensure_topic, name_of};
+use super::sessions::name_of;
 use super::{MqttService, home, leader_reads, refusals};
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
@@ -38,6 +39,8 @@ pub(super) struct RetainedIndex {
     core: Arc<Mutex<Retained>>,
     /// The owner's `core`, once this shard knows that it is loaded.
     owners: OnceCell<Arc<Mutex<Retained>>>,
+    /// On a single node; held so that a load that has failed is reported.
+    log: Cell<Option<Rc<StateLog>>>,
     is_loaded: Cell<bool>,
     loaded: Step,
     /// A ticket has finished.
@@ -75,6 +78,7 @@ impl RetainedIndex {
                 memory_bytes,
             )))),
             owners: OnceCell::new(),
+            log: Cell::new(None),
             is_loaded: Cell::new(false),
             loaded: Step::default(),
             finished: Notify::default(),
@@ -122,15 +126,16 @@ fn place(shard: &Shard) -> Option<Location> {
     home::locate(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
 }
 
-/// Builds the index from the log, on the partition's shard.
-pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) {
-    let start = partition.log().log_start_offset();
-    let place = Location::of(&shard, &partition);
-    if start < partition.high_watermark() && load_from(&shard, place, start).await.is_err() {
-        error!(
-            ?partition,
-            "failed to read retained messages; later ones are not loaded"
-        );
+/// Builds the index of a single node, on the partition's shard. If the log is corrupt the index
+/// stays empty: any of the messages that could be read may have been replaced.
+pub(super) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) {
+    index(&shard).log.set(Some(Rc::clone(&log)));
+    let loaded = log.load(OnCorruption::Skip(CORRUPT_STATE), |record| {
+        apply(&shard, record);
+        Ok(())
+    });
+    if loaded.await.is_err() {
+        unload(&shard);
     }
     finish_loading(&shard);
 }
@@ -143,28 +148,45 @@ pub(super) async fn load_as_home(shard: Rc<Shard>, term: u32) -> bool {
     let loading = async {
         leader_reads::fence(&shard, place, term).await?;
         let start = fetch(&shard, place, i64::MAX, 0).await?.log_start_offset;
-        load_from(&shard, place, start).await
+        let visit = |record: &Record<'_>| {
+            apply(&shard, record);
+            false
+        };
+        scan(&shard, place, start, visit).await
     };
     loading.await.map(|()| finish_loading(&shard)).is_ok()
 }
 
-async fn load_from(shard: &Rc<Shard>, place: Location, start: i64) -> Result<(), Unreadable> {
-    let (index, now_ms) = (index(shard), shard.expiry_clock_ms());
-    let loading = scan(shard, place, start, |record| {
-        let Some(topic) = record.key.and_then(|key| std::str::from_utf8(key).ok()) else {
-            return false;
-        };
-        let message = record.value.and_then(|_| StoredMessage::read(record));
-        let mut core = index.core();
-        let reason = match core.load(topic, message.as_ref(), record.offset, now_ms) {
-            Err(IndexFull) => "the index is full",
-            Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
-            Ok(()) => return false,
-        };
-        refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: {reason}"));
-        false
+fn apply(shard: &Shard, record: &Record<'_>) {
+    let Some(topic) = record.key.and_then(|key| std::str::from_utf8(key).ok()) else {
+        return;
+    };
+    let message = record.value.and_then(|_| StoredMessage::read(record));
+    let (mut core, now_ms) = (index(shard).core(), shard.expiry_clock_ms());
+    let reason = match core.load(topic, message.as_ref(), record.offset, now_ms) {
+        Err(IndexFull) => "the index is full",
+        Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
+        Ok(()) => return,
+    };
+    refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: {reason}"));
+}
+
+/// Waits until the index, if there is one, is loaded; false if that takes too long.
+pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
+    let owners = &index(shard).owners;
+    let Some(place) = place(shard).filter(|_| owners.get().is_none()) else {
+        return true;
+    };
+    let loaded = shard.call_async(place.shard, |there| async move {
+        // The catalog lists a new topic before its partition is open.
+        let index = index(&there);
+        let loaded = monoio::time::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
+        loaded.await.ok().map(|()| Arc::clone(&index.core))
     });
-    loading.await
+    loaded
+        .await
+        .map(|core| owners.get_or_init(|| core))
+        .is_some()
 }
 
 fn finish_loading(shard: &Shard) {
@@ -212,21 +234,8 @@ pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
     if let Some(admission) = try_admit(shard, message) {
         return admission;
     }
-    let created = ensure_topic(shard, MQTT_RETAINED_TOPIC).await;
-    if let Some(place) = place(shard) {
-        let loaded = shard.call_with(place.shard, |there, answer| {
-            let there = Rc::clone(there);
-            drop(monoio::spawn(async move {
-                // The catalog lists a new topic before its partition is open.
-                let index = index(&there);
-                let loaded = monoio::time::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
-                answer.send(&there, loaded.await.ok().map(|()| Arc::clone(&index.core)));
-            }));
-        });
-        if let Some(core) = loaded.await {
-            index(shard).owners.get_or_init(|| core);
-        }
-    }
+    let created = controller::ensure_internal_topic(shard, MQTT_RETAINED_TOPIC).await;
+    wait_until_loaded(shard).await;
     try_admit(shard, message).unwrap_or_else(|| {
         let cause = created.err().map_or("timeout", |code| code.name());
         refusals::APPEND.reached(format_args!("opening {MQTT_RETAINED_TOPIC}: {cause}"));
@@ -372,6 +381,9 @@ pub(super) async fn restore(
     partition: Location,
     (mut offset, mut message): (i64, StoredMessage),
 ) -> Result<(), ErrorCode> {
+    if !wait_until_loaded(shard).await {
+        return Err(ErrorCode::KafkaStorageError);
+    }
     let topic = Arc::clone(&message.message.topic);
     let everything = Missing {
         from: "".into(),
@@ -475,7 +487,8 @@ pub(super) fn expire(shard: &Shard) {
     index(shard).core().remove_expired(shard.expiry_clock_ms());
 }
 
-/// Queries the index on its shard. Before the first retained message there is none.
+/// Queries the index on its shard. Before the first retained message, and until it is loaded,
+/// there is none.
 async fn ask<T: Default + Send + 'static>(
     shard: &Rc<Shard>,
     query: impl FnOnce(&Retained) -> T + Send + 'static,
@@ -483,6 +496,9 @@ async fn ask<T: Default + Send + 'static>(
     let Some(place) = place(shard) else {
         return T::default();
     };
-    let answer = shard.call(place.shard, move |there| query(&index(there).core()));
-    answer.await
+    let answer = shard.call(place.shard, move |there| {
+        let index = index(there);
+        index.is_loaded.get().then(|| query(&index.core()))
+    });
+    answer.await.unwrap_or_default()
 }

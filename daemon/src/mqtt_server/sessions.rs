@@ -5,14 +5,16 @@
 //!
 //! Invariants:
 //! 1. The records of a change are appended before the next change is made.
-//! 2. SUBACK, PUBREC, PUBCOMP and CONNACK follow the commit of what they confirm.
+//! 2. SUBACK, PUBREC, PUBCOMP and CONNACK follow the commit of what they confirm, or, if they
+//!    change nothing, a confirmation that this node is still the home.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_lite::catalog::{MQTT_SESSIONS_TOPIC, Planner};
+use cluster::{OnCorruption, StateError};
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::limits::SESSIONS_MAX;
@@ -20,14 +22,13 @@ use mqtt::record::{DELIVERY, StoredMessage};
 use mqtt::session::{Intent, PartitionName, SessionKey};
 use mqtt::store::{Change, Outcome, Resumed, SessionStore, TooManySessions};
 use node::append::Location;
-use node::controller;
-use node::partition::Partition;
 use node::shard::{Shard, ShardId};
+use node::state::StateLog;
 use runtime::notify::Step;
 use runtime::promise::{Promise, promise};
 use tracing::{info, warn};
 
-use super::fetch::{Unreadable, scan};
+use super::fetch::{CORRUPT_STATE, Unreadable, scan};
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
 use super::{MqttService, home, leader_reads, refusals, retained, shares};
@@ -39,7 +40,11 @@ type Pair = (SessionKey, Option<Vec<u8>>);
 #[derive(Default)]
 pub(super) struct Sessions {
     pub(super) store: RefCell<SessionStore>,
+    /// On the partition's shard, while that leads it.
+    pub(super) log: RefCell<Option<Rc<StateLog>>>,
     is_loaded: Cell<bool>,
+    /// The only replica is corrupt, so no client gets a persistent session.
+    is_corrupt: Cell<bool>,
     loaded: Step,
 }
 
@@ -67,28 +72,10 @@ pub(super) async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String
         .map(str::to_owned)
 }
 
-/// Creates an internal topic of MQTT unless it exists.
-pub(super) async fn ensure_topic(shard: &Rc<Shard>, name: &'static str) -> Result<(), ErrorCode> {
-    if shard.catalog().topic(name).is_some() {
-        return Ok(());
-    }
-    let topic_id = uuid::Uuid::new_v4().into_bytes();
-    controller::change(shard, move |catalog, context| {
-        let layers = catalog
-            .view()
-            .layers(context.node_id, &context.static_configs);
-        match Planner::new(catalog, layers).create_internal_topic(name, topic_id) {
-            Ok(command) => (vec![command], Ok(())),
-            Err(fault) if fault.error_code == ErrorCode::TopicAlreadyExists => (Vec::new(), Ok(())),
-            Err(fault) => (Vec::new(), Err(fault.error_code)),
-        }
-    })
-    .await?
-}
-
-/// Sends the records of `__mqtt_sessions` to their owners, on the partition's shard. False if not
-/// all could be read.
-pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) -> bool {
+/// Sends the records of `__mqtt_sessions` to their owners, on the partition's shard. False if the
+/// leadership ends first.
+pub(super) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
+    sessions(&shard).log.replace(Some(Rc::clone(&log)));
     let mut by_owner: BTreeMap<ShardId, Vec<Pair>> = BTreeMap::new();
     let send = |by_owner: BTreeMap<ShardId, Vec<Pair>>| {
         for (owner, pairs) in by_owner {
@@ -96,41 +83,52 @@ pub(super) async fn load(shard: Rc<Shard>, partition: Rc<Partition>) -> bool {
         }
     };
     let (mut count, mut bytes) = (0_usize, 0);
-    let mut is_complete = true;
-    let start = partition.log().log_start_offset();
-    if start < partition.high_watermark() {
-        let scanned = scan(&shard, Location::of(&shard, &partition), start, |record| {
-            if let Some(Ok(key)) = record.key.map(SessionKey::decode) {
-                count += 1;
-                bytes += size_of::<Pair>() + record.value.map_or(0, <[u8]>::len);
-                let pairs = by_owner.entry(owner_of(&shard, key.name())).or_default();
-                pairs.push((key, record.value.map(<[u8]>::to_vec)));
-            }
-            if bytes >= MQTT_LOADED_BYTES_PER_MESSAGE {
-                send(std::mem::take(&mut by_owner));
-                bytes = 0;
-            }
-            false
-        });
-        if scanned.await.is_err() {
-            if shard.is_clustered() {
-                return false;
-            }
-            is_complete = false;
-            warn!(
-                ?partition,
-                "failed to read MQTT sessions; later records are not loaded"
-            );
+    let loaded = log.load(OnCorruption::Skip(CORRUPT_STATE), |record| {
+        if let Some(Ok(key)) = record.key.map(SessionKey::decode) {
+            count += 1;
+            bytes += size_of::<Pair>() + record.value.map_or(0, <[u8]>::len);
+            let pairs = by_owner.entry(owner_of(&shard, key.name())).or_default();
+            pairs.push((key, record.value.map(<[u8]>::to_vec)));
         }
-    }
+        if bytes >= MQTT_LOADED_BYTES_PER_MESSAGE {
+            send(std::mem::take(&mut by_owner));
+            bytes = 0;
+        }
+        Ok(())
+    });
+    let is_corrupt = match loaded.await {
+        Err(StateError::NotLeader) => return false,
+        result => result.is_err(),
+    };
     send(by_owner);
-    if count > 0 {
+    if count > 0 && !is_corrupt {
         info!(records = count, "MQTT sessions loaded");
     }
     for owner in 0..shard.shard_count() {
-        shard.send(owner, finish_loading);
+        shard.send(owner, move |there| finish_loading(there, is_corrupt));
     }
-    is_complete
+    true
+}
+
+/// Resolves to whether this node was still the home at the call, as a majority has confirmed.
+pub(super) fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
+    let (is_clustered, term) = (shard.is_clustered(), home::term(shard));
+    let confirmed = place(shard).filter(|_| is_clustered).map(|place| {
+        shard.call_async(place.shard, move |there| async move {
+            let log = sessions(&there).log.borrow().clone();
+            match log.filter(|log| Some(log.term()) == term) {
+                // Clients without a session are served even if the stored ones are corrupt.
+                Some(log) => log.confirm().await != Err(StateError::NotLeader),
+                None => false,
+            }
+        })
+    });
+    async move {
+        match confirmed {
+            Some(confirmed) => confirmed.await,
+            None => !is_clustered,
+        }
+    }
 }
 
 /// Forgets the sessions of this shard, and leaves what is stored of them.
@@ -153,8 +151,13 @@ fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
     }
 }
 
-fn finish_loading(shard: &Rc<Shard>) {
+fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
     let sessions = sessions(shard);
+    sessions.is_corrupt.set(is_corrupt);
+    if is_corrupt {
+        unload(shard);
+        shares::unload(shard);
+    }
     let members = sessions
         .store
         .borrow_mut()
@@ -182,6 +185,9 @@ pub(super) async fn open(
 ) -> Result<Resumed, ErrorCode> {
     let Sessions { store, loaded, .. } = sessions(shard);
     loaded.taken().await;
+    if sessions(shard).is_corrupt.get() && (!clean_start || expiry_seconds > 0) {
+        return Err(ErrorCode::KafkaStorageError);
+    }
     let term = home::term(shard);
     let check_term = || match home::is_loaded(shard) && home::term(shard) == term {
         true => Ok(()),
@@ -293,12 +299,21 @@ pub(super) async fn expire(shard: &Rc<Shard>) {
     }
 }
 
-/// Appends to `__mqtt_sessions` at once; resolves at the commit.
+/// Appends to `__mqtt_sessions` at once; resolves at the commit, or without records when this node
+/// is confirmed as the home.
 pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), ErrorCode>> {
     let (fulfil, result) = promise();
     let place = place(shard);
-    if pairs.is_empty() || (place.is_none() && !shard.is_clustered()) {
+    if !shard.is_clustered() && (pairs.is_empty() || place.is_none()) {
         fulfil.fulfil(Ok(()));
+        return result;
+    }
+    if pairs.is_empty() {
+        let confirmed = confirm(shard);
+        drop(monoio::spawn(async move {
+            let confirmed = confirmed.await.then_some(());
+            fulfil.fulfil(confirmed.ok_or(ErrorCode::NotLeaderOrFollower));
+        }));
         return result;
     }
     let (mut builder, now_ms) = (

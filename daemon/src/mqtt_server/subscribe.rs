@@ -19,7 +19,7 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
-use super::{home, member, open, owed, refusals, sys};
+use super::{home, member, open, owed, refusals, retained, sessions, sys};
 use crate::mqtt_server::MqttService;
 
 /// Takes the filters of a SUBSCRIBE; SUBACK leaves, then what is retained.
@@ -28,11 +28,12 @@ pub(super) async fn subscribe(
     connection: &Rc<MqttConnection>,
     subscribe: Subscribe,
 ) {
-    let published = async {
+    let ready = async {
         connection.exact.ended().await;
         connection.appends.ended().await;
+        is_retained_current(shard, connection).await
     };
-    if connection.unless_closed(published).await.is_none() || connection.is_closed() {
+    if connection.unless_closed(ready).await != Some(true) {
         return;
     }
     let deliveries = connection.deliveries();
@@ -96,6 +97,16 @@ pub(super) async fn subscribe(
     member::start(shard, connection, &deliveries);
     owed::start(shard, connection, &deliveries);
     sys::start(shard, connection, &deliveries, &retained_filters);
+}
+
+/// Waits until the retained messages here are all loaded and known to be the cluster's latest. If
+/// they are not, the connection ends.
+async fn is_retained_current(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    let is_current = retained::wait_until_loaded(shard).await && sessions::confirm(shard).await;
+    if !is_current {
+        connection.end(shard, ReasonCode::ServerUnavailable);
+    }
+    !connection.is_closed() && is_current
 }
 
 fn wants_retained(deliveries: &Deliveries, request: &FilterRequest) -> bool {
@@ -183,6 +194,9 @@ pub(super) async fn unsubscribe(
 
 /// Goes on where a session that was resumed had ended.
 pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, session: &Session) {
+    if !session.retained.is_empty() && !is_retained_current(shard, connection).await {
+        return;
+    }
     let deliveries = connection.deliveries();
     deliver::open_sources(shard, connection, &deliveries).await;
     sys::start(shard, connection, &deliveries, &[]);
