@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use kafka_lite::error_code::ErrorCode;
+
 use super::{Leadership, Partition, ReadSignal};
 use crate::shard::Shard;
 use crate::shard::service::Loading;
@@ -21,6 +23,16 @@ impl Partition {
     pub fn own_offset(&self) -> i64 {
         let own_offset = self.leadership().map(|leadership| leadership.own_offset);
         own_offset.unwrap_or_else(|| self.log().log_end_offset())
+    }
+
+    /// Waits until a majority has confirmed that this replica still led at the call.
+    ///
+    /// # Errors
+    /// NOT_LEADER_OR_FOLLOWER.
+    pub async fn confirm_leadership(&self) -> Result<(), ErrorCode> {
+        let leadership = self.leadership().ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let confirmed = self.replica.confirm_leadership(leadership).await;
+        confirmed.map_err(|_| ErrorCode::NotLeaderOrFollower)
     }
 
     /// Waits until this replica leads and has committed an entry of its term, or never will.

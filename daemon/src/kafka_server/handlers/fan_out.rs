@@ -3,6 +3,8 @@
 //! What it is        one message per shard and request; the answers stand by topic and in the order
 //!                   of the questions.
 //! Invariants        1. every question has exactly one answer.
+//!                   2. a leader's answer waits until a majority has confirmed it: clients move
+//!                      their position by what it says.
 //! Source            the APIs that name partitions: ListOffsets, OffsetForLeaderEpoch,
 //!                   DeleteRecords, DescribeProducers.
 
@@ -60,9 +62,7 @@ where
     L: AsyncFn(Rc<Partition>, K) -> Result<T, ErrorCode> + Copy + Send + 'static,
 {
     let as_leader = async move |partition: Rc<Partition>, what: K| {
-        if !partition.is_ready() {
-            return Err(ErrorCode::NotLeaderOrFollower);
-        }
+        partition.confirm_leadership().await?;
         look(partition, what).await
     };
     ask_replicas(shard, timeout_ms, questions, as_leader).await

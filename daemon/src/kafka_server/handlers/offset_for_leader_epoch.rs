@@ -3,30 +3,23 @@
 //! Source            KIP-320; Kafka 4.3 `LeaderEpochFileCache.endOffsetFor`.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use kafka_lite::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
 };
 use kafka_lite::error_code::ErrorCode;
-use monoio::time::{Instant, timeout_at};
 use node::partition::Partition;
 use node::shard::Shard;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
 use super::{Reply, RequestContext};
 
-/// Time in which a leader that is cut off from the other replicas steps down.
-const STEP_DOWN_TIMEOUT: Duration = Duration::from_millis(2_500);
-
 /// What is asked of one partition.
 #[derive(Clone, Copy, Debug)]
 struct Question {
     current_leader_epoch: Option<i32>,
     leader_epoch: i32,
-    /// The same for all partitions of a request, so that their waits do not add up.
-    step_down_deadline: Instant,
 }
 
 /// An epoch and its exclusive end; `None` is unknown.
@@ -38,13 +31,11 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
-    let step_down_deadline = Instant::now() + STEP_DOWN_TIMEOUT;
     let topics = body.topics.iter().map(|topic| {
         let questions = topic.partitions.iter().map(|partition| {
             let question = Question {
                 current_leader_epoch: partition.current_leader_epoch,
                 leader_epoch: partition.leader_epoch,
-                step_down_deadline,
             };
             let place = find(shard, &topic.topic, partition.partition);
             (partition.partition, place.map(|place| (place, question)))
@@ -70,20 +61,6 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 
 async fn look(partition: Rc<Partition>, question: Question) -> Result<End, ErrorCode> {
     partition.check_leader_epoch(question.current_leader_epoch)?;
-    // The client has read from a later leader, or from a topic that was since created again. An
-    // unknown epoch makes it reset its position, so a leader that was replaced must not report one.
-    if let Some(leadership) = partition.leadership()
-        && partition.replica().has_peers()
-        && question.leader_epoch > partition.leader_epoch()
-    {
-        let deposed = partition.wait_until_deposed(leadership);
-        if timeout_at(question.step_down_deadline, deposed)
-            .await
-            .is_ok()
-        {
-            return Err(ErrorCode::NotLeaderOrFollower);
-        }
-    }
     let log = partition.log();
     let known = log.with_side_table(|table| table.last_term());
     let end = |term| log.end_offset_of_term(term);

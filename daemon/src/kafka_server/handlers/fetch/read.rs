@@ -131,12 +131,14 @@ async fn read_partition(
         pieces: Vec::new(),
         progress: Progress::CaughtUp,
     };
-    if read.diverging.is_some() {
-        return read;
-    }
-    let end = partition.log().log_end_offset();
-    if order.offset > end || order.offset < read.log_start_offset {
-        return PartitionRead::error(ErrorCode::OffsetOutOfRange);
+    let stored = read.log_start_offset..=partition.log().log_end_offset();
+    if read.diverging.is_some() || !stored.contains(&order.offset) {
+        // The consumer moves its position on either, so a deposed leader must report neither.
+        return match Box::pin(partition.confirm_leadership()).await {
+            Ok(()) if read.diverging.is_some() => read,
+            Ok(()) => PartitionRead::error(ErrorCode::OffsetOutOfRange),
+            Err(code) => PartitionRead::error(code),
+        };
     }
     if order.offset >= high_watermark {
         return read;
