@@ -12,6 +12,7 @@ pub mod health;
 pub mod housekeeping;
 pub mod ingest;
 mod intake;
+pub mod leader_call;
 pub mod limit_events;
 pub mod limits;
 pub mod partition;
@@ -25,3 +26,5 @@ mod shared_settings;
 pub mod state;
 mod storage_metrics;
 mod suspects;
+
+pub use leader_call::call_leader;

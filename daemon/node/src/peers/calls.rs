@@ -1,7 +1,7 @@
 //! Calls from a shard to another node, and the handlers that serve them.
 //!
 //! Invariants        1. the calls of one shard to one node reach their handlers in order.
-//!                   2. [`CallError::NotSent`] is returned only if no handler ran or will run.
+//!                   2. [`CallError::NotSent`] is returned only if the call has no effect.
 //!                   3. a request is held by its caller, so a slow or dead node costs no memory.
 
 use std::cell::{Cell, RefCell};
@@ -187,10 +187,27 @@ where
     H: Fn(Rc<Shard>, i32, C, Bytes) -> F + 'static,
     F: Future<Output = (C::Response, Bytes)> + 'static,
 {
+    serve_if(shard, move |shard, from, request: C, payload| {
+        let served = handler(shard, from, request, payload);
+        async move { Some(served.await) }
+    });
+}
+
+/// As [`serve`], for a handler that may decline a call before it has had any effect. The caller
+/// then gets [`CallError::NotSent`].
+pub(crate) fn serve_if<C, H, F>(shard: &Shard, handler: H)
+where
+    C: Call,
+    H: Fn(Rc<Shard>, i32, C, Bytes) -> F + 'static,
+    F: Future<Output = Option<(C::Response, Bytes)>> + 'static,
+{
     let erased: Rc<Handler> = Rc::new(move |shard, from, call, body: &[u8], payload| {
         let served = handler(shard, from, decode(body).ok()?, payload);
         let task: Task<Option<Encoded>> = Box::pin(async move {
-            let (response, payload) = served.await;
+            let Some((response, payload)) = served.await else {
+                let is_served = false;
+                return encode(C::ID, &ResponseHeader { call, is_served }, Bytes::new());
+            };
             let is_served = true;
             encode(
                 C::ID,

@@ -44,6 +44,7 @@ use tracing::{info, warn};
 
 use self::beats::Watch;
 use self::calls::Calls;
+pub(crate) use self::calls::serve_if;
 pub use self::calls::{Call, CallError, call, call_others, serve, serve_visits};
 pub use self::endpoint::Endpoint;
 pub use self::fence::{FencedWriter, Sequence, current_fence};

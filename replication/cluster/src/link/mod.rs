@@ -92,6 +92,7 @@ pub struct RequestHeader {
 pub struct ResponseHeader {
     /// From the request.
     pub call: CallId,
-    /// False if no handler ran: the kind is unknown, or the request could not be decoded.
+    /// False if the call had no effect: its kind is unknown, it could not be decoded, or it is for
+    /// the leader of a partition that the node does not lead.
     pub is_served: bool,
 }
