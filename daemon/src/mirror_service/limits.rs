@@ -12,6 +12,10 @@ pub(crate) const MIRROR_STATE_RETRY: Duration = Duration::from_secs(1);
 /// apart. Then it counts as no longer stored, so that a corrupt segment blocks no downlink.
 pub(crate) const MIRROR_ORIGINAL_READ_ATTEMPTS: usize = 5;
 
+/// How long the downlink waits for the leader that has an original: a silent node, and then a
+/// failover. After that the original counts as no longer stored.
+pub(crate) const MIRROR_ORIGINAL_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Names of brokers that a shard's mirrors look up at the same time, each on a thread: without an
 /// answer that takes tens of seconds. Further ones wait.
 pub(crate) const MIRROR_LOOKUP_THREADS: usize = 4;
@@ -42,9 +46,6 @@ pub(crate) const MIRROR_WATCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// How long a request waits for the state partition to get a leader; a failover takes less.
 pub(crate) const MIRROR_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Time between checks for that leader; short beside a failover.
-pub(crate) const MIRROR_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time for another node to store or read mirror state, on a slow card. Then the caller retries.
 pub(crate) const MIRROR_CALL_TIMEOUT: Duration = Duration::from_secs(10);

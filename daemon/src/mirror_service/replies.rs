@@ -3,23 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::primitive::Uuid;
+use kafka_lite::catalog::CatalogSnapshot;
 use mirror::SourceKey;
 use mirror::downlink::{Returned, fingerprints};
-use node::controller;
+use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
-use node::peers::{self, Call};
-use node::route::{Route, route};
+use node::peers::Call;
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
-use storage::join_parts;
+use storage::{LogKey, join_parts};
 use tracing::warn;
 
 use super::MirrorService;
 use super::limits::{
-    MIRROR_CALL_TIMEOUT, MIRROR_ORIGINAL_READ_ATTEMPTS, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY,
+    MIRROR_CALL_TIMEOUT, MIRROR_ORIGINAL_LEADER_TIMEOUT, MIRROR_ORIGINAL_READ_ATTEMPTS,
+    MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY,
 };
 
 /// Offsets of the records in the centre's topic `fetched` that are not copies of local ones.
@@ -40,7 +41,13 @@ pub(super) async fn find(
             records,
             is_in_target,
         };
-        replies.extend(compare_at_leader(shard, call).await);
+        replies.extend(
+            match node::call_leader(shard, call.clone(), Bytes::new()).await {
+                Ok((found, _)) => found,
+                // Without a leader the originals count as no longer stored.
+                Err(_) => compare(None, &call.records, is_in_target).await,
+            },
+        );
     }
     replies
 }
@@ -58,46 +65,28 @@ impl Call for Compare {
     type Response = Vec<i64>;
 }
 
-pub(super) fn serve(shard: &Shard) {
-    peers::serve(shard, |shard, _from, call: Compare, _payload| async move {
-        (compare_here(&shard, call).await, Bytes::new())
-    });
-}
+/// A follower may not have the originals yet.
+impl LeaderCall for Compare {
+    const LEADER_TIMEOUT: Duration = MIRROR_ORIGINAL_LEADER_TIMEOUT;
+    const RESPONSE_TIMEOUT: Duration = MIRROR_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = true;
 
-/// A follower may not have the originals yet. Without a leader they count as no longer stored.
-async fn compare_at_leader(shard: &Rc<Shard>, call: Compare) -> Vec<i64> {
-    let (topic_id, index) = call.source;
-    for _ in 0..MIRROR_ORIGINAL_READ_ATTEMPTS {
-        let catalog = shard.catalog();
-        let topic = catalog.topic_by_id(&topic_id);
-        match topic.map_or(Route::Absent, |topic| route(shard, topic, index)) {
-            Route::Here(_) | Route::Absent => break,
-            Route::At(node) => {
-                let (call, payload) = (call.clone(), Bytes::new());
-                let called = peers::call(shard, node, call, payload, MIRROR_CALL_TIMEOUT);
-                if let Ok((replies, _)) = called.await {
-                    return replies;
-                }
-            }
-            Route::NoLeader => {}
-        }
-        monoio::time::sleep(MIRROR_STATE_RETRY).await;
+    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        let (topic_id, partition) = self.source;
+        Some(LogKey {
+            topic_id,
+            partition,
+        })
     }
-    compare_here(shard, call).await
+
+    async fn handle(self, _: &Rc<Shard>, partition: &Rc<Partition>, _: Bytes) -> Answered<Self> {
+        let replies = compare(Some(partition), &self.records, self.is_in_target);
+        (replies.await, Vec::new())
+    }
 }
 
-async fn compare_here(shard: &Rc<Shard>, call: Compare) -> Vec<i64> {
-    let (catalog, (topic_id, index)) = (shard.catalog(), call.source);
-    let topic = catalog.topic_by_id(&topic_id);
-    let owner = topic.and_then(|topic| controller::place(shard, topic, index));
-    let found = shard.call_async(
-        owner.unwrap_or_else(|| shard.id()),
-        move |there| async move {
-            let partition = there.state().partitions().get(Uuid(topic_id), index);
-            compare(partition.as_deref(), &call.records, call.is_in_target).await
-        },
-    );
-    found.await
+pub(super) fn serve(shard: &Shard) {
+    serve_leader::<Compare>(shard);
 }
 
 async fn compare(

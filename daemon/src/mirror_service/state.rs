@@ -3,23 +3,24 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::{OnCorruption, StateError, StateRecord};
-use kafka_lite::catalog::MIRROR_TOPIC;
+use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC};
 use mirror::{Admitted, Sender, StateKeeper, StateRequest, StateResponse, WriterId};
-use node::controller;
+use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::{Leadership, Partition};
-use node::peers::{self, Call};
-use node::route;
+use node::peers::Call;
 use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
 use serde::{Deserialize, Serialize};
+use storage::LogKey;
 use storage::disk::Clock;
 use tracing::warn;
 
 use super::MirrorService;
-use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_POLL_INTERVAL, MIRROR_LEADER_TIMEOUT};
+use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT};
 
 /// The state partition, as one shard sees it.
 #[derive(Default)]
@@ -35,7 +36,7 @@ struct Led {
     keeper: RefCell<StateKeeper>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct StateCall {
     /// The leader epoch of the state partition that the sender means; -1 outside a cluster.
     epoch: i32,
@@ -46,6 +47,36 @@ struct StateCall {
 impl Call for StateCall {
     const ID: u16 = 60;
     type Response = Option<StateResponse>;
+}
+
+impl LeaderCall for StateCall {
+    const LEADER_TIMEOUT: Duration = MIRROR_LEADER_TIMEOUT;
+    const RESPONSE_TIMEOUT: Duration = MIRROR_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = false;
+
+    fn partition(&self, catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        let (topic_id, partition) = (catalog.topic(MIRROR_TOPIC)?.topic_id, 0);
+        Some(LogKey {
+            topic_id,
+            partition,
+        })
+    }
+
+    async fn handle(self, shard: &Rc<Shard>, _: &Rc<Partition>, _: Bytes) -> Answered<Self> {
+        let led = shard.service::<MirrorService>().state.led.borrow().clone();
+        match led {
+            Some(led) => (led.handle(shard, self).await, Vec::new()),
+            None => (None, Vec::new()),
+        }
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        false
+    }
+
+    fn set_epoch(&mut self, epoch: i32) {
+        self.epoch = epoch;
+    }
 }
 
 impl MirrorState {
@@ -108,21 +139,7 @@ impl Led {
 
 /// Serves the requests of other nodes, also on a node that has no mirror itself.
 pub(super) fn serve(shard: &Shard) {
-    peers::serve(
-        shard,
-        |shard, _from, call: StateCall, _payload| async move {
-            (handle_here(&shard, call).await, Bytes::new())
-        },
-    );
-}
-
-async fn handle_here(shard: &Rc<Shard>, call: StateCall) -> Option<StateResponse> {
-    let owner = controller::place(shard, shard.catalog().topic(MIRROR_TOPIC)?, 0)?;
-    let handled = shard.call_async(owner, |there| async move {
-        let led = there.service::<MirrorService>().state.led.borrow().clone();
-        led?.handle(&there, call).await
-    });
-    handled.await
+    serve_leader::<StateCall>(shard);
 }
 
 /// This shard as a writer of state records.
@@ -144,25 +161,12 @@ pub(super) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<
         process: endpoint.map_or(0, |endpoint| endpoint.process_id()),
         sequence: sequence.replace(sequence.get() + 1),
     };
-    let deadline = shard.clock().now() + MIRROR_LEADER_TIMEOUT;
-    let leader = loop {
-        match route::leader(shard, shard.catalog().topic(MIRROR_TOPIC)?, 0) {
-            Some(leader) => break leader,
-            None if shard.clock().now() >= deadline => return None,
-            None => {}
-        }
-        monoio::time::sleep(MIRROR_LEADER_POLL_INTERVAL).await;
-    };
     let call = StateCall {
-        epoch: leader.epoch,
+        epoch: -1,
         sender,
         request,
     };
-    if leader.node == shard.node_id() {
-        return handle_here(shard, call).await;
-    }
-    let called = peers::call(shard, leader.node, call, Bytes::new(), MIRROR_CALL_TIMEOUT);
-    called.await.ok()?.0
+    node::call_leader(shard, call, Bytes::new()).await.ok()?.0
 }
 
 /// Makes a state record durable; returns whether it is known to be.
