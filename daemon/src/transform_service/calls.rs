@@ -3,22 +3,22 @@
 //! Every request can be repeated, so a caller treats all failures alike and tries again.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::catalog::Topic;
-use kafka_lite::primitive::Uuid;
-use node::controller;
+use kafka_lite::catalog::{CatalogSnapshot, Topic};
+use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
-use node::peers::{self, Call};
-use node::route::{Route, route};
+use node::peers::Call;
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
+use storage::LogKey;
 use transform::StartOffset;
 
+use super::TransformService;
 use super::limits::CALL_TIMEOUT;
-use super::{TransformService, run_on};
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     /// Append the batch in the payload unless the writer's watermark covers it.
     Offer { producer_id: i64, first_offset: i64 },
@@ -42,29 +42,53 @@ pub(super) enum Response {
 /// A response with its payload, or why there is none for now.
 pub(super) type Outcome = Result<(Response, Bytes), String>;
 
-#[derive(Debug, Serialize, Deserialize)]
-struct LeaderCall {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct TransformCall {
     topic_id: [u8; 16],
     partition: i32,
     request: Request,
 }
 
-impl Call for LeaderCall {
+impl Call for TransformCall {
     const ID: u16 = 80;
     type Response = Result<Response, String>;
 }
 
+impl LeaderCall for TransformCall {
+    /// The callers retry, and show the reason meanwhile.
+    const LEADER_TIMEOUT: Duration = Duration::ZERO;
+    const RESPONSE_TIMEOUT: Duration = CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = true;
+
+    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        let (topic_id, partition) = (self.topic_id, self.partition);
+        Some(LogKey {
+            topic_id,
+            partition,
+        })
+    }
+
+    async fn handle(
+        self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        payload: Bytes,
+    ) -> Answered<Self> {
+        match handle(shard, partition, self.request, payload).await {
+            Ok((response, payload)) => (Ok(response), vec![payload]),
+            Err(reason) => (Err(reason), Vec::new()),
+        }
+    }
+
+    /// An offer is committed, or covered by what is; the store confirms its own reads.
+    fn needs_confirmation(&self) -> bool {
+        matches!(self.request, Request::Locate(_))
+    }
+}
+
 /// Serves the calls of other nodes.
 pub(super) fn serve(shard: &Shard) {
-    peers::serve(
-        shard,
-        |shard, _from, call: LeaderCall, payload| async move {
-            match ask_here(&shard, call, payload).await {
-                Ok((response, payload)) => (Ok(response), payload),
-                Err(reason) => (Err(reason), Bytes::new()),
-            }
-        },
-    );
+    serve_leader::<TransformCall>(shard);
 }
 
 /// Sends a request to the leader of a partition.
@@ -74,45 +98,16 @@ pub(super) async fn ask(
     request: Request,
     payload: Bytes,
 ) -> Outcome {
-    let call = LeaderCall {
+    let call = TransformCall {
         topic_id: topic.topic_id,
         partition,
         request,
     };
-    let outcome = match route(shard, topic, partition) {
-        Route::Here(_) => ask_here(shard, call, payload).await,
-        Route::At(node) => match peers::call(shard, node, call, payload, CALL_TIMEOUT).await {
-            Ok((response, payload)) => response.map(|response| (response, payload)),
-            Err(error) => Err(error.to_string()),
-        },
-        Route::NoLeader => Err("it has no leader".to_owned()),
-        Route::Absent => Err("it does not exist".to_owned()),
+    let outcome = match node::call_leader(shard, call, payload).await {
+        Ok((response, mut pieces)) => response.map(|one| (one, pieces.pop().unwrap_or_default())),
+        Err(error) => Err(error.to_string()),
     };
     outcome.map_err(|reason| format!("partition {}-{partition}: {reason}", topic.name))
-}
-
-async fn ask_here(shard: &Rc<Shard>, call: LeaderCall, payload: Bytes) -> Outcome {
-    let not_leader = || "its leader is changing".to_owned();
-    let catalog = shard.catalog();
-    let topic = catalog.topic_by_id(&call.topic_id);
-    let owner = topic.and_then(|topic| controller::place(shard, topic, call.partition));
-    let handled = run_on(
-        shard,
-        owner.ok_or_else(not_leader)?,
-        async move |there: Rc<Shard>| {
-            let partitions = there.state().partitions();
-            let partition = partitions.get(Uuid(call.topic_id), call.partition);
-            let partition = partition.filter(|one| one.is_ready());
-            handle(
-                &there,
-                &partition.ok_or_else(not_leader)?,
-                call.request,
-                payload,
-            )
-            .await
-        },
-    );
-    handled.await
 }
 
 async fn handle(
