@@ -6,17 +6,17 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::primitive::Uuid;
+use kafka_lite::catalog::CatalogSnapshot;
 use node::append::Location;
-use node::partition::ReadSignal;
+use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::partition::{Partition, ReadSignal};
 use node::peers::{self, Call};
-use node::route::{Route, route};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
-use storage::disk::Clock as _;
 
 use super::fetch::{self, Fetched, Unreadable};
 use super::limits::{
@@ -39,7 +39,7 @@ pub(super) enum Query {
 }
 
 /// The payload of the response holds the batches.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct LeaderRead {
     key: LogKey,
     query: Query,
@@ -49,6 +49,40 @@ impl Call for LeaderRead {
     const ID: u16 = 65;
     /// High watermark and log start offset.
     type Response = Result<(i64, i64), Failure>;
+}
+
+impl LeaderCall for LeaderRead {
+    const LEADER_TIMEOUT: Duration = MQTT_LEADER_WAIT;
+    const RESPONSE_TIMEOUT: Duration = MQTT_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = true;
+
+    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        Some(self.key)
+    }
+
+    async fn handle(
+        self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        _: Bytes,
+    ) -> Answered<Self> {
+        match answer(shard, partition, self.query).await {
+            Ok(read) => (
+                Ok((read.high_watermark, read.log_start_offset)),
+                read.pieces,
+            ),
+            Err(failure) => (Err(failure), Vec::new()),
+        }
+    }
+
+    /// Committed records are the same on every replica, and a subscriber asks again for more.
+    fn needs_confirmation(&self) -> bool {
+        matches!(self.query, Query::Start | Query::Fence(_))
+    }
+
+    fn is_not_leader(response: &Self::Response) -> bool {
+        matches!(response, Err(Failure::NotLeader))
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -77,18 +111,7 @@ fn key_of(place: Location) -> LogKey {
 
 /// Serves the reads of other nodes.
 pub(super) fn register(shard: &Shard) {
-    peers::serve(
-        shard,
-        |shard, _from, request: LeaderRead, _payload| async move {
-            match ask_own_replica(&shard, request.key, request.query).await {
-                Ok(fetched) => (
-                    Ok((fetched.high_watermark, fetched.log_start_offset)),
-                    Bytes::from(fetched.pieces.concat()),
-                ),
-                Err(failure) => (Err(failure), Bytes::new()),
-            }
-        },
-    );
+    serve_leader::<LeaderRead>(shard);
 }
 
 /// Asks the leader of a partition, and waits a few seconds for one.
@@ -97,15 +120,16 @@ pub(super) async fn ask(
     place: Location,
     query: Query,
 ) -> Result<Fetched, Unreadable> {
-    let deadline = shard.clock().now() + MQTT_LEADER_WAIT;
-    loop {
-        match Box::pin(attempt(shard, key_of(place), query)).await {
-            Ok(fetched) => return Ok(fetched),
-            Err(Failure::NotLeader) if shard.clock().now() < deadline && !shard.is_stopping() => {}
-            Err(Failure::NotLeader | Failure::Unreadable) => return Err(Unreadable),
-        }
-        monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
-    }
+    let key = key_of(place);
+    let called = node::call_leader(shard, LeaderRead { key, query }, Bytes::new());
+    let Ok((Ok((high_watermark, log_start_offset)), pieces)) = called.await else {
+        return Err(Unreadable);
+    };
+    Ok(Fetched {
+        pieces,
+        high_watermark,
+        log_start_offset,
+    })
 }
 
 /// Returns when every batch that an earlier home has sent to a partition, and every batch of this
@@ -115,43 +139,15 @@ pub(super) async fn fence(shard: &Rc<Shard>, place: Location, term: u32) -> Resu
     ask(shard, place, query).await.map(drop)
 }
 
-async fn attempt(shard: &Rc<Shard>, key: LogKey, query: Query) -> Result<Fetched, Failure> {
-    let leader = (shard.catalog().topic_by_id(&key.topic_id))
-        .map_or(Route::Absent, |topic| route(shard, topic, key.partition));
-    let node = match leader {
-        Route::Absent => return Err(Failure::Unreadable),
-        Route::NoLeader => return Err(Failure::NotLeader),
-        Route::Here(_) => return ask_own_replica(shard, key, query).await,
-        Route::At(node) => node,
-    };
-    let request = LeaderRead { key, query };
-    let called = peers::call(shard, node, request, Bytes::new(), MQTT_CALL_TIMEOUT).await;
-    let (response, batches) = called.map_err(|_lost| Failure::NotLeader)?;
-    let (high_watermark, log_start_offset) = response?;
-    Ok(Fetched {
-        pieces: Vec::from_iter(Some(batches).filter(|batches| !batches.is_empty())),
-        high_watermark,
-        log_start_offset,
-    })
-}
-
-async fn ask_own_replica(shard: &Rc<Shard>, key: LogKey, query: Query) -> Result<Fetched, Failure> {
-    let place = (shard.catalog().topic_by_id(&key.topic_id))
-        .and_then(|topic| Location::find(shard, topic, key.partition));
-    let owner = place.ok_or(Failure::NotLeader)?.shard;
-    let answered = shard.call_async(owner, move |there| answer(there, key, query));
-    answered.await
-}
-
-async fn answer(shard: Rc<Shard>, key: LogKey, query: Query) -> Result<Fetched, Failure> {
-    let partitions = shard.state().partitions();
-    let partition = partitions.get(Uuid(key.topic_id), key.partition);
-    let partition = partition.filter(|one| one.is_ready());
-    let partition = partition.ok_or(Failure::NotLeader)?;
+async fn answer(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    query: Query,
+) -> Result<Fetched, Failure> {
     let (mut from, mut wanted_bytes) = (i64::MAX, 0);
     match query {
         Query::Records { offset, bytes_max } => (from, wanted_bytes) = (offset, bytes_max),
-        Query::Start => fetch::wait_for_commit(&partition).await,
+        Query::Start => fetch::wait_for_commit(partition).await,
         Query::Above(offset) if offset < partition.high_watermark() => {}
         Query::Above(_) => {
             let signal = ReadSignal::new();
@@ -167,7 +163,7 @@ async fn answer(shard: Rc<Shard>, key: LogKey, query: Query) -> Result<Fetched, 
     if !partition.is_ready() {
         return Err(Failure::NotLeader);
     }
-    let read = fetch::read(&shard, &partition, from, wanted_bytes).await;
+    let read = fetch::read(shard, partition, from, wanted_bytes).await;
     read.map_err(|Unreadable| Failure::Unreadable)
 }
 
