@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kafka_lite::group::{Coordinator, FetchedTopic};
 use kafka_lite::primitive::Uuid;
+use node::leader_call::serve_leader;
 use node::peers::{self, Call};
 use node::shard::Shard;
 use serde::de::DeserializeOwned;
@@ -24,7 +25,7 @@ use web::search::Excerpt;
 
 use super::history::history;
 use super::limits::{NODE_TIMEOUT, RETAINED_PREVIEW_BYTES};
-use super::records::FindRecords;
+use super::records::SearchCall;
 use crate::kafka_server::group_service::coordinator;
 use crate::{mirror_service, mqtt_server};
 
@@ -68,7 +69,7 @@ pub(in crate::admin) fn serve(shard: &Shard) {
         );
     }
     one::<Extents>(shard);
-    one::<FindRecords>(shard);
+    serve_leader::<SearchCall>(shard);
     one::<Groups>(shard);
     one::<RetainedTopics>(shard);
     one::<Mirrors>(shard);
@@ -88,6 +89,10 @@ impl Asker {
         self.silent_nodes.borrow().clone()
     }
 
+    pub(super) fn add_silent_node(&self, node: i32) {
+        self.silent_nodes.borrow_mut().push(node);
+    }
+
     /// `None` if the node does not respond.
     pub(super) async fn ask<Q: Question>(&self, node: i32, question: Q) -> Option<Q::Answer> {
         if node == self.shard.node_id() {
@@ -103,7 +108,7 @@ impl Asker {
             .ok()
             .and_then(|((), bytes)| postcard::from_bytes(&bytes).ok());
         if answer.is_none() {
-            self.silent_nodes.borrow_mut().push(node);
+            self.add_silent_node(node);
         }
         answer
     }

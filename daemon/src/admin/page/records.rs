@@ -4,28 +4,32 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use bytes::Bytes;
+use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::record_batch::DecompressLimits;
-use node::append::Location;
+use node::leader_call::{Answered, LeaderCall, LeaderError};
+use node::partition::Partition;
+use node::peers::Call;
 use node::route;
 use node::shard::Shard;
 use security::access::Resource;
 use security::acl::Operation;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
-use storage::join_parts;
+use storage::{LogKey, join_parts};
 use web::limits::{READ_BYTES, SEARCH_BYTES_MAX, SEARCH_TIME_MAX, SEARCHED_PARTITIONS_MAX};
 use web::pages::records::{self, Request, Results};
 use web::search::{Filter, Found, Search, Start};
 
-use super::limits::SEARCH_READS_MIN;
-use super::questions::{Asker, Question};
+use super::limits::{NODE_TIMEOUT, SEARCH_READS_MIN};
+use super::questions::Asker;
 use super::{Refusal, Visit, invalid, not_found};
 
 const NOT_LEADER: &str = "it has no leader just now";
 
 /// A search in one partition, with its share of the time and the bytes of the whole search.
 #[derive(Serialize, Deserialize)]
-pub(super) struct FindRecords {
+struct FindRecords {
     topic: String,
     partition: i32,
     start: Start,
@@ -34,29 +38,66 @@ pub(super) struct FindRecords {
     time_max: Duration,
 }
 
-impl Question for FindRecords {
-    const ID: u16 = 141;
-    type Answer = Result<Found, String>;
+/// The search and its result are payloads, because either may be larger than a header.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct SearchCall;
 
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Answer {
-        let catalog = shard.catalog();
-        let location = catalog
-            .topic(&self.topic)
-            .and_then(|topic| Location::find(shard, topic, self.partition));
-        let location = location.ok_or(NOT_LEADER)?;
-        shard
-            .call_async(location.shard, move |there| self.search(there, location))
-            .await
+impl Call for SearchCall {
+    const ID: u16 = 141;
+    type Response = ();
+}
+
+impl LeaderCall for SearchCall {
+    const LEADER_TIMEOUT: Duration = Duration::ZERO;
+    const RESPONSE_TIMEOUT: Duration = NODE_TIMEOUT;
+    const IS_IDEMPOTENT: bool = true;
+
+    fn partition(&self, catalog: &CatalogSnapshot, payload: &[u8]) -> Option<LogKey> {
+        let FindRecords {
+            topic, partition, ..
+        } = postcard::from_bytes(payload).ok()?;
+        let topic_id = catalog.topic(&topic)?.topic_id;
+        Some(LogKey {
+            topic_id,
+            partition,
+        })
+    }
+
+    async fn handle(
+        self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        payload: Bytes,
+    ) -> Answered<Self> {
+        let found = match postcard::from_bytes::<FindRecords>(&payload) {
+            Ok(search) => search.search(shard, partition).await,
+            Err(error) => Err(error.to_string()),
+        };
+        let encoded = postcard::to_allocvec(&found).unwrap_or_default();
+        ((), vec![encoded.into()])
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        false
     }
 }
 
 impl FindRecords {
-    async fn search(self, shard: Rc<Shard>, location: Location) -> Result<Found, String> {
-        let partition = shard
-            .state()
-            .partitions()
-            .get(location.topic_id, location.index);
-        let partition = partition.filter(|one| one.is_ready()).ok_or(NOT_LEADER)?;
+    /// `None` if no leader responds.
+    async fn ask(&self, asker: &Asker, topic: &Topic) -> Option<Result<Found, String>> {
+        let leader = route::leader(&asker.shard, topic, self.partition)?;
+        if asker.silent_nodes().contains(&leader.node) {
+            return None;
+        }
+        let payload = postcard::to_allocvec(self).ok()?.into();
+        let called = node::call_leader(&asker.shard, SearchCall, payload).await;
+        if let Err(LeaderError::Unknown(node)) = called {
+            asker.add_silent_node(node);
+        }
+        postcard::from_bytes(called.ok()?.1.first()?).ok()
+    }
+
+    async fn search(self, shard: &Rc<Shard>, partition: &Partition) -> Result<Found, String> {
         let (log, end) = (partition.log(), partition.high_watermark());
         let deadline = shard.clock().now() + self.time_max;
         let _memory = shard.budgets().reserve_first_batch(0, 1).await;
@@ -104,7 +145,7 @@ impl FindRecords {
 
 /// Searches the partitions one after the other, so that one batch is in memory at a time.
 async fn find(asker: Rc<Asker>, name: String, request: Request) -> Result<Results, Refusal> {
-    let (shard, catalog) = (&asker.shard, asker.shard.catalog());
+    let catalog = asker.shard.catalog();
     let topic = catalog
         .topic(&name)
         .ok_or_else(|| not_found("topic", &name))?;
@@ -132,10 +173,7 @@ async fn find(asker: Rc<Asker>, name: String, request: Request) -> Result<Result
             bytes_max: SEARCH_BYTES_MAX.div_ceil(partitions.len()),
             time_max: SEARCH_TIME_MAX / count,
         };
-        let answer = match route::leader(shard, topic, partition) {
-            Some(leader) => asker.ask(leader.node, question).await,
-            None => None,
-        };
+        let answer = question.ask(&asker, topic).await;
         match answer.unwrap_or_else(|| Err(NOT_LEADER.to_owned())) {
             Ok(found) => results.add(&request, partition, found),
             Err(reason) => results
