@@ -18,13 +18,12 @@ use mirror::{
 };
 use node::append::{Location, append_request, own_request};
 use node::controller;
-use node::partition::{AppendRequest, Author, Partition};
+use node::partition::{AppendRequest, Author, Isolation, Partition};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::promise::promise;
 use storage::disk::Clock;
-use storage::join_parts;
 use tracing::{debug, info, warn};
 
 use super::connection::{Host, Links};
@@ -370,11 +369,14 @@ async fn read_committed(partition: &Partition, first_offset: i64) -> Result<Loca
             high_watermark,
         });
     }
-    let log = partition.log();
-    let read = log.read(first, high_watermark, MIRROR_STATE_READ_BYTES, true);
+    let read = partition.read(
+        first..high_watermark,
+        Isolation::ReadUncommitted,
+        MIRROR_STATE_READ_BYTES,
+    );
     let pieces = read.await.map_err(|error| error.to_string())?;
     Ok(LocalRead {
-        pieces: join_parts(pieces),
+        pieces,
         high_watermark,
     })
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
-use node::partition::{Partition, ReadSignal};
+use node::partition::{Isolation, Partition, ReadSignal};
 use tracing::info;
 
 use super::connection::Host;
@@ -99,7 +99,10 @@ impl Runner {
         while !source.is_deposed() {
             let signal = ReadSignal::new();
             partition.watch(&signal);
-            let ends = (partition.log().log_start_offset(), partition.readable_end());
+            let ends = (
+                partition.log().log_start_offset(),
+                partition.readable_end(Isolation::ReadCommitted),
+            );
             if ends != seen {
                 seen = ends;
                 let (start, end) = ends;

@@ -10,11 +10,11 @@ use kafka_lite::catalog::CatalogSnapshot;
 use mirror::SourceKey;
 use mirror::downlink::{Returned, fingerprints};
 use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::Partition;
+use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
-use storage::{LogKey, join_parts};
+use storage::LogKey;
 use tracing::warn;
 
 use super::MirrorService;
@@ -120,12 +120,19 @@ async fn compare(
 /// Fingerprints from `first` on, empty if that offset is not stored; `None` if reads keep failing.
 async fn read_originals(partition: &Partition, first: i64, end: i64) -> Option<BTreeMap<i64, u64>> {
     for _ in 0..MIRROR_ORIGINAL_READ_ATTEMPTS {
-        let (log, end) = (partition.log(), end.min(partition.high_watermark()));
-        if partition.is_deleted() || !(log.log_start_offset()..end).contains(&first) {
+        let end = end.min(partition.readable_end(Isolation::ReadCommitted));
+        if partition.is_deleted() || !(partition.log().log_start_offset()..end).contains(&first) {
             return Some(BTreeMap::new());
         }
-        match log.read(first, end, MIRROR_STATE_READ_BYTES, true).await {
-            Ok(parts) => return Some(fingerprints(&join_parts(parts))),
+        match partition
+            .read(
+                first..end,
+                Isolation::ReadCommitted,
+                MIRROR_STATE_READ_BYTES,
+            )
+            .await
+        {
+            Ok(pieces) => return Some(fingerprints(&pieces)),
             Err(error) => warn!(?partition, %error, "failed to read a record for the downlink"),
         }
         monoio::time::sleep(MIRROR_STATE_RETRY).await;

@@ -19,14 +19,13 @@ use mirror::{
     StateResponse,
 };
 use node::controller;
-use node::partition::{Author, Partition};
+use node::partition::{Author, Isolation, Partition};
 use node::peers;
 use node::shard::Shard;
 use node::shard::service::MirrorRead;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use storage::disk::Clock;
-use storage::join_parts;
 use tracing::{debug, info, warn};
 
 use super::MirrorReport;
@@ -285,8 +284,10 @@ impl Runner {
         if let Some(transformed) = transformed {
             return transformed.await;
         }
-        let stored = partition.log().read(first, end, bytes_max, true).await;
-        stored.map(join_parts).map_err(|error| error.to_string())
+        let stored = partition
+            .read(first..end, Isolation::ReadCommitted, bytes_max)
+            .await;
+        stored.map_err(|error| error.to_string())
     }
 
     fn write(self: &Rc<Self>, lane: Option<LaneKey>, key: Vec<u8>, value: Vec<u8>) {

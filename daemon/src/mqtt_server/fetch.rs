@@ -9,7 +9,7 @@ use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use node::append::Location;
 use node::housekeeping;
 use node::limits::MQTT_FETCH_BYTES;
-use node::partition::{Partition, ReadSignal};
+use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
 use storage::{LogRead, ReadError, join_parts};
 use tracing::{error, warn};
@@ -212,13 +212,18 @@ pub(super) async fn read(
     if partition.is_deleted() || partition.failure().is_some() {
         return Err(Unreadable);
     }
-    let high_watermark = partition.high_watermark();
+    let high_watermark = partition.readable_end(Isolation::ReadCommitted);
     let log_start_offset = partition.log().log_start_offset();
     let from = offset.max(log_start_offset);
     let mut pieces = Vec::new();
     if from < high_watermark {
-        let log = partition.log();
-        pieces = match log.read_on(from, high_watermark, bytes_max, true).await {
+        let read = partition.read_parts(
+            from..high_watermark,
+            Isolation::ReadCommitted,
+            bytes_max,
+            true,
+        );
+        pieces = match read.await {
             Ok(found) => intact(shard, partition, from, found).await?,
             // Retention was faster.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::Partition;
+use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
@@ -134,7 +134,10 @@ async fn handle(
 }
 
 async fn locate(partition: &Partition, start: StartOffset) -> Result<i64, String> {
-    let (log, end) = (partition.log(), partition.readable_end());
+    let (log, end) = (
+        partition.log(),
+        partition.readable_end(Isolation::ReadCommitted),
+    );
     let offset = match start {
         StartOffset::AfterStart(count) => log.log_start_offset().saturating_add_unsigned(count),
         StartOffset::BeforeEnd(count) => end.saturating_sub_unsigned(count),

@@ -12,11 +12,10 @@ use futures_util::future::join_all;
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::DecompressLimits;
-use node::partition::{Partition, ReadSignal};
+use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use storage::disk::Clock;
-use storage::join_parts;
 use transform::delivery::{Delivery, Source, Stream};
 use transform::state::{Checkpoint, StateKey};
 use transform::{Output, Pass, PassOptions};
@@ -63,7 +62,9 @@ pub(super) async fn read_pass(
     partition: &Partition,
     (offset, end): (i64, i64),
 ) -> Result<Pass, String> {
-    let read = partition.log().read(offset, end, READ_BYTES, true).await;
+    let read = partition
+        .read(offset..end, Isolation::ReadCommitted, READ_BYTES)
+        .await;
     let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
     let options = PassOptions {
         decompress_limits: DecompressLimits {
@@ -71,7 +72,7 @@ pub(super) async fn read_pass(
         },
         ..PassOptions::default()
     };
-    Ok(Pass::new(join_parts(pieces), offset..end, options))
+    Ok(Pass::new(pieces, offset..end, options))
 }
 
 impl Lane {
@@ -135,7 +136,7 @@ impl Lane {
             if due == Some(Duration::ZERO) {
                 self.retry(async || self.write_checkpoint(None).await)
                     .await?;
-            } else if offset < self.partition.readable_end() {
+            } else if offset < self.partition.readable_end(Isolation::ReadCommitted) {
                 offset = self.step(offset).await?;
                 self.shard.yield_now().await;
             } else {
@@ -196,7 +197,7 @@ impl Lane {
         let lock = running.lock().await;
         self.check().map_err(|Stopped| STOPPED)?;
         let first = offset.max(partition.log().log_start_offset());
-        let end = partition.readable_end().max(first);
+        let end = partition.readable_end(Isolation::ReadCommitted).max(first);
         let mut pass = read_pass(&self.shard, partition, (first, end)).await?;
         let result = running.run(&self.shard, &lock, &mut pass, || self.check().is_err());
         let result = result.await.ok_or(STOPPED)?;

@@ -6,11 +6,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use node::partition::Partition;
+use node::partition::{Isolation, Partition};
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, Reading};
 use storage::disk::Clock;
-use storage::join_parts;
 use transform::Processor;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;
@@ -56,9 +55,11 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
         if let Some(transformed) = service.read_transformed(&shard, &read) {
             return transformed.await;
         }
-        let (log, bytes_max) = (partition.log(), bytes_max.unwrap_or(usize::MAX));
-        let stored = log.read(range.start, range.end, bytes_max, true).await;
-        stored.map(join_parts).map_err(|error| error.to_string())
+        let bytes_max = bytes_max.unwrap_or(usize::MAX);
+        let stored = partition
+            .read(range, Isolation::ReadCommitted, bytes_max)
+            .await;
+        stored.map_err(|error| error.to_string())
     })
 }
 

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
+use node::partition::Isolation;
 use node::peers::{self, Call};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
@@ -89,7 +90,7 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
     let positions = own.map(|(_, lane)| (lane.next_offset.get(), lane));
     let mut partitions: Vec<PartitionStatus> = positions
         .map(|(offset, lane)| {
-            let end = lane.partition.readable_end();
+            let end = lane.partition.readable_end(Isolation::ReadCommitted);
             PartitionStatus {
                 partition: lane.partition.index(),
                 offset,

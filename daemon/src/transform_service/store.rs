@@ -15,12 +15,11 @@ use kafka_lite::catalog::TRANSFORMS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use node::controller;
-use node::partition::{Leadership, Partition};
+use node::partition::{Isolation, Leadership, Partition};
 use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
 use runtime::notify::Notify;
 use storage::disk::Clock;
-use storage::join_parts;
 use transform::Deployment;
 use transform::state::{Checkpoint, StateKey};
 
@@ -147,8 +146,10 @@ impl Store {
             Some(Value::Chunk(offset)) => *offset,
             Some(Value::Checkpoint(_)) | None => return Err(missing()),
         };
-        let (log, end) = (self.partition.log(), self.partition.readable_end());
-        let pieces = join_parts(log.read(offset, end, 1, true).await.map_err(text)?);
+        let read = self
+            .partition
+            .read(offset..offset + 1, Isolation::ReadCommitted, 1);
+        let pieces = read.await.map_err(text)?;
         let batch = BatchView::new(pieces.first().ok_or_else(missing)?).map_err(text)?;
         batch.check_crc().map_err(text)?;
         let mut scratch = Vec::new();

@@ -10,6 +10,7 @@ mod leadership;
 mod log_config;
 mod observe;
 mod queue;
+mod read;
 mod remote_waits;
 pub mod set;
 
@@ -34,6 +35,7 @@ pub use self::append::{AppendRequest, AppendedBatch, Author};
 pub(crate) use self::log_config::log_config;
 pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal, ShardHost};
 use self::queue::WaitingAppend;
+pub use self::read::Isolation;
 pub use self::remote_waits::RemoteWaits;
 use crate::repair;
 use crate::shard::Shard;
@@ -277,11 +279,6 @@ impl Partition {
     /// Whether the topic was deleted.
     pub fn is_deleted(&self) -> bool {
         self.replica.is_closed()
-    }
-
-    /// First offset that readers do not get (exclusive end).
-    pub fn readable_end(&self) -> i64 {
-        self.high_watermark()
     }
 
     /// Checks the leader epoch that a client believes in (KIP-320).

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::record_batch::DecompressLimits;
 use node::leader_call::{Answered, LeaderCall, LeaderError};
-use node::partition::Partition;
+use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::route;
 use node::shard::Shard;
 use security::access::Resource;
 use security::acl::Operation;
 use serde::{Deserialize, Serialize};
+use storage::LogKey;
 use storage::disk::Clock;
-use storage::{LogKey, join_parts};
 use web::limits::{READ_BYTES, SEARCH_BYTES_MAX, SEARCH_TIME_MAX, SEARCHED_PARTITIONS_MAX};
 use web::pages::records::{self, Request, Results};
 use web::search::{Filter, Found, Search, Start};
@@ -125,10 +125,11 @@ impl FindRecords {
             && search.examined_bytes() < self.bytes_max
             && (reads < SEARCH_READS_MIN || shard.clock().now() < deadline)
         {
-            match log.read_on(offset, end, READ_BYTES, true).await {
-                Ok(read) => {
-                    search.handle_batches(join_parts(read.pieces).iter().map(|piece| &**piece))
-                }
+            match partition
+                .read(offset..end, Isolation::ReadUncommitted, READ_BYTES)
+                .await
+            {
+                Ok(pieces) => search.handle_batches(pieces.iter().map(|piece| &**piece)),
                 Err(error) => {
                     fault = Some(format!("offset {offset} cannot be read: {error}"));
                     break;

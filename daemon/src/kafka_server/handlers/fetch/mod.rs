@@ -32,6 +32,7 @@ use kafka_lite::fetch_session::{
     FetchContext, FetchPartition, ForgottenPartition, SessionRequest, TopicKey,
 };
 use kafka_lite::primitive::Uuid;
+use node::partition::Isolation;
 use node::partition::ReadSignal;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::Reservation;
@@ -87,10 +88,14 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         refusals::FETCH_SESSIONS.reached(format_args!("client {}", reply.connection().peer()));
         return answer::refuse(reply, ErrorCode::FetchSessionIdNotFound);
     };
+    let isolation = match body.isolation_level == READ_COMMITTED {
+        true => Isolation::ReadCommitted,
+        false => Isolation::ReadUncommitted,
+    };
     let orders = context
         .partitions
         .iter()
-        .map(|part| resolve(shard, &request.connection, part))
+        .map(|part| resolve(shard, &request.connection, part, isolation))
         .collect();
     let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
     let fetch = Fetch {
@@ -99,7 +104,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         max_bytes: byte_count(body.max_bytes).min(FETCH_RESPONSE_BYTES_MAX),
         min_bytes: byte_count(body.min_bytes),
         deadline: shared_deadline(shard.clock().now(), wait.min(FETCH_WAIT_MAX)),
-        wants_committed: body.isolation_level == READ_COMMITTED,
+        wants_committed: isolation == Isolation::ReadCommitted,
         shard: Rc::clone(shard),
         _session_memory: session_memory,
     };
@@ -205,6 +210,7 @@ fn resolve(
     shard: &Rc<Shard>,
     connection: &Connection,
     wanted: &FetchPartition,
+    isolation: Isolation,
 ) -> Result<ReadOrder, ErrorCode> {
     let catalog = shard.catalog();
     let (topic, name, unknown) = match &wanted.topic {
@@ -224,6 +230,7 @@ fn resolve(
         topic_id: Uuid(topic.topic_id),
         index: wanted.partition,
         offset: wanted.fetch_offset,
+        isolation,
         current_leader_epoch: wanted.current_leader_epoch,
         last_fetched_epoch: wanted.last_fetched_epoch,
         max_bytes: byte_count(wanted.max_bytes),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use node::partition::{Partition, ReadSignal};
+use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::{Shard, ShardId};
 use storage::ReadError;
 use storage::disk::Clock;
@@ -22,6 +22,7 @@ pub(super) struct ReadOrder {
     pub(super) topic_id: Uuid,
     pub(super) index: i32,
     pub(super) offset: i64,
+    pub(super) isolation: Isolation,
     pub(super) current_leader_epoch: Option<i32>,
     pub(super) last_fetched_epoch: Option<i32>,
     pub(super) max_bytes: usize,

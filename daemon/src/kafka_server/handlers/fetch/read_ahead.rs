@@ -87,9 +87,8 @@ pub(super) async fn read(
     let read = match ahead.take(key, max_bytes, at_least_one).await {
         Some(read) => read,
         None => {
-            let log = partition.log();
-            log.read_on(order.offset, high_watermark, max_bytes, at_least_one)
-                .await?
+            let offsets = order.offset..high_watermark;
+            (partition.read_parts(offsets, order.isolation, max_bytes, at_least_one)).await?
         }
     };
     let full_bytes = ahead.answer_bytes(order.max_bytes);
@@ -221,9 +220,10 @@ impl ReadAhead {
         });
         let key = (order.topic_id, order.index, offset);
         self.reads.borrow_mut().insert(key, Rc::clone(&read));
+        let isolation = order.isolation;
         drop(monoio::spawn(async move {
-            let log = partition.log();
-            let found = log.read_on(offset, high_watermark, bytes, false).await;
+            let found =
+                (partition.read_parts(offset..high_watermark, isolation, bytes, false)).await;
             read.found.replace(Some(found.unwrap_or_default()));
             read.done.notify();
         }));
