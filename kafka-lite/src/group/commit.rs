@@ -10,12 +10,12 @@ use super::effects::{Change, Context, Forgotten};
 use super::error::GroupError;
 use super::limits;
 use super::limits::GroupLimit;
-use super::records::{CommittedOffset, encode_offset_key, encode_offset_value, offset_tombstone};
+use super::records::{CommittedOffset, offset_record, offset_tombstone};
 use super::request::{
-    CommitPartition, OffsetCommitRequest, OffsetDeleteRequest, OffsetsReply, Record, Reply,
-    ReplyToken,
+    CommitPartition, OffsetCommitRequest, OffsetDeleteRequest, OffsetsReply, Reply, ReplyToken,
 };
 use super::state::{Group, GroupState};
+use crate::primitive::Uuid;
 
 /// The same answer for every partition of a commit.
 pub(super) fn commit_error(request: &OffsetCommitRequest, error: GroupError) -> OffsetsReply {
@@ -67,7 +67,7 @@ impl Group {
             for one in &topic.partitions {
                 let result = self.check_offset(context, &topic.name, one);
                 if result.is_ok() {
-                    let committed = committed_offset(context, request, one);
+                    let committed = committed_offset(context, request, topic.topic_id, one);
                     let key = (topic.name.as_str(), one.partition);
                     if offsets.insert(key, committed).is_none() {
                         self.offsets.begin(&topic.name, one.partition);
@@ -82,10 +82,7 @@ impl Group {
         }
         let records = offsets
             .iter()
-            .map(|((topic, partition), committed)| Record {
-                key: encode_offset_key(&self.id, topic, *partition),
-                value: Some(encode_offset_value(committed)),
-            });
+            .map(|((topic, partition), one)| offset_record(&self.id, topic, *partition, one));
         let records = records.collect();
         let offsets = offsets
             .into_iter()
@@ -248,6 +245,7 @@ impl Group {
 fn committed_offset(
     context: &Context<'_>,
     request: &OffsetCommitRequest,
+    topic_id: Uuid,
     one: &CommitPartition,
 ) -> CommittedOffset {
     let commit_timestamp_ms = context.now.timestamp_ms;
@@ -263,5 +261,6 @@ fn committed_offset(
         metadata: one.metadata.clone(),
         commit_timestamp_ms,
         expire_timestamp_ms,
+        topic_id,
     }
 }

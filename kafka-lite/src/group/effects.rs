@@ -41,7 +41,7 @@ pub(super) enum Change {
     },
     /// A static member has a new member id.
     StaticMember(Box<StaticReplacement>),
-    /// The group became empty; nothing waits for it.
+    /// The group became empty, or its offsets got their topic ids; nothing waits for it.
     Empty,
     /// Offsets are committed; the reply is the success.
     Commit {

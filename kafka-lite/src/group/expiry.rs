@@ -1,4 +1,4 @@
-//! How groups and offsets end: DeleteGroups, deleted topics, retention.
+//! How groups and offsets end: DeleteGroups and retention.
 //!
 //! Source            `GroupCoordinatorShard.deleteGroups`, `cleanupGroupMetadata`,
 //!                   `OffsetMetadataManager.cleanupExpiredOffsets`,
@@ -88,22 +88,7 @@ impl Group {
         ended
     }
 
-    /// Forgets the offsets of a topic that is gone.
-    pub(super) fn forget_topic(&mut self, context: &mut Context<'_>, topic: &str) {
-        let Some(partitions) = self.offsets.partitions(topic) else {
-            return;
-        };
-        if self.state == GroupState::Dead {
-            return;
-        }
-        let keys = partitions
-            .keys()
-            .map(|partition| (topic.to_owned(), *partition))
-            .collect();
-        self.forget(context, keys);
-    }
-
-    fn forget(&mut self, context: &mut Context<'_>, keys: Vec<(String, i32)>) {
+    pub(super) fn forget(&mut self, context: &mut Context<'_>, keys: Vec<(String, i32)>) {
         for chunk in keys.chunks(limits::TOMBSTONES_PER_APPEND_MAX) {
             self.append_tombstones(context, chunk.to_vec(), Forgotten::Nothing);
         }

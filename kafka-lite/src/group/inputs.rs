@@ -2,7 +2,6 @@
 //!
 //! Invariants        1. every request is answered or held before its `handle_*` returns.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::commit::{commit_error, fail_successes};
@@ -249,43 +248,6 @@ impl Coordinator {
         } else {
             self.deletes
                 .insert(token, DeleteRequest { results, remaining });
-        }
-    }
-
-    /// Forgets the offsets of a deleted topic in every group that is served here.
-    pub fn handle_topic_deleted(&mut self, now: Now, topic: &str) {
-        let with_topic = |group: &&Group| {
-            group.offsets.partitions(topic).is_some() && self.check_partition(&group.id).is_ok()
-        };
-        let group_ids: Vec<Arc<str>> = self
-            .groups
-            .values()
-            .filter(with_topic)
-            .map(|group| Arc::clone(&group.id))
-            .collect();
-        for group_id in group_ids {
-            self.with_group(now, &group_id, |group, context| {
-                group.forget_topic(context, topic)
-            });
-        }
-    }
-
-    /// Forgets the offsets of every topic that `exists` denies, in the groups of a partition that
-    /// was just loaded: the topic may have gone while nobody served them. `exists` must know every
-    /// topic that an offset was ever committed for and that is not deleted.
-    pub fn forget_missing_topics(
-        &mut self,
-        now: Now,
-        partition: i32,
-        exists: impl Fn(&str) -> bool,
-    ) {
-        let groups = self.groups.values();
-        let groups = groups.filter(|group| group.partition == partition);
-        let names = groups.flat_map(|group| group.offsets.topics().map(|(topic, _)| topic));
-        let missing = names.filter(|topic| !exists(topic));
-        let missing: BTreeSet<String> = missing.map(str::to_owned).collect();
-        for topic in missing {
-            self.handle_topic_deleted(now, &topic);
         }
     }
 

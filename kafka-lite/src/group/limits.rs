@@ -69,7 +69,7 @@ pub const GROUP_OVERHEAD_BYTES: usize = 512;
 pub const MEMBER_OVERHEAD_BYTES: usize = 512;
 
 /// Bytes counted for an offset besides its metadata.
-pub const OFFSET_OVERHEAD_BYTES: usize = 112;
+pub const OFFSET_OVERHEAD_BYTES: usize = 128;
 
 const _: () = assert!(MEMBER_METADATA_BYTES_MAX < MEMORY_BYTES_MAX);
 const _: () = assert!(GROUPS_MAX * GROUP_OVERHEAD_BYTES < MEMORY_BYTES_MAX);

@@ -10,10 +10,11 @@ use super::effects::{Change, Forgotten};
 use super::error::GroupError;
 use super::member::Member;
 use super::rebalance::{join_error, sync_error};
-use super::records::{self, GroupMetadata, RecordError, RecordKey};
+use super::records::{self, CommittedOffset, GroupMetadata, RecordError, RecordKey};
 use super::request::{OffsetsReply, Reply, ReplyToken};
 use super::state::{Group, GroupState};
 use super::{Coordinator, Now, PartitionState};
+use crate::primitive::Uuid;
 
 impl Coordinator {
     /// Begins to serve a partition: its groups are answered COORDINATOR_LOAD_IN_PROGRESS until
@@ -28,7 +29,8 @@ impl Coordinator {
         self.partitions.insert(partition, PartitionState::Loading);
     }
 
-    /// Replays one record of a loading partition, in log order.
+    /// Replays one record of a loading partition, in log order. `topic_id` is from its header, or
+    /// zero.
     ///
     /// Records of a kind that this coordinator does not keep are passed over. Limits do not apply:
     /// what was acknowledged is loaded.
@@ -40,6 +42,7 @@ impl Coordinator {
         partition: i32,
         key: &[u8],
         value: Option<&[u8]>,
+        topic_id: Uuid,
     ) -> Result<(), RecordError> {
         if self.partitions.get(&partition) != Some(&PartitionState::Loading) {
             return Ok(());
@@ -54,7 +57,13 @@ impl Coordinator {
                 let committed = value.map(records::decode_offset_value).transpose()?;
                 let group = self.loading_group(&group_id, partition);
                 match committed {
-                    Some(committed) => group.offsets.set(&topic, of_topic, committed),
+                    Some(committed) => {
+                        let committed = CommittedOffset {
+                            topic_id,
+                            ..committed
+                        };
+                        group.offsets.set(&topic, of_topic, committed);
+                    }
                     None => group.offsets.clear(&topic, of_topic),
                 }
                 self.settle_counts(&group_id);
@@ -98,7 +107,7 @@ impl Coordinator {
             .get_or_insert_with(|| now.monotonic_ms.saturating_add(interval_ms));
     }
 
-    fn groups_of(&self, partition: i32) -> Vec<Arc<str>> {
+    pub(super) fn groups_of(&self, partition: i32) -> Vec<Arc<str>> {
         let groups = self
             .groups
             .values()

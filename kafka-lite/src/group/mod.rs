@@ -43,6 +43,7 @@ mod room;
 mod state;
 mod subscription;
 mod sync;
+mod topics;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};

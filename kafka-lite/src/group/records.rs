@@ -14,6 +14,10 @@ use bytes::Bytes;
 use super::request::Record;
 pub use super::wire::RecordError;
 use super::wire::{Reader, Writer};
+use crate::primitive::Uuid;
+
+/// Header of an offset's record that holds the id of its topic. Other readers ignore it.
+pub const TOPIC_ID_HEADER: &[u8] = b"topic.id";
 
 /// Version prefix of the key of an offset as it is written; 0 is read as well.
 const OFFSET_KEY_VERSION: i16 = 1;
@@ -67,6 +71,16 @@ pub struct CommittedOffset {
     pub commit_timestamp_ms: i64,
     /// Milliseconds since 1970 after which it may be forgotten; `None` for the broker's retention.
     pub expire_timestamp_ms: Option<i64>,
+    /// The topic that was read; zero if the record does not say.
+    pub topic_id: Uuid,
+}
+
+impl CommittedOffset {
+    /// Whether it belongs to the topic that has its name now, if there is one.
+    #[must_use]
+    pub fn belongs_to(&self, topic_id: Option<Uuid>) -> bool {
+        topic_id.is_some_and(|id| self.topic_id.is_zero() || self.topic_id == id)
+    }
 }
 
 /// The members of a group at the end of a rebalance.
@@ -169,12 +183,28 @@ pub fn encode_group_value(group: &GroupMetadata) -> Bytes {
     writer.finish()
 }
 
+/// Returns the record that stores an offset.
+#[must_use]
+pub fn offset_record(
+    group_id: &str,
+    topic: &str,
+    partition: i32,
+    committed: &CommittedOffset,
+) -> Record {
+    Record {
+        key: encode_offset_key(group_id, topic, partition),
+        value: Some(encode_offset_value(committed)),
+        topic_id: committed.topic_id,
+    }
+}
+
 /// Returns the record that forgets an offset.
 #[must_use]
 pub fn offset_tombstone(group_id: &str, topic: &str, partition: i32) -> Record {
     Record {
         key: encode_offset_key(group_id, topic, partition),
         value: None,
+        topic_id: Uuid::ZERO,
     }
 }
 
@@ -184,6 +214,7 @@ pub fn group_tombstone(group_id: &str) -> Record {
     Record {
         key: encode_group_key(group_id),
         value: None,
+        topic_id: Uuid::ZERO,
     }
 }
 
@@ -248,6 +279,7 @@ pub fn decode_offset_value(bytes: &[u8]) -> Result<CommittedOffset, RecordError>
         metadata,
         commit_timestamp_ms,
         expire_timestamp_ms: not_negative(expire),
+        topic_id: Uuid::ZERO,
     })
 }
 

@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use super::error::GroupError;
+use crate::primitive::Uuid;
 
 /// Names the request that a reply answers; chosen by the owner, unique among unanswered requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +26,8 @@ pub struct Record {
     pub key: Bytes,
     /// The value with its version prefix; `None` is a tombstone.
     pub value: Option<Bytes>,
+    /// Unless zero, the value of the header [`super::records::TOPIC_ID_HEADER`].
+    pub topic_id: Uuid,
 }
 
 /// What the owner has to do.
@@ -234,6 +237,8 @@ pub struct OffsetCommitRequest {
 pub struct CommitTopic {
     /// Its name.
     pub name: String,
+    /// Its id.
+    pub topic_id: Uuid,
     /// Its partitions.
     pub partitions: Vec<CommitPartition>,
 }

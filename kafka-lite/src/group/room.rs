@@ -175,6 +175,7 @@ mod tests {
             group_instance_id: None,
             retention_time_ms: None,
             topics: vec![CommitTopic {
+                topic_id: crate::primitive::Uuid::ZERO,
                 name: "t".to_owned(),
                 partitions: partitions.collect(),
             }],

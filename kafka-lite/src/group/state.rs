@@ -274,6 +274,7 @@ impl Group {
         Record {
             key: encode_group_key(&self.id),
             value: Some(encode_group_value(&metadata)),
+            topic_id: crate::primitive::Uuid::ZERO,
         }
     }
 

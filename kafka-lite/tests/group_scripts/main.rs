@@ -22,6 +22,7 @@ use kafka_lite::group::{
     JoinGroupRequest, LeaveGroupRequest, LeavingMember, Now, OffsetCommitRequest,
     OffsetDeleteRequest, Options, Output, Protocol, Record, ReplyToken, SyncGroupRequest,
 };
+use kafka_lite::primitive::Uuid;
 
 use self::show::{error_name, show_record, show_reply};
 
@@ -105,6 +106,12 @@ struct World {
     shown: String,
 }
 
+/// `t#2` is the topic `t` with id 2; plain `t` has no id, as in the records of earlier releases.
+fn topic_with_id(word: &str) -> (&str, Uuid) {
+    let (name, id) = word.split_once('#').unwrap_or((word, "0"));
+    (name, Uuid([id.parse().unwrap(); 16]))
+}
+
 impl World {
     fn new(command: &Command) -> Self {
         let options = Options {
@@ -146,7 +153,7 @@ impl World {
             for record in &self.log {
                 let value = record.value.as_deref();
                 self.coordinator
-                    .load_record(partition, &record.key, value)
+                    .load_record(partition, &record.key, value, record.topic_id)
                     .expect("loads");
             }
             self.coordinator.finish_loading(self.now, partition);
@@ -187,8 +194,14 @@ impl World {
                 .coordinator
                 .handle_topic_deleted(self.now, command.word(1)),
             "topics-are" => {
-                let exists = |topic: &str| command.words[1..].iter().any(|word| word == topic);
-                self.coordinator.forget_missing_topics(self.now, 0, exists);
+                let id_of = |name: &str| {
+                    let mut topics = command.words[1..].iter().map(|word| topic_with_id(word));
+                    topics.find(|(one, _)| *one == name).map(|(_, id)| id)
+                };
+                self.coordinator.forget_missing_topics(self.now, 0, id_of);
+                if command.words[1..].iter().any(|word| word.contains('#')) {
+                    self.coordinator.store_topic_ids(self.now, 0, id_of);
+                }
             }
             "disconnect" => self.disconnect(command.word(1)),
             "advance" => self.advance(command.word(1).parse().unwrap()),
@@ -398,8 +411,10 @@ impl World {
                     .map(|text| text.parse().unwrap()),
                 metadata: parts.next().unwrap_or_default().to_owned(),
             };
+            let (name, topic_id) = topic_with_id(topic);
             CommitTopic {
-                name: topic.to_owned(),
+                name: name.to_owned(),
+                topic_id,
                 partitions: vec![partition],
             }
         });

@@ -129,7 +129,11 @@ impl Simulation {
             },
             group_instance_id: client.instance_id.filter(|_| !simple),
             retention_time_ms: self.random.one_in(10).then_some(50_000),
-            topics: vec![CommitTopic { name, partitions }],
+            topics: vec![CommitTopic {
+                name,
+                topic_id: kafka_lite::primitive::Uuid::ZERO,
+                partitions,
+            }],
         };
         self.coordinator
             .handle_offset_commit(self.now, token, &request);

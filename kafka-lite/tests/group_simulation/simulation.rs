@@ -143,7 +143,12 @@ impl Simulation {
         self.coordinator.start_loading(partition, PARTITIONS);
         for (key, value) in self.log.entry(partition).or_default().iter() {
             self.coordinator
-                .load_record(partition, key, Some(value))
+                .load_record(
+                    partition,
+                    key,
+                    Some(value),
+                    kafka_lite::primitive::Uuid::ZERO,
+                )
                 .expect("loads");
         }
         self.coordinator.finish_loading(self.now, partition);

@@ -165,6 +165,7 @@ fn producers() -> ProducerTable {
 
 fn committed() -> CommittedOffset {
     CommittedOffset {
+        topic_id: kafka_lite::primitive::Uuid::ZERO,
         offset: 4711,
         leader_epoch: Some(3),
         metadata: "note".to_owned(),

@@ -26,6 +26,7 @@ fn bytes(layout: &str) -> Vec<u8> {
 
 fn offset() -> CommittedOffset {
     CommittedOffset {
+        topic_id: crate::primitive::Uuid::ZERO,
         offset: 42,
         leader_epoch: Some(7),
         metadata: "md".into(),

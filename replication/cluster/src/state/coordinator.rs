@@ -12,9 +12,12 @@ use std::rc::Rc;
 
 use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::group::records::TOPIC_ID_HEADER;
 use kafka_lite::group::{
     AppendError, AppendId, Coordinator, GroupError, Now, Options, Output, Record, Reply, ReplyToken,
 };
+use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::RecordHeader;
 use tracing::{error, warn};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};
@@ -74,7 +77,12 @@ impl<H: Host> GroupCoordinator<H> {
         self.logs.borrow_mut().insert(index, Rc::clone(&log));
         let loaded = log.load(OnCorruption::Fail, |record| {
             let Some(key) = record.key else { return Ok(()) };
-            if let Err(error) = self.core.borrow_mut().load_record(index, key, record.value) {
+            let mut headers = record.headers;
+            let header = headers.find(|header| header.key == TOPIC_ID_HEADER);
+            let topic_id = header.and_then(|header| header.value?.try_into().ok());
+            let topic_id = topic_id.map_or(Uuid::ZERO, Uuid);
+            let mut core = self.core.borrow_mut();
+            if let Err(error) = core.load_record(index, key, record.value, topic_id) {
                 warn!(index, offset = record.offset, %error, "skipping invalid group record");
             }
             Ok(())
@@ -82,7 +90,12 @@ impl<H: Host> GroupCoordinator<H> {
         match loaded.await {
             Ok(()) => self.input(|core, now| {
                 core.finish_loading(now, index);
-                core.forget_missing_topics(now, index, |name| self.host.topic_id(name).is_some());
+                let topic_id = |name: &str| self.host.topic_id(name).map(Uuid);
+                core.forget_missing_topics(now, index, topic_id);
+                // An only replica sees every deletion itself.
+                if log.replica().has_peers() {
+                    core.store_topic_ids(now, index, topic_id);
+                }
             }),
             // The end of the leadership unloads it, and a later one may be loading by now.
             Err(StateError::NotLeader) => {}
@@ -200,8 +213,13 @@ impl<H: Host> GroupCoordinator<H> {
             let result = result.map(drop).map_err(|error| append_error(&error));
             this.input(|core, now| core.handle_persisted(now, id, result));
         };
-        let records = records.iter();
-        let records = records.map(|one| StateRecord::new(&one.key, one.value.as_deref()));
+        let records = records.iter().map(|one| StateRecord {
+            header: (!one.topic_id.is_zero()).then_some(RecordHeader {
+                key: TOPIC_ID_HEADER,
+                value: Some(&one.topic_id.0),
+            }),
+            ..StateRecord::new(&one.key, one.value.as_deref())
+        });
         match self.served_log(partition) {
             Some(log) => log.append(records, done),
             None => done(Err(StateError::NotLeader)),

@@ -15,6 +15,7 @@ use kafka_lite::api::offset_fetch::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{CommittedOffset, Coordinator, GroupError};
 use kafka_lite::primitive::Uuid;
+use node::controller;
 use node::shard::Shard;
 
 use super::{Owner, Reply, RequestContext, gather, owner_of};
@@ -75,10 +76,44 @@ async fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
             *slot = result;
         }
     }
+    drop_deleted_topics(shard, &wanted, &mut results).await;
     Ok(match version {
         8.. => answer_many(shard, request, &wanted, &results, unknown),
         _ => answer_one(request, &wanted, &results),
     })
+}
+
+/// Takes out the offsets of topics that no longer have their name. This node's catalog may lag
+/// behind the one from which the client knows the new topic, so it catches up first.
+async fn drop_deleted_topics(
+    shard: &Rc<Shard>,
+    wanted: &[Wanted],
+    results: &mut [Result<Offsets, GroupError>],
+) {
+    let is_committed = |(_, offset): &Offset| matches!(offset, Ok(Some(_)));
+    let mut topics = results.iter().flatten().flatten();
+    if !topics.any(|(_, offsets)| offsets.iter().any(is_committed)) {
+        return;
+    }
+    if controller::catch_up(shard).await.is_err() {
+        return results.fill(Err(GroupError::CoordinatorLoadInProgress));
+    }
+    let catalog = shard.catalog();
+    for (group, result) in wanted.iter().zip(results) {
+        let Ok(topics) = result else { continue };
+        for (name, offsets) in topics.iter_mut() {
+            let topic_id = catalog.topic(name).map(|topic| Uuid(topic.topic_id));
+            for offset in offsets.iter_mut().flat_map(|(_, offset)| offset) {
+                offset.take_if(|one| !one.belongs_to(topic_id));
+            }
+        }
+        if group.topics.is_none() {
+            topics.retain_mut(|(_, offsets)| {
+                offsets.retain(|(_, offset)| *offset != Ok(None));
+                !offsets.is_empty()
+            });
+        }
+    }
 }
 
 /// Topics that ids in the request do not name, by place of the group.

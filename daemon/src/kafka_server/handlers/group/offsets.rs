@@ -94,9 +94,10 @@ fn split_known(
             partitions.push((index, if exists { ErrorCode::None } else { missing }));
             known.extend(exists.then(|| commit_of(one)));
         }
-        if !known.is_empty() {
+        if let Some(topic) = topic.filter(|_| !known.is_empty()) {
             topics.push(CommitTopic {
                 name: name.clone(),
+                topic_id: Uuid(topic.topic_id),
                 partitions: known,
             });
         }
