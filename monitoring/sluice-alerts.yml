@@ -77,6 +77,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped partitions"
           description: "Corruption or a disk failure. The log names the files."
+      - alert: SluiceStateUnavailable
+        expr: sum without (shard) (sluice_state_partitions_unavailable) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} failed to load an internal topic"
+          description: "Groups, mirrors, transforms or MQTT are unavailable. The log names the partition."
       - alert: SluiceShardSilent
         expr: sluice_shards_silent > 0
         for: 5m

@@ -133,7 +133,9 @@ impl Facts {
         let say = |is_so: bool, text: &str| is_so.then(|| text.to_owned());
         let is_stopped = self.total("sluice_partitions_stopped") > 0;
         let stopped = say(is_stopped, "partitions are stopped");
-        if let Some(problem) = self.trouble.clone().or(stopped) {
+        let is_unloaded = self.total("sluice_state_partitions_unavailable") > 0;
+        let unloaded = say(is_unloaded, "an internal topic failed to load");
+        if let Some(problem) = self.trouble.clone().or(stopped).or(unloaded) {
             return ("error", Some(problem));
         }
         let fault = self.mirror.get("link_fault").and_then(Value::as_str);
