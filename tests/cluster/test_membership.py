@@ -9,19 +9,11 @@ import pytest
 from broker_process import free_port
 from support import PATIENCE_SECONDS, wait_until
 from support.kafka import Connection, Record, batch
+from support.rebuilds import marker, wait_for_line
 
 NOT_CONTROLLER = 41
 REFUSED = 2
 RECORD = Record(b"key", b"value", 1_750_000_000_000)
-
-
-def wait_for_line(node, text):
-    wait_until(lambda: text in node.log(), f"{node} to log {text!r}")
-
-
-def marker(node):
-    lines = (node.data_dir / "sluice.meta").read_text().splitlines()
-    return dict(line.split("=") for line in lines[1:])
 
 
 def assert_refused(node, reason):
@@ -132,26 +124,6 @@ def test_two_clusters_never_merge(make_cluster):
         assert [broker.node_id for broker in metadata.brokers] == [node.node_id]
         assert [topic.name for topic in metadata.topics] == [f"of-{node.node_id}"]
     assert not (third.data_dir / "sluice.meta").exists()
-
-
-def test_a_restored_directory_is_refused(make_cluster, tmp_path):
-    cluster = make_cluster()
-    node = cluster.nodes[2]
-    node.stop()
-    shutil.copytree(node.data_dir, tmp_path / "backup")
-    node.settings["broker.rack"] = "roof"
-    cluster.start(node)
-    # The rack and the count of starts are recorded in one change.
-    for other in cluster.others(node):
-        wait_until(
-            lambda via=other: "roof" in [one.rack for one in cluster.metadata(via=via).brokers],
-            "the second start to be recorded",
-        )
-    node.stop()
-    shutil.rmtree(node.data_dir)
-    shutil.copytree(tmp_path / "backup", node.data_dir)
-    for _ in range(2):
-        assert_refused(node, "is an older copy of node 3")
 
 
 def test_a_node_starts_without_a_quorum_and_changes_nothing(make_cluster):

@@ -2,59 +2,35 @@
 //!
 //! What it is not    the rules: those are in `cluster::control`.
 //! Invariants        1. the marker has format 2 before the node has any link or admits anybody.
-//!                   2. a refused directory is unchanged.
-//!                   3. a directory that has data never waits for its seeds longer than one round.
+//!                   2. a refused directory is unchanged, but for the note that it is a copy.
+//!                   3. a member waits for other nodes only as long as they take to call it.
 
 mod rebuild;
+mod responder;
+mod visitor;
 
-use std::io::ErrorKind;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 
 use cluster::control::{
-    Claim, JoinRequest, NextStep, Seed, Visit, VisitResponse, next_step, preferred_node_id,
+    Candidate, Claim, ConversionStep, JoinRequest, NextStep, Rejection, RejectionAction, Visit,
+    VisitResponse, conversion_step, next_step, preferred_node_id,
 };
-use config::cluster::ClusterConfig;
 use config::plan::ShardPlan;
 use config::{Config, HostPort, machine_name};
 use kafka_lite::catalog::NodeRegistration;
 use node::peers::Endpoint;
-use runtime::data_directory::{
-    DataDirectory, DataDirectoryError, Identity, LockedDirectory, Progress,
-};
+use runtime::data_directory::{DataDirectory, DataDirectoryError, Identity, LockedDirectory};
 use runtime::sys::process::StopSignals;
-use tracing::{debug, info};
+use tracing::{info, warn};
 use uuid::Uuid;
 
-pub(super) use self::rebuild::restart_for_rebuild;
+use self::rebuild::store_rejection;
+pub(super) use self::rebuild::{record_rejection, restart_for_rebuild, restart_if_outdated};
+use self::visitor::{JOIN_TIMEOUT, Visitor};
 use super::advertised;
-use super::not_started::{NotStarted, failure, refused, usage};
-use super::prepare::{Sizes, end_if_told};
-use crate::limits::START_SIGNAL_PAUSE;
-use crate::service_manager;
-
-/// Time for a seed to respond with its status. A member's start is delayed by this much when a seed
-/// is silent.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Time for a seed to admit a node: longer than the controller waits for a quorum.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Pause between two rounds of a waiting node. It grows with the wait, within these bounds.
-const ROUND_PAUSE_MIN: Duration = Duration::from_millis(100);
-const ROUND_PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// Interval at which a node repeats in its log what it waits for.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Interval at which the RPC listener is checked for visitors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
-
-/// Visitors that are served at once, each by a thread; the others wait in the listener's backlog.
-const VISITORS_MAX: usize = 16;
+use super::not_started::{NotStarted, refused, usage};
+use super::prepare::Sizes;
 
 /// Opens the data directory; with seeds, as a member of a cluster. Sets `node.id` to the
 /// directory's.
@@ -63,40 +39,59 @@ pub(super) fn open_directory(
     endpoint: Option<&Arc<Endpoint>>,
     sizes: &Sizes,
     kafka: SocketAddr,
+    admin: Option<&TcpListener>,
     signals: &StopSignals,
 ) -> Result<DataDirectory, NotStarted> {
-    let unusable = |error: DataDirectoryError| refused(error.is_of_the_disk(), error);
     let (Some(cluster), Some(endpoint)) = (&config.cluster, endpoint) else {
         return DataDirectory::open(&config.data_dir, config.node_id).map_err(unusable);
     };
-    let mut visitor = Visitor {
-        config,
-        cluster,
-        endpoint,
-        signals,
-        started: Instant::now(),
-        waiting_for: "the seeds to respond".to_owned(),
-        logged_at: None,
-        next_report: Instant::now(),
-    };
-    visitor.rebuild_if_corrupt()?;
-    let locked = LockedDirectory::take(&config.data_dir, config.directory_owner());
-    let locked = locked.map_err(unusable)?;
-    let identity = match locked.identity() {
-        Some(identity) => visitor.resume(identity, &locked)?,
-        None => {
-            let incarnation = locked.joining_incarnation().map_err(unusable)?;
-            let request = join_request(config, endpoint, sizes, kafka, incarnation);
-            visitor.found_or_join(request)?
+    let mut visitor = Visitor::new(config, cluster, endpoint, signals, admin);
+    let mut outdated = None;
+    let data = loop {
+        visitor.rebuild_if_corrupt(outdated.take().as_deref())?;
+        let locked = LockedDirectory::take(&config.data_dir, config.directory_owner());
+        let locked = locked.map_err(unusable)?;
+        let identity = match locked.identity() {
+            Some(identity) if identity.founder.is_some() => {
+                outdated = visitor.resume(identity, &locked)?;
+                outdated.is_none().then(|| identity.clone())
+            }
+            Some(identity) => Some(visitor.convert(identity)?),
+            None => {
+                let incarnation = locked.joining_incarnation(&endpoint.advertised().to_string());
+                let request = join_request(
+                    config,
+                    endpoint,
+                    sizes,
+                    kafka,
+                    incarnation.map_err(unusable)?,
+                );
+                visitor.found_or_join(request, &locked)?
+            }
+        };
+        if let Some(identity) = identity {
+            let progress = locked.doubt().is_none().then(Default::default);
+            endpoint.set_progress(locked.progress().or(progress));
+            break locked.open(identity).map_err(unusable)?;
         }
     };
-    let data = locked.open(identity).map_err(unusable)?;
+    drop(visitor);
+    if let Some(reason) = data.doubt() {
+        warn!(
+            reason,
+            "this node may have lost votes or records; it checks with all other nodes"
+        );
+    }
     config.node_id = data.identity().node_id;
     if let Some(site) = &data.identity().site {
         let adopted = config.adopt_site(site);
         adopted.map_err(|reason| refused(false, reason))?;
     }
     Ok(data)
+}
+
+fn unusable(error: DataDirectoryError) -> NotStarted {
+    refused(error.is_of_the_disk(), error)
 }
 
 fn join_request(
@@ -127,60 +122,80 @@ fn join_request(
     }
 }
 
-/// Asks the seeds, and meanwhile handles signals and informs the service manager.
-struct Visitor<'a> {
-    config: &'a Config,
-    cluster: &'a ClusterConfig,
-    endpoint: &'a Arc<Endpoint>,
-    signals: &'a StopSignals,
-    started: Instant,
-    waiting_for: String,
-    logged_at: Option<Instant>,
-    next_report: Instant,
+/// What came of a request for admission.
+enum Admission {
+    Admitted(Identity),
+    /// A node with this incarnation has run, so the directory is an older copy of that one.
+    Outdated,
+    /// The text completes "waiting for".
+    Pending(String),
 }
 
 impl Visitor<'_> {
-    /// Checks a directory that has data with the seeds that respond. A single node's directory
-    /// becomes the founder of its own cluster.
+    /// Checks a member's directory with the nodes that respond. Returns the reason if it is an
+    /// older copy that is to be rebuilt.
     fn resume(
         &mut self,
         identity: &Identity,
         locked: &LockedDirectory,
-    ) -> Result<Identity, NotStarted> {
-        let progress = Progress::load(locked.root()).map_err(failure("read sluice.progress"))?;
-        let starts = progress.map(|progress| progress.starts);
-        let cluster_id = &identity.cluster_id;
-        let status = VisitResponse::Member {
+    ) -> Result<Option<String>, NotStarted> {
+        let cluster_id = identity.cluster_id.clone();
+        let _responder = self.respond_with(&VisitResponse::Member { cluster_id })?;
+        self.endpoint.set_progress(locked.progress());
+        let claimant = self.endpoint.claimant(identity);
+        let visit = Visit::Status(Some(claimant.claim()));
+        self.claimant = Some(claimant);
+        // In these cases the seeds are least likely to be enough.
+        let awaits_callers = locked.doubt().is_some() || self.cluster.seeds.len() == 1;
+        let rejection = loop {
+            let round = self.round(&visit);
+            let all = || round.seeds.iter().chain(&round.callers);
+            let rejection = all().find_map(|seed| rejection_in(seed.response.as_ref().ok()?));
+            // A member starts in spite of a foreign seed: its links refuse that node.
+            let is_checked = all().any(|seed| seed.cluster_id() == Some(&identity.cluster_id));
+            if rejection.is_some() || is_checked || !awaits_callers || round.has_heard_all {
+                break rejection;
+            }
+            self.wait_for_callers();
+        };
+        self.claimant = None;
+        let Some(rejection) = rejection else {
+            return Ok(None);
+        };
+        store_rejection(locked.root(), &rejection);
+        match rejection.action {
+            RejectionAction::Rebuild => Ok(Some(rejection.reason)),
+            RejectionAction::Exit | RejectionAction::Bar => Err(self.refusal(&rejection.reason)),
+        }
+    }
+
+    /// Waits until a single node's directory may become the founder of its own cluster.
+    fn convert(&mut self, identity: &Identity) -> Result<Identity, NotStarted> {
+        if self.config.is_witness {
+            return Err(self.refusal("it holds data; start a witness on an empty directory"));
+        }
+        let (seeds, cluster_id) = (self.cluster.seeds.iter(), &identity.cluster_id);
+        let earlier = seeds.take_while(|seed| *seed != self.endpoint.advertised());
+        let own = Candidate {
+            seed_position: u16::try_from(earlier.count()).unwrap_or(u16::MAX),
+            process_id: self.endpoint.process_id(),
             cluster_id: cluster_id.clone(),
         };
-        let _responder = Responder::start(self.endpoint, &status)?;
-        let claim = Claim {
+        let _responder = self.respond_with(&VisitResponse::Single(own.clone()))?;
+        let visit = Visit::Status(Some(Claim {
             cluster_id: cluster_id.clone(),
             node_id: identity.node_id.cast_signed(),
             incarnation: identity.incarnation.into_bytes(),
-            starts,
-        };
-        let visit = Visit::Status(Some(claim));
-        for seed in self.ask(&self.cluster.seeds, &visit, STATUS_TIMEOUT) {
-            if let Ok(VisitResponse::Refused(reason)) = &seed.response {
-                return Err(self.refusal(reason));
+            starts: None,
+        }));
+        loop {
+            let round = self.round(&visit);
+            match conversion_step(&own, &round.seeds, &round.callers) {
+                ConversionStep::Convert if round.has_heard_all => break,
+                ConversionStep::Convert => self.wait_for_callers(),
+                ConversionStep::Wait(reason) => self.wait_for(reason),
+                ConversionStep::Refuse(reason) => return Err(self.refusal(&reason)),
             }
-            // A member starts in spite of a foreign seed: its links refuse that node.
-            let foreign = seed.cluster_id().filter(|other| other != cluster_id);
-            if let Some(other) = foreign.filter(|_| identity.founder.is_none()) {
-                return Err(self.refusal(&format!(
-                    "it holds the data of cluster {cluster_id}, but the seed {} belongs to \
-                     cluster {other}, and two clusters never merge; to join that cluster, start \
-                     on an empty directory",
-                    seed.address
-                )));
-            }
-        }
-        if identity.founder.is_some() {
-            return Ok(identity.clone());
-        }
-        if self.config.is_witness {
-            return Err(self.refusal("it holds data; start a witness on an empty directory"));
         }
         info!(
             cluster_id,
@@ -193,226 +208,111 @@ impl Visitor<'_> {
         })
     }
 
-    /// Waits until an empty directory may found a cluster or is admitted to one.
-    fn found_or_join(&mut self, mut request: JoinRequest) -> Result<Identity, NotStarted> {
-        let incarnation = request.registration.incarnation;
-        let addresses = self.cluster.seeds.iter();
-        let status = VisitResponse::Empty {
-            incarnation,
-            seeds: addresses.map(ToString::to_string).collect(),
-        };
-        let _responder = Responder::start(self.endpoint, &status)?;
-        loop {
-            let seeds = self.ask(&self.cluster.seeds, &Visit::Status(None), STATUS_TIMEOUT);
-            if !request.is_id_required {
-                request.registration.node_id = preferred_node_id(incarnation, &seeds);
-            }
-            match next_step(incarnation, &seeds) {
-                NextStep::Found if request.is_witness => {
-                    return Err(usage(
-                        "cluster.seeds: a witness cannot found the cluster; list a data node first"
-                            .to_owned(),
-                    ));
-                }
-                NextStep::Found => {
-                    let node_id = request.registration.node_id.cast_unsigned();
-                    let identity = Identity::of_founder(
-                        node_id,
-                        Uuid::from_bytes(incarnation),
-                        &machine_name(),
-                    );
-                    info!(
-                        cluster_id = identity.cluster_id,
-                        node_id, "founding a cluster"
-                    );
-                    return Ok(identity);
-                }
-                NextStep::Join(positions) => {
-                    if let Some(identity) = self.join(&positions, &request)? {
-                        return Ok(identity);
-                    }
-                }
-                NextStep::Wait(reason) => self.report(reason),
-            }
-            let pause = (self.started.elapsed() / 20).clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX);
-            let until = Instant::now() + pause;
-            while let Some(left) = until.checked_duration_since(Instant::now()) {
-                self.stay_responsive();
-                thread::sleep(left.min(START_SIGNAL_PAUSE));
-            }
-        }
-    }
-
-    /// Asks these seeds for admission, one after the other.
-    fn join(
+    /// Waits until an empty directory may found a cluster or is admitted to one. `None` if it has
+    /// to ask again with a new incarnation.
+    fn found_or_join(
         &mut self,
-        positions: &[usize],
-        request: &JoinRequest,
+        mut request: JoinRequest,
+        locked: &LockedDirectory,
     ) -> Result<Option<Identity>, NotStarted> {
-        let (cluster, visit) = (self.cluster, Visit::join(request.clone()));
-        let mut reasons = Vec::new();
-        for address in positions.iter().filter_map(|one| cluster.seeds.get(*one)) {
-            for seed in self.ask(std::slice::from_ref(address), &visit, JOIN_TIMEOUT) {
-                let reason = match seed.response {
-                    Ok(VisitResponse::Admitted {
-                        cluster_id,
-                        node_id,
-                        founder,
-                        site,
-                    }) => {
-                        info!(cluster_id, node_id, "joined the cluster");
-                        return Ok(Some(Identity {
-                            cluster_id,
-                            node_id: node_id.cast_unsigned(),
-                            incarnation: Uuid::from_bytes(request.registration.incarnation),
-                            founder: Some(founder.cast_unsigned()),
-                            site: Some(site),
-                            configured_id: (cluster.node_id)
-                                .filter(|named| *named != node_id.cast_unsigned()),
-                        }));
+        let token = Uuid::new_v4().into_bytes();
+        let seeds = self.cluster.seeds.iter().map(ToString::to_string).collect();
+        let _responder = self.respond_with(&VisitResponse::Empty { token, seeds })?;
+        loop {
+            let round = self.round(&Visit::Status(None));
+            if !request.is_id_required {
+                request.registration.node_id = preferred_node_id(token, &round.seeds);
+            }
+            match next_step(token, &round.seeds, &round.callers) {
+                NextStep::Found if !round.has_heard_all => self.wait_for_callers(),
+                NextStep::Found => return found(&request).map(Some),
+                NextStep::Join(positions) => {
+                    let members = positions.iter().filter_map(|one| round.addresses.get(*one));
+                    match self.join(members, &request)? {
+                        Admission::Admitted(identity) => return Ok(Some(identity)),
+                        Admission::Outdated => break,
+                        Admission::Pending(reason) => self.wait_for(reason),
                     }
-                    Ok(VisitResponse::Refused(reason)) => return Err(self.refusal(&reason)),
-                    Ok(VisitResponse::Unavailable(reason)) | Err(reason) => reason,
-                    Ok(
-                        VisitResponse::Member { .. }
-                        | VisitResponse::Empty { .. }
-                        | VisitResponse::Rebuild(_),
-                    ) => "still starting".to_owned(),
-                };
-                reasons.push(format!("{address} ({reason})"));
+                }
+                NextStep::Wait(reason) => self.wait_for(reason),
             }
         }
-        self.report(format!("admission by {}", reasons.join(" or ")));
+        warn!("this directory is a copy from before a node joined; asking again as a new node");
+        locked.forget_joining().map_err(unusable)?;
         Ok(None)
     }
 
-    /// Asks all addresses at once. Each has a thread, since a name lookup has no timeout.
-    fn ask(&mut self, addresses: &[HostPort], visit: &Visit, timeout: Duration) -> Vec<Seed> {
-        let (sender, responses) = mpsc::channel();
-        let mut seeds = Vec::new();
-        for (position, address) in addresses.iter().cloned().enumerate() {
-            let (endpoint, request) = (Arc::clone(self.endpoint), visit.encode_with_versions());
-            let (name, sender) = (address.to_string(), sender.clone());
-            let spawned = thread::Builder::new().spawn(move || {
-                let response = endpoint.visit(&address, &request, timeout);
-                let response = response
-                    .map_err(|error| describe(&error))
-                    .and_then(|bytes| {
-                        VisitResponse::decode(&bytes).ok_or_else(|| "unknown response".to_owned())
-                    });
-                // The receiver is gone after the timeout.
-                drop(sender.send((position, response)));
-            });
-            let reason = spawned.map_or_else(|error| error.to_string(), |_| "timeout".to_owned());
-            seeds.push(Seed {
-                address: name,
-                response: Err(reason),
-            });
-        }
-        drop(sender);
-        let deadline = Instant::now() + timeout;
-        while Instant::now() < deadline {
-            self.stay_responsive();
-            match responses.recv_timeout(START_SIGNAL_PAUSE) {
-                Ok((position, response)) => {
-                    if let Some(seed) = seeds.get_mut(position) {
-                        seed.response = response;
-                    }
+    /// Asks these members for admission, one after the other.
+    fn join<'m>(
+        &mut self,
+        members: impl Iterator<Item = &'m HostPort>,
+        request: &JoinRequest,
+    ) -> Result<Admission, NotStarted> {
+        let visit = Visit::join(request.clone());
+        let mut reasons = Vec::new();
+        for address in members {
+            for seed in self.ask(std::slice::from_ref(address), &visit, JOIN_TIMEOUT) {
+                if let Some(rejection) = seed.response.as_ref().ok().and_then(rejection_in) {
+                    return match rejection.action == RejectionAction::Rebuild {
+                        true => Ok(Admission::Outdated),
+                        false => Err(self.refusal(&rejection.reason)),
+                    };
                 }
-                Err(mpsc::RecvTimeoutError::Timeout) => {}
-                Err(mpsc::RecvTimeoutError::Disconnected) => break,
+                reasons.push(seed.to_string());
+                if let Ok(VisitResponse::Admitted {
+                    cluster_id,
+                    node_id,
+                    founder,
+                    site,
+                }) = seed.response
+                {
+                    info!(cluster_id, node_id, "joined the cluster");
+                    let node_id = node_id.cast_unsigned();
+                    return Ok(Admission::Admitted(Identity {
+                        cluster_id,
+                        node_id,
+                        incarnation: Uuid::from_bytes(request.registration.incarnation),
+                        founder: Some(founder.cast_unsigned()),
+                        site: Some(site),
+                        configured_id: self.cluster.node_id.filter(|named| *named != node_id),
+                    }));
+                }
             }
         }
-        seeds
-    }
-
-    /// Logs what the node waits for, when that changes and now and then.
-    fn report(&mut self, waiting_for: String) {
-        let is_due = self
-            .logged_at
-            .is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL);
-        if is_due || waiting_for != self.waiting_for {
-            info!("waiting for {waiting_for}");
-            self.waiting_for = waiting_for;
-            self.logged_at = Some(Instant::now());
-            self.next_report = Instant::now();
-        }
-    }
-
-    fn stay_responsive(&mut self) {
-        end_if_told(self.signals);
-        if Instant::now() >= self.next_report {
-            service_manager::starting(&format!("Waiting for {}", self.waiting_for));
-            self.next_report = Instant::now() + service_manager::report_interval();
-        }
-    }
-
-    fn refusal(&self, reason: &str) -> NotStarted {
-        let directory = self.config.data_dir.display();
-        usage(format!("data directory {directory}: {reason}"))
+        Ok(Admission::Pending(format!(
+            "admission by {}",
+            reasons.join(" or ")
+        )))
     }
 }
 
-/// Why a seed gave no response, for the log.
-fn describe(error: &std::io::Error) -> String {
-    if error.kind() == ErrorKind::UnexpectedEof {
-        return "it closed the connection, as it does while it starts".to_owned();
+/// The identity of the first node of a new cluster.
+fn found(request: &JoinRequest) -> Result<Identity, NotStarted> {
+    if request.is_witness {
+        return Err(usage(
+            "cluster.seeds: a witness cannot found the cluster; list a data node first",
+        ));
     }
-    error.to_string()
+    let node_id = request.registration.node_id.cast_unsigned();
+    let incarnation = Uuid::from_bytes(request.registration.incarnation);
+    let identity = Identity::of_founder(node_id, incarnation, &machine_name());
+    info!(
+        cluster_id = identity.cluster_id,
+        node_id, "founding a cluster"
+    );
+    Ok(identity)
 }
 
-/// Responds to every visit with this node's status until it is dropped.
-struct Responder {
-    is_done: Arc<AtomicBool>,
-    thread: Option<thread::JoinHandle<()>>,
-}
-
-impl Responder {
-    fn start(endpoint: &Arc<Endpoint>, status: &VisitResponse) -> Result<Self, NotStarted> {
-        let listener = endpoint.listener();
-        listener
-            .set_nonblocking(true)
-            .map_err(failure("rpc.listen"))?;
-        let is_done = Arc::new(AtomicBool::new(false));
-        let (endpoint, done) = (Arc::clone(endpoint), Arc::clone(&is_done));
-        let status = Arc::new(status.encode());
-        let thread = thread::Builder::new()
-            .name("visits".to_owned())
-            .spawn(move || {
-                while !done.load(Ordering::Relaxed) {
-                    // Each visitor's thread holds one reference to the status.
-                    if Arc::strong_count(&status) > VISITORS_MAX || !accept_one(&endpoint, &status)
-                    {
-                        thread::sleep(ACCEPT_PAUSE);
-                    }
-                }
-                if let Err(error) = endpoint.listener().set_nonblocking(false) {
-                    debug!(%error, "failed to restore the RPC listener");
-                }
-            });
-        let thread = Some(thread.map_err(failure("rpc.listen"))?);
-        Ok(Self { is_done, thread })
+/// A plain refusal asks for no more than an exit.
+fn rejection_in(response: &VisitResponse) -> Option<Rejection> {
+    if let VisitResponse::Rejected(rejection) = response {
+        return Some(rejection.clone());
     }
-}
-
-impl Drop for Responder {
-    fn drop(&mut self) {
-        self.is_done.store(true, Ordering::Relaxed);
-        drop(self.thread.take().map(thread::JoinHandle::join));
-    }
-}
-
-/// Serves one waiting visitor on a thread; `false` if there was none.
-fn accept_one(endpoint: &Arc<Endpoint>, status: &Arc<Vec<u8>>) -> bool {
-    let stream = match endpoint.listener().accept() {
-        Ok((stream, _address)) => stream,
-        Err(error) => return error.kind() == ErrorKind::ConnectionAborted,
+    let VisitResponse::Refused(reason) = response else {
+        return None;
     };
-    let (endpoint, status) = (Arc::clone(endpoint), Arc::clone(status));
-    let spawned = thread::Builder::new().spawn(move || {
-        if let Err(error) = endpoint.answer_visit(stream, STATUS_TIMEOUT, |_| status.to_vec()) {
-            debug!(%error, "a visit failed");
-        }
-    });
-    spawned.is_ok()
+    Some(Rejection {
+        reason: reason.clone(),
+        action: RejectionAction::Exit,
+    })
 }

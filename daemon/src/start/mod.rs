@@ -246,6 +246,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         open_files: sizes.open_files,
         advertised,
         identity: data.identity().clone(),
+        doubt: data.doubt().map(str::to_owned),
         endpoint: prepared.endpoint.clone(),
         mailboxes,
         connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
@@ -305,8 +306,10 @@ fn start_shards(
     for _ in 0..shards {
         driver = wait_for_one(&results, signals, started).map_err(|not_opened| {
             if not_opened.is_corrupt {
-                membership::restart_for_rebuild(&prepared.data, &not_opened.line);
+                membership::restart_for_rebuild(&process.identity, &not_opened.line);
             }
+            membership::record_rejection(process);
+            membership::restart_if_outdated(process);
             let may_help = !not_opened.is_final && prepared.data.find_denied().is_none();
             refused(may_help, not_opened.line)
         })?;
@@ -362,17 +365,19 @@ async fn serve(
     }
     let supervision = supervision.map(Supervision::start).transpose()?;
     tokio::spawn(read_only::watch(Arc::clone(process)));
-    let reason = wait_for_end(signals, &process.failure)
+    let reason = wait_for_end(signals, process)
         .await
         .map_err(failure("failed to handle signals"))?;
     info!("stopping");
     drop((bridges, supervision));
+    membership::record_rejection(process);
     let Some(line) = reason else {
         service_manager::stopping();
         return stop(&control, wait_for_another_signal(signals)).await;
     };
     // Not reported as stopping: the process may go on as a degraded broker.
     stop(&control, wait_for_signal(signals)).await?;
+    membership::restart_if_outdated(process);
     read_only::degrade_if_read_only(&process.config.data_dir);
     Err(NotStarted { line, code: 1 })
 }
@@ -433,11 +438,15 @@ async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> 
 /// Waits for a signal (`None`), or for a failure and as long as others need to see it.
 async fn wait_for_end(
     signals: &AsyncFd<StopSignals>,
-    broken: &Failure,
+    process: &Process,
 ) -> std::io::Result<Option<String>> {
     let seen = async {
-        let reason = broken.happened().await;
-        tokio::time::sleep(FAILURE_LINGER).await;
+        let reason = process.failure.happened().await;
+        // A rejected node could go on acknowledging records.
+        let endpoint = process.endpoint.as_ref();
+        if endpoint.is_none_or(|endpoint| endpoint.rejection().is_none()) {
+            tokio::time::sleep(FAILURE_LINGER).await;
+        }
         reason
     };
     tokio::select! {

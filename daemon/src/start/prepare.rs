@@ -101,6 +101,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         endpoint.as_ref(),
         &sizes,
         kafka_address,
+        listeners.admin.as_ref(),
         signals,
     )?;
     let abilities = probe::probe(data.root(), config.storage_direct_io).map_err(|error| {

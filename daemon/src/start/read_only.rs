@@ -71,7 +71,8 @@ impl ReadOnly {
         runtime.block_on(async {
             let (reason, receiver) = watch::channel(String::new());
             if let Some(listener) = admin {
-                admin::degraded::start(listener, receiver).map_err(failure("admin.listen"))?;
+                admin::degraded::start(listener, receiver, true)
+                    .map_err(failure("admin.listen"))?;
             }
             while let Some(obstacle) = self.obstacle()? {
                 if *reason.borrow() != obstacle {

@@ -25,6 +25,7 @@ use crate::checkpoint::{
 };
 use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::{Engine, Worker, suspicion};
+use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
 use crate::events::LogEvents;
 use crate::journal::head::head_path;
@@ -94,7 +95,7 @@ pub async fn prepare_shards<D: Disk, C: Clock>(
     }
     let manifest: Option<Manifest> = read_framed(disk, MANIFEST_PATH, MANIFEST_MAGIC).await?;
     if let Some(manifest) = manifest {
-        carry_out(disk, &manifest).await?;
+        resume(disk, &manifest).await?;
     }
     let old_shards = old_layout(disk).await?;
     check_journals(disk, old_shards).await?;
@@ -127,6 +128,16 @@ pub async fn prepare_shards<D: Disk, C: Clock>(
 async fn old_layout<D: Disk>(disk: &D) -> Result<Option<u32>, OpenError> {
     let layout: Option<Layout> = read_framed(disk, LAYOUT_PATH, LAYOUT_MAGIC).await?;
     if let Some(layout) = layout {
+        // An older layout would have the logs of the other shards forgotten.
+        let surplus = Options::gateway(layout.shards).journal_directory();
+        if has_journal(disk, &surplus).await? {
+            return Err(OpenError::Damaged(Corrupt {
+                file: LAYOUT_PATH.to_owned(),
+                position: 0,
+                expected: format!("a number of shards that includes {surplus}"),
+                got: layout.shards.to_string(),
+            }));
+        }
         return Ok(Some(layout.shards));
     }
     // A directory whose first start was interrupted: what has a journal counts.
@@ -266,6 +277,23 @@ fn empty(shard: u32, replay_from: u64, incarnation: u64, producer_time_ms: i64) 
         logs: Vec::new(),
         cursors: Vec::new(),
     }
+}
+
+/// Carries out a manifest that an earlier start has left, unless an engine has run since: it was
+/// restored then, and would put older checkpoints back.
+async fn resume<D: Disk>(disk: &D, manifest: &Manifest) -> Result<(), OpenError> {
+    for planned in &manifest.checkpoints {
+        let directory = Options::gateway(planned.shard).journal_directory();
+        let found = Checkpoint::read(disk, &directory).await.ok().flatten();
+        if found.is_some_and(|found| found.incarnation > planned.incarnation) {
+            tracing::warn!(
+                path = MANIFEST_PATH,
+                "removing a file that is older than the journals"
+            );
+            return Ok(disk.remove(MANIFEST_PATH).await?);
+        }
+    }
+    carry_out(disk, manifest).await
 }
 
 /// Makes the manifest true; may be done again from any point.

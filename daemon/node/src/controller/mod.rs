@@ -7,7 +7,8 @@
 //! Invariants        1. a change is planned on the state that all earlier ones made.
 //!                   2. a change is applied when its commands are committed, in log order.
 //!                   3. the requester hears of a change when all shards of its node have it.
-//! Reading order     [`change`], [`Controller::open`], `jobs`, `quorum`, `apply`, `membership`.
+//! Reading order     [`change`], [`Controller::open`], `jobs`, `quorum`, `apply`, `registration`,
+//!                   `membership`.
 
 mod apply;
 mod describe;
@@ -16,6 +17,7 @@ mod membership;
 mod operations;
 mod quorum;
 mod recovery;
+mod registration;
 mod roles;
 mod topics;
 
@@ -36,15 +38,14 @@ use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 use runtime::data_directory::Progress;
 use runtime::notify::Notify;
 use storage::LogConfig;
-use tracing::warn;
 
 pub use self::describe::{Quorum, QuorumMember, describe_quorum};
 use self::jobs::Job;
-pub(crate) use self::membership::wait_until_listed;
 pub(crate) use self::operations::finish_removals;
 pub use self::operations::{OperationError, copy_progress, operate};
 pub(crate) use self::quorum::serve;
 pub use self::recovery::{RecoveredPartition, RecoveryReport, describe_recovery, recover};
+pub(crate) use self::registration::wait_until_listed;
 pub(crate) use self::roles::overflowed_witnesses;
 pub use self::topics::{ensure_internal_topic, ensure_offsets_topic, ensure_partitions};
 use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
@@ -85,7 +86,7 @@ pub(crate) struct Controller {
     context: PlanContext,
     jobs: RefCell<VecDeque<Job>>,
     job_added: Notify,
-    /// What a member stores; `None` on a single node, and while the file is corrupt.
+    /// What a member stores; `None` on a single node, and while the file is lost.
     progress: Cell<Option<Progress>>,
     is_storing: Cell<bool>,
     /// This node is becoming a cluster of its own.
@@ -254,7 +255,10 @@ impl Controller {
         {
             return Err(format!("controller log failed: {failure}"));
         }
-        let progress = load_progress(shard).await?;
+        let progress = match shard.is_clustered() {
+            true => shard.disk().load_progress().await,
+            false => None,
+        };
         let controller = Rc::new(Self {
             log: CatalogLog::new(Rc::clone(partition.replica()), shard.clock()),
             partition,
@@ -270,6 +274,7 @@ impl Controller {
         });
         let stored = progress.map_or(0, |progress| progress.controller_offset);
         controller.replay(stored).await?;
+        controller.note_new_address(shard);
         controller.set_members(shard);
         Ok(controller)
     }
@@ -306,16 +311,4 @@ impl Controller {
     pub(crate) fn was_deleted(&self, topic_id: &TopicId) -> bool {
         self.deleted.borrow().contains(topic_id)
     }
-}
-
-async fn load_progress(shard: &Shard) -> Result<Option<Progress>, String> {
-    if !shard.is_clustered() {
-        return Ok(None);
-    }
-    let progress = shard.disk().load_progress().await;
-    let progress = progress.map_err(|error| format!("failed to read sluice.progress: {error}"))?;
-    if progress.is_none() {
-        warn!("sluice.progress is corrupt; it is written again once a majority is reached");
-    }
-    Ok(progress)
 }

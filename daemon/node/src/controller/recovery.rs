@@ -11,7 +11,6 @@ use std::time::Duration;
 use cluster::control::plan_recovery;
 use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::primitive::Uuid;
-use runtime::data_directory::Progress;
 use serde::Serialize;
 use tracing::warn;
 
@@ -137,13 +136,7 @@ pub async fn recover(shard: &Rc<Shard>) -> Result<RecoveryReport, String> {
     check(shard)?;
     let controller = shard.controller().ok_or("the node is starting")?;
     controller.is_recovering.set(true);
-    if controller.progress.get().is_none() {
-        let state = shard.catalog().node_state(shard.node_id());
-        controller.progress.set(Some(Progress {
-            starts: state.map_or(0, |state| state.starts),
-            ..Progress::default()
-        }));
-    }
+    controller.renew_lost_progress(shard, 0);
     if !controller.store_recovering(shard, true).await {
         controller.store_recovering(shard, false).await;
         controller.is_recovering.set(false);

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::control::MembershipRefusal;
+use cluster::control::{Claimant, Credentials, MembershipRefusal, Rejection};
 use cluster::link::{Greeting, GreetingResponse, Lane, NodeCard, Preamble, Refusal};
 use config::HostPort;
 use monoio::net::TcpStream;
@@ -19,7 +19,7 @@ use super::limits::{
     LOOKUP_THREADS,
 };
 use super::link::Link;
-use super::{Endpoint, rejections, tls, within};
+use super::{Endpoint, claimants, rejections, tls, within};
 use crate::shard::Shard;
 
 /// Why there is no link. What the operator has to know of it is already logged.
@@ -38,7 +38,8 @@ impl DialError {
     pub(super) fn is_lasting(&self) -> bool {
         match self {
             Self::Connection(error) => error.kind() == io::ErrorKind::InvalidData,
-            Self::Refused(refusal) => *refusal != Refusal::Down,
+            // A foreign node at a member's address may be wiped, and then waits briefly for a call.
+            Self::Refused(refusal) => ![Refusal::Down, Refusal::ForeignCluster].contains(refusal),
             Self::OwnAddress => true,
         }
     }
@@ -58,21 +59,40 @@ pub(super) async fn dial(
         false => LANE_UNACKNOWLEDGED_MAX,
     };
     socket::give_up_after(socket.as_raw_fd(), unacknowledged_max)?;
+    let own = claimants::own(shard, endpoint, Some(address));
     let greeting = Greeting {
-        card: endpoint.card(shard),
+        card: own.card.clone(),
         lane,
         shard: shard.id(),
     };
-    let greeted = greet(shard, endpoint, Stream::new(socket), &greeting).await;
-    let (link, response) = greeted.inspect_err(|error| rejections::report(address, error))?;
+    let greeted = greet(
+        shard,
+        endpoint,
+        Stream::new(socket),
+        &greeting,
+        own.credentials,
+    );
+    let greeted = greeted.await;
+    let (link, response, appended) =
+        greeted.inspect_err(|error| rejections::report(address, error))?;
     let GreetingResponse { card, refusal } = response;
     if card.is_same_process(&greeting.card) {
         return Err(DialError::OwnAddress);
     }
     if let Some(refusal) = refusal.or_else(|| greeting.card.negotiate(&card).err()) {
+        // The other node may have known of a start that this one counted after its greeting.
+        if endpoint.credentials().starts != own.credentials.starts {
+            return Err(DialError::Refused(Refusal::Down));
+        }
         rejections::report_refusal(refusal, &greeting.card, &card, address);
         if refusal == Refusal::Removed {
             stop_if_barred(shard, card.node);
+        } else if let Some((credentials, rejection)) = appended.filter(|_| lane == Lane::Beats) {
+            let other = Claimant { card, credentials };
+            match rejection {
+                Some(rejection) => claimants::handle_rejection(shard, &own, &other, rejection),
+                None => claimants::handle_conflict(shard, &own, &other),
+            }
         }
         return Err(DialError::Refused(refusal));
     }
@@ -93,21 +113,25 @@ fn stop_if_barred(shard: &Shard, by: i32) {
     }
 }
 
+/// What follows a [`GreetingResponse`], unless it is from an older release.
+type Appended = Option<(Credentials, Option<Rejection>)>;
+
 async fn greet(
     shard: &Shard,
     endpoint: &Endpoint,
     mut stream: Stream,
     greeting: &Greeting,
-) -> io::Result<(Link, GreetingResponse)> {
+    credentials: Credentials,
+) -> io::Result<(Link, GreetingResponse, Appended)> {
     let preamble = Preamble::Link { shard: shard.id() }.encode();
     let preamble = Bytes::copy_from_slice(&preamble);
     stream.writer.write_all(preamble).await?;
     let (config, name) = (Arc::clone(&endpoint.tls.client), tls::server_name());
     stream.connect_tls(config, name, HANDSHAKE_TIMEOUT).await?;
     let mut link = Link::new(stream, &shard.peers().traffic);
-    link.writer.send(greeting).await?;
-    let response = within(HANDSHAKE_TIMEOUT, link.reader.message()).await?;
-    Ok((link, response))
+    link.writer.send(&(greeting, credentials)).await?;
+    let (response, appended) = within(HANDSHAKE_TIMEOUT, link.reader.extended_message()).await?;
+    Ok((link, response, appended))
 }
 
 pub(super) async fn connect(shard: &Shard, address: &HostPort) -> io::Result<TcpStream> {

@@ -3,13 +3,14 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::sync::atomic::AtomicU32;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use cluster::control::offered_versions;
+use cluster::control::{Claimant, Credentials, Rejection, offered_versions};
 use cluster::leaders::LeaderTable;
-use cluster::link::{NodeCard, Versions};
+use cluster::link::{NodeCard, VERSIONS, Versions};
 use config::cluster::{ClusterConfig, is_unspecified};
 use config::{HostPort, machine_name};
+use runtime::data_directory::{Identity, Origin, Progress};
 
 use super::time::SharedTime;
 use super::tls::Tls;
@@ -23,6 +24,8 @@ pub struct Endpoint {
     process_id: u64,
     pub(super) tls: Tls,
     leaders: Mutex<LeaderTable>,
+    credentials: Mutex<Credentials>,
+    pub(super) rejection: OnceLock<Rejection>,
     /// Of fenced appends; the lower half of their fence.
     pub(super) unknown_outcomes: AtomicU32,
     pub(crate) time: SharedTime,
@@ -41,6 +44,8 @@ impl Endpoint {
             process_id: uuid::Uuid::new_v4().as_u64_pair().1,
             tls: Tls::from_secret(secret).map_err(io::Error::other)?,
             leaders: Mutex::default(),
+            credentials: Mutex::default(),
+            rejection: OnceLock::new(),
             unknown_outcomes: AtomicU32::new(0),
             time: SharedTime::default(),
         })
@@ -61,16 +66,46 @@ impl Endpoint {
         self.process_id
     }
 
+    /// Why this process must not be a member, once it has learned that.
+    pub fn rejection(&self) -> Option<&Rejection> {
+        self.rejection.get()
+    }
+
+    /// Takes the node's credentials from its stored progress.
+    pub fn set_progress(&self, progress: Option<Progress>) {
+        let mut credentials = self.credentials();
+        credentials.starts = progress.map(|progress| progress.starts);
+        credentials.is_copy = progress.is_some_and(|one| one.origin != Origin::Original);
+    }
+
+    /// The part of the credentials that does not depend on the links.
+    pub(crate) fn credentials(&self) -> MutexGuard<'_, Credentials> {
+        let credentials = self.credentials.lock();
+        credentials.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What a member says about itself before it has shards.
+    pub fn claimant(&self, identity: &Identity) -> Claimant {
+        Claimant {
+            card: self.card_of(identity, VERSIONS),
+            credentials: *self.credentials(),
+        }
+    }
+
     /// What this node says about itself in a greeting.
     pub(super) fn card(&self, shard: &Shard) -> NodeCard {
+        self.card_of(&shard.process().identity, own_versions(shard))
+    }
+
+    fn card_of(&self, identity: &Identity, versions: Versions) -> NodeCard {
         NodeCard {
-            versions: own_versions(shard),
-            cluster_id: shard.process().identity.cluster_id.clone(),
-            node: shard.node_id(),
+            versions,
+            cluster_id: identity.cluster_id.clone(),
+            node: identity.node_id.cast_signed(),
             process_id: self.process_id,
             host: self.advertised.host.clone(),
             port: self.advertised.port,
-            incarnation: shard.process().identity.incarnation.into_bytes(),
+            incarnation: identity.incarnation.into_bytes(),
         }
     }
 

@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
-use cluster::link::{FrameLimits, FrameSize, PREFIX_BYTES, decode, encode_frame};
+use cluster::link::{FrameLimits, FrameSize, PREFIX_BYTES, decode, decode_first, encode_frame};
 use monoio::buf::SliceMut;
 use runtime::frame_pool;
 use runtime::limits::TLS_CHUNK_BYTES;
@@ -104,10 +104,15 @@ impl FrameReader {
         decode(self.consume(length)).map_err(invalid)
     }
 
-    /// Reads a small frame that has no payload.
-    pub(super) async fn message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+    /// Reads a small frame that has no payload, with the fields that the sender has appended if its
+    /// release has them.
+    pub(super) async fn extended_message<T: DeserializeOwned, E: DeserializeOwned>(
+        &mut self,
+    ) -> io::Result<(T, Option<E>)> {
         let size = self.size(FrameLimits::GREETING).await?;
-        self.header(size.header_bytes).await
+        let header = self.bytes(size.header_bytes).await?;
+        let (message, rest) = decode_first(&header).map_err(invalid)?;
+        Ok((message, decode(rest).ok()))
     }
 
     /// Reads `length` bytes into a buffer of their own.

@@ -11,11 +11,14 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cluster::control::{Claim, MembershipRefusal, check_claim};
+use cluster::control::{
+    Claim, Claimant, Credentials, MembershipRefusal, Rejection, Verdict, check_claim,
+};
 use cluster::link::{
     FrameLimits, Greeting, GreetingResponse, Lane, NodeCard, PREAMBLE_BYTES, Preamble, Refusal,
     WireError,
 };
+use kafka_lite::primitive::Uuid;
 use monoio::buf::SliceMut;
 use monoio::io::AsyncReadRent;
 use monoio::net::{TcpListener, TcpStream};
@@ -27,7 +30,8 @@ use super::limits::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, LINK_SETUP_WAIT, REDIAL_P
 use super::link::Link;
 use super::rejections::{self, invalid};
 use super::session::Session;
-use super::{Endpoint, beats, inbound, poll_until, tunnel, within};
+use super::{Endpoint, beats, claimants, inbound, poll_until, tunnel, within};
+use crate::route::CONTROLLER_KEY;
 use crate::shard::Shard;
 
 /// Counts a connection that has not been accepted as a link yet.
@@ -192,19 +196,25 @@ async fn serve_link(
 ) -> io::Result<()> {
     let shard = &Rc::clone(&handshake.0);
     let mut link = secure(shard, endpoint, socket).await?;
-    let greeting: Greeting = within(HANDSHAKE_TIMEOUT, link.reader.message()).await?;
+    let greeted = within(HANDSHAKE_TIMEOUT, link.reader.extended_message()).await?;
+    let (greeting, credentials): (Greeting, Option<Credentials>) = greeted;
     if greeting.lane == Lane::Beats && shard.id() != beats::SHARD {
         return Err(invalid("beats from a shard other than the first"));
     }
-    let card = endpoint.card(shard);
-    let verdict = admit(shard, &card, &greeting).await;
-    let refusal = verdict.as_ref().err().copied();
+    let own = claimants::own(shard, endpoint, None);
+    let card = own.card.clone();
+    let verdict = admit(shard, endpoint, &card, &greeting, credentials).await;
+    let (refusal, rejection) = verdict.as_ref().err().cloned().unzip();
     if let Some(refusal) = refusal.filter(|_| !card.is_same_process(&greeting.card)) {
         rejections::report_refusal(refusal, &card, &greeting.card, other);
+        if let Some(credentials) = credentials.filter(|_| greeting.lane == Lane::Beats) {
+            let card = greeting.card.clone();
+            claimants::handle_conflict(shard, &own, &Claimant { card, credentials });
+        }
     }
-    link.writer
-        .send(&GreetingResponse { card, refusal })
-        .await?;
+    let response = GreetingResponse { card, refusal };
+    let response = (response, own.credentials, rejection.flatten());
+    link.writer.send(&response).await?;
     drop(handshake);
     match verdict {
         Err(_refused) => Ok(()),
@@ -216,42 +226,50 @@ async fn serve_link(
 /// Decides about a greeting. Every lane but that of beats belongs to a session.
 async fn admit(
     shard: &Shard,
+    endpoint: &Endpoint,
     own: &NodeCard,
     greeting: &Greeting,
-) -> Result<Option<Rc<Session>>, Refusal> {
-    let card = &greeting.card;
-    own.negotiate(card)?;
-    // The check at its start needed one of the others to be up.
-    let claim = Claim {
-        cluster_id: card.cluster_id.clone(),
-        node_id: card.node,
-        incarnation: card.incarnation,
-        starts: None,
-    };
-    // The catalog says whether the node was removed. The wait is bounded, because a node whose
-    // controller log is corrupt gets its catalog only through a link.
+    credentials: Option<Credentials>,
+) -> Result<Option<Rc<Session>>, (Refusal, Option<Rejection>)> {
+    let (peers, card) = (shard.peers(), &greeting.card);
+    own.negotiate(card).map_err(|refusal| (refusal, None))?;
     let has_catalog = || shard.state().try_catalog().is_some();
     poll_until(LINK_SETUP_WAIT, has_catalog).await;
     let catalog = shard.state().try_catalog();
-    match catalog.map(|catalog| check_claim(&catalog, &claim)) {
-        Some(Err(MembershipRefusal::Removed(_))) => return Err(Refusal::Removed),
-        Some(Err(_)) => return Err(Refusal::OtherDirectory),
-        Some(Ok(())) | None => {}
+    let checked = catalog.map(|catalog| check_claim(&catalog, &Claim::of(card, None)));
+    if let Some(Err(MembershipRefusal::Removed(_))) = checked {
+        return Err((Refusal::Removed, None));
     }
-    let peers = shard.peers();
-    if greeting.lane == Lane::Beats {
-        // A predecessor that lost power is down within a second.
-        let is_free = || !peers.watch.is_taken(card);
-        return match poll_until(2 * LINK_SETUP_WAIT, is_free).await {
-            true => Ok(None),
-            false => Err(Refusal::DuplicateNode),
+    if greeting.lane != Lane::Beats {
+        let session = || {
+            let session = peers.session(card.node);
+            session.filter(|one| one.card.is_same_process(card))
         };
+        poll_until(LINK_SETUP_WAIT, || session().is_some()).await;
+        return session().map(Some).ok_or((Refusal::Down, None));
     }
-    let session = || {
-        peers
-            .session(card.node)
-            .filter(|one| one.card.is_same_process(card))
+    // Only the catalog can tell an older copy. A node whose controller log is corrupt gets its
+    // catalog through a link, so it cannot wait for it.
+    if checked.is_none() && !is_controller_log_corrupt(shard) {
+        return Err((Refusal::Down, None));
+    }
+    let claimant = Claimant {
+        card: card.clone(),
+        credentials: credentials.unwrap_or_default(),
     };
-    poll_until(LINK_SETUP_WAIT, || session().is_some()).await;
-    session().map(Some).ok_or(Refusal::Down)
+    let verdict = claimants::judge_other(shard, endpoint, &claimant).await;
+    let is_taken = peers.watch.is_taken(card);
+    match verdict {
+        Verdict::Accept => Ok(None),
+        Verdict::Wait if is_taken => Err((Refusal::DuplicateNode, None)),
+        Verdict::Wait => Err((Refusal::Down, None)),
+        Verdict::Reject(rejection) if is_taken => Err((Refusal::DuplicateNode, Some(rejection))),
+        Verdict::Reject(rejection) => Err((Refusal::OtherDirectory, Some(rejection))),
+    }
+}
+
+fn is_controller_log_corrupt(shard: &Shard) -> bool {
+    let partitions = shard.state().partitions();
+    let log = partitions.get(Uuid(CONTROLLER_KEY.topic_id), CONTROLLER_KEY.partition);
+    log.is_some_and(|partition| partition.failure().is_some())
 }

@@ -9,6 +9,7 @@
 
 mod beats;
 mod calls;
+mod claimants;
 mod dial;
 mod endpoint;
 mod fence;
@@ -46,6 +47,8 @@ use self::beats::Watch;
 use self::calls::Calls;
 pub(crate) use self::calls::serve_if;
 pub use self::calls::{Call, CallError, call, call_others, serve, serve_visits};
+use self::claimants::FirstClaims;
+pub(crate) use self::claimants::{judge_self, judge_visitor, linked_peers, stop_rejected};
 pub use self::endpoint::Endpoint;
 pub use self::fence::{FencedWriter, Sequence, current_fence};
 use self::forward::Forwards;
@@ -57,6 +60,7 @@ use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
 use self::outbound::Outbound;
 use self::session::Session;
+pub(crate) use self::session::registered_address;
 pub(crate) use self::time::SharedTime;
 use self::tunnel::TunnelHandler;
 pub use self::tunnel::{Tunnel, TunnelGuard, open_tunnel, serve_tunnels};
@@ -71,6 +75,7 @@ pub(crate) struct Peers {
     watch: Watch,
     calls: Calls,
     claims: Claims,
+    first_claims: FirstClaims,
     forwards: Forwards,
     tunnel_handler: TunnelHandler,
     received: ReceiveBudget,
@@ -133,7 +138,7 @@ pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {
         spawn(shard, async move {
             first.peers().watch.all_open.taken().await;
             // During a recovery no node may be heard, and it is the controller that sees to that.
-            let progress = first.disk().load_progress().await.ok().flatten();
+            let progress = first.disk().load_progress().await;
             while progress.is_some_and(|one| one.is_recovering) && first.controller().is_none() {
                 monoio::time::sleep(POLL_INTERVAL).await;
             }

@@ -45,7 +45,7 @@ pub(super) fn address(card: &NodeCard) -> HostPort {
 }
 
 /// The RPC address of a node in the catalog. One that has only run alone has none.
-pub(super) fn registered_address(catalog: &CatalogSnapshot, node: i32) -> Option<HostPort> {
+pub(crate) fn registered_address(catalog: &CatalogSnapshot, node: i32) -> Option<HostPort> {
     let node = catalog
         .nodes()
         .get(&node)

@@ -6,7 +6,10 @@ use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use cluster::link::{FrameLimits, FrameSize, PREAMBLE_BYTES, PREFIX_BYTES, Preamble, encode_frame};
+use cluster::link::{
+    FrameLimits, FrameSize, Greeting, NodeCard, PREAMBLE_BYTES, PREFIX_BYTES, Preamble, decode,
+    encode_frame,
+};
 use config::HostPort;
 use rustls::{ClientConnection, ServerConnection, StreamOwned};
 
@@ -17,7 +20,8 @@ impl Endpoint {
     /// Sends a request to the node at `address` and returns its response. Blocks.
     ///
     /// # Errors
-    /// `PermissionDenied` if the secrets differ, which is also logged; otherwise the socket's.
+    /// `PermissionDenied` if the secrets differ, which is also logged; `ConnectionRefused` or
+    /// `HostUnreachable` if no connection was made; otherwise the socket's.
     pub fn visit(
         &self,
         address: &HostPort,
@@ -25,12 +29,13 @@ impl Endpoint {
         timeout: Duration,
     ) -> io::Result<Vec<u8>> {
         let exchange = || {
-            let mut socket = Timed::new(connect(address, timeout)?, timeout)?;
+            let mut socket =
+                Timed::new(connect(address, timeout).map_err(not_connected)?, timeout)?;
             socket.write_all(&Preamble::Visit.encode())?;
             let session = ClientConnection::new(self.tls.client.clone(), tls::server_name());
             let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
             write_message(&mut stream, request)?;
-            read_message(&mut stream)
+            read_frame(&mut stream, FrameLimits::VISIT)
         };
         exchange().map_err(|error| {
             rejections::report(address, &error);
@@ -44,7 +49,8 @@ impl Endpoint {
         })
     }
 
-    /// Answers an accepted connection if it is a visit, and closes it. Blocks.
+    /// Answers an accepted connection if it is a visit, and closes it. If it is a link, returns the
+    /// card of the member that wanted it. Blocks.
     ///
     /// # Errors
     /// Why there was no answer. What the operator has to know of it is logged.
@@ -53,19 +59,24 @@ impl Endpoint {
         socket: TcpStream,
         timeout: Duration,
         answer: impl FnOnce(&[u8]) -> Vec<u8>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Option<NodeCard>> {
         let visitor = socket.peer_addr()?;
         let exchange = || {
             let mut socket = Timed::new(socket, timeout)?;
             let mut preamble = [0; PREAMBLE_BYTES];
             socket.read_exact(&mut preamble)?;
-            if Preamble::decode(preamble).map_err(invalid)? != Preamble::Visit {
-                return Ok(());
+            let preamble = Preamble::decode(preamble).map_err(invalid)?;
+            if matches!(preamble, Preamble::Tunnel { .. }) {
+                return Ok(None);
             }
             let session = ServerConnection::new(self.tls.server.clone());
             let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
-            let request = read_message(&mut stream)?;
-            write_message(&mut stream, &answer(&request))
+            if preamble != Preamble::Visit {
+                let header = read_frame(&mut stream, FrameLimits::GREETING)?;
+                return Ok(Some(decode::<Greeting>(&header).map_err(invalid)?.card));
+            }
+            let request = read_frame(&mut stream, FrameLimits::VISIT)?;
+            write_message(&mut stream, &answer(&request)).map(|()| None)
         };
         exchange().inspect_err(|error| rejections::report(visitor, error))
     }
@@ -79,6 +90,13 @@ fn connect(address: &HostPort, timeout: Duration) -> io::Result<TcpStream> {
     result
 }
 
+fn not_connected(error: io::Error) -> io::Error {
+    match error.kind() == io::ErrorKind::ConnectionRefused {
+        true => error,
+        false => io::Error::new(io::ErrorKind::HostUnreachable, error),
+    }
+}
+
 fn write_message(stream: &mut impl Write, message: &[u8]) -> io::Result<()> {
     let mut frame = Vec::new();
     let size = encode_frame(&mut frame, &(), message.len());
@@ -89,11 +107,12 @@ fn write_message(stream: &mut impl Write, message: &[u8]) -> io::Result<()> {
     stream.flush()
 }
 
-fn read_message(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+/// Reads a frame that has either a header or a payload.
+fn read_frame(stream: &mut impl Read, limits: FrameLimits) -> io::Result<Vec<u8>> {
     let mut prefix = [0; PREFIX_BYTES];
     stream.read_exact(&mut prefix)?;
-    let size = FrameSize::decode(prefix, FrameLimits::VISIT).map_err(invalid)?;
-    let mut message = vec![0; size.payload_bytes];
+    let size = FrameSize::decode(prefix, limits).map_err(invalid)?;
+    let mut message = vec![0; size.total_bytes()];
     stream.read_exact(&mut message)?;
     Ok(message)
 }
@@ -176,7 +195,7 @@ mod tests {
             let visited = scope.spawn(|| visitor.visit(host.advertised(), b"ping", TIMEOUT));
             let (socket, _) = host.listener().accept().unwrap();
             let answered = host.answer_visit(socket, TIMEOUT, |request| request.repeat(2));
-            (answered, visited.join().unwrap())
+            (answered.map(drop), visited.join().unwrap())
         })
     }
 

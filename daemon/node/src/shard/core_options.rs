@@ -36,6 +36,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
             .map_or(auto, CommitInterval::Fixed),
         producer_expiration: Duration::from_millis(u64::try_from(expiration_ms).unwrap_or(0)),
         is_cluster_member: shard.is_clustered(),
+        suspicion: process.doubt.clone(),
         keeps_head: true,
         store_nothing: config.storage_discard,
         ..sizes

@@ -86,6 +86,8 @@ pub struct Process {
     pub config: Config,
     /// Who this broker is.
     pub identity: Identity,
+    /// Why a member's data directory may hold less than the node has acknowledged.
+    pub doubt: Option<String>,
     /// The RPC listener and what the links of all shards share; `None` on a single node.
     pub endpoint: Option<Arc<Endpoint>>,
     /// One mailbox per shard, in the order of their ids.

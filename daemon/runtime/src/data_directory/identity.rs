@@ -89,6 +89,15 @@ impl Identity {
 
     /// Reads a marker; the error ends a sentence that begins with the name of the file.
     pub(super) fn decode(text: &str) -> Result<Self, String> {
+        let unknown = |format: &str| {
+            format!(
+                "has format {format}, this version reads formats 1 and 2; use the version that \
+                 wrote it"
+            )
+        };
+        if let Some(format) = newer_format(text) {
+            return Err(unknown(format));
+        }
         let mut lines = checked_body(text)?.lines();
         if lines.next() != Some(TITLE) {
             return Err("was not written by Sluice".to_owned());
@@ -99,10 +108,7 @@ impl Identity {
         };
         let format = field("format=")?;
         if ![FORMAT_SINGLE, FORMAT_MEMBER].contains(&format) {
-            return Err(format!(
-                "has format {format}, this version reads formats 1 and 2; use the version that \
-                 wrote it"
-            ));
+            return Err(unknown(format));
         }
         let cluster_id = field("cluster.id=")?.to_owned();
         let node_id = field("node.id=")?.parse().map_err(|_| "has no node id")?;
@@ -123,6 +129,22 @@ impl Identity {
             configured_id: lines.find_map(|line| line.strip_prefix("configured.id=")?.parse().ok()),
         })
     }
+}
+
+/// What is wrong with a marker that is corrupt. One of another release is not, whatever it holds.
+pub(super) fn corruption(text: &str) -> Option<&'static str> {
+    let fault = checked_body(text).err();
+    fault.filter(|_| newer_format(text).is_none())
+}
+
+/// The format of a marker that a later release wrote, which may have another length and checksum.
+/// If the checksum fits a known format, the digit itself is corrupt.
+fn newer_format(text: &str) -> Option<&str> {
+    let rest = text.strip_prefix(TITLE)?.strip_prefix("\nformat=")?;
+    let (format, rest) = rest.split_once('\n')?;
+    let is_newer = format.parse::<u32>().is_ok_and(|number| number > 2);
+    let fits = |known| checked_body(&format!("{TITLE}\nformat={known}\n{rest}")).is_ok();
+    (is_newer && !fits(FORMAT_SINGLE) && !fits(FORMAT_MEMBER)).then_some(format)
 }
 
 /// Appends the line with the checksum.
@@ -159,7 +181,7 @@ fn url_safe(bytes: &[u8; 16]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Identity, url_safe};
+    use super::{Identity, corruption, url_safe};
 
     #[test]
     fn a_marker_of_a_later_format_says_so() {
@@ -167,6 +189,21 @@ mod tests {
         let body = text.split("crc32c=").next().unwrap();
         let crc = crc32c::crc32c(body.as_bytes());
         let error = Identity::decode(&format!("{body}crc32c={crc:08x}\n")).unwrap_err();
+        assert!(error.contains("has format 3"), "{error}");
+    }
+
+    #[test]
+    fn every_flipped_bit_is_corruption_and_a_later_layout_is_not() {
+        let marker = Identity::new(1).into_founder("site").encode();
+        for bit in 0..marker.len() * 8 {
+            let mut bytes = marker.clone().into_bytes();
+            bytes[bit >> 3] ^= 1 << (bit & 7);
+            let text = String::from_utf8_lossy(&bytes);
+            assert!(corruption(&text).is_some(), "{text}");
+        }
+        let later = "sluice data directory\nformat=3\nsha256=00\n";
+        assert_eq!(corruption(later), None);
+        let error = Identity::decode(later).unwrap_err();
         assert!(error.contains("has format 3"), "{error}");
     }
 

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::{
-    DataDirectoryError, LOGS, Owner, accept_marker, read_marker, refuse_foreign, refuse_other_kinds,
+    DataDirectoryError, LOGS, Owner, Progress, accept_marker, member, read_marker, refuse_foreign,
+    refuse_other_kinds,
 };
 
 /// Whether the directory already holds a broker's data. A missing or empty one does not.
@@ -19,7 +20,9 @@ pub fn inspect(path: &Path, owner: Owner) -> Result<bool, DataDirectoryError> {
         source,
     })?;
     let identity = marker.map(|text| accept_marker(path, &text, owner));
-    Ok(identity.transpose()?.is_some())
+    let identity = identity.transpose()?;
+    member::check(path, path, identity.as_ref(), &Progress::read(path))?;
+    Ok(identity.is_some())
 }
 
 /// The topics that have a log in the directory, once per partition.

@@ -10,18 +10,21 @@
 //!                   3. nothing but the lock is written before the marker was read and accepted.
 //!                   4. what is mounted over the directory later is never touched.
 
+mod file_identity;
 mod identity;
 mod inspect;
 mod member;
+mod progress;
 mod set_aside;
 
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
-pub use self::member::Progress;
+pub use self::member::{mark_outdated, mark_refused};
+pub use self::progress::{Origin, Progress};
 pub use self::set_aside::{CorruptDirectory, SetAside, set_aside_directories};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::IntoRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -32,6 +35,7 @@ use thiserror::Error;
 use tracing::warn;
 use uuid::Uuid;
 
+use self::progress::ProgressFault;
 use crate::io::blocking::sync_directory;
 use crate::io::probe::PROBE_FILE_NAME;
 
@@ -42,6 +46,8 @@ const CLEAN: &str = "sluice.clean";
 const JOINING: &str = "sluice.joining";
 const PROGRESS: &str = "sluice.progress";
 const PROGRESS_NEW: &str = "sluice.progress.new";
+const REFUSED: &str = "sluice.refused";
+const OUTDATED: &str = "sluice.outdated";
 
 /// Where the log engine keeps its journals.
 const JOURNALS: &str = "journal";
@@ -80,6 +86,7 @@ pub struct LockedDirectory {
     path: PathBuf,
     root: PathBuf,
     identity: Option<Identity>,
+    progress: Result<Progress, ProgressFault>,
     lock: File,
 }
 
@@ -91,6 +98,7 @@ pub struct DataDirectory {
     identity: Identity,
     was_clean: bool,
     is_new: bool,
+    doubt: Option<String>,
     /// Holds the lock; the system frees it with the process.
     _lock: File,
 }
@@ -158,6 +166,14 @@ pub enum DataDirectoryError {
         /// Cluster id in the marker.
         cluster_id: String,
     },
+    /// A file of a member forbids the start.
+    #[error("data directory {}: {reason}", path.display())]
+    Member {
+        /// The directory.
+        path: PathBuf,
+        /// Which file, and why.
+        reason: String,
+    },
     /// The system refuses.
     #[error("data directory {}: {operation}: {source}", path.display())]
     Io {
@@ -197,10 +213,14 @@ impl LockedDirectory {
         let lock = take_lock(path, &root)?;
         let marker = read_marker(&root).map_err(failed(path, "read sluice.meta"))?;
         let identity = marker.map(|text| accept_marker(path, &text, owner));
+        let identity = identity.transpose()?;
+        let progress = Progress::read(&root);
+        member::check(path, &root, identity.as_ref(), &progress)?;
         Ok(Self {
             path: path.to_owned(),
             root,
-            identity: identity.transpose()?,
+            identity,
+            progress,
             lock,
         })
     }
@@ -215,12 +235,37 @@ impl LockedDirectory {
         &self.root
     }
 
-    /// The incarnation of an empty directory that founds or joins a cluster, across restarts.
+    /// A member's progress; `None` if the file is missing or corrupt.
+    pub fn progress(&self) -> Option<Progress> {
+        self.progress.as_ref().ok().copied()
+    }
+
+    /// Why a member may hold less than it has acknowledged, as far as its own files show.
+    pub fn doubt(&self) -> Option<String> {
+        self.identity.as_ref()?.founder?;
+        match &self.progress {
+            Ok(progress) if progress.origin == Origin::Original => None,
+            Ok(_) => Some("the data directory was copied or restored".to_owned()),
+            Err(fault) => Some(fault.to_string()),
+        }
+    }
+
+    /// The incarnation of an empty directory that founds or joins a cluster from this RPC address,
+    /// across restarts.
     ///
     /// # Errors
     /// It cannot be stored.
-    pub fn joining_incarnation(&self) -> Result<Uuid, DataDirectoryError> {
-        member::joining_incarnation(&self.root).map_err(failed(&self.path, "write sluice.joining"))
+    pub fn joining_incarnation(&self, address: &str) -> Result<Uuid, DataDirectoryError> {
+        member::joining_incarnation(&self.root, address)
+            .map_err(failed(&self.path, "write sluice.joining"))
+    }
+
+    /// Makes the next [`Self::joining_incarnation`] a new one.
+    ///
+    /// # Errors
+    /// The old one cannot be removed.
+    pub fn forget_joining(&self) -> Result<(), DataDirectoryError> {
+        member::end_joining(&self.root).map_err(failed(&self.path, "remove sluice.joining"))
     }
 
     /// Opens the directory as `identity`, and writes the marker if it says something else.
@@ -228,15 +273,25 @@ impl LockedDirectory {
     /// # Errors
     /// [`DataDirectoryError`]; the marker is then the old one or the new one.
     pub fn open(self, identity: Identity) -> Result<DataDirectory, DataDirectoryError> {
+        let doubt = self.doubt();
         let Self { path, root, .. } = self;
         let is_new = self.identity.is_none();
         if is_new {
             // Somebody may have put something there since the first look.
             refuse_foreign(&path)?;
         }
-        if self.identity.as_ref() != Some(&identity) {
+        let is_changed = self.identity.as_ref() != Some(&identity);
+        if is_changed {
             replace_file(&root, MARKER_NEW, MARKER, &identity.encode())
                 .map_err(failed(&path, "write sluice.meta"))?;
+        }
+        if identity.founder.is_some() && (is_changed || member::is_first_start(&root)) {
+            let progress = Progress {
+                incarnation: Some(identity.incarnation),
+                ..Progress::default()
+            };
+            let stored = progress.store(&root);
+            stored.map_err(failed(&path, "write sluice.progress"))?;
         }
         member::end_joining(&root).map_err(failed(&path, "remove sluice.joining"))?;
         Ok(DataDirectory {
@@ -245,6 +300,7 @@ impl LockedDirectory {
             root,
             identity,
             is_new,
+            doubt,
             _lock: self.lock,
         })
     }
@@ -282,6 +338,11 @@ impl DataDirectory {
     /// Who it belongs to.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// As [`LockedDirectory::doubt`].
+    pub fn doubt(&self) -> Option<&str> {
+        self.doubt.as_deref()
     }
 
     /// Whether the last process stopped cleanly, or there was none.
@@ -379,6 +440,8 @@ fn refuse_other_kinds(path: &Path) -> Result<(), DataDirectoryError> {
         JOINING,
         PROGRESS,
         PROGRESS_NEW,
+        REFUSED,
+        OUTDATED,
     ] {
         let Ok(metadata) = fs::metadata(path.join(name)) else {
             // It is not there, or whoever opens it says why that fails.
@@ -453,18 +516,26 @@ fn read_marker(root: &Path) -> io::Result<Option<String>> {
     read_small_file(&root.join(MARKER))
 }
 
-/// `None` if the file is missing; one that is too long to be ours reads as empty.
-fn read_small_file(file: &Path) -> io::Result<Option<String>> {
-    match fs::metadata(file) {
+/// `None` if the file is missing. One that is too long to be ours is cut.
+fn read_small_file(path: &Path) -> io::Result<Option<String>> {
+    let file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-        Ok(metadata) if metadata.len() > MARKER_BYTES_MAX => {
-            return Ok(Some(String::new()));
-        }
-        Ok(_) => {}
-    }
-    let bytes = fs::read(file)?;
+        other => other?,
+    };
+    let mut bytes = Vec::new();
+    file.take(MARKER_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+/// Whether the name exists, also if the disk cannot read what it names.
+fn is_present(path: &Path) -> bool {
+    fs::symlink_metadata(path).map_or_else(|error| is_unreadable(&error), |_| true)
+}
+
+/// Whether the device or the file system has lost the file. A lack of permission is no loss.
+fn is_unreadable(error: &io::Error) -> bool {
+    let lost = [Errno::IO, Errno::BADMSG, Errno::UCLEAN];
+    Errno::from_io_error(error).is_some_and(|errno| lost.contains(&errno))
 }
 
 fn accept_marker(path: &Path, text: &str, owner: Owner) -> Result<Identity, DataDirectoryError> {
@@ -492,9 +563,20 @@ fn accept_marker(path: &Path, text: &str, owner: Owner) -> Result<Identity, Data
 
 /// Gives the file `name` this content, completely or not at all.
 fn replace_file(root: &Path, temporary: &str, name: &str, text: &str) -> io::Result<()> {
+    replace_file_with(root, temporary, name, |_| text.to_owned())
+}
+
+/// As [`replace_file`], for a content that depends on the new file.
+fn replace_file_with(
+    root: &Path,
+    temporary: &str,
+    name: &str,
+    text: impl FnOnce(&File) -> String,
+) -> io::Result<()> {
     let new = root.join(temporary);
     let mut file = new_file(&new)?;
     file.set_len(0)?;
+    let text = text(&file);
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&new, root.join(name))?;

@@ -1,4 +1,5 @@
-//! Empties the data directory of a cluster member that has lost its journal, checkpoint or marker.
+//! Empties the data directory of a cluster member that has lost its journal, checkpoint or marker,
+//! or is an older copy of itself.
 //!
 //! Invariants        1. the marker is renamed first, so no start ever uses what is left, and it is
 //!                      moved last, so an interrupted attempt is repeated.
@@ -9,10 +10,13 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::identity::checked_body;
+use super::identity::corruption;
+use super::member::is_first_start;
+use super::progress::ProgressFault;
 use super::{
-    CORRUPT, DataDirectoryError, Identity, JOINING, JOURNALS, LOCK, LOGS, MARKER, PROGRESS,
-    Progress, failed, read_marker, refuse_other_kinds, take_lock,
+    CORRUPT, DataDirectoryError, Identity, JOINING, JOURNALS, LOCK, LOGS, MARKER, OUTDATED, Origin,
+    PROGRESS, Progress, failed, is_present, is_unreadable, read_marker, read_small_file,
+    refuse_other_kinds, take_lock,
 };
 use crate::io::blocking::sync_directory;
 
@@ -30,6 +34,10 @@ pub struct CorruptDirectory {
     pub reason: String,
     /// Its cluster, unless the marker is corrupt.
     pub cluster_id: Option<String>,
+    /// It is a copy that has committed something since, so it may hold records that no other node
+    /// has.
+    pub has_diverged: bool,
+    is_marker_unreadable: bool,
     _lock: File,
 }
 
@@ -54,34 +62,51 @@ impl CorruptDirectory {
         path: &Path,
         recovery_failure: impl FnOnce(&Identity) -> Option<String>,
     ) -> Result<Option<Self>, DataDirectoryError> {
-        let is_interrupted = path.join(MARKER_CORRUPT).exists() && !path.join(MARKER).exists();
-        let is_member = path.join(PROGRESS).exists() && path.join(MARKER).exists();
+        refuse_other_kinds(path)?;
+        let marker = read_marker(path);
+        let text = marker.as_ref().ok().and_then(Option::as_deref);
+        let identity = text.and_then(|text| Identity::decode(text).ok());
+        let is_interrupted = is_present(&path.join(MARKER_CORRUPT)) && matches!(marker, Ok(None));
+        let is_member = is_present(&path.join(PROGRESS))
+            || identity.as_ref().is_some_and(|one| one.founder.is_some());
         if !is_interrupted && !is_member {
             return Ok(None);
         }
-        refuse_other_kinds(path)?;
         let lock = take_lock(path, path)?;
-        let marker = read_marker(path).map_err(failed(path, "read sluice.meta"))?;
-        let identity = marker.as_deref().map(Identity::decode).and_then(Result::ok);
-        let progress = Progress::load(path).map_err(failed(path, "read sluice.progress"))?;
-        let has_started = progress.is_none_or(|progress| progress.starts > 0);
-        let reason = match (&marker, &identity) {
-            (None, _) => Some("an earlier rebuild was interrupted".to_owned()),
-            // With a valid checksum it is of another release, and the start refuses it.
-            (Some(text), None) => checked_body(text)
-                .err()
-                .map(|why| format!("{MARKER} {why}")),
-            (Some(_), Some(_)) if has_started && !path.join(JOURNALS).exists() => {
-                Some("its journal is missing".to_owned())
-            }
-            (Some(_), Some(identity)) => recovery_failure(identity),
+        let progress = match Progress::read(path) {
+            // The start refuses it, as it does a marker of another release.
+            Err(ProgressFault::Newer) => return Ok(None),
+            other => other.ok(),
         };
+        let reason = match (&marker, &identity) {
+            (Err(error), _) => {
+                is_unreadable(error).then(|| format!("{MARKER} cannot be read: {error}"))
+            }
+            (Ok(None), _) if is_interrupted => {
+                Some("an earlier rebuild was interrupted".to_owned())
+            }
+            (Ok(None), _) => Some(format!("{MARKER} is missing")),
+            (Ok(Some(text)), None) => corruption(text).map(|why| format!("{MARKER} {why}")),
+            (Ok(Some(_)), Some(identity)) => {
+                inconsistency(path, identity, progress).or_else(|| recovery_failure(identity))
+            }
+        };
+        // The marker may be of an earlier directory, and of another cluster.
+        let written_by = progress.and_then(|progress| progress.incarnation);
+        let identity = identity.filter(|one| written_by.is_none_or(|by| by == one.incarnation));
         Ok(reason.map(|reason| Self {
             path: path.to_owned(),
             reason,
             cluster_id: identity.map(|identity| identity.cluster_id),
+            has_diverged: progress.is_some_and(|one| one.origin == Origin::UsedCopy),
+            is_marker_unreadable: marker.is_err(),
             _lock: lock,
         }))
+    }
+
+    /// Whether it counts as corrupt because of a read error that has passed.
+    pub fn is_readable_again(&self) -> bool {
+        self.is_marker_unreadable && read_marker(&self.path).is_ok()
     }
 
     /// Deletes the logs of all topics but `kept_topics`, and moves the rest to a new directory
@@ -97,6 +122,9 @@ impl CorruptDirectory {
     fn empty(&self, kept_topics: Option<&[String]>) -> io::Result<PathBuf> {
         let root = &self.path;
         ignore_missing(fs::rename(root.join(MARKER), root.join(MARKER_CORRUPT)))?;
+        if !is_present(&root.join(MARKER_CORRUPT)) {
+            File::create(root.join(MARKER_CORRUPT))?;
+        }
         sync_directory(root)?;
         // Deleting comes first, because the disk may be full.
         ignore_missing(fs::remove_file(root.join(JOINING)))?;
@@ -124,6 +152,25 @@ impl CorruptDirectory {
         sync_directory(root)?;
         Ok(target)
     }
+}
+
+/// What the other files show to be wrong with a member's directory whose marker is intact.
+fn inconsistency(root: &Path, identity: &Identity, progress: Option<Progress>) -> Option<String> {
+    let written_by = progress.and_then(|progress| progress.incarnation);
+    if identity.founder.is_none() {
+        return Some(format!("{MARKER} is from before the node joined a cluster"));
+    }
+    if written_by.is_some_and(|incarnation| incarnation != identity.incarnation) {
+        return Some(format!(
+            "{MARKER} and {PROGRESS} are of different directories"
+        ));
+    }
+    let has_started = progress.map_or_else(|| !is_first_start(root), |one| one.starts > 0);
+    if has_started && !root.join(JOURNALS).exists() {
+        return Some("its journal is missing".to_owned());
+    }
+    let outdated = read_small_file(&root.join(OUTDATED)).ok().flatten();
+    outdated.map(|reason| reason.trim_end().to_owned())
 }
 
 /// Deletes the logs of the other topics, and the journals unless they may have records to keep.
@@ -169,7 +216,7 @@ pub fn set_aside_directories(root: &Path) -> Vec<SetAside> {
     let describe = |number| {
         let directory = format!("{CORRUPT}/{number}");
         let path = root.join(&directory);
-        let reason = super::read_small_file(&path.join(REASON)).ok().flatten();
+        let reason = read_small_file(&path.join(REASON)).ok().flatten();
         SetAside {
             reason: reason.unwrap_or_default().trim_end().to_owned(),
             has_logs: path.join(JOURNALS).exists() || path.join(LOGS).exists(),

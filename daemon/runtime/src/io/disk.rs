@@ -162,11 +162,8 @@ impl FileDisk {
         Ok(seconds.saturating_add(1).saturating_mul(1_000))
     }
 
-    /// Reads a cluster member's progress; `None` if the file is corrupt.
-    ///
-    /// # Errors
-    /// What the system says.
-    pub async fn load_progress(&self) -> io::Result<Option<Progress>> {
+    /// Reads a cluster member's progress; `None` if the file is missing, corrupt or unreadable.
+    pub async fn load_progress(&self) -> Option<Progress> {
         let root = Arc::clone(&self.inner.root);
         self.inner.helper.run(move || Progress::load(&root)).await
     }

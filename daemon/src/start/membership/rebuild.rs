@@ -1,21 +1,22 @@
-//! A member whose journal, checkpoint or marker is corrupt starts again as an empty node.
+//! A member whose journal, checkpoint or marker is corrupt, or whose directory is an older copy,
+//! starts again as an empty node.
 //!
-//! Invariants        1. nothing is changed until another node confirms that the cluster serves
+//! Invariants        1. nothing is given up until another node confirms that the cluster serves
 //!                      everything without this directory.
 //!                   2. each start judges the directory anew, so restored files are used.
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
-use std::thread;
-use std::time::Instant;
 
-use cluster::control::{Rebuild, RebuildRequest, Visit, VisitResponse};
-use runtime::data_directory::{CorruptDirectory, DataDirectory, DataDirectoryError, Identity};
+use cluster::control::{Rebuild, RebuildRequest, Rejection, RejectionAction, Visit, VisitResponse};
+use node::shard::Process;
+use runtime::data_directory::{CorruptDirectory, Identity, mark_outdated, mark_refused};
 use tracing::{error, warn};
 
-use super::{JOIN_TIMEOUT, ROUND_PAUSE_MAX, ROUND_PAUSE_MIN, Responder, Visitor};
-use crate::limits::START_SIGNAL_PAUSE;
-use crate::start::not_started::{NotStarted, refused};
+use super::unusable;
+use super::visitor::{JOIN_TIMEOUT, Visitor};
+use crate::start::not_started::NotStarted;
 
 /// Passes a failed recovery on to the next program image: the directory's incarnation, a space and
 /// the reason. It is no setting, and a file could not be written on a full disk.
@@ -23,8 +24,7 @@ const FAILURE_VARIABLE: &str = "_SLUICE_RECOVERY_FAILURE";
 
 /// After recovery has failed on corruption: a member starts again with the same process id, which
 /// is the only way to close the files and rings of its shards. Returns on a single node.
-pub(in crate::start) fn restart_for_rebuild(data: &DataDirectory, reason: &str) {
-    let identity = data.identity();
+pub(in crate::start) fn restart_for_rebuild(identity: &Identity, reason: &str) {
     if identity.founder.is_none() || recovery_failure(identity).is_some() {
         return;
     }
@@ -41,6 +41,33 @@ pub(in crate::start) fn restart_for_rebuild(data: &DataDirectory, reason: &str) 
     warn!(%error, "cannot restart to rebuild the data directory");
 }
 
+/// Stores why the running node was rejected, if it was.
+pub(in crate::start) fn record_rejection(process: &Process) {
+    if let Some(rejection) = process.endpoint.as_ref().and_then(|one| one.rejection()) {
+        store_rejection(&process.config.data_dir, rejection);
+    }
+}
+
+/// Starts again if the running node was found to be an older copy. Returns otherwise.
+pub(in crate::start) fn restart_if_outdated(process: &Process) {
+    let rejection = process.endpoint.as_ref().and_then(|one| one.rejection());
+    if let Some(rejection) = rejection.filter(|one| one.action == RejectionAction::Rebuild) {
+        restart_for_rebuild(&process.identity, &rejection.reason);
+    }
+}
+
+/// Makes a rejection hold at later starts, when the node that knows the reason may be down.
+pub(super) fn store_rejection(root: &Path, rejection: &Rejection) {
+    let stored = match rejection.action {
+        RejectionAction::Exit => Ok(()),
+        RejectionAction::Bar => mark_refused(root, &rejection.reason),
+        RejectionAction::Rebuild => mark_outdated(root, &rejection.reason),
+    };
+    if let Err(error) = stored {
+        warn!(%error, "failed to record in the data directory why it is refused");
+    }
+}
+
 fn recovery_failure(identity: &Identity) -> Option<String> {
     let value = std::env::var(FAILURE_VARIABLE).ok()?;
     let (incarnation, reason) = value.split_once(' ')?;
@@ -48,10 +75,12 @@ fn recovery_failure(identity: &Identity) -> Option<String> {
 }
 
 impl Visitor<'_> {
-    /// Empties the data directory if it is corrupt, as soon as the cluster can do without it.
-    pub(super) fn rebuild_if_corrupt(&mut self) -> Result<(), NotStarted> {
-        let unusable = |error: DataDirectoryError| refused(error.is_of_the_disk(), error);
-        let corrupt = CorruptDirectory::detect(&self.config.data_dir, recovery_failure);
+    /// Empties the data directory if it is corrupt or `outdated`, as soon as the cluster can do
+    /// without it.
+    pub(super) fn rebuild_if_corrupt(&mut self, outdated: Option<&str>) -> Result<(), NotStarted> {
+        let failure =
+            |identity: &_| recovery_failure(identity).or_else(|| outdated.map(str::to_owned));
+        let corrupt = CorruptDirectory::detect(&self.config.data_dir, failure);
         let Some(corrupt) = corrupt.map_err(unusable)? else {
             return Ok(());
         };
@@ -60,7 +89,11 @@ impl Visitor<'_> {
             "the data directory is corrupt; it is rebuilt from the other nodes once they serve \
              everything without it"
         );
-        let Rebuild { kept_topics } = self.wait_for_permission(corrupt.cluster_id.clone())?;
+        let Some(Rebuild { kept_topics }) = self.wait_for_permission(&corrupt)? else {
+            drop(corrupt);
+            return self.rebuild_if_corrupt(outdated);
+        };
+        let kept_topics = kept_topics.filter(|_| !corrupt.has_diverged);
         let remains = corrupt.set_aside(kept_topics.as_deref());
         let remains = remains.map_err(unusable)?;
         let remains = remains.display();
@@ -75,37 +108,35 @@ impl Visitor<'_> {
         Ok(())
     }
 
-    fn wait_for_permission(&mut self, cluster_id: Option<String>) -> Result<Rebuild, NotStarted> {
+    /// `None` if the directory has to be judged again.
+    fn wait_for_permission(
+        &mut self,
+        corrupt: &CorruptDirectory,
+    ) -> Result<Option<Rebuild>, NotStarted> {
         let status = VisitResponse::Unavailable("its data directory is corrupt".to_owned());
-        let _responder = Responder::start(self.endpoint, &status)?;
-        let (cluster, own) = (self.cluster, self.endpoint.advertised().clone());
+        let _responder = self.respond_with(&status)?;
+        let own = self.endpoint.advertised().clone();
         let visit = Visit::Rebuild(RebuildRequest {
-            cluster_id,
+            cluster_id: corrupt.cluster_id.clone(),
             rpc_host: own.host.clone(),
             rpc_port: own.port,
         });
-        loop {
+        while !corrupt.is_readable_again() {
             let mut reasons = Vec::new();
-            for address in cluster.seeds.iter().filter(|address| **address != own) {
+            for address in self.contacts().iter().filter(|address| **address != own) {
                 for seed in self.ask(std::slice::from_ref(address), &visit, JOIN_TIMEOUT) {
-                    let reason = match seed.response {
-                        Ok(VisitResponse::Rebuild(rebuild)) => return Ok(rebuild),
-                        Ok(VisitResponse::Unavailable(reason)) | Err(reason) => reason,
-                        Ok(_) => "still starting".to_owned(),
-                    };
-                    reasons.push(format!("{address} ({reason})"));
+                    reasons.push(seed.to_string());
+                    if let Ok(VisitResponse::Rebuild(rebuild)) = seed.response {
+                        return Ok(Some(rebuild));
+                    }
                 }
             }
-            self.report(format!(
-                "a healthy cluster to rebuild the corrupt data directory from: {}",
+            self.wait_for(format!(
+                "a healthy cluster to rebuild the corrupt data directory from ({}): {}",
+                corrupt.reason,
                 reasons.join(", ")
             ));
-            let pause = (self.started.elapsed() / 20).clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX);
-            let until = Instant::now() + pause;
-            while let Some(left) = until.checked_duration_since(Instant::now()) {
-                self.stay_responsive();
-                thread::sleep(left.min(START_SIGNAL_PAUSE));
-            }
         }
+        Ok(None)
     }
 }

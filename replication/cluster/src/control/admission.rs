@@ -34,8 +34,8 @@ pub enum MembershipRefusal {
     /// The directory is an older copy of itself.
     #[error(
         "the data directory is an older copy of node {node_id}: it has counted {found} start(s), \
-         the cluster {expected}; it may lack acknowledged records and votes, so empty it to join \
-         as a new node"
+         the cluster {expected}; it may lack acknowledged records and votes, so it can join only \
+         empty, as a new node"
     )]
     WentBack {
         /// Its id.
@@ -222,6 +222,7 @@ fn choose_role(
 }
 
 /// A replacement has its predecessor's configuration file, so it cannot insist on the id in there.
+/// Neither can a node that was removed, as by a recovery, and returns empty.
 fn choose_id(
     catalog: &CatalogSnapshot,
     request: &JoinRequest,
@@ -230,7 +231,7 @@ fn choose_id(
     let wanted = request.registration.node_id;
     let first = match request.is_id_required && catalog.is_node_id_used(wanted) {
         false => wanted.max(0),
-        true if is_replacement => GENERATED_ID_MIN,
+        true if is_replacement || catalog.is_removed(wanted) => GENERATED_ID_MIN,
         true => return Err(MembershipRefusal::IdUsed(wanted)),
     };
     let unused = (first..=i32::MAX).find(|node_id| !catalog.is_node_id_used(*node_id));

@@ -5,10 +5,12 @@
 //! Invariants        1. among empty directories at most one founds a cluster.
 //!                   2. a directory never changes its cluster or its node id.
 //!                   3. a node id belongs to one directory, also after that one is lost.
-//! Reading order     `visit`, `founding`, `admission`, `voters`, `operations`; then `roles`,
-//!                   `upgrade`, `recovery`.
+//! Reading order     `visit`, `founding`, `conversion`, `admission`, `copies`, `voters`,
+//!                   `operations`; then `roles`, `upgrade`, `recovery`.
 
 mod admission;
+mod conversion;
+mod copies;
 mod founding;
 mod operations;
 mod rebuild;
@@ -20,6 +22,8 @@ mod visit;
 mod voters;
 
 #[cfg(test)]
+mod copy_tests;
+#[cfg(test)]
 mod move_tests;
 #[cfg(test)]
 mod tests;
@@ -29,7 +33,13 @@ mod two_node_tests;
 pub use admission::{
     Admission, MembershipRefusal, admit, check_claim, predecessor, replaced_peers,
 };
-pub use founding::{NextStep, Seed, next_step, preferred_node_id};
+pub use conversion::{ConversionStep, conversion_step};
+pub use copies::{
+    Claimant, Credentials, NEW_ADDRESS_DELAY, Observations, REPLICATED_NODES_MIN, Rejection,
+    RejectionAction, Verdict, accepts_rejection, judge, judge_starting_duplicate,
+    yield_to_duplicate, yield_to_older_cluster,
+};
+pub use founding::{Absence, NextStep, NoResponse, Seed, next_step, preferred_node_id};
 pub use operations::{Operation, Plan, finish_removals, plan_operation};
 pub use rebuild::{Rebuild, RebuildRequest, plan_rebuild};
 pub use recovery::plan_recovery;
@@ -38,5 +48,5 @@ pub use tolerance::{Group, Tolerance};
 pub use upgrade::{
     next_protocol_version, offered_versions, raise_version_for_removal, version_refusal,
 };
-pub use visit::{Claim, Incarnation, JoinRequest, Visit, VisitResponse};
+pub use visit::{Candidate, Claim, Incarnation, JoinRequest, Visit, VisitResponse};
 pub use voters::{ControllerMembers, NODES_MAX, controller_members};

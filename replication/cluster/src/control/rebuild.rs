@@ -49,7 +49,10 @@ pub fn plan_rebuild(
         })
     };
     let Some(visitor) = catalog.nodes().keys().copied().find(is_visitor) else {
-        return Err("no member has this node's RPC address".to_owned());
+        return Err(
+            "no member has this node's RPC address; empty the directory to join as a new node"
+                .to_owned(),
+        );
     };
     if version_without(catalog, visitor, offered) < MOVES_VERSION {
         return Err(format!(

@@ -12,23 +12,28 @@ fn addresses(list: &str) -> Vec<String> {
 }
 
 /// Seeds are single letters, and the letter is the incarnation. `lists` are the seeds of a, b, c.
-fn empty_seeds(own_list: &str, lists: [&str; 3]) -> Vec<Seed> {
+pub(super) fn empty_seeds(own_list: &str, lists: [&str; 3]) -> Vec<Seed> {
     let seed = |letter: u8| Seed {
         address: char::from(letter).to_string(),
         response: Ok(VisitResponse::Empty {
-            incarnation: [letter; 16],
+            token: [letter; 16],
             seeds: addresses(lists[usize::from(letter - b'a')]),
         }),
     };
     own_list.bytes().map(seed).collect()
 }
 
-fn member(cluster_id: &str) -> VisitResponse {
+pub(super) fn member(cluster_id: &str) -> VisitResponse {
     let cluster_id = cluster_id.to_owned();
     VisitResponse::Member { cluster_id }
 }
 
-fn waits_for(step: NextStep) -> String {
+pub(super) fn absent(absence: Absence, reason: &str) -> Result<VisitResponse, NoResponse> {
+    let reason = reason.to_owned();
+    Err(NoResponse { absence, reason })
+}
+
+pub(super) fn waits_for(step: NextStep) -> String {
     let NextStep::Wait(reason) = step else {
         panic!("{step:?}");
     };
@@ -38,15 +43,15 @@ fn waits_for(step: NextStep) -> String {
 #[test]
 fn the_first_seed_founds_only_when_all_seeds_are_empty() {
     let mut seeds = empty_seeds("bca", ["bca"; 3]);
-    assert_eq!(next_step([b'b'; 16], &seeds), NextStep::Found);
+    assert_eq!(next_step([b'b'; 16], &seeds, &[]), NextStep::Found);
     for other in [b'a', b'c', b'x'] {
-        let reason = waits_for(next_step([other; 16], &seeds));
+        let reason = waits_for(next_step([other; 16], &seeds, &[]));
         assert_eq!(reason, "b to found the cluster");
     }
     let ids = [b'b', b'a', b'x'].map(|own| preferred_node_id([own; 16], &seeds));
     assert_eq!(ids, [1, 3, 4]);
-    seeds[2].response = Err("connection refused".to_owned());
-    let reason = waits_for(next_step([b'b'; 16], &seeds));
+    seeds[2].response = absent(Absence::NotRunning, "connection refused");
+    let reason = waits_for(next_step([b'b'; 16], &seeds, &[]));
     assert!(reason.starts_with("a (connection refused): "), "{reason}");
 }
 
@@ -59,7 +64,7 @@ fn no_lists_that_share_a_seed_give_two_founders() {
         for b in lists {
             for c in lists {
                 let founds = |(own, list): &(u8, &str)| {
-                    next_step([*own; 16], &empty_seeds(list, [a, b, c])) == NextStep::Found
+                    next_step([*own; 16], &empty_seeds(list, [a, b, c]), &[]) == NextStep::Found
                 };
                 let nodes = [(b'a', a), (b'b', b), (b'c', c)];
                 let founders = nodes.into_iter().filter(founds).count();
@@ -74,11 +79,11 @@ fn no_lists_that_share_a_seed_give_two_founders() {
 #[test]
 fn an_empty_first_seed_joins_an_existing_cluster_but_not_one_of_two() {
     let mut seeds = empty_seeds("abc", ["abc"; 3]);
-    seeds[1].response = Err("timeout".to_owned());
+    seeds[1].response = absent(Absence::Silent, "timeout");
     seeds[2].response = Ok(member("X"));
-    assert_eq!(next_step([b'a'; 16], &seeds), NextStep::Join(vec![2]));
+    assert_eq!(next_step([b'a'; 16], &seeds, &[]), NextStep::Join(vec![2]));
     seeds[1].response = Ok(member("Y"));
-    let reason = waits_for(next_step([b'a'; 16], &seeds));
+    let reason = waits_for(next_step([b'a'; 16], &seeds, &[]));
     assert!(reason.contains("b is in cluster Y and c in X"), "{reason}");
 }
 
@@ -122,7 +127,7 @@ pub(super) fn cluster(count: u8) -> Catalog {
     catalog
 }
 
-fn count_starts(catalog: &mut Catalog, node_id: i32, starts: u64) {
+pub(super) fn count_starts(catalog: &mut Catalog, node_id: i32, starts: u64) {
     let replicas_max = 10;
     let state = NodeState {
         replicas_max,
@@ -136,10 +141,10 @@ fn a_wiped_directory_never_gets_an_old_id() {
     let mut catalog = cluster(3);
     catalog.apply(&Command::RemoveNode { node_id: 3 });
     let none = ConfigMap::new();
-    for old in [2, 3] {
-        let named = join(&mut catalog, &none, &request(9, old, true));
-        assert_eq!(named, Err(MembershipRefusal::IdUsed(old)));
-    }
+    let taken = join(&mut catalog, &none, &request(9, 2, true));
+    assert_eq!(taken, Err(MembershipRefusal::IdUsed(2)));
+    let removed = join(&mut catalog, &none, &request(7, 3, true));
+    assert_eq!(removed.unwrap().node_id, 1001);
     let unnamed = join(&mut catalog, &none, &request(9, 2, false));
     assert_eq!(unnamed.unwrap().node_id, 4);
     let named = join(&mut catalog, &none, &request(8, 0, true));

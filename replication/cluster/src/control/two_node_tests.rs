@@ -91,7 +91,7 @@ fn the_version_rises_only_while_all_members_are_up_and_offer_it() {
     apply(&mut catalog, &[RAISE, role]);
     assert_eq!(next(&catalog, Some(2)), None);
     assert!(version_refusal(catalog.view(), old).is_some());
-    let new = Visit::versions_of(&Visit::Status(None).encode_with_versions());
+    let new = Visit::versions_of(&Visit::Status(None).encode_from(None));
     assert_eq!(
         (new, version_refusal(catalog.view(), new)),
         (VERSIONS, None)
@@ -137,7 +137,7 @@ fn a_witness_joins_third_and_is_only_ever_a_third_replica() {
     assert!(matches!(early, Some(VisitResponse::Unavailable(_))));
     let mut catalog = pair(NodeRole::Standby);
     let visit = Visit::join(large(3, true));
-    assert_eq!(Visit::decode(&visit.encode_with_versions()), Some(visit));
+    assert_eq!(Visit::decode(&visit.encode_from(None)), Some(visit));
     assert_eq!(witness_obstacle(catalog.view(), &large(3, true)), None);
     join(&mut catalog, &ConfigMap::new(), &large(3, true)).unwrap();
     assert_eq!(factors(&catalog), [3; 4]);

@@ -5,8 +5,9 @@
 use kafka_lite::catalog::NodeRegistration;
 use serde::{Deserialize, Serialize};
 
+use super::copies::{Claimant, Rejection, RejectionAction};
 use super::rebuild::{Rebuild, RebuildRequest};
-use crate::link::{VERSIONS, Versions};
+use crate::link::{NodeCard, VERSIONS, Versions};
 
 /// Identity of a data directory: a wiped one gets another.
 pub type Incarnation = [u8; 16];
@@ -38,6 +39,29 @@ pub struct Claim {
     pub starts: Option<u64>,
 }
 
+impl Claim {
+    /// That of the process with this card.
+    pub fn of(card: &NodeCard, starts: Option<u64>) -> Self {
+        Self {
+            cluster_id: card.cluster_id.clone(),
+            node_id: card.node,
+            incarnation: card.incarnation,
+            starts,
+        }
+    }
+}
+
+/// A single node's directory that wants to found a cluster. Of several, the least one does.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Candidate {
+    /// The position of its advertised address among its seeds, or else their number.
+    pub seed_position: u16,
+    /// Random, and new with every start.
+    pub process_id: u64,
+    /// The cluster id that it has had as a single node.
+    pub cluster_id: String,
+}
+
 /// An empty directory that wants to become a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
@@ -57,8 +81,8 @@ pub struct JoinRequest {
 pub enum VisitResponse {
     /// The seed's directory is empty.
     Empty {
-        /// By this a node recognises itself among the seeds.
-        incarnation: Incarnation,
+        /// New with every start. By this a node recognises itself among the seeds.
+        token: [u8; 16],
         /// The seeds that it was started with.
         seeds: Vec<String>,
     },
@@ -84,6 +108,12 @@ pub enum VisitResponse {
     Unavailable(String),
     /// The visitor may give up its data directory and join as an empty node.
     Rebuild(Rebuild),
+    /// The seed has a single node's directory, and has not converted it yet.
+    Single(Candidate),
+    /// On the wire this is `Refused` followed by the action, which older releases ignore. It stays
+    /// the last variant, since it has no number of its own.
+    #[serde(skip)]
+    Rejected(Rejection),
 }
 
 impl Visit {
@@ -95,9 +125,16 @@ impl Visit {
         }
     }
 
-    /// The bytes on the wire, followed by the visitor's protocol versions.
-    pub fn encode_with_versions(&self) -> Vec<u8> {
-        postcard::to_extend(&VERSIONS, self.encode()).unwrap_or_default()
+    /// The bytes on the wire, followed by the visitor's protocol versions and, if it is a member,
+    /// by who it is.
+    pub fn encode_from(&self, visitor: Option<&Claimant>) -> Vec<u8> {
+        postcard::to_extend(&(VERSIONS, visitor), self.encode()).unwrap_or_default()
+    }
+
+    /// The member that has sent a visit. Older releases do not say.
+    pub fn claimant_of(bytes: &[u8]) -> Option<Claimant> {
+        let decoded = postcard::from_bytes::<(Self, Versions, Option<Claimant>)>(bytes);
+        decoded.ok()?.2
     }
 
     /// The protocol versions of the sender of a visit. Version 1 did not send them.
@@ -124,11 +161,20 @@ impl Visit {
 impl VisitResponse {
     /// The bytes on the wire.
     pub fn encode(&self) -> Vec<u8> {
+        if let Self::Rejected(Rejection { reason, action }) = self {
+            let refused = Self::Refused(reason.clone()).encode();
+            return postcard::to_extend(action, refused).unwrap_or_default();
+        }
         postcard::to_extend(self, Vec::new()).unwrap_or_default()
     }
 
     /// `None` for bytes that this release does not know.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+        let (response, rest) = postcard::take_from_bytes(bytes).ok()?;
+        let action = postcard::from_bytes::<RejectionAction>(rest).ok();
+        Some(match (response, action) {
+            (Self::Refused(reason), Some(action)) => Self::Rejected(Rejection { reason, action }),
+            (response, _) => response,
+        })
     }
 }
