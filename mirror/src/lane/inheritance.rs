@@ -131,6 +131,19 @@ impl Lane {
         }
     }
 
+    /// Whether the part of a scan that a later one would not repeat has shown another copy's
+    /// records. They cannot be followed, so the producer id is retired.
+    pub(crate) fn take_seen_copy(&mut self) -> bool {
+        let Phase::Checking(tail) = &mut self.phase else {
+            return false;
+        };
+        let has_seen = !tail.is_foreign() && std::mem::take(&mut tail.has_seen_copy);
+        if has_seen {
+            self.retire_producer();
+        }
+        has_seen
+    }
+
     /// Whether it matters up to which offset another copy has sent under this producer id.
     pub(crate) fn may_follow(&self) -> bool {
         self.progress.cursor < self.common_end()

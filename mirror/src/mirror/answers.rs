@@ -199,6 +199,9 @@ impl Mirror {
             Ok(None) => {
                 self.progressed_at = now.monotonic;
                 self.counters.records += lane.handle_scanned(now);
+                if lane.take_seen_copy() {
+                    self.handle_conflict(now, lane);
+                }
                 let is_open = matches!(&lane.phase, Phase::Checking(tail)
                     if tail.is_search() || (tail.is_foreign() && lane.may_follow()));
                 if is_open || !lane.has_landed() {
