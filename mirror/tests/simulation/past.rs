@@ -73,7 +73,8 @@ impl History {
                 ..Faults::BAD_DAY
             };
         }
-        history.must_count = world.centre.may_read;
+        // This centre forgets producers at a cut, even one whose batch is not replicated yet.
+        history.must_count = world.centre.may_read && world.centre.faults.lag == 0;
         history
     }
 
