@@ -22,10 +22,10 @@ use std::rc::Rc;
 use std::sync::Mutex;
 
 use storage::{Engine, PartitionLog};
-use tests::sim::disk::SimDisk;
+use tests::sim::disk::{Loss, SimDisk};
 use tests::sim::executor::Executor;
 
-use crate::history::{End, History, Life};
+use crate::history::{End, Fault, History, Life, Settings, Step, What};
 use crate::model::Model;
 
 mod history;
@@ -42,7 +42,7 @@ fn run(history: &History) {
     let last = history.lives.last().map(|life| Life {
         fault: None,
         steps: Vec::new(),
-        end: End::Stop(tests::sim::disk::Loss::DropAll),
+        end: End::Stop(Loss::DropAll),
         ..life.clone()
     });
     let mut disk: Option<(SimDisk, End)> = None;
@@ -89,7 +89,50 @@ fn place_of(failure: &str) -> &str {
 
 #[test]
 fn a_truncation_that_fails_on_the_disk_is_finished_by_the_next_start() {
-    run(&History::random(9014));
+    let append = |batches, records, value_bytes| What::Append {
+        batches,
+        records,
+        value_bytes,
+    };
+    // The log has several segments. The truncation fails to remove one, and the process ends. The
+    // next one appends at the offsets that were cut; the last start must find only those records.
+    let processes = [
+        (None, append(6, 1, 7494), 42, Loss::DropAll),
+        (
+            Some(Fault::Name(1)),
+            What::Truncate { eighths: 5 },
+            50,
+            Loss::Prefix,
+        ),
+        (None, append(1, 2, 2337), 116, Loss::Torn),
+    ];
+    // A seed only decides the order of tasks and disk operations.
+    for seed in 0..8 {
+        let lives = processes
+            .iter()
+            .zip(3 * seed..)
+            .map(|(&(fault, what, after, loss), seed)| Life {
+                seed,
+                settings: Settings {
+                    shards: 1,
+                    commits_in_flight: 2,
+                    ring_files: 3,
+                    ring_file_kib: 32,
+                    direct_kib: 8,
+                },
+                is_slow: false,
+                fault,
+                steps: vec![Step {
+                    log: 1,
+                    what,
+                    is_beside: false,
+                }],
+                end: End::PowerCut { after, loss },
+            });
+        run(&History {
+            lives: lives.collect(),
+        });
+    }
 }
 
 #[test]
