@@ -41,7 +41,7 @@ async fn replace(world: &Rc<World>, node: i32) {
 }
 
 async fn run_operator(world: &Rc<World>) {
-    world.sleep(world.between_ms(100, 1500)).await;
+    world.sleep(world.between_ms(20, 1000)).await;
     let view = moves(world).view();
     let members: Vec<i32> = view.staying_nodes().collect();
     let (node, used) = (*world.choose(&members), moves(world).machines_used.get());
