@@ -226,6 +226,11 @@ impl SimDisk {
         }
     }
 
+    /// Makes the reads fail for whose path `is_failed` says so, until the process ends.
+    pub fn fail_reads(&self, is_failed: impl Fn(&str) -> bool + 'static) {
+        self.world.borrow_mut().read_faults.push(Rc::new(is_failed));
+    }
+
     /// Puts a file there, as if another program had written it.
     pub fn plant(&self, path: &str, bytes: &[u8]) {
         let mut world = self.world.borrow_mut();
@@ -392,9 +397,11 @@ impl Disk for SimDisk {
         );
         self.start();
         self.take_time(length_bytes as usize, false).await;
+        let faults = self.world.borrow().read_faults.clone();
+        let is_failed = faults.iter().any(|is_failed| is_failed(&file.path));
         let mut world = self.world.borrow_mut();
         buffer.clear();
-        if world.unreadable.contains(&file.inode) {
+        if is_failed || world.unreadable.contains(&file.inode) {
             world.counts.failures += 1;
             return (Err(failed("read", &file.path)), buffer);
         }

@@ -252,6 +252,7 @@ async fn start(world: Rc<World>, number: usize) {
     } else {
         process.apply_placement(&world, GROWING_PARTITION);
     }
+    crate::coordinator::start(&world, &process);
 }
 
 impl Process {

@@ -14,6 +14,7 @@ use tests::sim::executor::Executor;
 use tests::sim::random::Random;
 
 use crate::append::Waiter;
+use crate::coordinator::Coordinators;
 use crate::corruption::Corruption;
 use crate::damage::Damage;
 use crate::faults::Trap;
@@ -56,6 +57,8 @@ pub(crate) struct World {
     pub(crate) active_faults: Cell<usize>,
     /// Only in the runs with a mirror.
     pub(crate) mirroring: Option<Mirroring>,
+    /// Only in the runs with consumer groups.
+    pub(crate) coordinators: Option<Coordinators>,
     pub(crate) corruption: Corruption,
     pub(crate) damage: Damage,
     pub(crate) counters: RefCell<Counters>,
@@ -96,6 +99,7 @@ impl World {
             is_healing: Cell::new(false),
             active_faults: Cell::new(0),
             mirroring: None,
+            coordinators: None,
             corruption: Corruption::default(),
             damage: Damage::default(),
             counters: RefCell::default(),

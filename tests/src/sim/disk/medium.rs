@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Counts, DiskModel, Faults, Loss};
 use crate::sim::random::Random;
+
+/// Whether a read of this path fails.
+type ReadFault = Rc<dyn Fn(&str) -> bool>;
 
 pub(super) struct World {
     pub(super) random: Random,
@@ -20,6 +24,7 @@ pub(super) struct World {
     pub(super) is_slow: bool,
     /// Inodes whose reads fail.
     pub(super) unreadable: BTreeSet<u64>,
+    pub(super) read_faults: Vec<ReadFault>,
     pub(super) model: Option<DiskModel>,
     /// When a disk with a model has served all requests so far.
     pub(super) busy_until: Duration,
@@ -70,6 +75,7 @@ impl World {
             faults: Faults::default(),
             is_slow: false,
             unreadable: BTreeSet::new(),
+            read_faults: Vec::new(),
             model: None,
             busy_until: Duration::ZERO,
         }

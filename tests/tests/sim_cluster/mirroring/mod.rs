@@ -1,6 +1,6 @@
 //! The same cluster and faults with a mirror: every process runs the real `Mirror`, the leader of a
-//! fourth partition runs the real `StateKeeper`, and all send to the centre of the mirror's own
-//! simulation. Retention and compaction take whatever the mirror does not hold.
+//! fourth partition runs the real `StateKeeper` on a `StateLog`, and all send to the centre of the
+//! mirror's own simulation. Retention and compaction take whatever the mirror does not hold.
 //!
 //! Reading order     this file (the run and its checks), `runner`, `state`, `uplink`.
 //! Variables         `CLUSTER_SEEDS` and `CLUSTER_TRACE`, as for the other runs.
@@ -48,10 +48,11 @@ const DEFAULT_SEEDS: Range<u64> = 0..8;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Every range of seeds that is as long as the default one meets all of these.
-const REQUIRED: [&str; 7] = [
+const REQUIRED: [&str; 8] = [
     "batches of deposed leaders",
     "claims with batches in flight",
     "compactions",
+    "loads of the mirror's state",
     "mirrored records",
     "refused state writes",
     "retentions",
@@ -311,7 +312,7 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 0),
         (Mistake::CompactsCopies, "[mirror loss]", 25),
-        (Mistake::StoresRefusedWrites, "[fence]", 53),
+        (Mistake::StoresRefusedWrites, "[fence]", 54),
     ] {
         let run = |seed| simulate(seed, Some(mistake), false);
         let found = crate::planted::search(mistake, check, first, run);

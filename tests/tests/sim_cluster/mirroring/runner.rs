@@ -110,6 +110,7 @@ impl Runner {
             sources: RefCell::default(),
         });
         runner.spawn(Self::run);
+        runner.spawn(Self::keep_state);
         runner
     }
 

@@ -42,8 +42,8 @@ fn competing_changes_of_the_catalog_are_made_one_after_another() {
 fn the_planted_bugs_of_the_controller_are_found() {
     let bugs = [
         (Bug::ControllerAppendsStalePlan, "[catalog plan]", 0),
-        (Bug::ControllerSkipsConfirmation, "[catalog stale]", 4),
-        (Bug::ControllerRetriesUnknown, "[catalog refusal]", 24),
+        (Bug::ControllerSkipsConfirmation, "[catalog stale]", 23),
+        (Bug::ControllerRetriesUnknown, "[catalog refusal]", 54),
         (Bug::ControllerReplaysUncommitted, "[catalog apply]", 2),
     ];
     planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
