@@ -8,7 +8,7 @@
 //!                   in their bytes.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use crate::disk::{Disk, DiskError, OpenMode};
@@ -88,8 +88,10 @@ struct Shared<D: Disk> {
 struct Switches {
     /// Being replaced now.
     running: BTreeSet<SegmentKey>,
-    /// Replaced since the oldest reader in the making began.
-    done: BTreeSet<SegmentKey>,
+    /// Replaced since there last was no reader in the making, each with the `count` after that.
+    done: BTreeMap<SegmentKey, u64>,
+    /// Switches that have ended.
+    count: u64,
     /// Readers in the making.
     readers: usize,
 }
@@ -164,7 +166,7 @@ impl<D: Disk> SegmentStore<D> {
             drop(self.0.switch_turn.acquire().await);
             return Err(SegmentError::Replaced);
         }
-        let opened = self.open_reader(directory, segment).await;
+        let opened = self.open_reader(directory, segment, &opening).await;
         if opening.was_replaced(&key) {
             self.forget(directory, segment.base_offset);
             return Err(SegmentError::Replaced);
@@ -176,9 +178,14 @@ impl<D: Disk> SegmentStore<D> {
         &self,
         directory: &Rc<str>,
         segment: &ClosedSegment,
+        opening: &Opening<'_, D>,
     ) -> Result<SegmentReader<D>, SegmentError> {
         let source = self.open_source(directory, segment.base_offset).await?;
         let key = (Rc::clone(directory), segment.base_offset);
+        if opening.was_replaced(&key) {
+            // The cache may have the old file now. It must lose it before another reader runs.
+            return Err(SegmentError::Replaced);
+        }
         let cached = self.0.indexes.borrow_mut().get(&key).map(Rc::clone);
         let index = match cached {
             Some(index) => index,
@@ -356,34 +363,44 @@ pub(crate) struct SwitchTurn<D: Disk> {
 impl<D: Disk> Drop for SwitchTurn<D> {
     fn drop(&mut self) {
         let mut switches = self.store.0.switches.borrow_mut();
+        switches.count += 1;
+        let count = switches.count;
         for key in self.keys.drain(..) {
             self.store.forget(&key.0, key.1);
             switches.running.remove(&key);
             if switches.readers > 0 {
-                switches.done.insert(key);
+                switches.done.insert(key, count);
             }
         }
     }
 }
 
 /// A reader in the making.
-struct Opening<'a, D: Disk>(&'a SegmentStore<D>);
+struct Opening<'a, D: Disk> {
+    store: &'a SegmentStore<D>,
+    /// Switches that had ended when it began. Those do not concern it: readers that retry would
+    /// otherwise keep failing each other for as long as their attempts overlap.
+    seen: u64,
+}
 
 impl<'a, D: Disk> Opening<'a, D> {
     fn new(store: &'a SegmentStore<D>) -> Self {
-        store.0.switches.borrow_mut().readers += 1;
-        Self(store)
+        let mut switches = store.0.switches.borrow_mut();
+        switches.readers += 1;
+        let seen = switches.count;
+        Self { store, seen }
     }
 
     fn was_replaced(&self, key: &SegmentKey) -> bool {
-        let switches = self.0.0.switches.borrow();
-        switches.running.contains(key) || switches.done.contains(key)
+        let switches = self.store.0.switches.borrow();
+        let ended_at = switches.done.get(key);
+        switches.running.contains(key) || ended_at.is_some_and(|count| *count > self.seen)
     }
 }
 
 impl<D: Disk> Drop for Opening<'_, D> {
     fn drop(&mut self) {
-        let mut switches = self.0.0.switches.borrow_mut();
+        let mut switches = self.store.0.switches.borrow_mut();
         switches.readers -= 1;
         if switches.readers == 0 {
             switches.done.clear();

@@ -2,6 +2,7 @@
 
 mod faults;
 mod lookups;
+mod switches;
 mod tails;
 
 use std::rc::Rc;
