@@ -42,9 +42,9 @@ fn competing_changes_of_the_catalog_are_made_one_after_another() {
 fn the_planted_bugs_of_the_controller_are_found() {
     let bugs = [
         (Bug::ControllerAppendsStalePlan, "[catalog plan]", 0),
-        (Bug::ControllerSkipsConfirmation, "[catalog stale]", 23),
-        (Bug::ControllerRetriesUnknown, "[catalog refusal]", 54),
-        (Bug::ControllerReplaysUncommitted, "[catalog apply]", 2),
+        (Bug::ControllerSkipsConfirmation, "[catalog stale]", 26),
+        (Bug::ControllerRetriesUnknown, "[catalog refusal]", 78),
+        (Bug::ControllerReplaysUncommitted, "[catalog apply]", 6),
     ];
     planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }

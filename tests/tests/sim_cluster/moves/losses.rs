@@ -155,7 +155,6 @@ async fn replace(world: &Rc<World>, node: usize) {
     switch_off(world, node);
     world.active_faults.set(world.active_faults.get() + 1);
     world.sleep(world.between_ms(1, 2000)).await;
-    announce_loss(world, node);
     let view = moves(world).view();
     if let Some(lost) = view.nodes().get(&id(node)) {
         join(world, lost.rpc_port, world.site.is_witness(node)).await;
@@ -220,7 +219,7 @@ pub(crate) async fn handle_failed_recovery(world: &Rc<World>, node: usize, error
 }
 
 /// What the visits of an empty or corrupt directory at the address of `node` tell the members.
-fn announce_loss(world: &World, node: usize) {
+pub(super) fn announce_loss(world: &World, node: usize) {
     for process in world.nodes.iter().filter_map(|node| node.process()) {
         process.groups.handle_peer_lost(node_id(node));
     }

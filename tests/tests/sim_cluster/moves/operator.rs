@@ -12,7 +12,7 @@ use kafka_lite::catalog::{
 use kafka_lite::topic_config::ConfigMap;
 use storage::notify::unless;
 
-use super::{Controller, FOUNDER, TOPIC, id, join_request, moves, number, topic};
+use super::{Controller, FOUNDER, TOPIC, id, join_request, losses, moves, number, topic};
 use crate::calls::call;
 use crate::node::{Ending, Process};
 use crate::scenario::{DATA_PARTITIONS, log_key, ms};
@@ -34,7 +34,11 @@ async fn change<T: 'static>(
             "[progress] the catalog takes no change\n{}",
             story::describe(world)
         );
-        let node = world.between(0, moves.machines_used.get() - 1);
+        let members: Vec<i32> = moves.view().nodes().keys().copied().collect();
+        let node = match members.is_empty() {
+            true => FOUNDER,
+            false => number(*world.choose(&members)),
+        };
         let Some(controller) = Controller::of(world, node) else {
             world.sleep(ms(10)).await;
             continue;
@@ -98,12 +102,26 @@ pub(super) async fn join(world: &Rc<World>, rpc_port: u16, is_witness: bool) {
         let admission = admit(catalog, &ConfigMap::new(), &request, &nodes_down(world)).unwrap();
         (admission.commands, Some(admission.replaces))
     });
-    match admitted.await {
+    match unless(visit_members(world, rpc_port), admitted)
+        .await
+        .unwrap()
+    {
         None => return world.report("refusals", machine),
         Some(Some(replaced)) => world.report("replacements", (replaced, machine)),
         Some(None) => world.report("added nodes", machine),
     }
     switch_on(world, machine);
+}
+
+/// An empty directory asks again and again, and so tells the members that its predecessor is lost.
+async fn visit_members(world: &World, rpc_port: u16) {
+    let view = moves(world).view();
+    loop {
+        for node in view.nodes().values().filter(|one| one.rpc_port == rpc_port) {
+            losses::announce_loss(world, number(node.node_id));
+        }
+        world.sleep(ms(500)).await;
+    }
 }
 
 /// Moves a partition to random nodes, as many as one of `counts` says, or cancels its move.
