@@ -96,7 +96,12 @@ fn nodes_are_replaced_drained_and_removed_under_every_fault() {
     };
     let (mut total, mut failed) = (Counters::new(), Vec::new());
     let is_long = seeds.clone().count() >= 30;
-    for seed in seeds.take(SEEDS_MAX) {
+    // Few runs have a returned replica, so more follow until one does.
+    let end = seeds.end;
+    for seed in seeds.take(SEEDS_MAX).chain(end..end + 30) {
+        if seed >= end && (is_chosen || total.contains_key("returned replicas")) {
+            break;
+        }
         let run = simulate(seed, false);
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
