@@ -6,54 +6,22 @@
 //!                      and accept returns.
 //!                   2. a connection beyond a limit is closed at once, counted and logged.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use access::ticket::{self, ConnectionTicket};
+use access::{Listener, entrance};
+use kafka_server::connection;
 use monoio::net::TcpStream;
-use node::limit_events::Limit;
-use node::shard::{AddressCounts, Process, Protocol, Shard, ShardId};
+use mqtt_server::Framing;
+use node::shard::{Protocol, Shard};
 use runtime::sys::socket;
 use tracing::warn;
 
-use crate::access::{Listener, entrance};
-use crate::kafka_server::connection;
 use crate::limits::ACCEPT_PAUSE;
-use crate::mqtt_server::{self, Framing};
-
-static MAX_CONNECTIONS: Limit = Limit::new(
-    "max_connections",
-    "connection refused: too many Kafka connections",
-    "raise max.connections or `memory`",
-);
-static MQTT_CONNECTIONS_MAX: Limit = Limit::new(
-    "mqtt_connections_max",
-    "connection refused: too many MQTT connections",
-    "raise mqtt.connections.max or `memory`",
-);
-static MAX_CONNECTIONS_PER_IP: Limit = Limit::new(
-    "max_connections_per_ip",
-    "connection refused: too many connections from one address",
-    "raise max.connections.per.ip",
-);
-static OPEN_FILES: Limit = Limit::new(
-    "open_files",
-    "connection refused: connections may use only half of the open file limit",
-    "raise ulimit -n (LimitNOFILE with systemd)",
-);
-
-/// The place of one connection in all counts; gives it back when dropped.
-#[derive(Debug)]
-pub(crate) struct ConnectionTicket {
-    process: Arc<Process>,
-    protocol: Protocol,
-    shard: ShardId,
-    counted_address: Option<IpAddr>,
-}
 
 /// Accepts connections until the broker stops.
 ///
@@ -69,12 +37,7 @@ pub(crate) fn start(
     let descriptor = socket.as_raw_fd();
     let socket = monoio::net::TcpListener::from_std(socket)?;
     shard.add_listener(descriptor);
-    let limits = [
-        total_limit(shard.process(), protocol).0,
-        &MAX_CONNECTIONS_PER_IP,
-        &OPEN_FILES,
-    ];
-    limits.into_iter().for_each(Limit::register);
+    ticket::register_limits(shard.process(), protocol);
     monoio::spawn(accept_all(Rc::clone(shard), socket, protocol, listener));
     Ok(())
 }
@@ -169,91 +132,4 @@ fn place(
             Err(error) => warn!(%error, "failed to hand a connection to another shard"),
         }
     });
-}
-
-/// The limit on all connections of a protocol, with its value.
-fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
-    match protocol {
-        Protocol::Kafka => (&MAX_CONNECTIONS, process.connections_max),
-        Protocol::Mqtt | Protocol::MqttWebSocket => {
-            let planned = process.mqtt_connections_max;
-            let left = process.transform_share.get().rest_of(planned);
-            let configured = process.config.mqtt_connections_max;
-            (&MQTT_CONNECTIONS_MAX, configured.unwrap_or(left))
-        }
-    }
-}
-
-impl ConnectionTicket {
-    /// Counts an MQTT client that another node relays to this shard; `None` at a limit.
-    pub(crate) fn for_relayed(shard: &Shard, address: IpAddr) -> Option<Self> {
-        let issued = Self::issue(shard.process(), address, Protocol::Mqtt, shard.id());
-        let reported = issued.inspect_err(|(limit, value)| {
-            limit.reached(format_args!("relayed client {address}, limit {value}"));
-            shard.metrics().count_connection_refused();
-        });
-        reported.ok()
-    }
-
-    /// Counts a connection to a shard, or returns the limit that refuses it, with its value.
-    fn issue(
-        process: &Arc<Process>,
-        address: IpAddr,
-        protocol: Protocol,
-        shard: ShardId,
-    ) -> Result<Self, (&'static Limit, u64)> {
-        let (limit, total_max) = total_limit(process, protocol);
-        if process.connection_count(protocol) >= total_max {
-            return Err((limit, total_max));
-        }
-        // The other half of the descriptors is for the logs.
-        let [kafka, mqtt] =
-            [Protocol::Kafka, Protocol::Mqtt].map(|one| process.connection_count(one));
-        // In a cluster an MQTT client may need a second socket, to the home node.
-        let relayed = mqtt * u64::from(process.endpoint.is_some());
-        if kafka + mqtt + relayed >= process.open_files >> 1 {
-            return Err((&OPEN_FILES, process.open_files));
-        }
-        let per_address_max = process.config.max_connections_per_ip;
-        let counted_address = (per_address_max > 0).then_some(address);
-        if counted_address.is_some() {
-            let mut counts = lock(&process.address_counts);
-            let count = counts.entry(address).or_insert(0);
-            if *count >= per_address_max {
-                return Err((&MAX_CONNECTIONS_PER_IP, u64::from(per_address_max)));
-            }
-            *count += 1;
-        }
-        let counts = process.connections_of(protocol);
-        if let Some(count) = counts.get(usize::from(shard)) {
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-        Ok(Self {
-            process: Arc::clone(process),
-            protocol,
-            shard,
-            counted_address,
-        })
-    }
-}
-
-impl Drop for ConnectionTicket {
-    fn drop(&mut self) {
-        let counts = self.process.connections_of(self.protocol);
-        if let Some(count) = counts.get(usize::from(self.shard)) {
-            count.fetch_sub(1, Ordering::Relaxed);
-        }
-        let Some(address) = self.counted_address else {
-            return;
-        };
-        let mut counts = lock(&self.process.address_counts);
-        match counts.get_mut(&address) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(counts.remove(&address)),
-        }
-    }
-}
-
-fn lock(counts: &AddressCounts) -> MutexGuard<'_, BTreeMap<IpAddr, u32>> {
-    counts.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,8 +10,8 @@ use config::load::{self, DEFAULT_FILE, Flags, check_file};
 use config::security::Security;
 use config::warnings::{ignored_files, warnings};
 use config::{Config, environment, passwords};
+use mqtt_server::bridge;
 
-use crate::mqtt_bridge;
 use crate::start::choose_memory_and_shards;
 
 /// Checks one file, or everything that `start` reads. An error is one line and exit code 2.
@@ -94,5 +94,5 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
         drop(Security::load(mirror).map_err(refused)?);
     }
     config::transform::check_modules(config, choose_memory_and_shards(config).0)?;
-    mqtt_bridge::build(config, 1).map(drop)
+    bridge::build(config, 1).map(drop)
 }

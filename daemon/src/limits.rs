@@ -1,4 +1,4 @@
-//! Every bound of the daemon: unit, reason, and what happens when it is reached.
+//! The bounds of the process: unit, reason, and what happens when it is reached.
 //!
 //! What it is not    what an operator may change: that stands in `config/keys` and is checked
 //!                   against these.
@@ -11,9 +11,6 @@ pub(crate) const HELPER_THREADS_RING: usize = 2;
 /// Helper threads of a shard on epoll, where all file I/O goes through them.
 pub(crate) const HELPER_THREADS_EPOLL: usize = 4;
 
-/// Stack of a shard thread in bytes, virtual; only touched pages count.
-pub(crate) const SHARD_STACK_BYTES: usize = 2 * 1024 * 1024;
-
 /// Entries of a shard's submission ring with little memory (about 26 KiB); a full ring submits at
 /// once.
 pub(crate) const RING_ENTRIES_SMALL: u32 = 256;
@@ -24,16 +21,6 @@ pub(crate) const RING_ENTRIES_LARGE: u32 = 1024;
 /// Smallest disk in bytes that a data directory is opened on: a journal, a reserve and a few
 /// segments. Less is refused at start.
 pub(crate) const DISK_BYTES_MIN: u64 = 32 * 1024 * 1024;
-
-/// Read buffer of a busy connection in bytes, and the largest frame that is read without a buffer
-/// of its own. Larger frames wait for memory first.
-pub(crate) const READ_BUFFER_BYTES: usize = 16 * 1024;
-
-/// Memory counted per request beside its frame, in bytes: decoded form, response head, bookkeeping.
-pub(crate) const REQUEST_OVERHEAD_BYTES: u64 = 2 * 1024;
-
-/// Time that unanswered requests of a client that closed its side may still take.
-pub(crate) const EOF_GRACE: Duration = Duration::from_secs(10);
 
 /// Pause after `accept` failed for lack of descriptors or memory.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -51,13 +38,6 @@ pub(crate) const STOP_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(STOP_DRAIN_TIMEOUT.as_secs() < STOP_TIMEOUT.as_secs());
 
-/// Connections of admin HTTP that are open at once; later ones wait. Each may buffer 400 KiB.
-pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 16;
-
-/// Longest time that a connection of admin HTTP is open when it waits for its peer; then it is
-/// closed. Longer than a page may take.
-pub(crate) const ADMIN_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
-
 /// How long a start waits for a port that is in use: a killed process's ring holds it for a moment.
 pub(crate) const PORT_WAIT: Duration = Duration::from_millis(1500);
 
@@ -66,15 +46,3 @@ pub(crate) const START_SIGNAL_PAUSE: Duration = Duration::from_millis(50);
 
 /// Pause between two tries to take the port.
 pub(crate) const PORT_PAUSE: Duration = Duration::from_millis(10);
-
-/// Clients that one answer of `sluice mqtt status` shows. The others are only counted.
-pub(crate) const MQTT_STATUS_CLIENTS_MAX: usize = 1_000;
-
-/// Shared subscriptions that one answer of `sluice mqtt status` shows. The others are only counted.
-pub(crate) const MQTT_STATUS_SHARES_MAX: usize = 1_000;
-
-/// Pairs of group and topic whose lag one node shows in `/metrics`. The others are only counted.
-pub(crate) const GROUP_LAG_SERIES_MAX: usize = 1_000;
-
-/// Committed offsets that one scrape compares, 16 bytes each. Further lags are only counted.
-pub(crate) const GROUP_LAG_COMMITS_MAX: usize = 50_000;

@@ -13,35 +13,34 @@ use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 /// Replaces the filter of the running log.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
-/// Targets of the first release, by the prefix that replaces `daemon::` for them.
-const MOVED_TARGETS: [(&str, &[&str]); 4] = [
-    (
-        "daemon::kafka_server::",
-        &["connection", "group_service", "handlers"],
-    ),
-    (
-        "daemon_node::",
-        &[
-            "controller",
-            "housekeeping",
-            "partition",
-            "shard",
-            "shard_state",
-        ],
-    ),
-    ("daemon_runtime::", &["data_directory", "io"]),
-    ("daemon::", &["command::start"]),
+/// Modules that a release had under `daemon::`, each with its present path.
+const MOVED_TARGETS: [(&str, &str); 18] = [
+    ("access", "daemon_access"),
+    ("admin", "daemon_admin"),
+    ("command::start", "daemon::start"),
+    ("connection", "daemon_kafka::connection"),
+    ("controller", "daemon_node::controller"),
+    ("data_directory", "daemon_runtime::data_directory"),
+    ("group_service", "daemon_kafka::group_service"),
+    ("handlers", "daemon_kafka::handlers"),
+    ("housekeeping", "daemon_node::housekeeping"),
+    ("io", "daemon_runtime::io"),
+    ("kafka_server", "daemon_kafka"),
+    ("mirror_service", "daemon_mirror"),
+    ("mqtt_bridge", "daemon_mqtt::bridge"),
+    ("mqtt_server", "daemon_mqtt"),
+    ("partition", "daemon_node::partition"),
+    ("process_info", "daemon_admin::process_info"),
+    ("shard", "daemon_node::shard"),
+    ("transform_service", "daemon_transform"),
 ];
 
-/// Keeps a filter working that names a module under its path of the first release.
+/// Keeps a filter working that names a module under the path that it had in a release.
 fn with_moved_targets(filter: &str) -> String {
     let translate = |directive: &str| {
-        let rest = directive.trim().strip_prefix("daemon::")?;
-        let is_named = |module: &&str| rest.starts_with(*module);
-        let (prefix, _) = MOVED_TARGETS
-            .iter()
-            .find(|(_, modules)| modules.iter().any(is_named))?;
-        Some(format!("{prefix}{}", rest.trim_start_matches("command::")))
+        let path = directive.trim().strip_prefix("daemon::")?;
+        let mut moved = MOVED_TARGETS.iter();
+        moved.find_map(|(old, new)| Some(format!("{new}{}", path.strip_prefix(old)?)))
     };
     let moved: Vec<String> = filter.split(',').filter_map(translate).collect();
     moved
@@ -89,7 +88,12 @@ mod tests {
         assert_eq!(
             with_moved_targets("warn,daemon::handlers::fetch=debug,daemon::io=off"),
             "warn,daemon::handlers::fetch=debug,daemon::io=off,\
-             daemon::kafka_server::handlers::fetch=debug,daemon_runtime::io=off"
+             daemon_kafka::handlers::fetch=debug,daemon_runtime::io=off"
+        );
+        assert_eq!(
+            with_moved_targets("daemon::mqtt_bridge=debug,daemon::shard_state=off"),
+            "daemon::mqtt_bridge=debug,daemon::shard_state=off,\
+             daemon_mqtt::bridge=debug,daemon_node::shard_state=off"
         );
     }
 }

@@ -15,9 +15,15 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use access::{AccessService, audit};
 use config::limits::SMALL_MEMORY_BYTES;
 use config::plan::ShardPlan;
+use kafka_server::KafkaService;
+use kafka_server::group_service::GroupService;
+use kafka_server::refusals::IDLE_CONNECTION;
+use mirror_service::MirrorService;
 use monoio::io::AsyncReadRent;
+use mqtt_server::MqttService;
 use node::limits::IDLE_SWEEP_INTERVAL;
 use node::shard::budgets::ShardBudgets;
 use node::shard::service::Services;
@@ -28,22 +34,17 @@ use runtime::io::clock::ShardClock;
 use runtime::io::disk::{FileDisk, FileDriver};
 use runtime::io::helper_thread::{Completion, Helper};
 use runtime::io::probe::Abilities;
+use runtime::limits::SHARD_STACK_BYTES;
 use runtime::mail::MailReceiver;
 use runtime::sys::{memory, process};
 use storage::disk::Clock;
 use tracing::{debug, warn};
+use transform_service::TransformService;
 
-use crate::access::{AccessService, audit};
-use crate::kafka_server::KafkaService;
-use crate::kafka_server::group_service::GroupService;
-use crate::kafka_server::refusals::IDLE_CONNECTION;
 use crate::limits::{
     HELPER_THREADS_EPOLL, HELPER_THREADS_RING, RING_ENTRIES_LARGE, RING_ENTRIES_SMALL,
-    SHARD_STACK_BYTES, STOP_DRAIN_TIMEOUT,
+    STOP_DRAIN_TIMEOUT,
 };
-use crate::mirror_service::MirrorService;
-use crate::mqtt_server::MqttService;
-use crate::transform_service::TransformService;
 
 /// What a shard's thread needs at start.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 20] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -59,21 +59,106 @@ const ARROWS: [(&str, &[&str]); 14] = [
         ],
     ),
     (
-        "sluice",
+        "daemon-access",
+        &[
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "security",
+            "storage",
+        ],
+    ),
+    (
+        "daemon-kafka",
         &[
             "cluster",
-            "daemon-node",
-            "daemon-cli",
+            "daemon-access",
             "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "replication",
+            "security",
+            "storage",
+        ],
+    ),
+    (
+        "daemon-mqtt",
+        &[
+            "cluster",
+            "daemon-access",
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "mqtt",
+            "security",
+            "storage",
+        ],
+    ),
+    (
+        "daemon-mirror",
+        &[
+            "cluster",
+            "daemon-config",
+            "daemon-node",
             "daemon-runtime",
             "kafka-lite",
             "mirror",
-            "security",
+            "storage",
+        ],
+    ),
+    (
+        "daemon-transform",
+        &[
+            "cluster",
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "storage",
+            "transform",
+        ],
+    ),
+    (
+        "daemon-admin",
+        &[
+            "cluster",
+            "daemon-access",
+            "daemon-cli",
+            "daemon-config",
+            "daemon-kafka",
+            "daemon-mirror",
+            "daemon-mqtt",
+            "daemon-node",
+            "daemon-runtime",
+            "daemon-transform",
+            "kafka-lite",
+            "mirror",
             "mqtt",
-            "replication",
+            "security",
             "storage",
             "transform",
             "web",
+        ],
+    ),
+    (
+        "sluice",
+        &[
+            "cluster",
+            "daemon-access",
+            "daemon-admin",
+            "daemon-cli",
+            "daemon-config",
+            "daemon-kafka",
+            "daemon-mirror",
+            "daemon-mqtt",
+            "daemon-node",
+            "daemon-runtime",
+            "daemon-transform",
+            "kafka-lite",
+            "storage",
         ],
     ),
 ];
@@ -249,36 +334,6 @@ fn crates_depend_only_along_the_arrows() {
         }
     }
     check("arrows that the design does not have", &faults);
-}
-
-#[test]
-fn no_front_end_imports_another() {
-    // The bridge belongs to MQTT. That the shard names none follows from the arrows.
-    let front_ends: [&[&str]; 4] = [
-        &["kafka_server"],
-        &["mqtt_server", "mqtt_bridge"],
-        &["mirror_service"],
-        &["transform_service"],
-    ];
-    let mut faults = Vec::new();
-    for own in front_ends {
-        let is_own = |path: &&String| {
-            own.iter()
-                .any(|name| path.starts_with(&format!("daemon/src/{name}/")))
-        };
-        let files = rust_files();
-        assert!(files.iter().any(|path| is_own(&path)), "{own:?} has moved");
-        let others = front_ends.concat().into_iter().chain(["admin"]);
-        let others: Vec<&str> = others.filter(|name| !own.contains(name)).collect();
-        for path in files.iter().filter(is_own) {
-            let code: String = read(path).lines().map(code_of).collect();
-            let named = others
-                .iter()
-                .filter(|name| code.contains(&format!("{name}::")));
-            faults.extend(named.map(|name| format!("{path} -> {name}")));
-        }
-    }
-    check("front ends share code only through daemon/node", &faults);
 }
 
 /// Whether one of the alternatives of an SPDX expression has only licences of the list.

@@ -53,3 +53,6 @@ pub const EARLIER_WRITERS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between two looks whether those writes are over.
 pub const EARLIER_WRITERS_PAUSE: Duration = Duration::from_millis(2);
 const _: () = assert!(MAIL_RING_SLOTS.is_power_of_two());
+
+/// Stack of a shard thread in bytes, virtual; only touched pages count.
+pub const SHARD_STACK_BYTES: usize = 2 * 1024 * 1024;

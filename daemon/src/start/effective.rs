@@ -2,11 +2,11 @@
 
 use std::net::TcpListener;
 
+use admin::process_info::set_effective;
 use config::value::format_size;
 use node::shard::Process;
 
 use super::prepare::Prepared;
-use crate::process_info::set_effective;
 
 pub(super) fn record(prepared: &Prepared, process: &Process) {
     let Prepared {

@@ -4,6 +4,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use access::{Listener, listener};
+use admin::Admin;
+use admin::process_info;
 use config::listener::{ListenerConfig, ListenerProtocol};
 use config::{Config, HostPort};
 use node::shard::Protocol;
@@ -11,9 +14,7 @@ use runtime::sys::process::StopSignals;
 
 use super::not_started::{NotStarted, failure, no_answer, usage};
 use super::prepare::bind;
-use crate::access::{Listener, listener};
-use crate::admin::{self, Admin};
-use crate::{acceptor, process_info};
+use crate::acceptor;
 
 /// A listener with its socket.
 pub(super) struct Bound {

@@ -23,10 +23,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use access::Listener;
+use admin::Admin;
 use cli::command::complain;
 use config::load::Flags;
 use config::plan::ShardPlan;
 use config::{Config, HostPort, machine_name};
+use mqtt_server::bridge;
 use node::shard::control::Control;
 use node::shard::failure::Failure;
 use node::shard::{Message, Process, Protocol, ShardId};
@@ -48,11 +51,7 @@ pub(crate) use self::prepare::choose_memory_and_shards;
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
 use self::reload::Reloader;
 use crate::acceptor;
-use crate::access::Listener;
-use crate::admin;
-use crate::admin::Admin;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
-use crate::mqtt_bridge;
 use crate::service_manager::{self, StatusLine, watchdog};
 use crate::shard_thread::{self, ShardStart};
 
@@ -90,7 +89,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let (process, receivers) = build_process(&prepared)?;
     effective::record(&prepared, &process);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
-    let bridges = mqtt_bridge::build(&prepared.config, prepared.sizes.shards).map_err(usage)?;
+    let bridges = bridge::build(&prepared.config, prepared.sizes.shards).map_err(usage)?;
     let control = Arc::new(Control::new(&process).map_err(usage)?);
     let supervision = hang_up.map(|hang_up| Supervision {
         hang_up,
@@ -356,7 +355,7 @@ async fn serve(
         false => accept(&control, kafka, listeners).await?,
     }
     listeners::serve(tables, &admin, &process.config).await?;
-    let bridges = mqtt_bridge::start(&admin.bridges, &control, process.endpoint.is_some());
+    let bridges = bridge::start(&admin.bridges, &control, process.endpoint.is_some());
     let serving = admin::serve_mqtt_status(&admin).await;
     serving.map_err(no_answer)?;
     if let Some(listener) = admin_listener {

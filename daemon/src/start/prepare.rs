@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use admin::process_info;
 use cli::command::show;
 use config::check::check_memory;
 use config::limits::SMALL_MEMORY_BYTES;
@@ -33,7 +34,7 @@ use super::not_started::{NotStarted, failure, refused, usage};
 use super::read_only::ReadOnly;
 use crate::config_check::check_named_files;
 use crate::limits::{DISK_BYTES_MIN, PORT_PAUSE, PORT_WAIT};
-use crate::{log, process_info};
+use crate::log;
 
 /// Sizes that follow from configuration and machine.
 pub(super) struct Sizes {

@@ -20,7 +20,6 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use super::not_started::{NotStarted, failure, refused, usage};
-use crate::admin;
 use crate::limits::START_SIGNAL_PAUSE;
 use crate::service_manager;
 

@@ -5,10 +5,15 @@
 
 use std::sync::Arc;
 
+use access::Listener;
+use admin::process_info;
 use config::load::{self, Flags};
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use config::{Config, environment, passwords};
+use mirror_service::MirrorService;
+use mqtt_server::MqttService;
+use mqtt_server::bridge::BridgeTask;
 use node::shard::Shard;
 use node::shard::control::Control;
 use runtime::sys::process::StopSignals;
@@ -16,12 +21,8 @@ use tokio::io::unix::AsyncFd;
 use tracing::{error, info, warn};
 
 use super::wait_for_signal;
-use crate::access::Listener;
-use crate::mirror_service::MirrorService;
-use crate::mqtt_bridge::BridgeTask;
-use crate::mqtt_server::MqttService;
+use crate::log;
 use crate::service_manager::{self, StatusLine};
-use crate::{log, process_info};
 
 /// What a reload reads and updates.
 pub(super) struct Reloader {

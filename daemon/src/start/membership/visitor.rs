@@ -7,6 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use admin::degraded::Background;
 use cluster::control::{Absence, Claimant, NoResponse, Seed, Visit, VisitResponse};
 use config::cluster::ClusterConfig;
 use config::{Config, HostPort};
@@ -15,7 +16,6 @@ use runtime::sys::process::StopSignals;
 use tracing::{info, warn};
 
 use super::responder::{Callers, Responder};
-use crate::admin::degraded::Background;
 use crate::limits::START_SIGNAL_PAUSE;
 use crate::service_manager;
 use crate::start::not_started::{NotStarted, usage};

@@ -1,0 +1,225 @@
+//! Who is at the other end of a connection, what it may do, and its entries in the audit trail.
+
+use std::fmt::{self, Display};
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+
+use node::shard::Shard;
+use runtime::stream::tls_error;
+use rustls::CertificateError;
+use security::access::Access;
+use security::acl::Operation;
+use security::audit::{Event, Kind, shorten};
+use security::user;
+
+use super::limits::{ACCESS_DENIED, LOGIN_FAILED, TLS_HANDSHAKE};
+use super::{AccessService, Listener, audit};
+
+/// The name of a client that has not logged in, as in Kafka.
+const ANONYMOUS: &str = "ANONYMOUS";
+
+/// A client. It can be sent between threads; its methods run on a shard.
+#[derive(Clone)]
+pub struct Client {
+    /// Where it connected.
+    pub listener: Arc<Listener>,
+    /// From where.
+    pub peer: SocketAddr,
+    user: OnceLock<Arc<str>>,
+    /// The stored credentials of its user when its login began.
+    pub(super) credentials: OnceLock<Vec<u8>>,
+}
+
+/// Leaves the credentials out.
+impl fmt::Debug for Client {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?} at {}", self.name(), self.peer)
+    }
+}
+
+impl Client {
+    /// A client that has not logged in.
+    pub fn new(listener: Arc<Listener>, peer: SocketAddr) -> Self {
+        let user = OnceLock::new();
+        Self {
+            listener,
+            peer,
+            user,
+            credentials: OnceLock::new(),
+        }
+    }
+
+    /// A client that has proved to another node to be this user.
+    pub fn logged_in(listener: Arc<Listener>, peer: SocketAddr, user: &str) -> Self {
+        Self {
+            listener,
+            peer,
+            user: OnceLock::from(Arc::<str>::from(user)),
+            credentials: OnceLock::new(),
+        }
+    }
+
+    /// Whether ACLs apply to it.
+    pub fn is_restricted(&self) -> bool {
+        self.listener.config.authenticates()
+    }
+
+    /// The name that it has proved.
+    pub fn user(&self) -> Option<&Arc<str>> {
+        self.user.get()
+    }
+
+    /// Its name in quotas and in the audit trail.
+    pub(crate) fn name(&self) -> &str {
+        self.user.get().map_or(ANONYMOUS, |user| user)
+    }
+
+    /// Whether the password that it logged in with has been changed or deleted since.
+    pub fn is_revoked(&self, shard: &Shard) -> bool {
+        let Some(name) = self.user().filter(|_| self.listener.takes_passwords()) else {
+            return false;
+        };
+        let catalog = shard.catalog();
+        let both = self.credentials.get().zip(catalog.entry(user::SPACE, name));
+        !both.is_some_and(|(earlier, stored)| user::keeps_credential(earlier, stored))
+    }
+
+    /// Its rights now. The result must not be kept.
+    pub fn access(&self, shard: &Shard) -> Access {
+        if !self.is_restricted() {
+            return Access::Everything;
+        }
+        let catalog = shard.catalog();
+        let Some(user) = self.user().filter(|_| !self.is_revoked(shard)) else {
+            return Access::Nothing;
+        };
+        if shard
+            .config()
+            .super_users
+            .iter()
+            .any(|name| **name == **user)
+        {
+            return Access::Everything;
+        }
+        Access::ByRules {
+            index: shard.service::<AccessService>().index(&catalog),
+            user: Arc::clone(user),
+            address: self.peer.ip(),
+        }
+    }
+
+    /// It has proved to be this user.
+    pub(super) fn handle_login(&self, shard: &Rc<Shard>, user: &str, mechanism: &str) {
+        self.user.get_or_init(|| user.into());
+        self.record(shard, Kind::Login, Some(user), &[("mechanism", mechanism)]);
+    }
+
+    /// It has failed to prove the name that it claimed.
+    pub(super) fn report_failure(
+        &self,
+        shard: &Rc<Shard>,
+        user: Option<&str>,
+        mechanism: &str,
+        reason: &str,
+    ) {
+        let (peer, listener) = (self.peer, &self.listener.config.name);
+        let name = shorten(user.unwrap_or_default());
+        LOGIN_FAILED.reached(format_args!(
+            "client {peer} on {listener}: {reason}; user {name:?}"
+        ));
+        self.record(
+            shard,
+            Kind::LoginFailed,
+            user,
+            &[("mechanism", mechanism), ("reason", reason)],
+        );
+    }
+
+    /// Its TLS handshake has failed. A client that just leaves, such as a port probe, is no event.
+    pub fn report_handshake(&self, shard: &Rc<Shard>, error: &io::Error) {
+        use CertificateError::{NotValidYet, NotValidYetContext};
+        let hint = match tls_error(error) {
+            None if error.kind() != io::ErrorKind::TimedOut => return,
+            Some(rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. })) => {
+                "; is the gateway's clock set?"
+            }
+            Some(rustls::Error::InvalidMessage(_)) => "; the client does not use TLS",
+            Some(_) | None => "",
+        };
+        let (peer, listener) = (self.peer, &self.listener.config.name);
+        let reason = format!("{error}{hint}");
+        TLS_HANDSHAKE.reached(format_args!("client {peer} on {listener}: {reason}"));
+        self.record(
+            shard,
+            Kind::LoginFailed,
+            None,
+            &[("mechanism", "TLS"), ("reason", reason.as_str())],
+        );
+    }
+
+    /// An operation was denied. `request` is the Kafka API, the MQTT packet or the HTTP route.
+    pub fn report_denial(
+        &self,
+        shard: &Rc<Shard>,
+        request: &str,
+        operation: Operation,
+        resource: impl Display,
+    ) {
+        let (resource, operation) = (resource.to_string(), operation.name());
+        let (user, peer) = (self.name(), self.peer);
+        ACCESS_DENIED.reached(format_args!(
+            "user {user:?} at {peer}: {operation} on {resource:?}"
+        ));
+        let fields = [
+            ("request", request),
+            ("operation", operation),
+            ("resource", resource.as_str()),
+        ];
+        self.record(shard, Kind::Denied, Some(user), &fields);
+    }
+
+    /// It has asked for an administrative change. `fields` are resource, detail and result.
+    pub fn report_change(
+        &self,
+        shard: &Rc<Shard>,
+        request: &str,
+        [resource, detail, result]: [&str; 3],
+    ) {
+        let fields = [
+            ("request", request),
+            ("resource", resource),
+            ("detail", detail),
+            ("result", result),
+        ];
+        let is_of_topic = resource.starts_with("Topic:") || resource.starts_with("Group:");
+        let kind = if is_of_topic {
+            Kind::TopicChange
+        } else {
+            Kind::Change
+        };
+        self.record(shard, kind, Some(self.name()), &fields);
+    }
+
+    /// Adds an event of this client to the audit trail.
+    pub fn record(
+        &self,
+        shard: &Rc<Shard>,
+        kind: Kind,
+        user: Option<&str>,
+        fields: &[(&'static str, &str)],
+    ) {
+        let (listener, peer) = (self.listener.config.name.as_str(), self.peer);
+        audit::record(
+            shard,
+            &Event {
+                kind,
+                listener,
+                peer,
+                user,
+                fields,
+            },
+        );
+    }
+}

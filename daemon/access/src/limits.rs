@@ -1,0 +1,98 @@
+//! Bounds of logins and of the audit topic: unit, reason, and what happens when one is reached.
+
+use std::time::Duration;
+
+use node::limit_events::Limit;
+
+/// TLS handshakes and logins in progress in the whole process. Each may buffer about 80 KiB, so all
+/// take 10 MiB at most. Further connections wait and are not read.
+pub(crate) const LOGINS_MAX: u64 = 128;
+
+/// Those of them that come from one address. With the delay of 3 s, one address gets about ten
+/// guesses a second. Further connections wait.
+pub(crate) const LOGINS_PER_ORIGIN_MAX: u64 = 32;
+
+/// Connections from one address that may wait for their login, however low the limit on all
+/// connections is: a client opens several at once. Further ones are closed.
+pub(crate) const WAITING_PER_ORIGIN_MIN: u64 = 16;
+
+/// Time for a new connection to send its first byte, then for its TLS handshake, then for its SASL
+/// exchange. After it the connection is closed.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time that a connection waits for its turn to log in; clients give up after as long. After it the
+/// connection is closed.
+pub(crate) const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Topics of a connection for which the decision of the ACLs is remembered. Others are looked up in
+/// the index each time.
+pub(crate) const REMEMBERED_TOPICS_MAX: usize = 16;
+
+/// How often the files of TLS listeners are checked for changes.
+pub(crate) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Bytes of audit records in one batch. The rest follows in the next.
+pub(crate) const AUDIT_BATCH_BYTES_MAX: usize = 256 * 1024;
+
+/// Pause after an audit batch, so that a stream of events costs the disk few flushes.
+pub(crate) const AUDIT_BATCH_PAUSE: Duration = Duration::from_millis(200);
+
+/// Pause after an audit batch or the addresses of the listeners could not be stored.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time that a stop waits for the last audit records. After it they are lost, and the log says so.
+pub(crate) const AUDIT_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) static LOGIN_FAILED: Limit = Limit::new(
+    "login_failed",
+    "refusing a login",
+    "check the client's credentials; the topic __sluice_audit has the attempts",
+);
+pub(super) static LOGIN_QUEUE: Limit = Limit::new(
+    "login_queue",
+    "closing a connection: too many logins are in progress",
+    "the limit is fixed, look for clients that fail or stall their logins",
+);
+pub(super) static TLS_HANDSHAKE: Limit = Limit::new(
+    "tls_handshake",
+    "closing a connection: the TLS handshake failed",
+    "check the client's TLS settings, the certificates and the clocks",
+);
+pub(super) static ACCESS_DENIED: Limit = Limit::new(
+    "access_denied",
+    "denying an operation",
+    "if it is legitimate, allow it with `sluice acl create`",
+);
+pub(super) static AUDIT_APPEND: Limit = Limit::new(
+    "audit_append",
+    "failed to store audit records; they wait in memory",
+    "check the disk and the cluster",
+);
+pub(super) static QUOTA: Limit = Limit::new(
+    "quota",
+    "throttling a client that exceeds its quota",
+    "raise its producer_byte_rate or consumer_byte_rate",
+);
+
+/// Exports all counters, so that they start at 0.
+pub(super) fn register() {
+    let all = [
+        &LOGIN_FAILED,
+        &LOGIN_QUEUE,
+        &TLS_HANDSHAKE,
+        &ACCESS_DENIED,
+        &AUDIT_APPEND,
+        &QUOTA,
+    ];
+    all.into_iter().for_each(Limit::register);
+}
+
+/// Read buffer of a busy connection in bytes, and the largest frame that is read without a buffer
+/// of its own. Larger frames wait for memory first.
+pub const READ_BUFFER_BYTES: usize = 16 * 1024;
+
+/// Memory counted per request beside its frame, in bytes: decoded form, response head, bookkeeping.
+pub const REQUEST_OVERHEAD_BYTES: u64 = 2 * 1024;
+
+/// Time that unanswered requests of a client that closed its side may still take.
+pub const EOF_GRACE: Duration = Duration::from_secs(10);

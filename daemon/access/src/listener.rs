@@ -1,0 +1,191 @@
+//! A listener while the broker runs: its certificates, and its advertised addresses.
+//!
+//! Invariants        1. files that cannot be loaded leave the earlier certificates in force.
+//!                   2. a reload affects only later connections.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+
+use config::listener::{Authentication, ListenerConfig, ListenerProtocol};
+use config::passwords::{Stamp, stamp};
+use config::{HostPort, machine_name};
+use node::controller;
+use node::shard::Shard;
+use rustls::ServerConfig;
+use tracing::{debug, info, warn};
+
+use super::limits::{CERTIFICATE_CHECK_INTERVAL, RETRY_PAUSE};
+use super::lock;
+
+/// The space of the catalog in which `NODE/LISTENER` has the address that the node advertises.
+const SPACE: &str = "listeners";
+
+/// One listener.
+#[derive(Debug)]
+pub struct Listener {
+    /// What the operator wants.
+    pub config: ListenerConfig,
+    /// The address that Kafka clients are sent to. Only a `[[listener]]` has one here.
+    pub advertised: Option<HostPort>,
+    tls: Mutex<Option<Arc<ServerConfig>>>,
+    /// The state of its files when they were last read.
+    stamps: Mutex<Vec<Option<Stamp>>>,
+}
+
+impl Listener {
+    /// A listener that has a key of its own, such as `kafka.listen`: no TLS and no ACLs.
+    pub fn keyed(key: &str) -> Arc<Self> {
+        let config = ListenerConfig {
+            name: key.to_owned(),
+            authentication: Some(Authentication::None),
+            ..ListenerConfig::default()
+        };
+        Arc::new(Self::new(config, None))
+    }
+
+    /// A `[[listener]]` of another node, as far as the checks of its clients need it.
+    pub fn of_other_node(name: &str, authentication: Authentication) -> Arc<Self> {
+        let config = ListenerConfig {
+            name: name.to_owned(),
+            authentication: Some(authentication),
+            ..ListenerConfig::default()
+        };
+        let address = config.listen.clone();
+        Arc::new(Self::new(config, Some(address)))
+    }
+
+    /// A `[[listener]]` that is bound to this address.
+    ///
+    /// Errors: what is wrong with its TLS files.
+    pub fn of_table(config: &ListenerConfig, bound: SocketAddr) -> Result<Arc<Self>, String> {
+        let mut advertised = config.advertise.clone().unwrap_or_else(|| HostPort {
+            host: match bound.ip().is_unspecified() {
+                true => machine_name(),
+                false => config.listen.host.clone(),
+            },
+            port: 0,
+        });
+        if advertised.port == 0 {
+            advertised.port = bound.port();
+        }
+        let listener = Self::new(config.clone(), Some(advertised));
+        listener.reload().map(|()| Arc::new(listener))
+    }
+
+    fn new(config: ListenerConfig, advertised: Option<HostPort>) -> Self {
+        Self {
+            config,
+            advertised,
+            tls: Mutex::default(),
+            stamps: Mutex::default(),
+        }
+    }
+
+    /// Whether it is a `[[listener]]`.
+    pub fn is_table(&self) -> bool {
+        self.advertised.is_some()
+    }
+
+    /// Whether its clients log in with a user name and a password.
+    pub fn takes_passwords(&self) -> bool {
+        self.config.authentication == Some(Authentication::Sasl)
+    }
+
+    /// The certificates for a new connection; `None` without TLS.
+    pub fn tls(&self) -> Option<Arc<ServerConfig>> {
+        lock(&self.tls).clone()
+    }
+
+    /// Reads the TLS files again.
+    ///
+    /// Errors: what is wrong with them.
+    pub fn reload(&self) -> Result<(), String> {
+        *lock(&self.stamps) = self.stamps_now();
+        let tls = self.config.load_tls()?;
+        *lock(&self.tls) = tls;
+        Ok(())
+    }
+
+    fn stamps_now(&self) -> Vec<Option<Stamp>> {
+        self.config.files().map(stamp).collect()
+    }
+
+    /// The address of a node for this listener's clients. `keyed` is that of its `kafka.listen`.
+    /// `None` if the node has no listener of this name.
+    pub fn address_of(&self, shard: &Shard, node_id: i32, keyed: HostPort) -> Option<HostPort> {
+        match &self.advertised {
+            None => Some(keyed),
+            Some(own) if node_id == shard.node_id() => Some(own.clone()),
+            Some(_) => {
+                let catalog = shard.catalog();
+                let stored = catalog.entry(SPACE, &format!("{node_id}/{}", self.config.name))?;
+                std::str::from_utf8(stored).ok()?.parse().ok()
+            }
+        }
+    }
+}
+
+/// Reloads a listener whenever its files change. It runs on the control thread.
+pub async fn watch_files(listener: Arc<Listener>, timeout_divisor: u32) {
+    let name = &listener.config.name;
+    loop {
+        tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL / timeout_divisor).await;
+        if *lock(&listener.stamps) == listener.stamps_now() {
+            continue;
+        }
+        match listener.reload() {
+            Ok(()) => info!(listener = name, "reloaded the TLS files"),
+            Err(reason) => warn!(
+                reason,
+                "failed to reload TLS files; keeping the previous ones"
+            ),
+        }
+    }
+}
+
+/// Tells the other nodes of a cluster the addresses of this node's Kafka listeners.
+pub async fn publish_addresses(shard: Rc<Shard>, listeners: Vec<Arc<Listener>>) {
+    let prefix = format!("{}/", shard.node_id());
+    let kafka = listeners
+        .iter()
+        .filter(|one| one.config.protocol == ListenerProtocol::Kafka);
+    let wanted = kafka.filter_map(|one| {
+        let address = one.advertised.as_ref()?.to_string();
+        Some((
+            format!("{prefix}{}", one.config.name),
+            Some(address.into_bytes()),
+        ))
+    });
+    let wanted: Vec<(String, Option<Vec<u8>>)> = wanted.collect();
+    loop {
+        let (prefix, wanted) = (prefix.clone(), wanted.clone());
+        let changed = controller::change(&shard, move |catalog, context| {
+            let view = catalog.view();
+            let layers = view.layers(context.node_id, &context.static_configs);
+            let mut planner = context.planner(catalog, layers);
+            let is_stale =
+                |key: &&str| key.starts_with(&prefix) && wanted.iter().all(|(one, _)| one != *key);
+            let stale = view.entries(SPACE).map(|(key, _)| key).filter(is_stale);
+            let edits = stale
+                .map(|key| (key.to_owned(), None))
+                .chain(wanted.iter().cloned());
+            let edits = edits.filter(|(key, value)| view.entry(SPACE, key) != value.as_deref());
+            let commands: Result<Vec<_>, _> = edits
+                .map(|(key, value)| planner.set_entry(SPACE, &key, value))
+                .collect();
+            commands.map_or_else(
+                |fault| (Vec::new(), Err(fault.error_code)),
+                |commands| (commands, Ok(())),
+            )
+        });
+        match changed.await.and_then(|planned| planned) {
+            Ok(()) => return,
+            Err(code) => debug!(
+                error = code.name(),
+                "failed to publish the listeners; retrying"
+            ),
+        }
+        monoio::time::sleep(RETRY_PAUSE).await;
+    }
+}

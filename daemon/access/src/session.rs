@@ -1,0 +1,210 @@
+//! The state of one connection on its shard: its login, its quotas, and remembered decisions.
+
+use std::cell::RefCell;
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock, Mutex};
+use std::time::Duration;
+
+use kafka_lite::catalog::{CatalogSnapshot, Topic, TopicId};
+use kafka_lite::error_code::ErrorCode;
+use node::shard::Shard;
+use security::access::Resource;
+use security::acl::Operation;
+use security::penalty::Penalties;
+use security::quota::{self, Direction, Quota, Usage};
+use security::user;
+use storage::disk::Clock;
+
+use super::limits::{LOGIN_QUEUE, LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED_TOPICS_MAX};
+use super::slots::LoginSlot;
+use super::{AccessService, Client, lock};
+
+/// The connections of one client are spread over the shards, so these belong to the process.
+static PENALTIES: LazyLock<Mutex<Penalties>> = LazyLock::new(Mutex::default);
+static USAGE: LazyLock<Mutex<Usage>> = LazyLock::new(Mutex::default);
+
+/// A [`Client`] with what its connection keeps.
+#[derive(Debug)]
+pub struct Session {
+    client: Client,
+    /// Held from the first byte until the login has succeeded, or has failed and been delayed.
+    slot: RefCell<Option<Box<LoginSlot>>>,
+    /// The catalog when the login began: a password that is changed during it must not count.
+    login_catalog: RefCell<Option<Arc<CatalogSnapshot>>>,
+    /// A version of the catalog, and what was allowed under it.
+    allowed: RefCell<(u64, Vec<(TopicId, Operation)>)>,
+    /// The quota for each direction that has been used.
+    quotas: RefCell<Vec<KnownQuota>>,
+}
+
+#[derive(Debug)]
+struct KnownQuota {
+    direction: Direction,
+    /// The version of the catalog and the client id for which it was looked up.
+    version: u64,
+    client_id: String,
+    quota: Option<Quota>,
+}
+
+impl Deref for Session {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Session {
+    /// The session of a client that has not logged in.
+    pub fn new(client: Client) -> Self {
+        Self {
+            client,
+            slot: RefCell::default(),
+            login_catalog: RefCell::default(),
+            allowed: RefCell::default(),
+            quotas: RefCell::default(),
+        }
+    }
+
+    /// Waits until the client may log in; false if that takes too long.
+    pub async fn begin_login(&self, shard: &Shard) -> bool {
+        let slot = shard
+            .service::<AccessService>()
+            .slots
+            .acquire(self.peer.ip());
+        let Ok(slot) = monoio::time::timeout(LOGIN_QUEUE_TIMEOUT, slot).await else {
+            LOGIN_QUEUE.reached(format_args!("client {}", self.peer));
+            return false;
+        };
+        self.slot.replace(Some(Box::new(slot)));
+        self.login_catalog.replace(Some(shard.catalog()));
+        true
+    }
+
+    /// Lets the next client log in.
+    pub(super) fn end_login(&self) {
+        self.slot.take();
+        self.login_catalog.take();
+    }
+
+    /// The client has proved to be this user.
+    pub fn accept(&self, shard: &Rc<Shard>, user: &str, mechanism: &str) {
+        let mut catalogs = self
+            .login_catalog
+            .take()
+            .into_iter()
+            .chain([shard.catalog()]);
+        let stored = catalogs.find_map(|one| one.entry(user::SPACE, user).map(<[u8]>::to_vec));
+        self.client
+            .credentials
+            .get_or_init(|| stored.unwrap_or_default());
+        self.client.handle_login(shard, user, mechanism);
+        self.end_login();
+    }
+
+    /// The login has failed. If a name was tried, this returns only after the penalty.
+    pub async fn reject(
+        &self,
+        shard: &Rc<Shard>,
+        user: Option<&str>,
+        mechanism: &str,
+        reason: &str,
+    ) {
+        self.client.report_failure(shard, user, mechanism, reason);
+        if user.is_some() {
+            let delay = lock(&PENALTIES).handle_failure(shard.clock().now(), self.peer.ip());
+            monoio::time::sleep(delay).await;
+        }
+        self.end_login();
+    }
+
+    /// Checks a user name and a password, and accepts or rejects the client.
+    pub async fn log_in(&self, shard: &Rc<Shard>, user: &str, password: Vec<u8>) -> bool {
+        const MECHANISM: &str = "password";
+        let is_right = super::verify_password(shard, user, password).await;
+        match is_right {
+            true => self.accept(shard, user, MECHANISM),
+            false => {
+                self.reject(shard, Some(user), MECHANISM, "wrong user name or password")
+                    .await
+            }
+        }
+        is_right
+    }
+
+    /// The check of Produce (`Write`) and Fetch (`Read`) for a topic that may not exist. `name` is
+    /// `None` if the request gives an id.
+    ///
+    /// Errors: TOPIC_AUTHORIZATION_FAILED.
+    pub fn check_topic(
+        &self,
+        shard: &Rc<Shard>,
+        operation: Operation,
+        topic: Option<&Topic>,
+        name: Option<&str>,
+    ) -> Result<(), ErrorCode> {
+        let name = topic.map(|topic| &*topic.name).or(name);
+        let Some(name) = name.filter(|_| self.is_restricted()) else {
+            return Ok(());
+        };
+        let version = shard.catalog().version();
+        let decision = topic.map(|topic| (topic.topic_id, operation));
+        let mut allowed = self.allowed.borrow_mut();
+        if allowed.0 != version {
+            *allowed = (version, Vec::new());
+        }
+        if decision.is_some_and(|decision| allowed.1.contains(&decision)) {
+            return Ok(());
+        }
+        if !self.access(shard).allows(operation, Resource::topic(name)) {
+            let request = if operation == Operation::Write {
+                "Produce"
+            } else {
+                "Fetch"
+            };
+            self.report_denial(shard, request, operation, Resource::topic(name));
+            return Err(ErrorCode::TopicAuthorizationFailed);
+        }
+        if allowed.1.len() < REMEMBERED_TOPICS_MAX {
+            allowed.1.extend(decision);
+        }
+        Ok(())
+    }
+
+    /// Finds the quota that [`Session::charge`] counts against from now on.
+    pub fn select_quota(&self, shard: &Shard, direction: Direction, client_id: &str) {
+        let (catalog, mut quotas) = (shard.catalog(), self.quotas.borrow_mut());
+        if catalog.entries(quota::SPACE).next().is_none() {
+            return quotas.clear();
+        }
+        let (version, client_id) = (catalog.version(), quota::significant(client_id));
+        let is_current = |one: &KnownQuota| one.version == version && one.client_id == client_id;
+        quotas.retain(|one| one.direction != direction || is_current(one));
+        if quotas.iter().all(|one| one.direction != direction) {
+            quotas.reserve_exact(1);
+            quotas.push(KnownQuota {
+                direction,
+                version,
+                client_id: client_id.to_owned(),
+                quota: Quota::find(&catalog, direction, self.name(), client_id),
+            });
+        }
+    }
+
+    /// Counts bytes, and returns how long the client has to pause.
+    pub fn charge(&self, shard: &Shard, direction: Direction, bytes: usize) -> Duration {
+        let quotas = self.quotas.borrow();
+        let known = quotas.iter().find(|one| one.direction == direction);
+        let Some(quota) = known.and_then(|one| one.quota.as_ref()) else {
+            return Duration::ZERO;
+        };
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        let pause = lock(&USAGE).handle_bytes(shard.clock().now(), quota, bytes);
+        if !pause.is_zero() {
+            let (user, peer, name) = (self.name(), self.peer, direction.name());
+            QUOTA.reached(format_args!("user {user:?} at {peer}: {name}"));
+        }
+        pause
+    }
+}

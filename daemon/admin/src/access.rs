@@ -1,0 +1,239 @@
+//! Who may use the admin routes of a listener, and the audit of what they change.
+//!
+//! One layer guards every route, so a new one cannot be forgotten. Reading needs Describe on the
+//! cluster, `/config` DescribeConfigs, and every other method Alter. A route that reads or writes
+//! topics asks its [`Caller`] in addition.
+//!
+//! Invariants        1. only `/healthz` and `/readyz` need no login.
+//!                   2. on a listener without authentication no read waits for a shard.
+
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+
+use access::entrance::{MTLS, NO_COMMON_NAME};
+use access::{Client, Listener, Session};
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use node::shard::Shard;
+use node::shard::control::Control;
+use security::access::{Access, Resource};
+use security::acl::Operation;
+use security::kafka::changes::UNKNOWN;
+use security::limits::LOGIN_FRAME_BYTES_MAX;
+use tokio::sync::Semaphore;
+
+use super::listener::Peer;
+use crate::limits::ADMIN_CONNECTIONS_MAX;
+
+/// The routes for probes, which cannot log in and learn only whether the broker is well.
+const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
+
+/// The state of the layer of one listener.
+pub(super) struct Guard {
+    listener: Arc<Listener>,
+    control: Arc<Control>,
+    /// Bounds the logins on the shard, which go on when their client hangs up.
+    logins: Arc<Semaphore>,
+}
+
+/// The client of a request, as an extension of that request.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    client: Client,
+    access: Access,
+    control: Arc<Control>,
+    /// Method and path.
+    request: String,
+    /// What the audit record of a change says instead of the query.
+    pub(crate) detail: Arc<OnceLock<String>>,
+}
+
+/// A change in progress. It is recorded when this is dropped, even if its client has left.
+struct PendingChange {
+    caller: Caller,
+    query: String,
+    result: String,
+}
+
+/// What a request offers as proof.
+enum Proof {
+    Password(String, Vec<u8>),
+    Certificate(Option<String>),
+}
+
+impl Guard {
+    pub(super) fn new(listener: Arc<Listener>, control: Arc<Control>) -> Arc<Self> {
+        let logins = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
+        Arc::new(Self {
+            listener,
+            control,
+            logins,
+        })
+    }
+
+    /// The client with its rights; `None` if it has not proved who it is.
+    async fn log_in(&self, client: Client, proof: Proof) -> Option<(Client, Access)> {
+        let permit = Arc::clone(&self.logins).acquire_owned().await.ok()?;
+        let control = Arc::clone(&self.control);
+        let login = tokio::spawn(async move {
+            let _permit = permit;
+            let checked = control.call(0, move |shard, answer| {
+                let shard = Rc::clone(shard);
+                drop(monoio::spawn(async move {
+                    // The asker may have given up.
+                    drop(answer.send(check(&shard, Session::new(client), proof).await));
+                }));
+            });
+            checked.await.ok()?
+        });
+        login.await.ok()?
+    }
+}
+
+async fn check(shard: &Rc<Shard>, session: Session, proof: Proof) -> Option<(Client, Access)> {
+    match proof {
+        Proof::Password(user, password) => {
+            if session.begin_login(shard).await {
+                session.log_in(shard, &user, password).await;
+            }
+        }
+        Proof::Certificate(Some(user)) => session.accept(shard, &user, MTLS),
+        Proof::Certificate(None) => session.reject(shard, None, MTLS, NO_COMMON_NAME).await,
+    }
+    session.user()?;
+    Some((Client::clone(&session), session.access(shard)))
+}
+
+/// The user and password of an `Authorization: Basic` header.
+fn password_of(headers: &HeaderMap) -> Option<Proof> {
+    let (scheme, encoded) = headers
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") || encoded.len() > LOGIN_FRAME_BYTES_MAX {
+        return None;
+    }
+    let decoded = BASE64.decode(encoded.trim()).ok()?;
+    let mut parts = decoded.splitn(2, |byte| *byte == b':');
+    let user = std::str::from_utf8(parts.next()?).ok()?;
+    Some(Proof::Password(user.to_owned(), parts.next()?.to_vec()))
+}
+
+/// The layer around all routes.
+pub(super) async fn guard(
+    State(guard): State<Arc<Guard>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let (path, is_read) = (request.uri().path().to_owned(), request.method().is_safe());
+    if is_read && PUBLIC_PATHS.contains(&path.as_str()) {
+        return next.run(request).await;
+    }
+    let client = Client::new(Arc::clone(&guard.listener), peer.address);
+    let proof = match guard.listener.takes_passwords() {
+        true => password_of(request.headers()),
+        false => Some(Proof::Certificate(peer.common_name.get().cloned())),
+    };
+    let known = match proof {
+        _ if !client.is_restricted() => Some((client, Access::Everything)),
+        Some(proof) => guard.log_in(client, proof).await,
+        None => None,
+    };
+    let Some((client, access)) = known else {
+        let challenge = [(
+            header::WWW_AUTHENTICATE,
+            "Basic realm=\"Sluice\", charset=\"UTF-8\"",
+        )];
+        let line = "this listener needs a valid user name and password, or a client certificate\n";
+        return (StatusCode::UNAUTHORIZED, challenge, line).into_response();
+    };
+    let caller = Caller {
+        client,
+        access,
+        control: Arc::clone(&guard.control),
+        request: format!("{} {path}", request.method()),
+        detail: Arc::default(),
+    };
+    let operation = match is_read {
+        true if path == "/config" => Operation::DescribeConfigs,
+        true => Operation::Describe,
+        false => Operation::Alter,
+    };
+    if let Err(refusal) = caller.require(operation, Resource::CLUSTER) {
+        return refusal.into_response();
+    }
+    let mut change = (!is_read).then(|| PendingChange {
+        caller: caller.clone(),
+        query: request.uri().query().unwrap_or_default().to_owned(),
+        result: UNKNOWN.to_owned(),
+    });
+    request.extensions_mut().insert(caller);
+    let response = next.run(request).await;
+    if let Some(change) = &mut change {
+        change.result = response.status().as_u16().to_string();
+    }
+    response
+}
+
+impl Caller {
+    /// Its rights, for a list that leaves out what it may not see.
+    pub(super) const fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Checks one operation, and records a denial.
+    ///
+    /// Errors: the response that refuses the request.
+    pub(crate) fn require(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), (StatusCode, String)> {
+        if self.access.allows(operation, resource) {
+            return Ok(());
+        }
+        let resource = resource.to_string();
+        let line = format!(
+            "not authorized: this needs {} on {resource}\n",
+            operation.name()
+        );
+        self.report(move |shard, client, request| {
+            client.report_denial(shard, request, operation, resource);
+        });
+        Err((StatusCode::FORBIDDEN, line))
+    }
+
+    fn report(&self, report: impl FnOnce(&Rc<Shard>, &Client, &str) + Send + 'static) {
+        let (client, request) = (self.client.clone(), self.request.clone());
+        on_shard(&self.control, move |shard| report(shard, &client, &request));
+    }
+}
+
+/// Runs `report` on shard 0 without waiting for it.
+pub(super) fn on_shard(control: &Arc<Control>, report: impl FnOnce(&Rc<Shard>) + Send + 'static) {
+    let control = Arc::clone(control);
+    // There is no runtime while the process ends.
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        drop(runtime.spawn(async move { control.ask(0, report).await }));
+    }
+}
+
+impl Drop for PendingChange {
+    fn drop(&mut self) {
+        let detail = self.caller.detail.get().unwrap_or(&self.query).clone();
+        let result = std::mem::take(&mut self.result);
+        self.caller.report(move |shard, client, request| {
+            client.report_change(
+                shard,
+                request,
+                [&Resource::CLUSTER.to_string(), &detail, &result],
+            );
+        });
+    }
+}

@@ -1,0 +1,246 @@
+//! The control thread: admin HTTP, and questions to the shards.
+//!
+//! What it is        a tokio runtime of one thread for what is neither hot nor small. It talks to
+//!                   shards through the same rings as they do among themselves.
+//! Invariants        1. a shard that does not answer within `SHARD_ANSWER_TIMEOUT` counts as not
+//!                      healthy; nobody waits for it longer. 2. no other web site changes
+//!                      anything: outside of [`page`], a POST that has an `Origin` is refused.
+
+mod access;
+mod cluster;
+pub mod degraded;
+mod group_lag;
+mod limits;
+mod listener;
+mod mirrors;
+mod moves;
+mod mqtt;
+mod page;
+pub mod process_info;
+mod recovery;
+mod transforms;
+mod transport;
+
+use std::future::IntoFuture;
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use ::access::Listener;
+use axum::Router;
+use axum::extract::{Extension, Request, State};
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use mqtt_server::bridge::BridgeTask;
+use node::health;
+use node::shard::Process;
+use node::shard::control::Control;
+use runtime::io::disk::FileDriver;
+use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
+use runtime::sys::memory::ResidentMemory;
+use tracing::{error, warn};
+
+use self::listener::{AdminListener, Peer};
+pub use self::mqtt::serve_mqtt_status;
+
+/// What the admin routes work with.
+pub struct Admin {
+    /// What all shards share.
+    pub process: Arc<Process>,
+    /// The way to the shards.
+    pub control: Arc<Control>,
+    /// `storage.discard`
+    pub discards_records: bool,
+    /// How the shards reach files.
+    pub driver: FileDriver,
+    /// The bridges to other MQTT brokers.
+    pub bridges: Vec<Arc<BridgeTask>>,
+}
+
+impl Admin {
+    /// The numbers of all shards that answer.
+    async fn samples(&self) -> Vec<Sample> {
+        let mut process = Collector::new(None);
+        let mut samples = Vec::new();
+        let mut silent = 0;
+        for shard in self.control.shards() {
+            match self.control.ask(shard, |shard| shard.samples()).await {
+                Ok(mut of_shard) => samples.append(&mut of_shard),
+                Err(no_answer) => {
+                    warn!(%no_answer, "shard did not return its metrics");
+                    silent += 1;
+                }
+            }
+        }
+        for bridge in &self.bridges {
+            bridge.collect(&mut process);
+        }
+        node::limit_events::collect(&mut process);
+        process.number(&DISCARD, &[], u64::from(self.discards_records));
+        process_info::collect(&mut process, false);
+        process.number(&SILENT, &[], silent);
+        process.number(&DRIVER, &[("driver", self.driver.name())], 1);
+        if let Some(bytes) = ResidentMemory::default().bytes() {
+            process.number(&RESIDENT, &[], bytes);
+        }
+        #[cfg(feature = "count-allocations")]
+        add_allocations(&mut process);
+        samples.append(&mut process.into_samples());
+        samples
+    }
+}
+
+/// Serves admin HTTP; called inside the control runtime, and only when all shards are open.
+///
+/// # Errors
+/// What the system says about the listener.
+pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -> io::Result<()> {
+    socket.set_nonblocking(true)?;
+    let guard = access::Guard::new(Arc::clone(&listener), Arc::clone(&admin.control));
+    let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
+    page::start_sampling(admin);
+    let served = Some((listener, Arc::clone(&admin.control)));
+    let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);
+    let routes = Router::new()
+        .route("/healthz", get(health))
+        .route("/readyz", get(readiness))
+        .route("/metrics", get(metrics))
+        .route("/config", get(process_info::configuration))
+        .route("/cluster", get(cluster::status))
+        .merge(moves::routes())
+        .route(
+            "/cluster/recovery",
+            get(recovery::describe).post(recovery::carry_out),
+        )
+        .route("/mqtt", get(mqtt::status))
+        .route("/mirrors", get(mirrors::status))
+        .route("/mirrors/{name}/pause", post(mirrors::pause))
+        .route("/mirrors/{name}/resume", post(mirrors::resume))
+        .route("/mirrors/{name}/retry", post(mirrors::retry))
+        .route("/mirrors/{name}/retry/{topic}", post(mirrors::retry_topic))
+        .route(
+            "/transforms",
+            get(transforms::list).post(transforms::deploy),
+        )
+        .route("/transforms/{name}/logs", get(transforms::logs))
+        .route("/transforms/{name}/pause", post(transforms::pause))
+        .route("/transforms/{name}/resume", post(transforms::resume))
+        .route("/transforms/{name}/delete", post(transforms::delete))
+        // A layer covers only the routes above it.
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&guard),
+            access::guard,
+        ))
+        .layer(middleware::from_fn(refuse_pages));
+    let routes = page::routes()
+        .layer(middleware::from_fn_with_state(guard, access::guard))
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&site),
+            page::protect,
+        ))
+        .merge(routes)
+        .layer(Extension(site))
+        .with_state(Arc::clone(admin))
+        .into_make_service_with_connect_info::<Peer>();
+    tokio::spawn(async move {
+        if let Err(error) = axum::serve(listener, routes).into_future().await {
+            error!(%error, "admin HTTP server failed");
+        }
+    });
+    Ok(())
+}
+
+/// Browsers let any page post to this machine, and say which one it was.
+async fn refuse_pages(
+    Extension(site): Extension<Arc<page::Site>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // Some monitors name themselves as browsers do.
+    let is_monitoring = ["/healthz", "/readyz", "/metrics"].contains(&request.uri().path());
+    if !is_monitoring && let Err(refusal) = site.allow_browser(request.headers()) {
+        return refusal.into_response();
+    }
+    if request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
+        return (
+            StatusCode::FORBIDDEN,
+            "requests from web pages (with an Origin header) are refused\n",
+        )
+            .into_response();
+    }
+    next.run(request).await
+}
+
+/// Healthy means that every shard answers.
+async fn health(State(admin): State<Arc<Admin>>) -> Response {
+    answer(admin.control.ask_all(|_| None).await)
+}
+
+/// Ready means that every shard answers and takes records; HTTP starts after recovery.
+async fn readiness(State(admin): State<Arc<Admin>>) -> Response {
+    answer(admin.control.ask_all(health::trouble).await)
+}
+
+fn answer(trouble: Option<String>) -> Response {
+    match trouble {
+        None => "ok\n".into_response(),
+        Some(line) => (StatusCode::SERVICE_UNAVAILABLE, line + "\n").into_response(),
+    }
+}
+
+async fn metrics(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<access::Caller>,
+) -> Response {
+    let rights = caller.access().clone();
+    let lags = admin
+        .control
+        .ask_async(0, move |shard| group_lag::samples(shard, rights));
+    // A silent shard is reported by the other samples.
+    let (mut samples, lags) = futures_util::future::join(admin.samples(), lags).await;
+    samples.extend(lags.unwrap_or_default());
+    let text = prometheus::render(&samples);
+    ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
+}
+
+#[cfg(feature = "count-allocations")]
+fn add_allocations(collector: &mut Collector) {
+    let (count, bytes) = runtime::sys::counting_allocator::counted();
+    collector.number(&ALLOCATIONS, &[], count);
+    collector.number(&ALLOCATED, &[], bytes);
+}
+
+#[cfg(feature = "count-allocations")]
+static ALLOCATIONS: Family = Family {
+    name: "sluice_allocations_total",
+    help: "Allocations of the process (only in a build that counts them).",
+    kind: Kind::Counter,
+};
+#[cfg(feature = "count-allocations")]
+static ALLOCATED: Family = Family {
+    name: "sluice_allocated_bytes_total",
+    help: "Bytes allocated (only in a build that counts them).",
+    kind: Kind::Counter,
+};
+static SILENT: Family = Family {
+    name: "sluice_shards_silent",
+    help: "Shards that did not respond before the metrics timeout.",
+    kind: Kind::Gauge,
+};
+static RESIDENT: Family = Family {
+    name: "sluice_resident_memory_bytes",
+    help: "Resident memory of the process.",
+    kind: Kind::Gauge,
+};
+static DISCARD: Family = Family {
+    name: "sluice_storage_discard",
+    help: "1 if storage.discard is on: records are acknowledged and not stored.",
+    kind: Kind::Gauge,
+};
+static DRIVER: Family = Family {
+    name: "sluice_io_driver",
+    help: "1 for the I/O driver in use.",
+    kind: Kind::Gauge,
+};

@@ -1,0 +1,197 @@
+//! MQTT over admin HTTP: who is connected, and what the rules did.
+//!
+//! What it is        `GET /mqtt`; JSON. In a cluster the home node supplies it.
+//! Invariants        1. an answer shows a bounded number of clients and of groups that share a
+//!                      subscription, and says how many others there are.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use bytes::Bytes;
+use mqtt_server::bridge::{BridgeStatus, BridgeTask};
+use mqtt_server::limits::MQTT_STATUS_TIMEOUT;
+use mqtt_server::metrics::Totals;
+use mqtt_server::shares::ShareStatus;
+use mqtt_server::status::{ClientStatus, MqttStatus};
+use mqtt_server::{MqttService, home};
+use node::peers::{self, Call};
+use node::shard::control::NoAnswer;
+use node::shard::{Shard, ShardId};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Admin;
+use super::mirrors::{axum_json, failed};
+use crate::limits::{MQTT_STATUS_CLIENTS_MAX, MQTT_STATUS_SHARES_MAX};
+
+/// Asks the home node for its status; the payload of the response is the JSON.
+#[derive(Serialize, Deserialize)]
+struct HomeStatus;
+
+impl Call for HomeStatus {
+    const ID: u16 = 66;
+    type Response = ();
+}
+
+/// Everything about the listener.
+pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
+    match report(&admin).await {
+        Ok(status) => axum_json(&status),
+        Err(no_answer) => failed(&no_answer),
+    }
+}
+
+/// The body of `GET /mqtt`.
+pub(super) async fn report(admin: &Admin) -> Result<Value, NoAnswer> {
+    let bridges = admin.bridges.clone();
+    let asked = admin.control.ask_async(0, |shard| async move {
+        match ask_home(&shard).await {
+            Some(status) => status,
+            None => own_status(&shard, &bridges).await,
+        }
+    });
+    asked.await
+}
+
+/// Lets the other nodes of a cluster ask for this one's status, and for its part of the page.
+pub async fn serve_mqtt_status(admin: &Admin) -> Result<(), NoAnswer> {
+    for id in admin.control.shards() {
+        let bridges = admin.bridges.clone();
+        let registered = admin.control.ask(id, move |shard| {
+            super::page::serve(shard);
+            peers::serve(shard, move |shard, _from, _: HomeStatus, _payload| {
+                let bridges = bridges.clone();
+                async move {
+                    let status = own_status(&shard, &bridges).await;
+                    ((), Bytes::from(status.to_string()))
+                }
+            });
+        });
+        registered.await?;
+    }
+    Ok(())
+}
+
+/// `None` unless another node is the home and responds.
+async fn ask_home(shard: &Rc<Shard>) -> Option<Value> {
+    let node = home::node(shard).filter(|node| *node != shard.node_id())?;
+    let called = peers::call(shard, node, HomeStatus, Bytes::new(), MQTT_STATUS_TIMEOUT);
+    serde_json::from_slice(&called.await.ok()?.1).ok()
+}
+
+async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
+    let mut parts = Vec::new();
+    let mut clients = MQTT_STATUS_CLIENTS_MAX;
+    let mut shares = MQTT_STATUS_SHARES_MAX;
+    for id in 0..shard.shard_count() {
+        let part = shard.call(id, move |there| {
+            let service = there.service::<MqttService>();
+            service.status(there, clients, shares)
+        });
+        let part = part.await;
+        clients -= part.clients.len().min(clients);
+        shares -= part.shares.len().min(shares);
+        parts.push((id, part));
+    }
+    let mut status = status_json(parts, bridges);
+    if let Some(fields) = status.as_object_mut().filter(|_| shard.is_clustered()) {
+        let home_node = home::is_here(shard).then(|| shard.node_id());
+        fields.insert("home_node".to_owned(), json!(home_node));
+    }
+    status
+}
+
+fn status_json(parts: Vec<(ShardId, MqttStatus)>, bridges: &[Arc<BridgeTask>]) -> Value {
+    let all = || parts.iter().map(|(_, part)| part);
+    let total = |of: fn(&Totals) -> u64| -> u64 { all().map(|part| of(&part.totals)).sum() };
+    let sum = |of: fn(&MqttStatus) -> usize| -> usize { all().map(of).sum() };
+    let mut rules: BTreeMap<usize, (&str, u64)> = BTreeMap::new();
+    for part in all() {
+        for (number, (rule, count)) in part.rules.iter().enumerate() {
+            rules.entry(number).or_insert((rule, 0)).1 += count;
+        }
+    }
+    let rules: Vec<Value> = rules
+        .values()
+        .map(|(rule, messages)| json!({ "rule": rule, "messages": messages }))
+        .collect();
+    let shown = sum(|part| part.clients.len());
+    let connections = sum(|part| part.connections);
+    let clients: Vec<Value> = parts
+        .iter()
+        .flat_map(|(shard, part)| {
+            part.clients
+                .iter()
+                .map(|client| client_json(*shard, client))
+        })
+        .collect();
+    let shares = all().flat_map(|part| part.shares.iter().map(share_json));
+    let shares: Vec<Value> = shares.collect();
+    let shares_left_out = sum(|part| part.share_count).saturating_sub(shares.len());
+    let bridges = bridges.iter();
+    let bridges: Vec<Value> = bridges.map(|one| bridge_json(&one.status())).collect();
+    json!({
+        "connections": connections,
+        "connections_opened": total(|totals| totals.opened),
+        "logins_refused": total(|totals| totals.logins_refused),
+        "sessions": sum(|part| part.sessions),
+        "retained_messages": sum(|part| part.retained_messages),
+        "publishes_qos_0": total(|totals| totals.publishes[0]),
+        "publishes_qos_1": total(|totals| totals.publishes[1]),
+        "publishes_qos_2": total(|totals| totals.publishes[2]),
+        "publishes_dropped": total(|totals| totals.dropped),
+        "publishes_refused": total(|totals| totals.refused),
+        "deliveries": total(|totals| totals.delivered),
+        "rules": rules,
+        "bridges": bridges,
+        "shared_subscriptions": shares,
+        "shared_subscriptions_left_out": shares_left_out,
+        "clients": clients,
+        "clients_left_out": connections.saturating_sub(shown),
+    })
+}
+
+fn bridge_json(bridge: &BridgeStatus) -> Value {
+    json!({
+        "name": bridge.name,
+        "address": bridge.address,
+        "client_id": bridge.client_id,
+        "state": bridge.state,
+        "error": bridge.error,
+        "received": bridge.counts.received,
+        "stored": bridge.counts.stored,
+        "acknowledged": bridge.counts.acknowledged,
+        "unacknowledged": bridge.unacknowledged,
+        "reconnects": bridge.counts.connects.saturating_sub(1),
+        "sessions_lost": bridge.counts.sessions_lost.saturating_sub(1),
+    })
+}
+
+fn share_json(share: &ShareStatus) -> Value {
+    json!({
+        "group": share.group,
+        "filter": share.filter,
+        "connected": share.connected,
+        "away": share.away,
+        "unacknowledged": share.unacknowledged,
+        "returned": share.returned,
+    })
+}
+
+fn client_json(shard: ShardId, client: &ClientStatus) -> Value {
+    json!({
+        "client_id": client.client_id,
+        "user": client.user,
+        "address": client.address,
+        "version": client.version,
+        "shard": shard,
+        "connected_seconds": client.connected_seconds,
+        "session_expiry_seconds": client.session_expiry_seconds,
+        "subscriptions": client.subscriptions,
+        "waiting_publishes": client.waiting_publishes,
+        "unacknowledged": client.unacknowledged,
+    })
+}

@@ -1,0 +1,104 @@
+//! Samples the metrics of this node into the history that the overview plots.
+
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Once, PoisonError};
+use std::time::Instant;
+
+use node::shard::control::NoAnswer;
+use runtime::metrics::{Sample, Value};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use web::history::{Counters, Gauges, History, Link};
+use web::limits::{IDLE_SAMPLE_INTERVAL, SAMPLE_INTERVAL};
+
+use super::Admin;
+
+static HISTORY: LazyLock<Mutex<History>> = LazyLock::new(Mutex::default);
+static VISITED: Notify = Notify::const_new();
+
+/// Shards read it too, for other nodes.
+pub(super) fn history() -> MutexGuard<'static, History> {
+    HISTORY.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Somebody watches, so samples are taken at the full rate.
+pub(super) fn handle_visit() {
+    VISITED.notify_one();
+}
+
+/// Starts the sampling with the first admin listener.
+pub(crate) fn start_sampling(admin: &Arc<Admin>) {
+    static STARTED: Once = Once::new();
+    STARTED.call_once(|| drop(tokio::spawn(sample(Arc::clone(admin)))));
+}
+
+async fn sample(admin: Arc<Admin>) {
+    let (started, divisor) = (Instant::now(), admin.process.config.timeout_divisor());
+    loop {
+        if let Ok(disk_bytes) = log_bytes(&admin).await {
+            record(started, &admin.samples().await, disk_bytes);
+        }
+        sleep(SAMPLE_INTERVAL / divisor).await;
+        if history().is_idle() {
+            let rest = IDLE_SAMPLE_INTERVAL.saturating_sub(SAMPLE_INTERVAL) / divisor;
+            let _unvisited: Result<(), _> = timeout(rest, VISITED.notified()).await;
+        }
+    }
+}
+
+/// Unlike the size of the segments, this includes the records that are only in the journal.
+async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
+    let mut bytes = 0;
+    for id in admin.control.shards() {
+        let of_shard = admin.control.ask(id, |shard| {
+            let partitions = shard.state().partitions().all();
+            partitions
+                .iter()
+                .map(|one| one.log().size_bytes())
+                .sum::<u64>()
+        });
+        bytes += of_shard.await?;
+    }
+    Ok(bytes)
+}
+
+fn record(started: Instant, samples: &[Sample], disk_bytes: u64) {
+    let total = |name: &str| total(samples, name);
+    // The counters of a silent shard are missing from the totals.
+    if total("sluice_shards_silent") > 0 {
+        return;
+    }
+    let totals = Counters {
+        records: total("sluice_produced_records_total"),
+        record_bytes: total("sluice_produced_bytes_total"),
+        written_bytes: total("sluice_disk_written_bytes_total"),
+        lost_records: total("sluice_mirror_missing_records_total"),
+        flushes: total("sluice_storage_journal_commits_total"),
+        flush_microseconds: total("sluice_storage_journal_commit_microseconds_total"),
+    };
+    let links = samples
+        .iter()
+        .filter(|one| one.family.name == "sluice_mirror_link_state");
+    let states = links
+        .flat_map(|one| &one.labels)
+        .filter(|(label, _)| *label == "state");
+    let gauges = Gauges {
+        lag_records: total("sluice_mirror_lag_records"),
+        link: states
+            .map(|(_, state)| Link::of(state))
+            .max()
+            .unwrap_or_default(),
+        memory_bytes: total("sluice_resident_memory_bytes"),
+        disk_bytes,
+    };
+    history().handle_sample(started.elapsed(), totals, gauges);
+}
+
+/// The sum of a counter or gauge over its labels and shards.
+fn total(samples: &[Sample], name: &str) -> u64 {
+    let named = samples.iter().filter(|one| one.family.name == name);
+    let number = |sample: &Sample| match sample.value {
+        Value::Number(number) => number,
+        Value::Histogram(_) => 0,
+    };
+    named.map(number).sum()
+}

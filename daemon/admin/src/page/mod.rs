@@ -1,0 +1,332 @@
+//! The web page: its routes, the checks of each request, and the facts that `web` renders.
+//!
+//! Invariants        1. [`protect`] and the guard of [`super::access`] cover every route.
+//!                   2. few pages are built at once, and a client that leaves frees no turn early.
+//! Reading order     [`views`], [`questions`], then [`health`], [`records`] and [`actions`].
+
+mod actions;
+mod health;
+mod history;
+mod limits;
+mod questions;
+mod records;
+mod views;
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use access::Listener;
+use axum::Router;
+use axum::extract::{Extension, Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::{get, post};
+use node::shard::control::NoAnswer;
+use node::shard::{Process, Shard};
+use security::access::Resource;
+use security::acl::Operation;
+use tokio::sync::Semaphore;
+use web::guard::{CONTENT_SECURITY_POLICY, Exposure, OPEN_LISTENER, Source};
+use web::pages::Context;
+use web::query::Query;
+
+pub(super) use self::history::start_sampling;
+use self::limits::{PAGES_MAX, SEARCHES_MAX};
+use self::questions::Asker;
+pub(super) use self::questions::serve;
+pub(super) use self::views::partition_ends;
+use super::Admin;
+use super::access::Caller;
+
+static PAGES: Semaphore = Semaphore::const_new(PAGES_MAX);
+static SEARCHES: Semaphore = Semaphore::const_new(SEARCHES_MAX);
+
+/// An HTTP status and a sentence.
+type Refusal = (StatusCode, String);
+
+/// How one listener is reached.
+pub(super) struct Site {
+    exposure: Exposure,
+    /// The host names that are known to mean this machine.
+    own_names: Vec<String>,
+}
+
+/// One request for a page.
+struct Visit {
+    admin: Arc<Admin>,
+    caller: Caller,
+    context: Context,
+}
+
+#[derive(Clone, Copy)]
+enum View {
+    Overview,
+    Topics,
+    Topic,
+    Records,
+    Record,
+    Groups,
+    Group,
+    Mqtt,
+    Mirrors,
+    Transforms,
+    Logs,
+    Cluster,
+    Doctor,
+}
+
+const VIEWS: [(&str, View); 13] = [
+    ("/", View::Overview),
+    ("/ui/topics", View::Topics),
+    ("/ui/topic", View::Topic),
+    ("/ui/records", View::Records),
+    ("/ui/record", View::Record),
+    ("/ui/groups", View::Groups),
+    ("/ui/group", View::Group),
+    ("/ui/mqtt", View::Mqtt),
+    ("/ui/mirrors", View::Mirrors),
+    ("/ui/transforms", View::Transforms),
+    ("/ui/logs", View::Logs),
+    ("/ui/cluster", View::Cluster),
+    ("/ui/doctor", View::Doctor),
+];
+
+impl Site {
+    pub(super) fn new(listener: &Listener, bound: SocketAddr, process: &Process) -> Arc<Self> {
+        let exposure = match bound.ip().to_canonical().is_loopback() {
+            _ if listener.config.authenticates() => Exposure::Authenticated,
+            true => Exposure::Loopback,
+            false => Exposure::Network,
+        };
+        let config = &process.config;
+        let tables = config.listeners.iter();
+        let tables = tables.flat_map(|one| one.advertise.iter().chain([&one.listen]));
+        let addresses = tables
+            .chain(&config.admin_listen)
+            .chain([&process.advertised]);
+        let hosts = addresses.map(|address| address.host.clone());
+        let own_names = hosts.chain([config::machine_name()]).collect();
+        Arc::new(Self {
+            exposure,
+            own_names,
+        })
+    }
+
+    /// Refuses DNS rebinding on the JSON routes. Only browsers are checked, so that other clients
+    /// may use any name. A script can replace a browser's `Accept-Language`, but not remove it.
+    ///
+    /// Errors: the response that refuses the request.
+    pub(super) fn allow_browser(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let agent = headers.get(header::USER_AGENT);
+        let is_browser = headers.contains_key(header::ACCEPT_LANGUAGE)
+            || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+        match source(headers).check_host(self.exposure, &self.own_names) {
+            Err(reason) if is_browser => Err((StatusCode::FORBIDDEN, reason + "\n")),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// For a route outside the page that may return the contents of records.
+    ///
+    /// Errors: the response that refuses the request.
+    pub(super) fn allow_contents(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let checked = match self.exposure == Exposure::Network {
+            true => Err(OPEN_LISTENER.to_owned()),
+            false => source(headers).check_host(self.exposure, &self.own_names),
+        };
+        checked.map_err(|reason| (StatusCode::FORBIDDEN, reason + "\n"))
+    }
+}
+
+fn source(headers: &HeaderMap) -> Source<'_> {
+    // A value that is not text matches nothing that is allowed.
+    let text = |name: &str| {
+        headers
+            .get(name)
+            .map(|value| value.to_str().unwrap_or("?.?"))
+    };
+    Source {
+        host: text("host"),
+        origin: text("origin"),
+        site: text("sec-fetch-site"),
+        mode: text("sec-fetch-mode"),
+    }
+}
+
+/// All routes of the page, without their layers.
+pub(super) fn routes() -> Router<Arc<Admin>> {
+    let mut router = Router::new().route("/ui/actions/{action}", post(actions::handle));
+    for (path, view) in VIEWS {
+        router = router.route(path, get(handle).layer(Extension(view)));
+    }
+    for (path, kind, content) in web::ASSETS {
+        let headers = [
+            (header::CONTENT_TYPE, kind),
+            (header::CACHE_CONTROL, "private, max-age=300"),
+        ];
+        router = router.route(path, get(move || std::future::ready((headers, content))));
+    }
+    router
+}
+
+/// The layer that keeps other web sites out. It comes before the login.
+pub(super) async fn protect(
+    State(site): State<Arc<Site>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let checked = {
+        let source = source(request.headers());
+        let host = source.check_host(site.exposure, &site.own_names);
+        host.and_then(|()| source.check_site(request.method().is_safe()))
+    };
+    let mut response = match checked {
+        Ok(()) => next.run(request).await,
+        Err(reason) => (StatusCode::FORBIDDEN, reason + "\n").into_response(),
+    };
+    for (name, value) in [
+        ("content-security-policy", CONTENT_SECURITY_POLICY),
+        ("x-content-type-options", "nosniff"),
+        ("cross-origin-resource-policy", "same-origin"),
+        // With `no-referrer`, a browser would post with `Origin: null`.
+        ("referrer-policy", "same-origin"),
+        ("cache-control", "no-store"),
+        // A browser would keep up to six of the few connections of this listener.
+        ("connection", "close"),
+    ] {
+        response
+            .headers_mut()
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn handle(
+    State(admin): State<Arc<Admin>>,
+    Extension(view): Extension<View>,
+    Extension(site): Extension<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> Response {
+    let turn = match matches!(view, View::Records | View::Record) {
+        true => SEARCHES.acquire().await,
+        false => PAGES.acquire().await,
+    };
+    let mut visit = Visit::new(admin, &site, caller, &uri);
+    let built = tokio::spawn(async move {
+        let _turn = turn;
+        match visit.render(view).await {
+            Ok(page) => Html(page).into_response(),
+            Err((status, reason)) => {
+                let title = status.canonical_reason().unwrap_or("Error");
+                (status, Html(visit.context.error(title, &reason))).into_response()
+            }
+        }
+    });
+    built
+        .await
+        .unwrap_or_else(|_stopping| StatusCode::SERVICE_UNAVAILABLE.into_response())
+}
+
+impl Visit {
+    fn new(admin: Arc<Admin>, site: &Site, caller: Caller, uri: &Uri) -> Self {
+        let config = &admin.process.config;
+        let is_open = site.exposure == Exposure::Network;
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let context = Context {
+            host: config::machine_name(),
+            node: i32::try_from(config.node_id)
+                .ok()
+                .filter(|_| config.cluster.is_some()),
+            now_ms: i64::try_from(now.as_millis()).unwrap_or(i64::MAX),
+            query: Query::parse(uri.query().unwrap_or_default().as_bytes()),
+            may_act: !is_open && caller.access().allows(Operation::Alter, Resource::CLUSTER),
+            is_open,
+            silent_nodes: Vec::new(),
+        };
+        Self {
+            admin,
+            caller,
+            context,
+        }
+    }
+
+    async fn render(&mut self, view: View) -> Result<String, Refusal> {
+        history::handle_visit();
+        match view {
+            View::Overview => health::overview(self).await,
+            View::Topics => views::topics(self).await,
+            View::Topic => views::topic(self).await,
+            View::Records => records::browser(self).await,
+            View::Record => records::single(self).await,
+            View::Groups => views::groups(self).await,
+            View::Group => views::group(self).await,
+            View::Mqtt => views::mqtt(self).await,
+            View::Mirrors => views::mirrors(self).await,
+            View::Transforms => views::transforms(self).await,
+            View::Logs => views::logs(self).await,
+            View::Cluster => views::cluster(self).await,
+            View::Doctor => health::doctor(self).await,
+        }
+    }
+
+    /// Runs `task` on shard 0, and notes the nodes that did not respond to it.
+    async fn gather<T, F>(
+        &mut self,
+        task: impl FnOnce(Rc<Asker>) -> F + Send + 'static,
+    ) -> Result<T, Refusal>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + 'static,
+    {
+        let silent = self.context.silent_nodes.clone();
+        let asked = self
+            .admin
+            .control
+            .ask_async(0, move |shard: Rc<Shard>| async move {
+                let asker = Asker::new(shard, silent);
+                let result = task(Rc::clone(&asker)).await;
+                (result, asker.silent_nodes())
+            });
+        let (result, silent) = asked.await.map_err(unavailable)?;
+        self.context.silent_nodes = silent;
+        Ok(result)
+    }
+
+    /// The topic of the URL, if the user may apply `operation` to it.
+    fn topic(&self, operation: Operation) -> Result<String, Refusal> {
+        let name = self.context.query.text("topic");
+        self.caller.require(operation, Resource::topic(name))?;
+        Ok(name.to_owned())
+    }
+
+    /// Whether the user may see the contents of a topic.
+    fn require_contents(&self, topic: &str) -> Result<(), Refusal> {
+        if self.context.is_open {
+            return Err((StatusCode::FORBIDDEN, OPEN_LISTENER.to_owned()));
+        }
+        self.caller.require(Operation::Read, Resource::topic(topic))
+    }
+}
+
+fn unavailable(no_answer: NoAnswer) -> Refusal {
+    let reason = format!("The broker is not well: {no_answer}. Read its log, and check the disk.");
+    (StatusCode::SERVICE_UNAVAILABLE, reason)
+}
+
+fn not_found(kind: &str, name: &str) -> Refusal {
+    (
+        StatusCode::NOT_FOUND,
+        format!("There is no {kind} “{name}”."),
+    )
+}
+
+fn invalid(reason: String) -> Refusal {
+    (StatusCode::BAD_REQUEST, reason)
+}

@@ -1,0 +1,371 @@
+//! The facts of the pages that list things, reduced to what the user may see.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use mirror::DEAD_LETTER_SUFFIX;
+use mirror_service::report;
+use mqtt_server::home;
+use node::route;
+use node::shard::Shard;
+use security::access::{Access, Resource};
+use security::acl::Operation;
+use serde_json::Value;
+use transform_service::{manage, status};
+use web::guard::OPEN_LISTENER;
+use web::limits::ROWS_MAX;
+use web::pages;
+use web::pages::groups::Group;
+use web::pages::mqtt::Retained;
+use web::pages::topics::{Extent, PartitionRow, Setting, TopicRow};
+
+use super::limits::RETAINED_ROUNDS_MAX;
+use super::questions::{Asker, Extents, Groups, Mirrors, RetainedTopics};
+use super::{Refusal, Visit, invalid, not_found, unavailable};
+
+/// Cuts a list to one page, and returns the name after which the next one starts.
+fn paginate<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> String) -> Option<String> {
+    let has_more = rows.len() > ROWS_MAX;
+    rows.truncate(ROWS_MAX);
+    rows.last().filter(|_| has_more).map(name)
+}
+
+async fn extents(asker: &Asker, question: Extents) -> BTreeMap<(usize, i32), Extent> {
+    let answers = asker.ask_all(question).await;
+    answers
+        .into_iter()
+        .flat_map(|(_, extents)| extents)
+        .collect()
+}
+
+/// The high watermarks of all partitions of these topics, by position of the topic and partition.
+/// Those whose leader does not respond are missing.
+pub(crate) async fn partition_ends(
+    shard: Rc<Shard>,
+    topics: &[String],
+) -> BTreeMap<(usize, i32), i64> {
+    let wanted = topics.iter().map(|name| (name.clone(), 0..i32::MAX));
+    let asker = Asker::new(shard, Vec::new());
+    let answers = asker.ask_all(Extents(wanted.collect())).await;
+    let mut ends = BTreeMap::new();
+    for (key, extent) in answers.into_iter().flat_map(|(_, extents)| extents) {
+        // A deposed leader may answer too.
+        let end = ends.entry(key).or_insert(extent.end);
+        *end = extent.end.max(*end);
+    }
+    ends
+}
+
+/// One page of topics and one more, with the broker's own topics last.
+async fn topic_rows(
+    asker: Rc<Asker>,
+    access: Access,
+    after: String,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<TopicRow> {
+    let catalog = asker.shard.catalog();
+    let start = (kafka_lite::catalog::is_internal(&after), after.as_str());
+    let mut topics = Vec::from_iter(
+        catalog
+            .topics()
+            .filter(|one| is_wanted(&one.name) && (one.is_internal(), &*one.name) > start),
+    );
+    topics.sort_by(|one, other| {
+        (one.is_internal(), &one.name).cmp(&(other.is_internal(), &other.name))
+    });
+    let visible = topics
+        .into_iter()
+        .filter(|one| access.allows(Operation::Describe, Resource::topic(&one.name)));
+    let mut rows = Vec::from_iter(visible.take(ROWS_MAX + 1).map(|topic| TopicRow {
+        name: topic.name.to_string(),
+        is_internal: topic.is_internal(),
+        partitions: topic.partitions.len(),
+        replicas: topic.partition(0).map_or(0, |first| first.replicas.len()),
+        extents: Vec::new(),
+    }));
+    let wanted = rows
+        .iter()
+        .map(|row| (row.name.clone(), 0..i32::MAX))
+        .collect();
+    for ((number, _), extent) in extents(&asker, Extents(wanted)).await {
+        if let Some(row) = rows.get_mut(number) {
+            row.extents.push(extent);
+        }
+    }
+    rows
+}
+
+pub(super) async fn topics(visit: &mut Visit) -> Result<String, Refusal> {
+    let [filter, after] = ["filter", "after"].map(|name| visit.context.query.text(name).to_owned());
+    let access = visit.caller.access().clone();
+    let is_wanted = move |name: &str| name.contains(&filter);
+    let mut rows = visit
+        .gather(move |asker| topic_rows(asker, access, after, is_wanted))
+        .await?;
+    let next = paginate(&mut rows, |row| row.name.clone());
+    Ok(pages::topics::list(&visit.context, &rows, next.as_deref()))
+}
+
+pub(super) async fn topic(visit: &mut Visit) -> Result<String, Refusal> {
+    let name = visit.topic(Operation::Describe)?;
+    let after = visit
+        .context
+        .query
+        .number::<i32>("after")
+        .map_err(invalid)?;
+    let first = after.map_or(0, |after| after.saturating_add(1));
+    let shows_settings = visit
+        .caller
+        .access()
+        .allows(Operation::DescribeConfigs, Resource::topic(&name));
+    let (mut rows, settings) = visit
+        .gather(move |asker| describe_topic(asker, name, first))
+        .await??;
+    let next = paginate(&mut rows, |row| row.index.to_string());
+    let settings = shows_settings.then_some(settings.as_slice());
+    Ok(pages::topics::detail(
+        &visit.context,
+        &rows,
+        next.as_deref(),
+        settings,
+    ))
+}
+
+async fn describe_topic(
+    asker: Rc<Asker>,
+    name: String,
+    first: i32,
+) -> Result<(Vec<PartitionRow>, Vec<Setting>), Refusal> {
+    let (shard, catalog) = (&asker.shard, asker.shard.catalog());
+    let topic = catalog
+        .topic(&name)
+        .ok_or_else(|| not_found("topic", &name))?;
+    let wanted = first..first.saturating_add(i32::try_from(ROWS_MAX + 1).unwrap_or(i32::MAX));
+    let extents = extents(&asker, Extents(vec![(name.clone(), wanted.clone())])).await;
+    let rows = wanted.filter_map(|index| {
+        let leader = route::leader(shard, topic, index);
+        Some(PartitionRow {
+            index,
+            replicas: topic
+                .partition(index)?
+                .replicas
+                .iter()
+                .map(|one| one.node_id)
+                .collect(),
+            leader: leader.as_ref().map(|leader| leader.node),
+            in_sync: leader.map(|leader| leader.in_sync).unwrap_or_default(),
+            extent: extents.get(&(0, index)).copied(),
+        })
+    });
+    let rows = rows.collect();
+    let layers = catalog.layers(shard.node_id(), shard.static_configs());
+    let described = layers.describe_topic(&topic.configs, None).into_iter();
+    let mut settings = Vec::from_iter(described.map(|one| Setting {
+        is_own: topic.configs.contains_key(one.name),
+        name: one.name,
+        value: one.value.unwrap_or_default(),
+    }));
+    settings.sort_by_key(|one| (!one.is_own, one.name));
+    Ok((rows, settings))
+}
+
+/// The groups that the user may describe, with the end offsets of their partitions, and the name
+/// after which the next page starts. Whoever may describe the cluster may list all names.
+async fn find_groups(
+    asker: Rc<Asker>,
+    access: Access,
+    question: Groups,
+) -> (Vec<Group>, Option<String>) {
+    let answers = asker.ask_all(question).await;
+    let mut groups = Vec::from_iter(answers.into_iter().flat_map(|(_, groups)| groups));
+    groups.sort_by(|one, other| one.name.cmp(&other.name));
+    let next = paginate(&mut groups, |group| group.name.clone());
+    groups.retain(|group| access.allows(Operation::Describe, Resource::group(&group.name)));
+    let mut names: Vec<String> = Vec::new();
+    for group in &mut groups {
+        group
+            .topics
+            .retain(|(topic, _)| access.allows(Operation::Describe, Resource::topic(topic)));
+        names.extend(group.topics.iter().map(|(topic, _)| topic.clone()));
+    }
+    names.sort_unstable();
+    names.dedup();
+    let wanted = names
+        .iter()
+        .map(|name| (name.clone(), 0..i32::MAX))
+        .collect();
+    let extents = extents(&asker, Extents(wanted)).await;
+    for (topic, commits) in groups.iter_mut().flat_map(|group| &mut group.topics) {
+        let number = names.binary_search(topic).unwrap_or(usize::MAX);
+        for commit in commits {
+            commit.end = extents
+                .get(&(number, commit.partition))
+                .map(|extent| extent.end);
+        }
+    }
+    (groups, next)
+}
+
+pub(super) async fn groups(visit: &mut Visit) -> Result<String, Refusal> {
+    let [filter, after] = ["filter", "after"].map(|name| visit.context.query.text(name).to_owned());
+    let (access, question) = (
+        visit.caller.access().clone(),
+        Groups::Page { filter, after },
+    );
+    let (groups, next) = visit
+        .gather(move |asker| find_groups(asker, access, question))
+        .await?;
+    Ok(pages::groups::list(
+        &visit.context,
+        &groups,
+        next.as_deref(),
+    ))
+}
+
+pub(super) async fn group(visit: &mut Visit) -> Result<String, Refusal> {
+    let name = visit.context.query.text("group").to_owned();
+    visit
+        .caller
+        .require(Operation::Describe, Resource::group(&name))?;
+    let (access, question) = (visit.caller.access().clone(), Groups::Named(name.clone()));
+    let (groups, _) = visit
+        .gather(move |asker| find_groups(asker, access, question))
+        .await?;
+    let group = groups.first().ok_or_else(|| not_found("group", &name))?;
+    Ok(pages::groups::detail(&visit.context, group))
+}
+
+pub(super) async fn mqtt(visit: &mut Visit) -> Result<String, Refusal> {
+    let filter = visit.context.query.get("filter").unwrap_or("#").to_owned();
+    let (access, after) = (
+        visit.caller.access().clone(),
+        visit.context.query.text("after").to_owned(),
+    );
+    // The topic of a retained message is the key of a record.
+    let retained = match visit.context.is_open {
+        true => Err(OPEN_LISTENER.to_owned()),
+        false => {
+            visit
+                .gather(move |asker| find_retained(asker, access, filter, after))
+                .await?
+        }
+    };
+    let status = crate::mqtt::report(&visit.admin)
+        .await
+        .map_err(unavailable)?;
+    Ok(pages::mqtt::render(&visit.context, &status, &retained))
+}
+
+async fn find_retained(
+    asker: Rc<Asker>,
+    access: Access,
+    filter: String,
+    mut after: String,
+) -> Result<(Vec<Retained>, Option<String>), String> {
+    if !mqtt::filter::is_topic_filter(&filter) {
+        return Err(format!(
+            "“{filter}” is not an MQTT topic filter such as plant/+/temperature."
+        ));
+    }
+    let node = home::node(&asker.shard).unwrap_or_else(|| asker.shard.node_id());
+    let mut visible: Vec<Retained> = Vec::new();
+    for _ in 0..RETAINED_ROUNDS_MAX {
+        let question = RetainedTopics {
+            filter: filter.clone(),
+            after,
+        };
+        let listed = asker.ask(node, question).await.unwrap_or_default();
+        let is_last = listed.len() <= ROWS_MAX;
+        after = listed
+            .last()
+            .map(|last| last.topic.clone())
+            .unwrap_or_default();
+        visible.extend(
+            listed
+                .into_iter()
+                .filter(|one| access.allows_mqtt(Operation::Read, "", &one.topic)),
+        );
+        if is_last || visible.len() > ROWS_MAX {
+            let next = paginate(&mut visible, |one| one.topic.clone());
+            return Ok((visible, next));
+        }
+    }
+    Err("Many topics match that you may not read. Use a narrower filter.".to_owned())
+}
+
+/// Each mirror of the cluster as in `GET /mirrors`, with its monthly cap.
+pub(super) async fn find_mirrors(asker: Rc<Asker>) -> Vec<(Value, Option<u64>)> {
+    let answers = asker.ask_all(Mirrors).await.into_iter();
+    let nodes = answers.map(|(node, json)| (node, serde_json::from_str(&json).unwrap_or_default()));
+    let with_cap = |status: Value| {
+        let name = status.get("name").and_then(Value::as_str);
+        let config = asker
+            .shard
+            .config()
+            .mirrors
+            .iter()
+            .find(|one| Some(one.name.as_str()) == name);
+        let cap = config.and_then(|config| config.month_bytes_max);
+        (status, cap)
+    };
+    report::of_cluster(nodes.collect())
+        .into_iter()
+        .map(with_cap)
+        .collect()
+}
+
+pub(super) async fn mirrors(visit: &mut Visit) -> Result<String, Refusal> {
+    let mirrors = visit.gather(find_mirrors).await?;
+    let access = visit.caller.access().clone();
+    let letters = visit.gather(move |asker| {
+        let is_mirrored = {
+            let shard = Rc::clone(&asker.shard);
+            move |name: &str| {
+                let source = name.strip_suffix(DEAD_LETTER_SUFFIX);
+                let is_topic = source.is_some_and(|source| shard.catalog().topic(source).is_some());
+                is_topic && !shard.config().mirrors.is_empty()
+            }
+        };
+        topic_rows(asker, access, String::new(), is_mirrored)
+    });
+    let letters = letters.await?;
+    Ok(pages::mirrors::render(&visit.context, &mirrors, &letters))
+}
+
+pub(super) async fn find_transforms(asker: Rc<Asker>) -> Value {
+    status::list(&asker.shard).await
+}
+
+pub(super) async fn transforms(visit: &mut Visit) -> Result<String, Refusal> {
+    let status = visit.gather(find_transforms).await?;
+    note_silent_nodes(visit, &status);
+    Ok(pages::transforms::list(&visit.context, &status))
+}
+
+/// A module may log the records that it reads.
+pub(super) async fn logs(visit: &mut Visit) -> Result<String, Refusal> {
+    let name = visit.context.query.text("name").to_owned();
+    let wanted = name.clone();
+    let found = visit.gather(move |asker| async move { manage::find(&asker.shard, &wanted).ok() });
+    let deployment = found.await?.ok_or_else(|| not_found("transform", &name))?;
+    visit.require_contents(&deployment.definition.input_topic)?;
+    let logs = visit
+        .gather(move |asker| async move { status::logs(&asker.shard, name).await })
+        .await?;
+    note_silent_nodes(visit, &logs);
+    Ok(pages::transforms::logs(&visit.context, &logs))
+}
+
+fn note_silent_nodes(visit: &mut Visit, status: &Value) {
+    let nodes = status.get("silent_nodes").cloned().unwrap_or_default();
+    visit.context.silent_nodes = serde_json::from_value(nodes).unwrap_or_default();
+}
+
+pub(super) async fn find_nodes(asker: Rc<Asker>) -> Value {
+    serde_json::to_value(node::peers::status::report(&asker.shard)).unwrap_or_default()
+}
+
+pub(super) async fn cluster(visit: &mut Visit) -> Result<String, Refusal> {
+    let report = visit.gather(find_nodes).await?;
+    Ok(pages::cluster::render(&visit.context, &report))
+}

@@ -1,0 +1,92 @@
+//! What the admin listener reports about the process itself: version, start time and settings.
+//!
+//! These facts exist before any shard does, and also in a degraded broker.
+
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use config::load::Setting;
+use runtime::metrics::{Collector, Family, Kind};
+use serde_json::json;
+
+static SETTINGS: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
+static STARTED: OnceLock<Instant> = OnceLock::new();
+
+/// Records the start of the process and the settings that it loaded.
+pub fn begin(loaded: Vec<Setting>) {
+    STARTED.get_or_init(Instant::now);
+    *settings() = loaded;
+}
+
+/// Records the value that the broker derived from a setting.
+pub fn set_effective(key: &str, value: impl ToString) {
+    if let Some(setting) = settings().iter_mut().find(|setting| setting.key == key) {
+        setting.effective = Some(value.to_string()).filter(|value| *value != setting.value);
+    }
+}
+
+/// Records a setting that a reload has changed.
+pub fn replace_setting(reloaded: Setting) {
+    if let Some(setting) = settings().iter_mut().find(|one| one.key == reloaded.key) {
+        *setting = reloaded;
+    }
+}
+
+fn settings() -> MutexGuard<'static, Vec<Setting>> {
+    SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn uptime() -> std::time::Duration {
+    STARTED.get().map(Instant::elapsed).unwrap_or_default()
+}
+
+/// The body of `/config`.
+pub(crate) fn description() -> serde_json::Value {
+    json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "host": config::machine_name(),
+        "uptime_seconds": uptime().as_secs(),
+        "settings": cli::command::tools::settings_json(&settings()),
+    })
+}
+
+/// `/config`
+pub(crate) async fn configuration() -> Response {
+    let body = description();
+    (
+        [(header::CONTENT_TYPE, "application/json")],
+        format!("{body}\n"),
+    )
+        .into_response()
+}
+
+pub(crate) fn collect(collector: &mut Collector, is_read_only: bool) {
+    let labels = [
+        ("version", env!("CARGO_PKG_VERSION")),
+        ("architecture", std::env::consts::ARCH),
+    ];
+    collector.number(&BUILD, &labels, 1);
+    // Derived at every scrape, because a gateway without a battery sets its clock after the start.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let started = now.unwrap_or_default().saturating_sub(uptime());
+    collector.number(&START_TIME, &[], started.as_secs());
+    collector.number(&READ_ONLY, &[], u64::from(is_read_only));
+}
+
+static BUILD: Family = Family {
+    name: "sluice_build_info",
+    help: "Always 1; the labels give the version and the architecture.",
+    kind: Kind::Gauge,
+};
+static START_TIME: Family = Family {
+    name: "sluice_start_time_seconds",
+    help: "When the process started, in seconds since 1970.",
+    kind: Kind::Gauge,
+};
+static READ_ONLY: Family = Family {
+    name: "sluice_disk_read_only",
+    help: "1 while the broker waits for its data directory to become writable.",
+    kind: Kind::Gauge,
+};

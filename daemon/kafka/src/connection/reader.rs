@@ -1,0 +1,356 @@
+//! The reading half: bytes in, requests on.
+//!
+//! What it is        one task per connection. It waits for room (answers in flight, messages to
+//!                   other shards, memory) before it takes the next frame, so that an overloaded
+//!                   broker reads slowly instead of growing.
+//! Invariants        1. a frame larger than the read buffer is read only after its memory is
+//!                      reserved.
+//!                   2. no read is ever cancelled: closing shuts the socket down and the read
+//!                      returns.
+//!                   3. the first frame that cannot be read, or is not a request, ends the
+//!                      connection.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Instant;
+
+use access::Session;
+use access::limits::{EOF_GRACE, READ_BUFFER_BYTES};
+use bytes::{Bytes, BytesMut};
+use kafka_lite::api::ApiKey;
+use kafka_lite::frame::{FrameError, FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
+use kafka_lite::header::{RequestHeader, Support};
+use monoio::buf::IoBufMut;
+use node::shard::{ConnectionId, Shard};
+use runtime::frame_pool;
+use runtime::memory_budget::Reservation;
+use runtime::stream::{self, Stream};
+
+use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
+use super::{Connection, login, writer};
+use crate::handlers::{self, Reply, RequestContext};
+use crate::limits::{
+    CLIENT_ID_TOLD_CHARS, READ_BUFFER_IDLE_BYTES, READ_BUFFER_SMALL_BYTES, SLOW_FRAME_TIME,
+};
+use crate::{KafkaService, refusals};
+
+/// Why a connection is no longer read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// The client closed its side; what it asked for is still answered.
+    Eof,
+    /// Nothing more may be written either.
+    Close(&'static str),
+}
+
+/// Serves one connection until it ends.
+pub async fn serve(shard: Rc<Shard>, mut stream: Stream, session: Session, id: ConnectionId) {
+    // Boxed, so that its state takes no memory afterwards.
+    if session.listener.takes_passwords()
+        && !Box::pin(login::log_in(&shard, &mut stream, &session)).await
+    {
+        return;
+    }
+    let connection = Connection::of_session(id, session, stream.descriptor());
+    shard
+        .service::<KafkaService>()
+        .add_connection(&shard, &connection);
+    let (read_half, write_half) = stream.split();
+    let writing = writer::run(Rc::clone(&shard), Rc::clone(&connection), write_half);
+    let writer = monoio::spawn(writing);
+    let mut reader = Reader::new(&shard, &connection, read_half);
+    let end = loop {
+        if let Err(end) = reader.step().await {
+            break end;
+        }
+    };
+    if let End::Close(reason) = end {
+        connection.close(reason);
+    }
+    connection.end_reading();
+    let Reader { half, .. } = reader;
+    let mut writer = writer;
+    if monoio::time::timeout(EOF_GRACE, &mut writer).await.is_err() {
+        connection.close("timeout completing responses after the client disconnected");
+        writer.await;
+    }
+    connection.close("client disconnected");
+    connection.descriptor.set(None);
+    drop(half);
+    shard
+        .service::<KafkaService>()
+        .remove_connection(&shard, &connection);
+}
+
+struct Reader<'a> {
+    shard: &'a Rc<Shard>,
+    connection: &'a Rc<Connection>,
+    half: stream::Reader,
+    splitter: FrameSplitter,
+    buffer: BytesMut,
+    /// How large the read buffer is made when it is empty.
+    wanted_bytes: usize,
+    /// Allows a read buffer above [`READ_BUFFER_SMALL_BYTES`]; kept until the connection ends.
+    large_buffer: Option<Reservation>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(shard: &'a Rc<Shard>, connection: &'a Rc<Connection>, half: stream::Reader) -> Self {
+        let frame_bytes_max = shard.config().socket_request_max_bytes;
+        Self {
+            shard,
+            connection,
+            half,
+            splitter: FrameSplitter::for_requests(
+                usize::try_from(frame_bytes_max).unwrap_or(usize::MAX),
+            ),
+            buffer: BytesMut::new(),
+            wanted_bytes: READ_BUFFER_SMALL_BYTES,
+            large_buffer: None,
+        }
+    }
+
+    /// Sizes of the read buffer while little arrives and while much does.
+    fn buffer_sizes(&self) -> (usize, usize) {
+        match self.large_buffer {
+            Some(_) => (READ_BUFFER_IDLE_BYTES, READ_BUFFER_BYTES),
+            None => (READ_BUFFER_SMALL_BYTES, READ_BUFFER_SMALL_BYTES),
+        }
+    }
+
+    /// Handles one frame, or reads more bytes when none is complete.
+    async fn step(&mut self) -> Result<(), End> {
+        let status = self.splitter.poll_frame(&self.buffer);
+        let status = status.map_err(|error| self.refuse_frame(&error))?;
+        let (idle_bytes, busy_bytes) = self.buffer_sizes();
+        match status {
+            FrameStatus::Complete { frame_end } => {
+                let memory = self.wait_for_room(frame_end).await?;
+                let frame = self.buffer.split_to(frame_end).freeze();
+                self.handle_frame(frame, memory).await
+            }
+            FrameStatus::BodyMissing { frame_end, .. } if frame_end <= busy_bytes => {
+                self.read_more(frame_end).await
+            }
+            FrameStatus::BodyMissing { .. } if self.buffer.len() < KEY_END => {
+                self.read_more(KEY_END).await
+            }
+            FrameStatus::BodyMissing { .. } if peek_key(&self.buffer).is_none() => {
+                let peer = self.connection.peer();
+                refusals::UNSUPPORTED_VERSION.reached(format_args!("client {peer}, unknown API"));
+                Err(End::Close("unsupported API"))
+            }
+            // A length alone reserves nothing.
+            FrameStatus::BodyMissing { .. } if self.buffer.len() < idle_bytes => {
+                self.read_more(idle_bytes).await
+            }
+            FrameStatus::BodyMissing { frame_end, .. } => {
+                let memory = self.wait_for_room(frame_end).await?;
+                self.connection.frame_since.set(Some(Instant::now()));
+                let frame = self.read_large_frame(frame_end).await?;
+                self.connection.frame_since.set(None);
+                self.handle_frame(frame, memory).await
+            }
+            FrameStatus::LengthMissing(missing_bytes) | FrameStatus::HeadMissing(missing_bytes) => {
+                self.read_more(self.buffer.len() + missing_bytes).await
+            }
+        }
+    }
+
+    /// A client that is known and sends more than is allowed would try again without a word.
+    fn refuse_frame(&self, error: &FrameError) -> End {
+        let peer = self.connection.peer();
+        let is_too_large = usize::try_from(error.length).is_ok_and(|size| size > error.accepted.1);
+        let is_known = peek_key(&self.buffer).is_some();
+        let limit = match is_too_large && is_known {
+            true => &refusals::REQUEST_BYTES,
+            false => &refusals::INVALID_REQUEST,
+        };
+        limit.reached(format_args!("client {peer}: {error}"));
+        End::Close("invalid frame")
+    }
+
+    /// Waits until the request may be taken in: answers in flight, other shards, memory.
+    async fn wait_for_room(&self, frame_bytes: usize) -> Result<Reservation, End> {
+        if self.connection.throttled_until.get().is_some() {
+            Box::pin(self.wait_while_throttled()).await;
+        }
+        while !self.connection.has_room() && !self.connection.is_closed() {
+            self.connection.room.wait().await;
+        }
+        self.shard.wait_until_not_congested().await;
+        self.shard.watch_memory();
+        let memory = self.reserve(frame_bytes).await;
+        if self.connection.is_closed() {
+            return Err(End::Close("closed"));
+        }
+        Ok(memory)
+    }
+
+    async fn wait_while_throttled(&self) {
+        let connection = self.connection;
+        while !connection.throttle_time().is_zero() && !connection.is_closed() {
+            connection
+                .room
+                .wait_at_most(Some(connection.throttle_time()))
+                .await;
+        }
+        connection.throttled_until.take();
+    }
+
+    /// Memory of the request whose frame begins in the buffer.
+    async fn reserve(&self, frame_bytes: usize) -> Reservation {
+        let (budgets, key) = (self.shard.budgets(), peek_key(&self.buffer));
+        let bytes = estimate_bytes(key, frame_bytes);
+        let (borrowed, own) = match key == Some(ApiKey::Fetch) {
+            true => (
+                budgets.requests.try_reserve_leaving_half(bytes),
+                &budgets.long_polls,
+            ),
+            false => (None, &budgets.requests),
+        };
+        if let Some(memory) = borrowed.or_else(|| own.try_reserve(bytes)) {
+            return memory;
+        }
+        let budget = match frame_bytes <= READ_BUFFER_BYTES {
+            true => &budgets.small_requests,
+            false => own,
+        };
+        // Boxed, so that connections that never wait do not carry the timer.
+        Box::pin(self.outwait_slow_frames(budget.reserve(bytes))).await
+    }
+
+    /// Waits for memory, and closes those who hold it for frames that never end. The place in the
+    /// queue is kept.
+    async fn outwait_slow_frames(&self, reserve: impl Future<Output = Reservation>) -> Reservation {
+        let mut reserve = pin!(reserve);
+        loop {
+            match monoio::time::timeout(SLOW_FRAME_TIME, &mut reserve).await {
+                Ok(memory) => return memory,
+                Err(_elapsed) => {
+                    for connection in self.shard.service::<KafkaService>().connections() {
+                        connection.end_slow_frame(SLOW_FRAME_TIME);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits for the memory of a request that lists very much. Who has such memory waits for no
+    /// other of requests, so that it comes back.
+    async fn wait_for_long_list(
+        &self,
+        request: &RequestContext,
+    ) -> Result<Option<Reservation>, End> {
+        let budgets = self.shard.budgets();
+        let elements_max = budgets.plan.request_elements_max(self.shard.shard_count());
+        let bytes = long_list_bytes(request.key, request.version, request.body(), elements_max);
+        let Some(bytes) = bytes else {
+            return Ok(None);
+        };
+        let memory = budgets.long_lists.reserve(bytes).await;
+        match self.connection.is_closed() {
+            true => Err(End::Close("closed")),
+            false => Ok(Some(memory)),
+        }
+    }
+
+    /// Reads at least one byte into the read buffer, which has room for `needed_bytes` in all.
+    async fn read_more(&mut self, needed_bytes: usize) -> Result<(), End> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        if buffer.is_empty() {
+            // From its start again if no request holds it: at its end a frame takes two reads.
+            let _is_free = buffer.try_reclaim(self.wanted_bytes);
+        }
+        if buffer.is_empty() && buffer.capacity() > self.wanted_bytes {
+            buffer = BytesMut::new();
+        }
+        if buffer.capacity() < needed_bytes || buffer.capacity() == buffer.len() {
+            let room = self.wanted_bytes.max(needed_bytes).max(buffer.len() + 1);
+            buffer.reserve(room - buffer.len());
+        }
+        let start = buffer.len();
+        let spare = buffer.capacity() - start;
+        let (result, slice) = self.half.read(buffer.slice_mut(start..)).await;
+        self.buffer = slice.into_inner();
+        let count = self.handle_read(result)?;
+        if count == spare && self.large_buffer.is_none() {
+            let budget = &self.shard.budgets().read_buffers;
+            self.large_buffer = budget.try_reserve(READ_BUFFER_BYTES as u64);
+        }
+        let (idle_bytes, busy_bytes) = self.buffer_sizes();
+        if count == spare {
+            self.wanted_bytes = busy_bytes;
+        } else if count < idle_bytes {
+            self.wanted_bytes = idle_bytes;
+        }
+        Ok(())
+    }
+
+    /// Reads the rest of a frame straight into a buffer of its own.
+    async fn read_large_frame(&mut self, frame_end: usize) -> Result<Bytes, End> {
+        let mut frame = frame_pool::take(frame_end);
+        frame.extend_from_slice(&self.buffer);
+        self.buffer.clear();
+        while frame.len() < frame_end {
+            let start = frame.len();
+            let (result, slice) = self.half.read(frame.slice_mut(start..frame_end)).await;
+            frame = slice.into_inner();
+            self.handle_read(result)?;
+        }
+        Ok(frame_pool::freeze(frame))
+    }
+
+    fn handle_read(&self, result: std::io::Result<usize>) -> Result<usize, End> {
+        match result {
+            Ok(0) => Err(End::Eof),
+            Ok(count) => {
+                self.connection.touch();
+                self.shard.metrics().count_received(count);
+                Ok(count)
+            }
+            Err(_reset) => Err(End::Close("connection reset by client")),
+        }
+    }
+
+    /// Says in the log why the client is closed: Kafka has no answer for it, and old clients come
+    /// again at once without a word of their own.
+    fn tell_unsupported(&self, header: &RequestHeader<'_>) {
+        let RequestHeader { key, version, .. } = *header;
+        let peer = self.connection.peer();
+        let api = ApiKey::from_code(key).map_or("unknown", ApiKey::name);
+        let client_id = header.client_id.unwrap_or_default().chars();
+        let client_id: String = client_id.take(CLIENT_ID_TOLD_CHARS).collect();
+        refusals::UNSUPPORTED_VERSION.reached(format_args!(
+            "client {peer}, {api} (key {key}) version {version}, client id '{client_id}'"
+        ));
+    }
+
+    /// Hands a whole frame, length prefix included, to the handlers.
+    async fn handle_frame(&mut self, frame: Bytes, memory: Reservation) -> Result<(), End> {
+        let frame = frame.slice(LENGTH_PREFIX_BYTES..);
+        let (header, body) = RequestHeader::decode(&frame).map_err(|error| {
+            let peer = self.connection.peer();
+            refusals::INVALID_REQUEST.reached(format_args!("client {peer}: {error}"));
+            End::Close("invalid request header")
+        })?;
+        let key = match header.support() {
+            Support::Supported(key) => key,
+            Support::UnknownApiVersions => ApiKey::ApiVersions,
+            Support::Unsupported => {
+                self.tell_unsupported(&header);
+                return Err(End::Close("unsupported API or version"));
+            }
+        };
+        self.splitter.handle_valid_request();
+        let connection = Rc::clone(self.connection);
+        let request = RequestContext::new(connection, frame.clone(), key, &header, body.len());
+        let long_list = self.wait_for_long_list(&request).await?;
+        let sequence = self.connection.enqueue(key, memory, long_list);
+        handlers::admit(self.shard, &request, Reply::new(&request, sequence));
+        if self.connection.is_closed() {
+            return Err(End::Close("closed"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,224 @@
+//! Reading partitions of one shard.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Uuid;
+use node::partition::{Isolation, Partition, ReadSignal};
+use node::shard::{Shard, ShardId};
+use storage::ReadError;
+use storage::disk::Clock;
+
+use super::forecast::Progress;
+use super::read_ahead::{self, ReadBounds};
+use crate::limits::FETCH_READ_TIME_MAX;
+
+/// What to read from one partition.
+#[derive(Clone, Debug)]
+pub(super) struct ReadOrder {
+    pub(super) shard: ShardId,
+    pub(super) topic_id: Uuid,
+    pub(super) index: i32,
+    pub(super) offset: i64,
+    pub(super) isolation: Isolation,
+    pub(super) current_leader_epoch: Option<i32>,
+    pub(super) last_fetched_epoch: Option<i32>,
+    pub(super) max_bytes: usize,
+}
+
+impl ReadOrder {
+    /// Topic and index of the partition.
+    pub(super) fn partition(&self) -> (Uuid, i32) {
+        (self.topic_id, self.index)
+    }
+}
+
+/// What one partition gave. Offsets are -1 with an error.
+#[derive(Clone, Debug)]
+pub(super) struct PartitionRead {
+    pub(super) error_code: ErrorCode,
+    pub(super) high_watermark: i64,
+    pub(super) log_start_offset: i64,
+    /// Epoch and end offset where the reader's log and this one part (Fetch 12).
+    pub(super) diverging: Option<(i32, i64)>,
+    pub(super) pieces: Vec<Bytes>,
+    pub(super) progress: Progress,
+}
+
+impl PartitionRead {
+    /// Nothing but an error, or nothing at all.
+    pub(super) fn error(error_code: ErrorCode) -> Self {
+        Self {
+            error_code,
+            high_watermark: -1,
+            log_start_offset: -1,
+            diverging: None,
+            pieces: Vec::new(),
+            progress: Progress::CaughtUp,
+        }
+    }
+
+    /// Bytes of records.
+    pub(super) fn byte_count(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
+}
+
+/// What one shard reads for a fetch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadLimits {
+    pub(super) max_bytes: usize,
+    /// What is enough once [`FETCH_READ_TIME_MAX`] is over.
+    pub(super) min_bytes: usize,
+    /// The first batch comes whatever its size.
+    pub(super) at_least_one: bool,
+}
+
+impl ReadLimits {
+    /// Bytes that may still be read when so many were found in this time.
+    fn left_bytes(self, found_bytes: usize, elapsed: Duration) -> usize {
+        match found_bytes >= self.min_bytes.max(1) && elapsed >= FETCH_READ_TIME_MAX {
+            true => 0,
+            false => self.max_bytes.saturating_sub(found_bytes),
+        }
+    }
+}
+
+/// Reads in the order of the request until a limit is reached.
+pub(super) async fn read_orders(
+    shard: &Rc<Shard>,
+    orders: &[(usize, ReadOrder)],
+    limits: ReadLimits,
+) -> Vec<(usize, PartitionRead)> {
+    let began = shard.clock().now();
+    let mut found_bytes = 0;
+    let mut reads = Vec::with_capacity(orders.len());
+    for (place, order) in orders {
+        let left = limits.left_bytes(found_bytes, shard.clock().now().saturating_sub(began));
+        let is_first = limits.at_least_one && found_bytes == 0;
+        let read = match shard.state().partitions().get(order.topic_id, order.index) {
+            None => PartitionRead::error(ErrorCode::NotLeaderOrFollower),
+            Some(partition) => read_partition(shard, &partition, order, (left, is_first)).await,
+        };
+        found_bytes += read.byte_count();
+        reads.push((*place, read));
+    }
+    reads
+}
+
+async fn read_partition(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    order: &ReadOrder,
+    (left, at_least_one): (usize, bool),
+) -> PartitionRead {
+    if partition.is_deleted() {
+        return PartitionRead::error(ErrorCode::UnknownTopicOrPartition);
+    }
+    if !partition.is_ready() {
+        return PartitionRead::error(ErrorCode::NotLeaderOrFollower);
+    }
+    if let Err(code) = partition.check_leader_epoch(order.current_leader_epoch) {
+        return PartitionRead::error(code);
+    }
+    let high_watermark = partition.high_watermark();
+    let mut read = PartitionRead {
+        error_code: ErrorCode::None,
+        high_watermark,
+        log_start_offset: partition.log().log_start_offset(),
+        diverging: diverging(partition, order),
+        pieces: Vec::new(),
+        progress: Progress::CaughtUp,
+    };
+    let stored = read.log_start_offset..=partition.log().log_end_offset();
+    if read.diverging.is_some() || !stored.contains(&order.offset) {
+        // The consumer moves its position on either, so a deposed leader must report neither.
+        return match Box::pin(partition.confirm_leadership()).await {
+            Ok(()) if read.diverging.is_some() => read,
+            Ok(()) => PartitionRead::error(ErrorCode::OffsetOutOfRange),
+            Err(code) => PartitionRead::error(code),
+        };
+    }
+    if order.offset >= high_watermark {
+        return read;
+    }
+    if left == 0 && !at_least_one {
+        read.progress = Progress::PassedOver(order.offset);
+        return read;
+    }
+    let bounds = ReadBounds {
+        high_watermark,
+        max_bytes: left.min(order.max_bytes),
+        at_least_one,
+    };
+    match read_ahead::read(shard, partition, order, bounds).await {
+        Ok((found, progress)) => (read.pieces, read.progress) = (found.pieces, progress),
+        Err(_) if partition.replica().awaits_repair() => {
+            return PartitionRead::error(ErrorCode::NotLeaderOrFollower);
+        }
+        Err(error) => return PartitionRead::error(error_code(&error)),
+    }
+    read
+}
+
+/// Where the reader's log ends in the epoch it last read, if that is before what it has (KIP-595).
+fn diverging(partition: &Partition, order: &ReadOrder) -> Option<(i32, i64)> {
+    let term = u32::try_from(order.last_fetched_epoch?).ok()?;
+    let (epoch, end_offset) = partition.log().end_offset_of_term(term)?;
+    let is_other = epoch < term || end_offset < order.offset;
+    is_other.then(|| (i32::try_from(epoch).unwrap_or(i32::MAX), end_offset))
+}
+
+/// Only codes that every consumer knows may leave a fetch.
+fn error_code(error: &ReadError) -> ErrorCode {
+    match error {
+        ReadError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+        ReadError::Disk(_) => ErrorCode::KafkaStorageError,
+        ReadError::Corrupt(_) => ErrorCode::CorruptMessage,
+    }
+}
+
+/// Takes away what is over the limit of the whole answer, from the end; the first batch stays.
+pub(super) fn cut_to(reads: &mut [PartitionRead], max_bytes: usize) {
+    let mut total = 0;
+    for read in reads {
+        let found = read.byte_count();
+        if total > 0 && found > 0 && total + found > max_bytes {
+            read.pieces.clear();
+            // Its consumer does not come to where the read has ended.
+            read.progress = Progress::CaughtUp;
+        } else {
+            total += found;
+        }
+    }
+}
+
+/// Raises `signal` when any of the partitions has something new.
+pub(super) fn watch(shard: &Rc<Shard>, orders: &[(usize, ReadOrder)], signal: &Rc<ReadSignal>) {
+    for (_, order) in orders {
+        if let Some(partition) = shard.state().partitions().get(order.topic_id, order.index) {
+            partition.watch(signal);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, FETCH_READ_TIME_MAX, ReadLimits};
+
+    #[test]
+    fn time_ends_only_a_read_that_has_found_enough() {
+        let limits = |min_bytes| ReadLimits {
+            max_bytes: 100,
+            min_bytes,
+            at_least_one: true,
+        };
+        assert_eq!(limits(10).left_bytes(30, Duration::ZERO), 70);
+        assert_eq!(limits(10).left_bytes(130, Duration::ZERO), 0);
+        assert_eq!(limits(10).left_bytes(10, FETCH_READ_TIME_MAX), 0);
+        assert_eq!(limits(10).left_bytes(9, FETCH_READ_TIME_MAX), 91);
+        assert_eq!(limits(0).left_bytes(0, FETCH_READ_TIME_MAX), 100);
+    }
+}

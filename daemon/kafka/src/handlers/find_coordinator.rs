@@ -1,0 +1,197 @@
+//! FindCoordinator: who serves a group.
+//!
+//! What it is        for a group, the leader of its partition of `__consumer_offsets`; an error
+//!                   for everything that is not served.
+//! Source            Kafka 4.3 `KafkaApis.handleFindCoordinatorRequest`; FindCoordinator 0–3 one
+//!                   key, from 4 many (KIP-699).
+
+use std::rc::Rc;
+
+use kafka_lite::api::find_coordinator::{
+    Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
+};
+use kafka_lite::catalog::OFFSETS_TOPIC;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::group::partition_for;
+use node::shard::Shard;
+use node::{controller, route};
+
+use super::cluster_view::{Broker, broker};
+use super::{Reply, RequestContext, measured};
+use crate::connection::Connection;
+use crate::limits::COORDINATOR_TIMEOUT;
+
+/// Key types of the request.
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
+
+/// Why there is no coordinator.
+type Fault = (ErrorCode, &'static str);
+
+/// Answers FindCoordinator.
+pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
+    let body: FindCoordinatorRequest<'_> = match request.decode(shard) {
+        Ok(body) => body,
+        Err(error) => return reply.close_undecodable(&error),
+    };
+    if let Some(fault) = key_type_fault(body.key_type) {
+        return answer(shard, request, reply, Some(fault));
+    }
+    // The topic of the groups is made for the first one that asks.
+    let exists = controller::ensure_offsets_topic(shard);
+    let made = monoio::time::timeout(COORDINATOR_TIMEOUT, exists);
+    let (shard, kept) = (Rc::clone(shard), request.clone());
+    request.connection.spawn(async move {
+        let made = made.await.unwrap_or(Err(ErrorCode::RequestTimedOut));
+        let fault = made.err().map(not_available);
+        answer(&shard, &kept, reply, fault);
+    });
+}
+
+fn answer(shard: &Rc<Shard>, request: &RequestContext, reply: Reply, fault: Option<Fault>) {
+    measured::answer(shard, request, reply, async move |shard, request| {
+        let body: FindCoordinatorRequest<'_> = request.decode(shard)?;
+        let keys: Vec<&str> = body.coordinator_keys.iter().map(AsRef::as_ref).collect();
+        let locate = |group_id: &str| {
+            fault.map_or_else(|| coordinator(shard, &request.connection, group_id), Err)
+        };
+        Ok(request.encode(&response(request.version, &body.key, &keys, locate)))
+    });
+}
+
+fn coordinator(shard: &Shard, client: &Connection, group_id: &str) -> Result<Broker, Fault> {
+    let catalog = shard.catalog();
+    let leader = catalog.topic(OFFSETS_TOPIC).and_then(|topic| {
+        let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+        route::leader(shard, topic, partition_for(group_id, count))
+    });
+    leader
+        .and_then(|leader| broker(shard, client, leader.node))
+        .ok_or((
+            ErrorCode::CoordinatorNotAvailable,
+            "The group's partition of __consumer_offsets has no leader; retry later.",
+        ))
+}
+
+/// What cannot be served at all.
+fn key_type_fault(key_type: i8) -> Option<Fault> {
+    match key_type {
+        GROUP => None,
+        TRANSACTION => Some((
+            ErrorCode::TransactionalIdAuthorizationFailed,
+            "Transactions are not supported by this broker.",
+        )),
+        _ => Some((
+            ErrorCode::InvalidRequest,
+            "Only groups have coordinators on this broker.",
+        )),
+    }
+}
+
+/// Clients ask again; the topic may be made by then.
+fn not_available(_reason: ErrorCode) -> Fault {
+    (
+        ErrorCode::CoordinatorNotAvailable,
+        "Failed to create __consumer_offsets; retry later.",
+    )
+}
+
+/// Versions below 4 ask for `key`, later ones for `keys`.
+fn response<'a>(
+    version: i16,
+    key: &'a str,
+    keys: &[&'a str],
+    locate: impl Fn(&str) -> Result<Broker, Fault>,
+) -> FindCoordinatorResponse<'a> {
+    let find = |key: &'a str| match locate(key) {
+        Ok(broker) => Coordinator {
+            key: key.into(),
+            node_id: broker.node_id,
+            host: broker.host.into(),
+            port: broker.port,
+            error_code: ErrorCode::None,
+            error_message: None,
+        },
+        Err((error_code, message)) => Coordinator {
+            key: key.into(),
+            node_id: -1,
+            host: "".into(),
+            port: -1,
+            error_code,
+            error_message: Some(message.into()),
+        },
+    };
+    if version < 4 {
+        let found = find(key);
+        return FindCoordinatorResponse {
+            error_code: found.error_code,
+            error_message: found.error_message,
+            node_id: found.node_id,
+            host: found.host,
+            port: found.port,
+            ..FindCoordinatorResponse::default()
+        };
+    }
+    FindCoordinatorResponse {
+        coordinators: keys.iter().copied().map(find).collect(),
+        ..FindCoordinatorResponse::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_lite::error_code::ErrorCode;
+
+    use super::{Broker, key_type_fault, response};
+
+    fn own() -> Broker {
+        Broker {
+            node_id: 3,
+            host: "gateway".to_owned(),
+            port: 9092,
+            rack: None,
+        }
+    }
+
+    #[test]
+    fn version_3_has_one_answer_and_version_4_one_per_key() {
+        let locate = |key: &str| {
+            Ok(Broker {
+                node_id: if key == "a" { 3 } else { 4 },
+                ..own()
+            })
+        };
+        let one = response(3, "a", &[], locate);
+        assert_eq!(
+            (one.node_id, one.host.as_ref(), one.port),
+            (3, "gateway", 9092)
+        );
+        assert!(one.coordinators.is_empty());
+        let many = response(4, "", &["a", "b"], locate);
+        let found: Vec<_> = many
+            .coordinators
+            .iter()
+            .map(|one| (one.key.as_ref(), one.node_id))
+            .collect();
+        assert_eq!(found, [("a", 3), ("b", 4)]);
+    }
+
+    #[test]
+    fn transactions_and_share_groups_have_no_coordinator() {
+        let refuse = |_: &str| Err(key_type_fault(1).unwrap());
+        let code = |key_type| key_type_fault(key_type).map(|(code, _)| code);
+        assert_eq!(code(0), None);
+        assert_eq!(code(1), Some(ErrorCode::TransactionalIdAuthorizationFailed));
+        assert_eq!(code(2), Some(ErrorCode::InvalidRequest));
+        assert_eq!(code(-7), Some(ErrorCode::InvalidRequest));
+        let refused = response(4, "", &["a"], refuse);
+        assert_eq!(refused.coordinators[0].node_id, -1);
+        assert!(refused.coordinators[0].error_message.is_some());
+        let refused = response(0, "a", &[], refuse);
+        assert_eq!((refused.node_id, refused.port), (-1, -1));
+        assert_eq!(
+            refused.error_code,
+            ErrorCode::TransactionalIdAuthorizationFailed
+        );
+    }
+}

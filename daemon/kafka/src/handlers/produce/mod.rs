@@ -1,0 +1,123 @@
+//! Produce: batches go to their partitions in order, the answer waits for what `acks` asks.
+//!
+//! What it is        the fan-out to partitions and shards.
+//! Invariants        1. all appends of a request are queued before [`handle`] returns, so that a
+//!                   connection's requests reach a partition in their order. 2. one message per
+//!                   other shard. 3. the answer leaves when every partition has told its outcome,
+//!                   or the time that the client gives is over.
+//! Source            Kafka 4.x Produce 3–13; acks=0 has no answer, its faults close the connection.
+//! Reading order     [`handle`], [`outcomes`], [`pending`].
+
+mod outcomes;
+mod pending;
+
+use std::rc::Rc;
+
+use kafka_lite::api::produce::ProduceRequest;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Uuid;
+use node::append::{Appends, Location};
+use security::acl::Operation;
+use storage::disk::Clock;
+
+use self::outcomes::Outcomes;
+pub(crate) use self::pending::{PendingProduces, expire_produces};
+use node::partition::{AppendFault, AppendObserver, AppendRequest, Author};
+use node::shard::Shard;
+
+use super::fan_out::locate;
+use super::{Reply, RequestContext};
+use crate::KafkaService;
+
+/// Takes a Produce request.
+pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
+    let body: ProduceRequest<'_> = match request.decode(shard) {
+        Ok(body) => body,
+        Err(error) => return reply.close_undecodable(&error),
+    };
+    let deadline = pending::deadline(shard.clock().now(), body.timeout_ms);
+    let outcomes = shard
+        .service::<KafkaService>()
+        .pending_produces
+        .add(deadline);
+    outcomes.begin(shard, &body, reply);
+    append_all(shard, request, &body, &outcomes);
+    // The guard of the count: without it the last local append could answer too early.
+    outcomes.count_down();
+}
+
+/// Queues the batches at their partitions.
+fn append_all(
+    shard: &Rc<Shard>,
+    request: &RequestContext,
+    body: &ProduceRequest<'_>,
+    outcomes: &Rc<Outcomes>,
+) {
+    let now_ms = shard.wall_clock_ms();
+    let fault = request_fault(body);
+    let mut appends = Appends::new(shard, Rc::clone(outcomes) as Rc<dyn AppendObserver>);
+    let topics = body.topic_data.iter();
+    let partitions =
+        topics.flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it)));
+    for (place, (topic, partition)) in partitions.enumerate() {
+        let target = match fault {
+            Some(code) => Err(code),
+            None => resolve(shard, request, &topic.name, topic.topic_id, partition.index),
+        };
+        let batch = partition
+            .records
+            .map(|part| request.bytes_of(part))
+            .unwrap_or_default();
+        match target {
+            Err(code) => outcomes.handle_append(place, Err(AppendFault::code(code))),
+            Ok(location) => {
+                let append = AppendRequest {
+                    batch,
+                    api_version: request.version,
+                    now_ms,
+                    author: Author::Producer,
+                    term: None,
+                    acks_all: body.acks == -1,
+                    has_gaps: false,
+                    fence: None,
+                };
+                appends.add(place, location, append);
+            }
+        }
+    }
+    appends.send();
+}
+
+/// What is wrong with the request as a whole.
+fn request_fault(body: &ProduceRequest<'_>) -> Option<ErrorCode> {
+    if body.transactional_id.is_some() {
+        // Transactions are not served: no transactional id is authorised to write.
+        return Some(ErrorCode::TransactionalIdAuthorizationFailed);
+    }
+    (!matches!(body.acks, -1..=1)).then_some(ErrorCode::InvalidRequiredAcks)
+}
+
+fn resolve(
+    shard: &Rc<Shard>,
+    request: &RequestContext,
+    name: &str,
+    topic_id: Uuid,
+    index: i32,
+) -> Result<Location, ErrorCode> {
+    let catalog = shard.catalog();
+    let (topic, unknown) = if request.version >= 13 {
+        (catalog.topic_by_id(&topic_id.0), ErrorCode::UnknownTopicId)
+    } else {
+        (catalog.topic(name), ErrorCode::UnknownTopicOrPartition)
+    };
+    let (session, name) = (
+        request.connection.session(),
+        (request.version < 13).then_some(name),
+    );
+    session.check_topic(shard, Operation::Write, topic.map(|topic| &**topic), name)?;
+    let topic = topic.ok_or(unknown)?;
+    if topic.is_internal() {
+        return Err(ErrorCode::InvalidTopicException);
+    }
+    locate(shard, topic, index)
+}

@@ -1,0 +1,330 @@
+//! One connection to a broker of the centre.
+//!
+//! What it is        a reader and a writer task around a queue of frames.
+//! What it is not    knowledge of Kafka beyond the length prefix.
+//! Invariants        1. frames leave in the order they were given. 2. after `close` nothing is
+//!                   heard of the connection. 3. a killed process leaves nothing half sent: the
+//!                   socket is reset, what it had not sent is dropped. 4. an idle connection costs
+//!                   no byte: TCP asks for the peer only while it owes an answer.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::mirror::MirrorConfig;
+use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
+use kafka_lite::primitive::EncodedFrame;
+use mirror::{Address, ConnectionId};
+use monoio::net::TcpStream;
+use node::shard::Shard;
+use runtime::memory_budget::{MemoryBudget, Reservation};
+use runtime::notify::Notify;
+use runtime::stream::{Reader, Stream, Writer};
+use runtime::sys::socket;
+use storage::disk::Clock;
+
+use super::lookup::Lookups;
+use super::transport::{Transport, explain};
+use crate::limits::{
+    MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_PROBE_PAUSES, MIRROR_SEGMENT_TIMEOUT,
+    MIRROR_SMALL_RESPONSE_BYTES,
+};
+
+/// How an alert of TLS begins: what a listener with TLS says to who speaks without.
+const TLS_ALERT: [u8; 2] = [0x15, 0x03];
+
+/// Who has connections, and hears of them.
+pub(super) trait Host: 'static {
+    /// The shard that it runs on.
+    fn shard(&self) -> &Rc<Shard>;
+    /// What the operator wants.
+    fn config(&self) -> &MirrorConfig;
+    /// How connections are opened.
+    fn transport(&self) -> Transport;
+    /// The connection is open.
+    fn handle_connected(self: &Rc<Self>, id: ConnectionId);
+    /// It could not be opened, or is gone.
+    fn handle_closed(self: &Rc<Self>, id: ConnectionId, reason: &str);
+    /// A frame came, with the memory that was set aside for it.
+    fn handle_frame(
+        self: &Rc<Self>,
+        id: ConnectionId,
+        frame: Vec<u8>,
+        reserved: Option<Reservation>,
+    );
+    /// Bytes of a frame have come that is not whole yet.
+    fn handle_arriving(self: &Rc<Self>, id: ConnectionId, bytes: u64);
+    /// Bytes went over the link beyond those of frames.
+    fn handle_overhead(self: &Rc<Self>, sent: u64, received: u64);
+    /// Its connections.
+    fn links(&self) -> &Links;
+    /// Where it learns the addresses of brokers.
+    fn lookups(&self) -> &Rc<Lookups>;
+    /// How long a broker may hold back an answer although nothing is wrong.
+    fn answer_wait(&self) -> Duration;
+}
+
+/// The connections of a host.
+#[derive(Default)]
+pub(super) struct Links(RefCell<BTreeMap<ConnectionId, Rc<Link>>>);
+
+impl Links {
+    /// Opens a connection; the host hears of it.
+    pub(super) fn connect<H: Host>(host: &Rc<H>, id: ConnectionId, address: Address) {
+        let link = Rc::new(Link::default());
+        host.links().0.borrow_mut().insert(id, Rc::clone(&link));
+        drop(monoio::spawn(run(Rc::clone(host), link, id, address)));
+    }
+
+    /// Sends a frame on a connection, if it is still there.
+    pub(super) fn send(&self, id: ConnectionId, frame: EncodedFrame) {
+        if let Some(link) = self.0.borrow().get(&id) {
+            link.send(frame);
+        }
+    }
+
+    /// Ends a connection; the host hears nothing more of it.
+    pub(super) fn close(&self, id: ConnectionId) {
+        let link = self.0.borrow_mut().remove(&id);
+        if let Some(link) = link {
+            link.close();
+        }
+    }
+}
+
+/// The end that the host keeps.
+#[derive(Default)]
+struct Link {
+    frames: RefCell<VecDeque<Bytes>>,
+    added: Notify,
+    is_closed: Cell<bool>,
+    /// The reader has ended.
+    is_ended: Cell<bool>,
+    descriptor: Cell<Option<RawFd>>,
+    /// Answers that are to come: one for each frame.
+    owed: Cell<usize>,
+    arriving: Arriving,
+}
+
+/// What has come of a frame that is not whole yet.
+#[derive(Default)]
+struct Arriving {
+    /// Bytes that the host has not heard of.
+    bytes: Cell<u64>,
+    /// When the first of them came.
+    since: Cell<Duration>,
+}
+
+impl Arriving {
+    /// Bytes have come; returns how many the host should hear of, once in a while.
+    fn add(&self, now: Duration, count: usize) -> Option<u64> {
+        let before = self.bytes.get();
+        if before == 0 {
+            self.since.set(now);
+        }
+        self.bytes
+            .set(before.saturating_add(u64::try_from(count).unwrap_or(0)));
+        let is_due = now >= self.since.get() + MIRROR_ARRIVING_PAUSE;
+        is_due.then(|| self.bytes.take())
+    }
+}
+
+impl Link {
+    /// Queues a frame.
+    fn send(&self, frame: EncodedFrame) {
+        self.frames.borrow_mut().extend(frame.pieces);
+        self.added.notify();
+        self.set_owed(self.owed.get() + 1);
+    }
+
+    /// An answer that was lost on the way leaves nothing to send that would show a dead link.
+    fn set_owed(&self, owed: usize) {
+        let before = self.owed.replace(owed);
+        if let Some(descriptor) = self.descriptor.get()
+            && (before == 0) != (owed == 0)
+        {
+            socket::probe(descriptor, owed > 0);
+        }
+    }
+
+    /// Ends the connection; both tasks return.
+    fn close(&self) {
+        self.is_closed.set(true);
+        if let Some(descriptor) = self.descriptor.get() {
+            socket::shut_down(descriptor);
+        }
+        self.added.notify();
+    }
+}
+
+/// Opens a connection and serves it until it ends.
+async fn run<H: Host>(host: Rc<H>, link: Rc<Link>, id: ConnectionId, address: Address) {
+    let reason = match open(&*host, &link, &address).await {
+        Err(error) => error.to_string(),
+        Ok(stream) => serve(&host, &link, id, stream).await,
+    };
+    if !link.is_closed.replace(true) {
+        host.handle_closed(id, &reason);
+    }
+    host.links().0.borrow_mut().remove(&id);
+}
+
+async fn dial<H: Host>(host: &H, address: &Address) -> io::Result<TcpStream> {
+    let found = host.lookups().find(address).await?;
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for target in found {
+        let connecting = TcpStream::connect_addr(target);
+        match monoio::time::timeout(MIRROR_DIAL_TIMEOUT, connecting).await {
+            Ok(Ok(stream)) => {
+                stream.set_nodelay(true)?;
+                let divisor = host.shard().config().timeout_divisor();
+                socket::give_up_after(stream.as_raw_fd(), MIRROR_SEGMENT_TIMEOUT / divisor)?;
+                let (first, next) = MIRROR_PROBE_PAUSES;
+                let first = first / divisor + host.answer_wait();
+                socket::set_probe_pauses(stream.as_raw_fd(), first, next / divisor)?;
+                return Ok(stream);
+            }
+            Ok(Err(error)) => last = error,
+            Err(_elapsed) => last = io::ErrorKind::TimedOut.into(),
+        }
+    }
+    Err(last)
+}
+
+/// Gets a token, connects, and passes the proxy and the TLS handshake, as far as there are any.
+async fn open<H: Host>(host: &H, link: &Link, address: &Address) -> io::Result<Stream> {
+    let transport = host.transport();
+    if let Some(token) = &transport.token {
+        token
+            .refresh(host.shard())
+            .await
+            .map_err(io::Error::other)?;
+    }
+    let socket = dial(host, &transport.first_hop(address)).await;
+    let mut stream = Stream::new(socket.map_err(|error| match &transport.proxy {
+        Some(proxy) => io::Error::other(format!("proxy {proxy}: {error}")),
+        None => error,
+    })?);
+    if !link.is_closed.get() {
+        link.descriptor.set(Some(stream.descriptor()));
+        let name = host.config().ssl_server_name.as_deref();
+        let opened = transport.open(&mut stream, address, name).await;
+        link.descriptor.set(None);
+        opened?;
+    }
+    Ok(stream)
+}
+
+/// Reads frames until the end; returns why it ended.
+async fn serve<H: Host>(host: &Rc<H>, link: &Rc<Link>, id: ConnectionId, stream: Stream) -> String {
+    if link.is_closed.get() {
+        return "closed".to_owned();
+    }
+    link.descriptor.set(Some(stream.descriptor()));
+    let (mut reader, writer) = stream.split();
+    let token = host.transport().token;
+    let count_overhead = |reader: &Reader| match reader.take_overhead() {
+        (0, 0) => {}
+        (sent, received) => host.handle_overhead(sent, received),
+    };
+    count_overhead(&reader);
+    let writing = monoio::spawn(write(Rc::clone(link), writer));
+    host.handle_connected(id);
+    let splitter = FrameSplitter::for_responses(mirror::limits::RESPONSE_BYTES_MAX);
+    let budget = &host.shard().budgets().mirror_responses;
+    let arrived = |count| {
+        if let Some(bytes) = link.arriving.add(host.shard().clock().now(), count) {
+            host.handle_arriving(id, bytes);
+        }
+    };
+    let reason = loop {
+        match read_frame(&mut reader, &splitter, budget, arrived).await {
+            Ok((frame, reserved)) if !link.is_closed.get() => {
+                count_overhead(&reader);
+                link.arriving.bytes.set(0);
+                link.set_owed(link.owed.get().saturating_sub(1));
+                host.handle_frame(id, frame, reserved);
+                if let Some(token) = &token {
+                    token.refresh_soon(host.shard());
+                }
+            }
+            Ok(_) => break "closed".to_owned(),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                break "the broker closed the connection".to_owned();
+            }
+            Err(error) => break explain(error).to_string(),
+        }
+    };
+    // What came of a last answer has passed the link as well.
+    count_overhead(&reader);
+    match link.arriving.bytes.take() {
+        0 => {}
+        bytes => host.handle_arriving(id, bytes),
+    }
+    if let Some(descriptor) = link.descriptor.get() {
+        socket::shut_down(descriptor);
+    }
+    link.is_ended.set(true);
+    link.added.notify();
+    writing.await;
+    // Both halves are let go behind this line: nobody may shut the descriptor down any more.
+    link.descriptor.set(None);
+    reason
+}
+
+async fn read_frame(
+    reader: &mut Reader,
+    splitter: &FrameSplitter,
+    budget: &Rc<MemoryBudget>,
+    arrived: impl Fn(usize),
+) -> io::Result<(Vec<u8>, Option<Reservation>)> {
+    let prefix = vec![0; LENGTH_PREFIX_BYTES];
+    let prefix = reader.read_exact(prefix, &arrived).await?;
+    if prefix.starts_with(&TLS_ALERT) {
+        return Err(io::Error::other(
+            "the broker speaks TLS; set security.protocol to SSL or SASL_SSL",
+        ));
+    }
+    let status = splitter.poll_frame(&prefix);
+    let frame_end = match status.map_err(|error| io::Error::other(error.to_string()))? {
+        FrameStatus::BodyMissing { frame_end, .. } | FrameStatus::Complete { frame_end } => {
+            frame_end
+        }
+        FrameStatus::LengthMissing(_) | FrameStatus::HeadMissing(_) => {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+    };
+    let body_bytes = frame_end.saturating_sub(LENGTH_PREFIX_BYTES);
+    let reserved = match body_bytes > MIRROR_SMALL_RESPONSE_BYTES {
+        true => Some(
+            budget
+                .reserve(u64::try_from(body_bytes).unwrap_or(u64::MAX))
+                .await,
+        ),
+        false => None,
+    };
+    let body = reader.read_exact(vec![0; body_bytes], &arrived).await?;
+    Ok((body, reserved))
+}
+
+/// Writes frames until the connection ends.
+async fn write(link: Rc<Link>, mut writer: Writer) {
+    while !link.is_closed.get() && !link.is_ended.get() {
+        let next = link.frames.borrow_mut().pop_front();
+        let Some(piece) = next else {
+            link.added.wait().await;
+            continue;
+        };
+        if writer.write_all(piece).await.is_err() {
+            // The reader hears of the end as well and tells it.
+            if let Some(descriptor) = link.descriptor.get() {
+                socket::shut_down(descriptor);
+            }
+            break;
+        }
+    }
+}

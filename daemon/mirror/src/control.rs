@@ -1,0 +1,145 @@
+//! What the operator asks of the mirrors, on every shard of every node that is up.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mirror::StateRequest;
+use node::peers::{self, Call};
+use node::shard::Shard;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::limits::MIRROR_CONTROL_TIMEOUT;
+use super::retry::Retried;
+use super::{MirrorService, report, state};
+
+/// Asks for the reports of a node; they are the payload of the response.
+#[derive(Clone, Serialize, Deserialize)]
+struct Status;
+
+impl Call for Status {
+    const ID: u16 = 61;
+    type Response = ();
+}
+
+/// Applies a pause that is stored, ahead of the next poll.
+#[derive(Clone, Serialize, Deserialize)]
+struct Pause {
+    mirror: String,
+    is_paused: bool,
+}
+
+impl Call for Pause {
+    const ID: u16 = 62;
+    type Response = ();
+}
+
+/// Sends dead letters again: those of one topic, or all.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Retry {
+    /// The name of the mirror.
+    pub mirror: String,
+    /// The source topic, or `None` for all.
+    pub topic: Option<String>,
+    /// Whether dead letters of compacted topics are sent too.
+    pub is_forced: bool,
+}
+
+impl Call for Retry {
+    const ID: u16 = 63;
+    type Response = Result<Retried, String>;
+}
+
+/// Registers the handlers of the status and retry calls on this shard.
+pub fn serve(shard: &Shard) {
+    peers::serve(shard, |shard, _from, _: Status, _payload| async move {
+        let mirrors = Value::from(report::of_node(&shard).await);
+        ((), mirrors.to_string().into())
+    });
+    peers::serve(shard, |shard, _from, pause: Pause, _payload| async move {
+        (pause_node(&shard, pause).await, Bytes::new())
+    });
+    peers::serve(shard, |shard, _from, retry: Retry, _payload| async move {
+        (retry_node(&shard, retry).await, Bytes::new())
+    });
+}
+
+/// The body of `GET /mirrors`.
+pub async fn status(shard: &Rc<Shard>) -> Value {
+    let own = report::of_node(shard).await;
+    if !shard.is_clustered() {
+        return json!({ "mirrors": own });
+    }
+    let (mut nodes, mut missing) = (vec![(shard.node_id(), own)], Vec::new());
+    for (node, response) in call_data_nodes(shard, Status).await {
+        let payload = response.ok().map(|((), payload)| payload);
+        match payload.and_then(|payload| serde_json::from_slice(&payload).ok()) {
+            Some(mirrors) => nodes.push((node, mirrors)),
+            None => missing.push(node),
+        }
+    }
+    json!({ "mirrors": report::of_cluster(nodes), "nodes_missing": missing })
+}
+
+/// Pauses or resumes a mirror; returns whether that is durable.
+pub async fn set_paused(shard: &Rc<Shard>, mirror: &str, is_paused: bool) -> bool {
+    let mirror = mirror.to_owned();
+    let request = StateRequest::SetPaused(mirror.clone(), is_paused);
+    if state::request(shard, request).await.is_none() {
+        return false;
+    }
+    let pause = Pause { mirror, is_paused };
+    pause_node(shard, pause.clone()).await;
+    peers::call_others(shard, pause, MIRROR_CONTROL_TIMEOUT).await;
+    true
+}
+
+/// Queues dead letters wherever their topics are led.
+///
+/// Errors: why not, for the operator.
+pub async fn retry(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, String> {
+    let mut retried = retry_node(shard, retry.clone()).await?;
+    for (node, response) in call_data_nodes(shard, retry).await {
+        match response {
+            Ok((part, _)) => retried.extend(part.map_err(|why| format!("node {node}: {why}"))?),
+            // A node that is down leads nothing.
+            Err(_) if !peers::is_up(shard, node) => {}
+            Err(error) => return Err(format!("node {node}: {error}")),
+        }
+    }
+    Ok(retried)
+}
+
+/// Calls the other nodes, except for a witness, which has no mirrors.
+async fn call_data_nodes<C: Call + Clone>(
+    shard: &Rc<Shard>,
+    request: C,
+) -> Vec<(i32, Result<(C::Response, Bytes), peers::CallError>)> {
+    let mut outcomes = peers::call_others(shard, request, MIRROR_CONTROL_TIMEOUT).await;
+    outcomes.retain(|(node, _)| !shard.catalog().is_witness(*node));
+    outcomes
+}
+
+async fn pause_node(shard: &Rc<Shard>, pause: Pause) {
+    for target in 0..shard.shard_count() {
+        let Pause { mirror, is_paused } = pause.clone();
+        let applied = shard.call(target, move |there| {
+            let mirrors = there.service::<MirrorService>();
+            mirrors.set_paused(&mirror, is_paused);
+        });
+        applied.await;
+    }
+}
+
+async fn retry_node(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, String> {
+    let mut retried = Retried::default();
+    for target in 0..shard.shard_count() {
+        let retry = retry.clone();
+        let part = shard.call_async(target, |there| async move {
+            let mirrors = there.service::<MirrorService>();
+            mirrors.retry(&there, &retry).await
+        });
+        retried.extend(part.await?);
+    }
+    Ok(retried)
+}

@@ -1,0 +1,399 @@
+//! The downlink of one mirror at work on one shard: what `mirror::Downlink` asks for is done here.
+//!
+//! Invariants        1. after each input the outputs are drained, by one loop at a time. 2. nothing
+//!                   is borrowed across an await. 3. the memory of an answer stays reserved until
+//!                   its records are appended.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::mirror::MirrorConfig;
+use kafka_lite::error_code::ErrorCode;
+use mirror::downlink::{DownlinkStatus, InletStart, LocalRead};
+use mirror::{
+    ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now, Output,
+    SourceKey, StateRequest, StateResponse,
+};
+use node::append::{Location, append_request, own_request};
+use node::controller;
+use node::partition::{AppendRequest, Author, Isolation, Partition};
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
+use runtime::promise::promise;
+use storage::disk::Clock;
+use tracing::{debug, info, warn};
+
+use super::connection::{Host, Links};
+use super::lookup::Lookups;
+use super::runner::{Runner, append_to, now};
+use super::sources::{Source, Sources};
+use super::state::{self, write_state};
+use super::transport::Transport;
+use super::{replies, source_key};
+use crate::limits::MIRROR_STATE_READ_BYTES;
+
+/// The downlink of one mirror of this shard.
+pub(crate) struct DownlinkRunner {
+    /// The way up: the link's bytes, its windows and whether it is paused are counted there.
+    uplink: Rc<Runner>,
+    downlink: RefCell<Downlink>,
+    links: Links,
+    sources: Sources,
+    /// Memory of answers whose records are not appended yet.
+    reserved: RefCell<Vec<Reservation>>,
+    /// Bytes of the link that the way up has counted.
+    counted: Cell<(u64, u64)>,
+    is_draining: Cell<bool>,
+    timer_changed: Notify,
+}
+
+impl DownlinkRunner {
+    /// Sets the password of later connections; the certificates are those of the uplink.
+    pub(super) fn replace_credentials(&self, login: &mirror::Login) {
+        self.downlink.borrow_mut().replace_credentials(login);
+    }
+
+    pub(super) fn new(uplink: &Rc<Runner>, downlink: Downlink) -> Rc<Self> {
+        Rc::new(Self {
+            uplink: Rc::clone(uplink),
+            downlink: RefCell::new(downlink),
+            links: Links::default(),
+            sources: Sources::default(),
+            reserved: RefCell::default(),
+            counted: Cell::default(),
+            is_draining: Cell::new(false),
+            timer_changed: Notify::default(),
+        })
+    }
+
+    pub(super) fn status(&self) -> DownlinkStatus {
+        self.downlink.borrow().status()
+    }
+
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.downlink.borrow().kept_bytes()
+    }
+
+    /// Whether it brings something into a local topic of this name.
+    fn centre_of(&self, local: &str) -> Option<String> {
+        let downlink = self.downlink.borrow();
+        downlink.centre_of(local).map(str::to_owned)
+    }
+
+    /// First local offset that must stay; `None` if nothing is brought into the partition.
+    pub(super) fn hold_from(&self, key: SourceKey) -> Option<i64> {
+        self.downlink.borrow().hold_from(key)
+    }
+
+    /// Gives the downlink an input and does what follows.
+    pub(super) fn input(self: &Rc<Self>, input: impl FnOnce(&mut Downlink, &Now)) {
+        let now = now(self.shard());
+        let gate = self.uplink.gate(&now);
+        self.downlink.borrow_mut().set_gate(gate);
+        input(&mut self.downlink.borrow_mut(), &now);
+        if self.is_draining.replace(true) {
+            return;
+        }
+        loop {
+            let output = self.downlink.borrow_mut().poll_output();
+            let Some(output) = output else { break };
+            self.carry_out(output);
+        }
+        while let Some(warning) = self.downlink.borrow_mut().poll_warning() {
+            warn!(mirror = %self.config().name, "downlink: {warning}");
+        }
+        self.is_draining.set(false);
+        if self.kept_bytes() == 0 {
+            self.reserved.borrow_mut().clear();
+        }
+        self.count_bytes();
+        self.timer_changed.notify();
+    }
+
+    /// Tells the way up what went over the link.
+    fn count_bytes(&self) {
+        let bytes = self.downlink.borrow().link_bytes();
+        let before = self.counted.replace(bytes);
+        if bytes != before {
+            let (sent, received) = (bytes.0 - before.0, bytes.1 - before.1);
+            self.uplink
+                .input(|mirror, now| mirror.handle_downlink(now, sent, received));
+        }
+    }
+
+    fn carry_out(self: &Rc<Self>, output: DownlinkOutput) {
+        match output {
+            DownlinkOutput::Link(output) => self.carry_out_link(output),
+            DownlinkOutput::CreateTopic { topic, partitions } => {
+                drop(monoio::spawn(Rc::clone(self).create(topic, partitions)));
+            }
+            DownlinkOutput::Read { lane, first_offset } => {
+                self.spawn_for(lane, Rc::clone(self).read(lane, first_offset));
+            }
+            DownlinkOutput::Compare {
+                lane,
+                topic,
+                records,
+            } => {
+                let runner = Rc::clone(self);
+                self.spawn_for(lane, async move {
+                    let replies = replies::find(runner.shard(), &topic, records).await;
+                    runner.input(|downlink, now| downlink.handle_compared(now, lane, replies));
+                });
+            }
+            DownlinkOutput::Append { lane, batch } => {
+                self.spawn_for(lane, Rc::clone(self).append(lane, batch));
+            }
+            DownlinkOutput::DeadLetter { lane, topic, batch } => {
+                self.spawn_for(lane, Rc::clone(self).dead_letter(lane, topic, batch));
+            }
+            DownlinkOutput::Find { topic, key, found } => {
+                drop(monoio::spawn(Rc::clone(self).find(topic, key, found)));
+            }
+            DownlinkOutput::Write { lane, key, value } => {
+                self.spawn_for(lane, Rc::clone(self).write(lane, key, value));
+            }
+        }
+    }
+
+    fn carry_out_link(self: &Rc<Self>, output: Output) {
+        match output {
+            Output::Connect {
+                connection,
+                address,
+            } => Links::connect(self, connection, address),
+            Output::Send { connection, frame } => self.links.send(connection, frame),
+            Output::Close { connection, reason } => {
+                let mirror = &self.config().name;
+                debug!(%mirror, reason, "closing a connection of the downlink");
+                self.links.close(connection);
+            }
+            Output::Read { .. }
+            | Output::Write { .. }
+            | Output::Note { .. }
+            | Output::DeadLetter { .. } => {}
+        }
+    }
+
+    /// Runs a task whose result belongs to the current leadership of a partition.
+    fn spawn_for(&self, lane: SourceKey, task: impl Future<Output = ()> + 'static) {
+        let source = self.sources.active(lane);
+        drop(monoio::spawn(async move {
+            task.await;
+            drop(source);
+        }));
+    }
+
+    async fn create(self: Rc<Self>, topic: String, partitions: i32) {
+        let message_bytes = mirror::limits::RESPONSE_BYTES_MAX;
+        let made =
+            controller::ensure_partitions(self.shard(), topic.clone(), partitions, message_bytes);
+        let made = made.await;
+        if let Err(code) = &made {
+            let error = code.name();
+            warn!(mirror = %self.config().name, topic, error, "failed to create a local topic for the downlink");
+        }
+        self.input(|downlink, now| downlink.handle_created(now, &topic, made));
+    }
+
+    async fn read(self: Rc<Self>, lane: SourceKey, first_offset: i64) {
+        let result = match self.sources.active(lane) {
+            None => Err("the partition was deleted".to_owned()),
+            Some(source) => read_committed(&source.partition, first_offset).await,
+        };
+        self.input(|downlink, now| downlink.handle_read(now, lane, result));
+    }
+
+    async fn append(self: Rc<Self>, lane: SourceKey, batch: Bytes) {
+        let result = match self.sources.active(lane) {
+            None => Err(ErrorCode::UnknownTopicOrPartition),
+            Some(source) => append_to_log(self.shard(), &source, batch).await,
+        };
+        self.input(|downlink, now| downlink.handle_appended(now, lane, result));
+    }
+
+    async fn dead_letter(self: Rc<Self>, lane: SourceKey, topic: String, batch: Bytes) {
+        let name = format!("{topic}{DEAD_LETTER_SUFFIX}");
+        let is_durable = append_to(self.shard(), name.clone(), batch).await;
+        if is_durable {
+            let text =
+                format!("a local topic rejected a downlink record; it is now in topic {name}");
+            self.uplink.input(|mirror, now| mirror.warn(now, &text));
+        }
+        self.input(|downlink, now| downlink.handle_dead_letter(now, lane, is_durable));
+    }
+
+    async fn write(self: Rc<Self>, lane: SourceKey, key: Vec<u8>, value: Vec<u8>) {
+        let is_durable = write_state(self.shard(), key, value).await;
+        self.input(|downlink, now| downlink.handle_written(now, lane, is_durable));
+    }
+
+    async fn find(self: Rc<Self>, topic: String, key: Vec<u8>, found: Found) {
+        let request = StateRequest::KeepFound((key, found.encode()));
+        let first = match state::request(self.shard(), request).await {
+            Some(StateResponse::Found(first)) => Some(first),
+            Some(_) | None => None,
+        };
+        self.input(|downlink, now| downlink.handle_found(now, &topic, first.as_deref()));
+    }
+
+    /// Runs the timers for ever; sleeps while there are none.
+    pub(super) async fn run_timers(self: Rc<Self>) {
+        loop {
+            let due = self.downlink.borrow().poll_timeout();
+            let left = due.map(|due| due.saturating_sub(self.shard().clock().now()));
+            match left {
+                Some(Duration::ZERO) => self.input(Downlink::handle_timeout),
+                left => self.timer_changed.wait_at_most(left).await,
+            }
+        }
+    }
+
+    /// Whether another partition can be served; counts and warns when not.
+    fn has_room(&self) -> bool {
+        let has_room = self.downlink.borrow().has_room();
+        if !has_room {
+            self.uplink.input(Mirror::handle_partition_refused);
+        }
+        has_room
+    }
+
+    /// Brings records into a partition while this shard leads it, if it is one of the downlink.
+    pub(super) fn fill(self: &Rc<Self>, partition: &Rc<Partition>) {
+        let Some(topic) = self.centre_of(partition.topic()) else {
+            return;
+        };
+        let Some(source) = self.sources.reserve(source_key(partition), partition) else {
+            return;
+        };
+        let runner = Rc::clone(self);
+        drop(monoio::spawn(async move {
+            if runner.has_room() {
+                runner.fill_until_deposed(&source, topic).await;
+            }
+            runner.sources.release(runner.shard(), source).await;
+        }));
+    }
+
+    async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {
+        let (key, partition, name) = (source.key, &source.partition, &self.config().name);
+        let claimed = source.claim(self.shard(), name, Some(topic)).await;
+        let Some(claimed) = claimed.filter(|_| self.has_room()) else {
+            return;
+        };
+        let log_start_offset = partition.log().log_start_offset();
+        let epoch_end = claimed.cursor.as_ref().map(|cursor| {
+            let end = source.end_of_epoch(cursor.leader_epoch.unsigned_abs());
+            end.unwrap_or(log_start_offset)
+        });
+        let start = InletStart {
+            topic: partition.topic().to_string(),
+            log_start_offset,
+            epoch_end,
+            high_watermark: partition.high_watermark(),
+            leader_epoch: source.epoch(),
+            cursor: claimed.cursor,
+        };
+        info!(mirror = %name, ?partition, "downlink fills partition");
+        source.is_active.set(true);
+        self.input(|downlink, now| downlink.handle_partition(now, key, start));
+        partition.wait_until_deposed(source.leadership).await;
+        source.is_active.set(false);
+        self.input(|downlink, now| downlink.handle_partition_removed(now, key));
+    }
+}
+
+impl Host for DownlinkRunner {
+    fn shard(&self) -> &Rc<Shard> {
+        self.uplink.shard()
+    }
+
+    fn config(&self) -> &MirrorConfig {
+        self.uplink.config()
+    }
+
+    fn transport(&self) -> Transport {
+        self.uplink.transport()
+    }
+
+    fn handle_connected(self: &Rc<Self>, id: ConnectionId) {
+        self.input(|downlink, now| downlink.handle_connected(now, id));
+    }
+
+    fn handle_closed(self: &Rc<Self>, id: ConnectionId, reason: &str) {
+        self.input(|downlink, now| downlink.handle_closed(now, id, reason));
+    }
+
+    fn handle_frame(
+        self: &Rc<Self>,
+        id: ConnectionId,
+        frame: Vec<u8>,
+        reserved: Option<Reservation>,
+    ) {
+        self.reserved.borrow_mut().extend(reserved);
+        self.input(|downlink, now| downlink.handle_frame(now, id, frame));
+    }
+
+    fn handle_arriving(self: &Rc<Self>, id: ConnectionId, bytes: u64) {
+        self.input(|downlink, now| downlink.handle_arriving(now, id, bytes));
+    }
+
+    fn handle_overhead(self: &Rc<Self>, sent: u64, received: u64) {
+        self.uplink
+            .input(|mirror, now| mirror.handle_downlink(now, sent, received));
+    }
+
+    fn links(&self) -> &Links {
+        &self.links
+    }
+
+    fn lookups(&self) -> &Rc<Lookups> {
+        self.uplink.lookups()
+    }
+
+    fn answer_wait(&self) -> Duration {
+        self.config().downlink.fetch_wait
+    }
+}
+
+/// What stands committed from an offset on, a part of it.
+async fn read_committed(partition: &Partition, first_offset: i64) -> Result<LocalRead, String> {
+    let high_watermark = partition.high_watermark();
+    let first = first_offset.max(partition.log().log_start_offset());
+    if first >= high_watermark {
+        return Ok(LocalRead {
+            pieces: Vec::new(),
+            high_watermark,
+        });
+    }
+    let read = partition.read(
+        first..high_watermark,
+        Isolation::ReadUncommitted,
+        MIRROR_STATE_READ_BYTES,
+    );
+    let pieces = read.await.map_err(|error| error.to_string())?;
+    Ok(LocalRead {
+        pieces,
+        high_watermark,
+    })
+}
+
+/// Appends a batch; returns the offset behind it.
+async fn append_to_log(shard: &Rc<Shard>, source: &Source, batch: Bytes) -> Result<i64, ErrorCode> {
+    let header = kafka_lite::record_batch::BatchHeader::decode(&batch);
+    let count = header.map_or(0, |header| i64::from(header.records_count));
+    let request = AppendRequest {
+        term: Some(source.leadership.term),
+        // A majority, so that the outcome is unknown only when the leadership is over. The next
+        // leader then finds the position in the records.
+        acks_all: false,
+        ..own_request(shard, Author::Broker, batch)
+    };
+    let (location, (fulfil, result)) = (Location::of(shard, &source.partition), promise());
+    append_request(shard, location, request, |result| fulfil.fulfil(result));
+    let appended = result.await.map_err(|fault| fault.error)?;
+    Ok(appended.base_offset.saturating_add(count))
+}

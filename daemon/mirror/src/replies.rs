@@ -1,0 +1,141 @@
+//! Reads the local originals of records that a downlink has fetched with this gateway's origin
+//! header, to find the replies among them. The rule is `mirror::downlink::Returned`'s.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::catalog::CatalogSnapshot;
+use mirror::SourceKey;
+use mirror::downlink::{Returned, fingerprints};
+use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::partition::{Isolation, Partition};
+use node::peers::Call;
+use node::shard::Shard;
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+use tracing::warn;
+
+use super::MirrorService;
+use super::limits::{
+    MIRROR_CALL_TIMEOUT, MIRROR_ORIGINAL_LEADER_TIMEOUT, MIRROR_ORIGINAL_READ_ATTEMPTS,
+    MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY,
+};
+
+/// Offsets of the records in the centre's topic `fetched` that are not copies of local ones.
+pub(super) async fn find(
+    shard: &Rc<Shard>,
+    fetched: &str,
+    records: BTreeMap<SourceKey, Vec<Returned>>,
+) -> BTreeSet<i64> {
+    let runners = shard.service::<MirrorService>().runners.borrow().clone();
+    let mut replies = BTreeSet::new();
+    for (source, records) in records {
+        let catalog = shard.catalog();
+        let topic = catalog.topic_by_id(&source.topic_id.0);
+        let name = topic.map(|topic| &*topic.name);
+        let is_in_target = runners.iter().any(|runner| runner.sends_to(name, fetched));
+        let call = Compare {
+            source: (source.topic_id.0, source.partition),
+            records,
+            is_in_target,
+        };
+        replies.extend(
+            match node::call_leader(shard, call.clone(), Bytes::new()).await {
+                Ok((found, _)) => found,
+                // Without a leader the originals count as no longer stored.
+                Err(_) => compare(None, &call.records, is_in_target).await,
+            },
+        );
+    }
+    replies
+}
+
+/// Asks the leader of a partition which of these records are not copies of its own.
+#[derive(Clone, Serialize, Deserialize)]
+struct Compare {
+    source: ([u8; 16], i32),
+    records: Vec<Returned>,
+    is_in_target: bool,
+}
+
+impl Call for Compare {
+    const ID: u16 = 64;
+    type Response = Vec<i64>;
+}
+
+/// A follower may not have the originals yet.
+impl LeaderCall for Compare {
+    const LEADER_TIMEOUT: Duration = MIRROR_ORIGINAL_LEADER_TIMEOUT;
+    const RESPONSE_TIMEOUT: Duration = MIRROR_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = true;
+
+    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        let (topic_id, partition) = self.source;
+        Some(LogKey {
+            topic_id,
+            partition,
+        })
+    }
+
+    async fn handle(self, _: &Rc<Shard>, partition: &Rc<Partition>, _: Bytes) -> Answered<Self> {
+        let replies = compare(Some(partition), &self.records, self.is_in_target);
+        (replies.await, Vec::new())
+    }
+}
+
+pub(crate) fn serve(shard: &Shard) {
+    serve_leader::<Compare>(shard);
+}
+
+async fn compare(
+    partition: Option<&Partition>,
+    records: &[Returned],
+    is_in_target: bool,
+) -> Vec<i64> {
+    let mut replies = Vec::new();
+    let mut originals: BTreeMap<i64, u64> = BTreeMap::new();
+    let mut readable = partition;
+    let end = records
+        .last()
+        .map_or(0, |last| last.offset.saturating_add(1));
+    for record in records {
+        let last_read = originals.keys().next_back();
+        if let Some(partition) = readable
+            && last_read.is_none_or(|last| *last < record.offset)
+        {
+            match read_originals(partition, record.offset, end).await {
+                Some(read) => originals = read,
+                None => readable = None,
+            }
+        }
+        if !record.is_copy(originals.get(&record.offset).copied(), is_in_target) {
+            replies.push(record.centre_offset);
+        }
+    }
+    replies
+}
+
+/// Fingerprints from `first` on, empty if that offset is not stored; `None` if reads keep failing.
+async fn read_originals(partition: &Partition, first: i64, end: i64) -> Option<BTreeMap<i64, u64>> {
+    for _ in 0..MIRROR_ORIGINAL_READ_ATTEMPTS {
+        let end = end.min(partition.readable_end(Isolation::ReadCommitted));
+        if partition.is_deleted() || !(partition.log().log_start_offset()..end).contains(&first) {
+            return Some(BTreeMap::new());
+        }
+        match partition
+            .read(
+                first..end,
+                Isolation::ReadCommitted,
+                MIRROR_STATE_READ_BYTES,
+            )
+            .await
+        {
+            Ok(pieces) => return Some(fingerprints(&pieces)),
+            Err(error) => warn!(?partition, %error, "failed to read a record for the downlink"),
+        }
+        monoio::time::sleep(MIRROR_STATE_RETRY).await;
+    }
+    None
+}

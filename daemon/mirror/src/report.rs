@@ -1,0 +1,256 @@
+//! What the mirrors of a node, and of all nodes of a cluster, say of themselves, as JSON.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use mirror::downlink::{DownlinkStatus, InletStatus};
+use mirror::{LaneStatus, LinkState, MirrorStatus};
+use node::shard::Shard;
+use serde_json::{Value, json};
+
+use super::metrics::{lag_records, lag_seconds, last_success_seconds};
+use super::{MirrorReport, MirrorService};
+
+/// States of the link, the worst first.
+const LINK_STATES: [&str; 6] = ["down", "connecting", "waiting", "paused", "up", "idle"];
+
+/// In the report of a cluster's node: the month's bytes of all nodes, as far as they are stored.
+const STORED_MONTH_BYTES: &str = "stored_month_bytes";
+
+/// What one shard says of a mirror.
+type Part = (MirrorReport, i64);
+
+/// One object for each mirror of this node.
+pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
+    of_node_within(shard, usize::MAX).await
+}
+
+/// The same with at most `lanes_max` lanes each: those with a fault, then those that lag most.
+pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
+    let mut by_name: BTreeMap<String, Vec<Part>> = BTreeMap::new();
+    let mut downlinks: BTreeMap<String, Vec<DownlinkStatus>> = BTreeMap::new();
+    for target in 0..shard.shard_count() {
+        let parts = shard.call(target, |there| {
+            let mirrors = there.service::<MirrorService>();
+            (mirrors.reports(), mirrors.downlink_status())
+        });
+        let (reports, of_downlinks) = parts.await;
+        for status in of_downlinks {
+            let parts = downlinks.entry(status.name.clone()).or_default();
+            parts.push(status);
+        }
+        for report in reports {
+            let parts = by_name.entry(report.status.name.clone()).or_default();
+            parts.push((report, shard.wall_clock_ms()));
+        }
+    }
+    let all = by_name.iter().map(|(name, parts)| {
+        let mut mirror = mirror_json(name, parts, lanes_max);
+        if let (Some(parts), Some(fields)) = (downlinks.get(name), mirror.as_object_mut()) {
+            fields.insert("downlink".to_owned(), downlink_json(parts));
+        }
+        if let Some(fields) = mirror.as_object_mut().filter(|_| shard.is_clustered()) {
+            let statuses = parts.iter().map(|(report, _)| &report.status);
+            let bytes = statuses.map(|one| one.month_bytes.saturating_add(one.others_month_bytes));
+            fields.insert(STORED_MONTH_BYTES.to_owned(), bytes.max().into());
+        }
+        mirror
+    });
+    all.collect()
+}
+
+/// One object for each mirror, from those of the nodes. Each lane names its node.
+pub fn of_cluster(nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
+    let mut by_name: BTreeMap<String, Value> = BTreeMap::new();
+    for (node, mirrors) in nodes {
+        for mut mirror in mirrors {
+            for path in ["/lanes", "/downlink/lanes"] {
+                let lanes = mirror.pointer_mut(path).and_then(Value::as_array_mut);
+                for lane in lanes.into_iter().flatten().filter_map(Value::as_object_mut) {
+                    lane.insert("node".to_owned(), node.into());
+                }
+            }
+            let name = mirror
+                .get("name")
+                .and_then(Value::as_str)
+                .unwrap_or_default();
+            merge("", by_name.entry(name.to_owned()).or_default(), mirror);
+        }
+    }
+    by_name.values_mut().for_each(count_absent_nodes);
+    by_name.into_values().collect()
+}
+
+/// The nodes that report know their own bytes exactly, and only the stored ones cover the others.
+fn count_absent_nodes(mirror: &mut Value) {
+    let fields = mirror.as_object_mut();
+    let stored = fields.and_then(|fields| fields.remove(STORED_MONTH_BYTES));
+    if let Some((bytes, stored)) = mirror.get_mut("month_bytes").zip(stored)
+        && stored.as_u64() > bytes.as_u64()
+    {
+        *bytes = stored;
+    }
+}
+
+/// Counts add up, lists join, times take the larger value, and the worst link speaks for all.
+fn merge(field: &str, total: &mut Value, part: Value) {
+    match (total, part) {
+        (total @ Value::Null, part) => *total = part,
+        (Value::Object(total), Value::Object(part)) => {
+            for (field, value) in part {
+                merge(&field, total.entry(&field).or_insert(Value::Null), value);
+            }
+        }
+        (Value::Array(total), Value::Array(part)) => total.extend(part),
+        (Value::Number(total), Value::Number(part)) => {
+            let (one, other) = (total.as_u64().unwrap_or(0), part.as_u64().unwrap_or(0));
+            *total = match field.ends_with("_seconds") || field == STORED_MONTH_BYTES {
+                true => one.max(other).into(),
+                false => one.saturating_add(other).into(),
+            };
+        }
+        (Value::String(total), Value::String(part))
+            if field == "link" && rank(&part) < rank(total) =>
+        {
+            *total = part;
+        }
+        _ => {}
+    }
+}
+
+fn rank(link: &str) -> Option<usize> {
+    LINK_STATES.iter().position(|one| *one == link)
+}
+
+/// The shard with the worst link speaks for all.
+fn worst(links: impl Iterator<Item = LinkState>) -> Option<&'static str> {
+    links.map(LinkState::name).min_by_key(|link| rank(link))
+}
+
+fn mirror_json(name: &str, parts: &[Part], lanes_max: usize) -> Value {
+    let statuses = || parts.iter().map(|(report, _)| &report.status);
+    let sum = |of: fn(&MirrorStatus) -> u64| -> u64 { statuses().map(of).sum() };
+    let lanes = statuses().flat_map(|status| &status.lanes);
+    let of_lanes = |of: fn(&LaneStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
+    let link = worst(statuses().map(|status| status.link));
+    let age = parts
+        .iter()
+        .map(|(report, now_ms)| lag_seconds(&report.status, *now_ms))
+        .max();
+    let last = statuses().map(last_success_seconds).max();
+    let fault = statuses().find_map(|status| status.link_fault.clone());
+    let kept: u64 = parts.iter().map(|(report, _)| report.kept_bytes).sum();
+    let lag_bytes: u64 = parts.iter().map(|(report, _)| report.lag_bytes).sum();
+    let mut listed = Vec::from_iter(lanes.clone());
+    if listed.len() > lanes_max {
+        listed.sort_by_key(|lane| (lane.fault.is_none(), std::cmp::Reverse(lane.lag_records())));
+        listed.truncate(lanes_max);
+    }
+    json!({
+        "name": name,
+        "link": link,
+        "link_fault": fault,
+        "lag_records": sum(lag_records),
+        "lag_bytes": lag_bytes,
+        "oldest_unmirrored_age_seconds": age,
+        "last_success_time_seconds": last,
+        "records": sum(|status| status.counters.records),
+        "batches": sum(|status| status.counters.batches),
+        "batch_bytes": sum(|status| status.counters.batch_bytes),
+        "sent_bytes": sum(|status| status.counters.sent_bytes),
+        "received_bytes": sum(|status| status.counters.received_bytes),
+        "month_bytes": sum(|status| status.month_bytes),
+        "retries": sum(|status| status.counters.retries),
+        "conflicts": sum(|status| status.counters.conflicts),
+        "tail_checks": sum(|status| status.counters.tail_checks),
+        "missing_records": sum(MirrorStatus::missing_records),
+        "gaps": of_lanes(|lane| lane.gaps),
+        "dead_letters": of_lanes(|lane| lane.dead_letters),
+        "possible_duplicate_batches": of_lanes(|lane| lane.possible_duplicates),
+        "kept_bytes": kept,
+        "lanes": listed.into_iter().map(lane_json).collect::<Vec<_>>(),
+    })
+}
+
+fn downlink_json(parts: &[DownlinkStatus]) -> Value {
+    let sum = |of: fn(&DownlinkStatus) -> u64| -> u64 { parts.iter().map(of).sum() };
+    let lanes = parts.iter().flat_map(|status| &status.lanes);
+    let of_lanes = |of: fn(&InletStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
+    let last_ms = lanes.clone().filter_map(|lane| lane.last_success_ms).max();
+    json!({
+        "link": worst(parts.iter().map(|status| status.link)),
+        "link_fault": parts.iter().find_map(|status| status.link_fault.clone()),
+        "lag_records": of_lanes(InletStatus::lag_records),
+        "last_success_time_seconds": last_ms.unwrap_or(0).div_euclid(1000),
+        "records": sum(|status| status.counters.records),
+        "loops": sum(|status| status.counters.loops),
+        "aborted_records": sum(|status| status.counters.aborted_records),
+        "retries": sum(|status| status.counters.retries),
+        "missing_records": of_lanes(|lane| lane.missing_records),
+        "gaps": of_lanes(|lane| lane.gaps),
+        "dead_letters": of_lanes(|lane| lane.dead_letters),
+        "recreations": of_lanes(|lane| lane.recreations),
+        "lanes": lanes.clone().map(inlet_json).collect::<Vec<_>>(),
+    })
+}
+
+fn inlet_json(lane: &InletStatus) -> Value {
+    json!({
+        "topic": lane.topic,
+        "partition": lane.key.partition,
+        "local_topic": lane.local_topic,
+        "next_offset": lane.next_offset,
+        "centre_end": lane.centre_end,
+        "lag_records": lane.lag_records(),
+        "records": lane.records,
+        "missing_records": lane.missing_records,
+        "gaps": lane.gaps,
+        "dead_letters": lane.dead_letters,
+        "recreations": lane.recreations,
+        "fault": lane.fault,
+    })
+}
+
+fn lane_json(lane: &LaneStatus) -> Value {
+    json!({
+        "topic": lane.topic,
+        "partition": lane.key.source.partition,
+        "lane": lane.key.lane,
+        "target_topic": lane.target_topic,
+        "target_partition": lane.target_partition,
+        "cursor": lane.cursor,
+        "high_watermark": lane.high_watermark,
+        "lag_records": lane.lag_records(),
+        "mirrored_records": lane.mirrored_records,
+        "missing_records": lane.missing_records,
+        "fault": lane.fault,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::of_cluster;
+
+    #[test]
+    fn the_reports_of_nodes_become_one() {
+        let report = |link, fault, lag, age| {
+            vec![json!({
+                "name": "m", "link": link, "link_fault": fault, "lag_records": lag,
+                "oldest_unmirrored_age_seconds": age, "lanes": [{ "cursor": lag }],
+            })]
+        };
+        let nodes = vec![
+            (1, report("up", None, 2, 9)),
+            (2, report("down", Some("timeout"), 3, 4)),
+            (3, report("idle", None, 0, 0)),
+        ];
+        let lanes = [(1, 2), (2, 3), (3, 0)].map(|(node, at)| json!({"node": node, "cursor": at}));
+        let expected = json!({
+            "name": "m", "link": "down", "link_fault": "timeout", "lag_records": 5,
+            "oldest_unmirrored_age_seconds": 9, "lanes": lanes,
+        });
+        assert_eq!(of_cluster(nodes), [expected]);
+    }
+}

@@ -1,0 +1,176 @@
+//! The progress of mirrors: `__sluice_mirror` on its leader, and requests to it from any shard of
+//! any node. The rules are [`StateKeeper`]'s.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster::{OnCorruption, StateError, StateRecord};
+use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC};
+use mirror::{Admitted, Sender, StateKeeper, StateRequest, StateResponse, WriterId};
+use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::partition::{Leadership, Partition};
+use node::peers::Call;
+use node::shard::Shard;
+use node::state::{self, Acks, StateLog};
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+use storage::disk::Clock;
+use tracing::warn;
+
+use super::MirrorService;
+use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT};
+
+/// The state partition, as one shard sees it.
+#[derive(Default)]
+pub(super) struct MirrorState {
+    /// While this shard leads the partition.
+    led: RefCell<Option<Rc<Led>>>,
+    /// Sequence number of this shard's next request.
+    next_sequence: Cell<u64>,
+}
+
+struct Led {
+    log: Rc<StateLog>,
+    keeper: RefCell<StateKeeper>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct StateCall {
+    /// The leader epoch of the state partition that the sender means; -1 outside a cluster.
+    epoch: i32,
+    sender: Sender,
+    request: StateRequest,
+}
+
+impl Call for StateCall {
+    const ID: u16 = 60;
+    type Response = Option<StateResponse>;
+}
+
+impl LeaderCall for StateCall {
+    const LEADER_TIMEOUT: Duration = MIRROR_LEADER_TIMEOUT;
+    const RESPONSE_TIMEOUT: Duration = MIRROR_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = false;
+
+    fn partition(&self, catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        let (topic_id, partition) = (catalog.topic(MIRROR_TOPIC)?.topic_id, 0);
+        Some(LogKey {
+            topic_id,
+            partition,
+        })
+    }
+
+    async fn handle(self, shard: &Rc<Shard>, _: &Rc<Partition>, _: Bytes) -> Answered<Self> {
+        let led = shard.service::<MirrorService>().state.led.borrow().clone();
+        match led {
+            Some(led) => (led.handle(shard, self).await, Vec::new()),
+            None => (None, Vec::new()),
+        }
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        false
+    }
+
+    fn set_epoch(&mut self, epoch: i32) {
+        self.epoch = epoch;
+    }
+}
+
+impl MirrorState {
+    /// Loads the partition, then serves requests until the leadership ends. With a part of the
+    /// progress the mirrors would send records again, so a corrupt state stops them.
+    pub(super) fn lead(&self, shard: &Rc<Shard>, partition: &Partition, leadership: Leadership) {
+        let led = Rc::new(Led {
+            log: state::open(shard, partition, leadership, Acks::Majority),
+            keeper: RefCell::default(),
+        });
+        self.led.replace(Some(Rc::clone(&led)));
+        drop(monoio::spawn(async move {
+            let loaded = led.log.load(OnCorruption::Fail, |record| {
+                if let Some(key) = record.key {
+                    led.keeper.borrow_mut().load(key, record.value);
+                }
+                Ok(())
+            });
+            if loaded.await.is_err() {
+                led.keeper.take();
+            }
+        }));
+    }
+
+    pub(super) fn resign(&self) {
+        self.led.replace(None);
+    }
+}
+
+impl Led {
+    async fn handle(self: Rc<Self>, shard: &Rc<Shard>, call: StateCall) -> Option<StateResponse> {
+        self.log.ready().await.ok()?;
+        if call.epoch >= 0 && call.epoch.unsigned_abs() != self.log.term() {
+            return None;
+        }
+        let now = shard.clock().now();
+        let admitted = (self.keeper.borrow_mut()).admit(now, call.sender, &call.request);
+        match admitted {
+            Admitted::Refused => return None,
+            Admitted::Read => self.log.confirm().await.ok()?,
+            Admitted::Store(record) => self.store(record).await.ok()?,
+        }
+        let keeper = self.keeper.borrow();
+        Some(keeper.respond(call.sender.writer, &call.request))
+    }
+
+    /// Commits a record. The keeper gets the records in the order of the log.
+    async fn store(self: &Rc<Self>, record: mirror::StateRecord) -> Result<(), StateError> {
+        let (led, (key, value)) = (Rc::clone(self), record.clone());
+        let apply = move || led.keeper.borrow_mut().load(&key, Some(&value));
+        let record = StateRecord::new(&record.0, Some(&record.1));
+        let committed = self.log.commit(record, apply).await;
+        if let Err(StateError::Append(code)) = &committed {
+            let error = code.name();
+            warn!(error, "failed to store the progress of a mirror");
+        }
+        committed.map(drop)
+    }
+}
+
+/// Serves the requests of other nodes, also on a node that has no mirror itself.
+pub(crate) fn serve(shard: &Shard) {
+    serve_leader::<StateCall>(shard);
+}
+
+/// This shard as a writer of state records.
+pub(super) fn writer(shard: &Shard) -> WriterId {
+    WriterId {
+        node: shard.is_clustered().then(|| shard.node_id()),
+        shard: shard.id(),
+    }
+}
+
+/// Sends a request to the leader of the state partition, and waits briefly if there is none. `None`
+/// if it was refused or its outcome is unknown.
+pub(super) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
+    // Now, so that the numbers follow the order of the calls also for requests that have to wait.
+    let sequence = &shard.service::<MirrorService>().state.next_sequence;
+    let endpoint = shard.process().endpoint.as_ref();
+    let sender = Sender {
+        writer: writer(shard),
+        process: endpoint.map_or(0, |endpoint| endpoint.process_id()),
+        sequence: sequence.replace(sequence.get() + 1),
+    };
+    let call = StateCall {
+        epoch: -1,
+        sender,
+        request,
+    };
+    node::call_leader(shard, call, Bytes::new()).await.ok()?.0
+}
+
+/// Makes a state record durable; returns whether it is known to be.
+pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
+    let written = request(shard, StateRequest::Write((key, value)));
+    written.await.is_some()
+}

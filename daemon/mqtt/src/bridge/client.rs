@@ -1,0 +1,330 @@
+//! The connection of a bridge to its broker: TCP, TLS, and `rumqttc` as the codec.
+//!
+//! `rumqttc`'s event loop is not used. It reads up to ten packets ahead, each of any size, and it
+//! gives up on a late PINGRESP even while a large message is arriving.
+//!
+//! Invariants:
+//! 1. The session is persistent (`clean_session=false`), and subscriptions have QoS 0 or 1.
+//! 2. At most one large packet is in memory, and a small payload does not pin the read buffer.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use config::mqtt_bridge::BridgeConfig;
+use config::security::{read_password, tls};
+use mqtt::bridge::BridgeFilter;
+use mqtt::message::{Message, Qos};
+use rumqttc::mqttbytes::Error as CodecError;
+use rumqttc::{
+    Connect, ConnectReturnCode, Packet, PubAck, Publish, QoS, Subscribe, SubscribeFilter,
+    SubscribeReasonCode,
+};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::certificates;
+use crate::limits::{MQTT_BRIDGE_CONNECT_SECONDS, MQTT_READ_AHEAD_BYTES};
+use crate::refusals;
+
+const TIMEOUT: Duration = Duration::from_secs(MQTT_BRIDGE_CONNECT_SECONDS);
+
+/// A packet of the broker.
+#[derive(Debug)]
+pub(super) enum Received {
+    /// SUBACK: for each filter whether it was granted.
+    Subscribed(Vec<bool>),
+    /// A message, with its packet identifier if it is to be acknowledged.
+    Published(Option<u16>, Message),
+    /// Nothing that the bridge has to know.
+    Nothing,
+}
+
+/// What a bridge needs to connect, with the contents of its files.
+#[derive(Clone)]
+pub(super) struct Dialler {
+    connect: Connect,
+    tls: Option<Arc<ClientConfig>>,
+    pub(super) packet_bytes_max: usize,
+}
+
+/// An open connection.
+pub(super) struct Client {
+    stream: Box<dyn Stream>,
+    input: BytesMut,
+    has_progress: Arc<AtomicBool>,
+    packet_bytes_max: usize,
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Notes every read below TLS: on a slow link one TLS record can take several keep-alive periods.
+struct Watched {
+    socket: TcpStream,
+    has_progress: Arc<AtomicBool>,
+}
+
+impl Dialler {
+    /// Reads the files that the configuration names.
+    ///
+    /// Errors: a line that begins with the key and names the file.
+    pub(super) fn new(
+        config: &BridgeConfig,
+        client_id: &str,
+        packet_bytes_max: usize,
+    ) -> Result<Self, String> {
+        let mut connect = Connect::new(client_id);
+        connect.clean_session = false;
+        connect.keep_alive = u16::try_from(config.keep_alive.as_secs()).unwrap_or(u16::MAX);
+        if let Some(username) = &config.username {
+            let password = match &config.password_file {
+                Some(file) => read_password(file)
+                    .map_err(|reason| format!("password.file {}: {reason}", file.display()))?,
+                None => String::new(),
+            };
+            connect.set_login(username, password);
+        }
+        let files = &config.tls_files;
+        let tls = config.has_tls.then(|| tls(files)).transpose();
+        let tls = tls.map_err(|reason| certificates::explain_own(reason, files))?;
+        Ok(Self {
+            connect,
+            tls: tls.map(Arc::new),
+            packet_bytes_max,
+        })
+    }
+
+    /// Connects and waits for CONNACK. Returns the connection and Session Present.
+    ///
+    /// Errors: a sentence for the operator.
+    pub(super) async fn dial(&self, config: &BridgeConfig) -> Result<(Client, bool), String> {
+        let dialled = tokio::time::timeout(TIMEOUT, self.connect(config)).await;
+        dialled.unwrap_or_else(|_elapsed| {
+            Err(format!(
+                "timeout: no response within {MQTT_BRIDGE_CONNECT_SECONDS} s"
+            ))
+        })
+    }
+
+    async fn connect(&self, config: &BridgeConfig) -> Result<(Client, bool), String> {
+        let host = config.address.host.as_str();
+        let socket = TcpStream::connect((host, config.address.port)).await;
+        let socket = socket.and_then(|socket| socket.set_nodelay(true).map(|()| socket));
+        let has_progress = Arc::default();
+        let watched = Watched {
+            socket: socket.map_err(|error| error.to_string())?,
+            has_progress: Arc::clone(&has_progress),
+        };
+        // A broker that wants a client certificate may just reset the connection.
+        let hint = match config.has_tls && config.tls_files.certificate.is_none() {
+            true => "; the broker may want a certificate of this gateway: ssl.certificate.location",
+            false => "",
+        };
+        let stream: Box<dyn Stream> = match &self.tls {
+            None => Box::new(watched),
+            Some(tls) => {
+                let name = ServerName::try_from(host.to_owned());
+                let name = name.map_err(|error| format!("TLS: {error}"))?;
+                let secured = TlsConnector::from(Arc::clone(tls))
+                    .connect(name, watched)
+                    .await;
+                Box::new(secured.map_err(|error| {
+                    let explained = certificates::explain_peer(&error, host);
+                    explained.unwrap_or_else(|| format!("TLS: {error}{hint}"))
+                })?)
+            }
+        };
+        let mut client = Client {
+            stream,
+            input: BytesMut::new(),
+            has_progress,
+            packet_bytes_max: self.packet_bytes_max,
+        };
+        let hinted = |reason: String| reason + hint;
+        let connect = vec![Packet::Connect(self.connect.clone())];
+        client.send(connect).await.map_err(hinted)?;
+        let Packet::ConnAck(connack) = client.read().await.map_err(hinted)? else {
+            return Err("the broker's first packet is not a CONNACK".to_owned());
+        };
+        let reason = match connack.code {
+            ConnectReturnCode::Success => return Ok((client, connack.session_present)),
+            ConnectReturnCode::BadUserNamePassword => "the broker refuses user name or password",
+            ConnectReturnCode::NotAuthorized => {
+                "the broker refuses this client: user name, password or certificate (not authorized)"
+            }
+            ConnectReturnCode::BadClientId => "the broker refuses the client identifier",
+            ConnectReturnCode::RefusedProtocolVersion => "the broker does not speak MQTT 3.1.1",
+            ConnectReturnCode::ServiceUnavailable => "the broker says that it is not available",
+        };
+        Err(reason.to_owned())
+    }
+}
+
+impl Client {
+    /// Whether bytes have arrived since the last call.
+    pub(super) fn take_progress(&self) -> bool {
+        self.has_progress.swap(false, Ordering::Relaxed)
+    }
+
+    /// Sends packets.
+    ///
+    /// Errors: why the connection cannot be used any more.
+    pub(super) async fn send(&mut self, packets: Vec<Packet>) -> Result<(), String> {
+        if packets.is_empty() {
+            return Ok(());
+        }
+        let mut output = BytesMut::new();
+        for packet in packets {
+            let encoded = packet.write(&mut output, usize::MAX);
+            encoded.map_err(|error| format!("failed to encode a packet: {error}"))?;
+        }
+        let sent = async {
+            self.stream.write_all(&output).await?;
+            self.stream.flush().await
+        };
+        match tokio::time::timeout(TIMEOUT, sent).await {
+            Ok(sent) => sent.map_err(|error| error.to_string()),
+            Err(_elapsed) => Err("timeout writing to the broker".to_owned()),
+        }
+    }
+
+    /// The next packet; `prefix` is put before the topic of a message. Safe to cancel.
+    ///
+    /// Errors: why the connection cannot be used any more.
+    pub(super) async fn receive(&mut self, prefix: &str) -> Result<Received, String> {
+        let packet = self.read().await?;
+        if let Packet::SubAck(suback) = &packet {
+            let granted = |code: &SubscribeReasonCode| *code != SubscribeReasonCode::Failure;
+            return Ok(Received::Subscribed(
+                suback.return_codes.iter().map(granted).collect(),
+            ));
+        }
+        let Packet::Publish(mut publish) = packet else {
+            return Ok(Received::Nothing);
+        };
+        if publish.payload.len() > MQTT_READ_AHEAD_BYTES {
+            // The payload keeps the buffer, and frees it.
+            self.input = BytesMut::from(&self.input[..]);
+        } else {
+            publish.payload = Bytes::copy_from_slice(&publish.payload);
+        }
+        published(publish, prefix)
+    }
+
+    async fn read(&mut self) -> Result<Packet, String> {
+        loop {
+            let error = match Packet::read(&mut self.input, self.packet_bytes_max) {
+                Ok(packet) => return Ok(packet),
+                Err(error) => error,
+            };
+            if let CodecError::PayloadSizeLimitExceeded(bytes) = error {
+                refusals::PACKET_SIZE.count();
+                return Err(format!(
+                    "a packet of {bytes} bytes is larger than mqtt.packet.max.bytes ({}): raise \
+                     it, or lower the broker's limit",
+                    self.packet_bytes_max
+                ));
+            }
+            let CodecError::InsufficientBytes(missing) = error else {
+                return Err(format!("malformed packet: {error}"));
+            };
+            let ahead = MQTT_READ_AHEAD_BYTES.saturating_sub(self.input.len());
+            self.input.reserve(missing.max(ahead));
+            let read = self.stream.read_buf(&mut self.input).await;
+            let is_end = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
+            match read {
+                Ok(1..) => {}
+                Err(error) if !is_end(&error) => return Err(error.to_string()),
+                Ok(0) | Err(_) => {
+                    let reason = "the broker has closed the connection; if it always does, \
+                                  another client may have the same client.id";
+                    return Err(reason.to_owned());
+                }
+            }
+        }
+    }
+}
+
+/// A SUBSCRIBE for these filters.
+pub(super) fn subscribe(filters: &[BridgeFilter]) -> Packet {
+    let all = filters.iter().map(|one| {
+        let qos = match one.qos {
+            Qos::AtMostOnce => QoS::AtMostOnce,
+            Qos::AtLeastOnce | Qos::ExactlyOnce => QoS::AtLeastOnce,
+        };
+        SubscribeFilter::new(one.filter.clone(), qos)
+    });
+    let mut subscribe = Subscribe::new_many(all);
+    // No other packet of ours has an identifier, and one SUBSCRIBE is open at a time.
+    subscribe.pkid = 1;
+    Packet::Subscribe(subscribe)
+}
+
+/// Acknowledges the message with QoS 1 of this packet identifier.
+pub(super) fn acknowledge(packet_id: u16) -> Packet {
+    Packet::PubAck(PubAck::new(packet_id))
+}
+
+fn published(publish: Publish, prefix: &str) -> Result<Received, String> {
+    let (packet_id, qos) = match publish.qos {
+        QoS::AtMostOnce => (None, Qos::AtMostOnce),
+        QoS::AtLeastOnce => (Some(publish.pkid), Qos::AtLeastOnce),
+        QoS::ExactlyOnce => {
+            // Left in the session by another client that had the same identifier.
+            let reason = "a message came with QoS 2, which was not subscribed to: delete the session \
+                          of this client identifier at the broker";
+            return Err(reason.to_owned());
+        }
+    };
+    if publish.topic.is_empty() || publish.topic.contains(['+', '#', '\0']) {
+        return Err(format!("{:?} is not a valid topic name", publish.topic));
+    }
+    let message = Message {
+        topic: [prefix, &publish.topic].concat().into(),
+        payload: publish.payload,
+        qos,
+        retain: publish.retain,
+        properties: None,
+    };
+    Ok(Received::Published(packet_id, message))
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.socket).poll_read(context, buffer);
+        self.has_progress
+            .fetch_or(polled.is_ready(), Ordering::Relaxed);
+        polled
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}

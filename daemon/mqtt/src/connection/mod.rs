@@ -1,0 +1,604 @@
+//! One MQTT connection on its shard.
+//!
+//! What it is        the glue around `mqtt::connection::Connection`: bytes go in, its orders are
+//!                   carried out, its bytes go out.
+//! Invariants        1. orders are carried out in their order; one that must wait (for a topic, for
+//!                      memory) holds up all that come behind it, and the frames too.
+//!                   2. no borrow of the core lives while another room is called.
+
+mod pacing;
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use access::limits::EOF_GRACE;
+use mqtt::connection::{Closing, Connection, Output};
+use mqtt::framing::FrameStatus;
+use mqtt::inbound::PublishToken;
+use mqtt::packet::{Connect, Will};
+use mqtt::reason::ReasonCode;
+use mqtt::session::Session;
+use mqtt::websocket::{WebSocket, WebSocketError};
+use node::peers::Sequence;
+use node::shard::{ConnectionId, Shard};
+use runtime::memory_budget::Reservation;
+use runtime::notify::{Notify, Step};
+use runtime::promise::Promise;
+use tracing::debug;
+
+use self::pacing::PacketMemory;
+use super::deliver::Deliveries;
+use super::messages::Tail;
+use super::publish::{PublishBatch, Taken};
+use super::reader::Framing;
+use super::registry::{Holder, user_key};
+use super::retained::Admission;
+use super::sender::Sender;
+use super::turn::UnderWay;
+use super::{deliver, exact, home, now_ms, open, refusals, subscribe};
+use crate::MqttService;
+use crate::limits::MQTT_READ_AHEAD_BYTES;
+
+/// One connection; its tasks and its unfinished publishes share it.
+pub(super) struct MqttConnection {
+    id: ConnectionId,
+    /// Who the client is and what it may do; not its MQTT session.
+    pub(super) session: access::Session,
+    pub(super) core: RefCell<Connection>,
+    pub(super) sender: Sender,
+    /// The layer between the socket and MQTT, where there is one.
+    websocket: Option<Box<RefCell<WebSocket>>>,
+    accepted_ms: u64,
+    client_id: RefCell<Arc<str>>,
+    user: RefCell<Option<Arc<str>>>,
+    will: RefCell<Option<Will>>,
+    /// Seconds that the session outlives the connection.
+    pub(super) expiry_seconds: Cell<u32>,
+    deliveries: RefCell<Option<Rc<Deliveries>>>,
+    /// Steps of publishes with QoS 2 that are under way.
+    pub(super) exact: UnderWay,
+    /// When the last publish with QoS 2 that came is appended.
+    pub(super) last_exact: RefCell<Option<Promise<()>>>,
+    /// Batches of other publishes whose outcome is not known yet.
+    pub(super) appends: UnderWay,
+    /// In a cluster, keeps its messages from overtaking one whose outcome is unknown.
+    pub(super) sequence: Sequence,
+    /// Bytes that were read and not taken yet.
+    pending: RefCell<Vec<u8>>,
+    /// Length of the packet that is being read, if it is not complete.
+    needed_bytes: Cell<usize>,
+    packet_memory: RefCell<Option<PacketMemory>>,
+    /// An order that waits.
+    held: RefCell<Option<Output>>,
+    /// Something must happen before `held` is tried again.
+    waits: Cell<bool>,
+    /// Memory that the held publish has already.
+    pub(super) granted: RefCell<Option<Reservation>>,
+    /// Whether the held publish may be retained, once that is known.
+    pub(super) admission: RefCell<Option<Box<Admission>>>,
+    /// Raising the size limit of its topic was just tried.
+    pub(super) has_raised_limit: Cell<bool>,
+    /// The topic of the held publish cannot be made.
+    pub(super) falls_back: Cell<bool>,
+    is_busy: Cell<bool>,
+    again: Cell<bool>,
+    room: Notify,
+    closing: Cell<Option<Closing>>,
+    closed: Step,
+}
+
+impl MqttConnection {
+    pub(super) fn new(
+        shard: &Shard,
+        id: ConnectionId,
+        (session, framing): (access::Session, Framing),
+        sender: Sender,
+    ) -> Rc<Self> {
+        let service = shard.service::<MqttService>();
+        let (options, origins) = (service.options, service.origins.clone());
+        Rc::new(Self {
+            id,
+            session,
+            core: RefCell::new(Connection::new(now_ms(shard), options)),
+            sender,
+            websocket: (framing == Framing::WebSocket)
+                .then(|| Box::new(RefCell::new(WebSocket::new(origins)))),
+            accepted_ms: now_ms(shard),
+            client_id: RefCell::new("".into()),
+            user: RefCell::default(),
+            will: RefCell::default(),
+            expiry_seconds: Cell::new(0),
+            deliveries: RefCell::default(),
+            exact: UnderWay::default(),
+            last_exact: RefCell::default(),
+            appends: UnderWay::default(),
+            sequence: Sequence::default(),
+            pending: RefCell::default(),
+            needed_bytes: Cell::new(0),
+            packet_memory: RefCell::default(),
+            held: RefCell::default(),
+            waits: Cell::new(false),
+            granted: RefCell::default(),
+            admission: RefCell::default(),
+            has_raised_limit: Cell::new(false),
+            falls_back: Cell::new(false),
+            is_busy: Cell::new(false),
+            again: Cell::new(false),
+            room: Notify::default(),
+            closing: Cell::new(None),
+            closed: Step::default(),
+        })
+    }
+
+    pub(super) fn id(&self) -> ConnectionId {
+        self.id
+    }
+
+    /// Its name for other shards.
+    pub(super) fn holder(&self, shard: &Shard) -> Holder {
+        Holder {
+            shard: shard.id(),
+            connection: self.id,
+            user: self.session.user().map(|user| user_key(user)),
+        }
+    }
+
+    pub(super) fn client_id(&self) -> Arc<str> {
+        Arc::clone(&self.client_id.borrow())
+    }
+
+    /// The user name that it proved, or else connected with.
+    pub(super) fn user(&self) -> Option<Arc<str>> {
+        self.session
+            .user()
+            .cloned()
+            .or_else(|| self.user.borrow().clone())
+    }
+
+    pub(super) fn peer(&self) -> SocketAddr {
+        self.session.peer
+    }
+
+    /// Time of the shard's clock in ms.
+    pub(super) fn accepted_ms(&self) -> u64 {
+        self.accepted_ms
+    }
+
+    /// Whether nothing more is read.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closing.get().is_some()
+    }
+
+    /// What `wait` gives; `None` as soon as the connection is closed. A closed connection counts
+    /// against no limit, so nothing may stay in a queue for it.
+    pub(super) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        monoio::select! {
+            biased;
+            value = wait => Some(value),
+            () = self.closed.taken() => None,
+        }
+    }
+
+    /// Takes bytes of the client; false when nothing more is to be read.
+    pub(super) fn handle_bytes(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &[u8]) -> bool {
+        let goes_on = match &self.websocket {
+            None => {
+                self.pending.borrow_mut().extend_from_slice(bytes);
+                true
+            }
+            Some(websocket) => self.handle_framed(shard, websocket, bytes),
+        };
+        if self.packet_memory.borrow().is_some() {
+            self.core.borrow_mut().handle_progress(now_ms(shard));
+        }
+        // What came before the end is still taken.
+        self.resume(shard);
+        goes_on
+    }
+
+    fn handle_framed(
+        &self,
+        shard: &Rc<Shard>,
+        websocket: &RefCell<WebSocket>,
+        bytes: &[u8],
+    ) -> bool {
+        let mut websocket = websocket.borrow_mut();
+        let taken = websocket.handle_bytes(bytes, &mut self.pending.borrow_mut());
+        let answer = websocket.poll_send();
+        drop(websocket);
+        if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
+            refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer()));
+        }
+        self.sender.send(shard, answer) && taken.is_ok()
+    }
+
+    /// Takes as many frames as may be taken now.
+    pub(super) fn resume(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.again.set(true);
+        if self.is_busy.replace(true) {
+            return;
+        }
+        while self.again.replace(false) {
+            let mut bytes = self.pending.take();
+            let used = self.take_frames(shard, &bytes);
+            if used == bytes.len() {
+                bytes = Vec::new();
+            } else if used > MQTT_READ_AHEAD_BYTES {
+                // Frees the buffer of a large packet.
+                bytes = bytes.split_off(used);
+            } else {
+                bytes.drain(..used);
+            }
+            self.answer_early_pings(shard, &mut bytes);
+            *self.pending.borrow_mut() = bytes;
+        }
+        self.is_busy.set(false);
+        if let Some(fault) = self.core.borrow_mut().poll_fault() {
+            refusals::report(self.peer(), &self.client_id.borrow(), &fault);
+        }
+        self.flush(shard);
+        self.room.notify();
+    }
+
+    fn take_frames(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &[u8]) -> usize {
+        let mut batch = PublishBatch::new(shard);
+        let mut used = 0;
+        self.needed_bytes.set(0);
+        loop {
+            self.carry_out(shard, &mut batch);
+            let is_stopping = shard.service::<MqttService>().stopping.get();
+            if self.waits.get() || self.is_closed() || is_stopping {
+                break;
+            }
+            // What the last publish did not use, if it was refused or a duplicate.
+            self.granted.take();
+            self.admission.take();
+            let rest = bytes.get(used..).unwrap_or_default();
+            match self.take_frame(shard, rest) {
+                Some(0) | None => break,
+                Some(taken) => used += taken,
+            }
+        }
+        batch.send(shard, self);
+        if self.is_closed() { bytes.len() } else { used }
+    }
+
+    /// Gives one frame to the core and returns its length; `None` when there is none to give.
+    fn take_frame(&self, shard: &Rc<Shard>, rest: &[u8]) -> Option<usize> {
+        let mut core = self.core.borrow_mut();
+        if core.is_opening() {
+            // Not even looked at: the bound of its size is still that of a CONNECT.
+            return None;
+        }
+        match core.poll_frame(rest) {
+            Ok(FrameStatus::Complete { end }) => {
+                let frame = rest.get(..end)?;
+                if !core.can_take(*frame.first()?) {
+                    return None;
+                }
+                core.handle_frame(now_ms(shard), frame);
+                shard
+                    .service::<MqttService>()
+                    .metrics
+                    .count_received_packet(end);
+                // The message keeps the memory of its packet, so that it never waits uncounted.
+                let memory = self.packet_memory.take();
+                *self.granted.borrow_mut() = memory.map(|memory| memory.reservation);
+                Some(end)
+            }
+            Ok(FrameStatus::BodyMissing { end }) => {
+                self.needed_bytes.set(end);
+                None
+            }
+            Ok(FrameStatus::HeaderMissing) => None,
+            Err(error) => {
+                core.handle_framing_error(&error);
+                Some(rest.len())
+            }
+        }
+    }
+
+    /// Carries out the orders of the core, until there is none or one has to wait.
+    fn carry_out(self: &Rc<Self>, shard: &Rc<Shard>, batch: &mut PublishBatch) {
+        while !self.waits.get() {
+            let held = self.held.take();
+            let Some(output) = held.or_else(|| self.core.borrow_mut().poll_output()) else {
+                return;
+            };
+            match output {
+                Output::Publish { ref message, .. } => {
+                    let payload_bytes = message.payload.len();
+                    let metrics = &shard.service::<MqttService>().metrics;
+                    match batch.take(shard, self, output) {
+                        Taken::MustWait(output) => *self.held.borrow_mut() = Some(output),
+                        Taken::Yes => metrics.count_received_publish(payload_bytes),
+                    }
+                }
+                Output::Open(connect) => open::start(shard, self, connect),
+                Output::Close(closing) => self.handle_close(shard, closing),
+                Output::Release(packet_id) => self.release(shard, packet_id),
+                Output::Subscribe(packet) => {
+                    self.carry_out_later(shard, async move |shard, this| {
+                        subscribe::subscribe(&shard, &this, packet).await;
+                    })
+                }
+                Output::Unsubscribe(packet) => {
+                    self.carry_out_later(shard, async move |shard, this| {
+                        subscribe::unsubscribe(&shard, &this, packet).await;
+                    });
+                }
+                Output::Delivered(packet_id) => {
+                    if let Some(deliveries) = self.deliveries_if_any() {
+                        deliveries.handle_acknowledged(shard, packet_id);
+                    }
+                }
+                Output::Received(packet_id) => deliver::handle_pubrec(shard, self, packet_id),
+                Output::Completed(packet_id) => {
+                    if let Some(deliveries) = self.deliveries_if_any() {
+                        deliveries.handle_pubcomp(packet_id);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Carries out an order that takes time; what comes behind it waits.
+    pub(super) fn carry_out_later<F>(self: &Rc<Self>, shard: &Rc<Shard>, work: F)
+    where
+        F: AsyncFnOnce(Rc<Shard>, Rc<Self>) + 'static,
+    {
+        self.wait();
+        let (shard, this) = (Rc::clone(shard), Rc::clone(self));
+        drop(monoio::spawn(async move {
+            work(Rc::clone(&shard), Rc::clone(&this)).await;
+            this.go_on(&shard);
+        }));
+    }
+
+    /// Frees the identifier of a publish with QoS 2.
+    fn release(self: &Rc<Self>, shard: &Rc<Shard>, packet_id: u16) {
+        if self.expiry_seconds.get() == 0 {
+            return self.core.borrow_mut().handle_released(packet_id);
+        }
+        let (shard, this) = (Rc::clone(shard), Rc::clone(self));
+        this.exact.begin();
+        drop(monoio::spawn(async move {
+            if exact::release(&shard, &this, packet_id).await {
+                this.core.borrow_mut().handle_released(packet_id);
+                this.resume(&shard);
+            } else {
+                this.end(
+                    &shard,
+                    home::failure_reason(&shard, ReasonCode::QuotaExceeded),
+                );
+            }
+            this.exact.end();
+        }));
+    }
+
+    /// What is sent to this subscriber; made with its first subscription.
+    pub(super) fn deliveries(&self) -> Rc<Deliveries> {
+        let maximum = self.core.borrow().client_receive_maximum();
+        let mut deliveries = self.deliveries.borrow_mut();
+        let made = || Deliveries::new(maximum, &Session::default());
+        Rc::clone(deliveries.get_or_insert_with(made))
+    }
+
+    /// What is sent to this subscriber, if it has subscribed.
+    pub(super) fn deliveries_if_any(&self) -> Option<Rc<Deliveries>> {
+        self.deliveries.borrow().clone()
+    }
+
+    /// The session expiry that DISCONNECT named.
+    pub(super) fn closing_expiry(&self) -> Option<u32> {
+        self.closing.get()?.session_expiry_seconds
+    }
+
+    /// The last will, if it is to be published.
+    pub(super) fn take_will(&self) -> Option<Will> {
+        let publishes = self
+            .closing
+            .get()
+            .is_some_and(|closing| closing.publishes_will);
+        let will = self.will.borrow_mut().take();
+        will.filter(|_| publishes)
+    }
+
+    /// The order at hand waits; [`MqttConnection::go_on`] ends that.
+    pub(super) fn wait(&self) {
+        self.waits.set(true);
+    }
+
+    /// What the held order waited for has happened.
+    pub(super) fn go_on(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.waits.set(false);
+        self.resume(shard);
+    }
+
+    /// The session is open, or the client is refused.
+    pub(super) fn handle_opened(
+        self: &Rc<Self>,
+        shard: &Rc<Shard>,
+        connect: Connect,
+        opened: Result<open::Opened, ReasonCode>,
+    ) {
+        match opened {
+            Ok(opened) => self.enter(shard, connect, opened),
+            Err(reason) => self.core.borrow_mut().handle_refused(reason),
+        }
+        self.resume(shard);
+    }
+
+    fn enter(self: &Rc<Self>, shard: &Rc<Shard>, mut connect: Connect, opened: open::Opened) {
+        *self.client_id.borrow_mut() = opened.client_id;
+        self.expiry_seconds.set(connect.session_expiry_seconds);
+        *self.will.borrow_mut() = connect.will.take();
+        *self.user.borrow_mut() = connect.user_name.take();
+        let session = opened.session;
+        self.core
+            .borrow_mut()
+            .handle_opened(now_ms(shard), &connect, opened.opened);
+        if session.has_deliveries() {
+            let maximum = self.core.borrow().client_receive_maximum();
+            let deliveries = Deliveries::new(maximum, &session);
+            deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
+            *self.deliveries.borrow_mut() = Some(deliveries);
+            self.carry_out_later(shard, async move |shard, this| {
+                subscribe::start(&shard, &this, &session).await;
+            });
+        }
+        self.watch_timeout(shard);
+    }
+
+    /// Publishes are committed, or refused.
+    pub(super) fn handle_published(
+        self: &Rc<Self>,
+        shard: &Rc<Shard>,
+        tokens: &[PublishToken],
+        outcome: ReasonCode,
+    ) {
+        {
+            let mut core = self.core.borrow_mut();
+            for token in tokens {
+                core.handle_published(*token, outcome);
+            }
+        }
+        if outcome == ReasonCode::ServerUnavailable && shard.is_clustered() {
+            self.give_up(shard);
+        } else if shard.service::<MqttService>().stopping.get() {
+            self.end_when_idle(shard);
+        } else {
+            self.resume(shard);
+        }
+    }
+
+    /// A client that waits for acknowledgements still gets answers to its PINGREQs, wherever they
+    /// stand in what was read.
+    fn answer_early_pings(&self, shard: &Rc<Shard>, bytes: &mut Vec<u8>) {
+        let mut core = self.core.borrow_mut();
+        let mut start = 0;
+        while let Some(rest) = bytes.get(start..)
+            && let Ok(FrameStatus::Complete { end }) = core.poll_frame(rest)
+        {
+            if rest.first() == Some(&0xc0) && end == 2 && core.is_open() {
+                core.handle_early_pingreq(now_ms(shard));
+                bytes.drain(start..start + end);
+            } else {
+                start += end;
+            }
+        }
+    }
+
+    fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
+        debug!(peer = %self.peer(), client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
+        self.closing.set(Some(closing));
+        self.closed.take();
+        self.flush(shard);
+        if let Some(websocket) = &self.websocket {
+            let last = websocket.borrow_mut().close();
+            // It is over anyway.
+            let _sent: bool = self.sender.send(shard, last);
+        }
+        self.sender.shut_down();
+        self.room.notify();
+    }
+
+    /// The socket has ended, or is about to: gives back what the connection holds.
+    pub(super) fn handle_lost(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.core.borrow_mut().handle_lost();
+        self.waits.set(false);
+        self.held.take();
+        loop {
+            let output = self.core.borrow_mut().poll_output();
+            match output {
+                Some(Output::Close(closing)) => self.handle_close(shard, closing),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        self.pending.take();
+        self.packet_memory.take();
+        self.granted.take();
+        self.admission.take();
+    }
+
+    /// Ends the connection from this side.
+    pub(super) fn end(self: &Rc<Self>, shard: &Rc<Shard>, reason: ReasonCode) {
+        self.core.borrow_mut().handle_end(reason);
+        self.held.take();
+        self.go_on(shard);
+    }
+
+    /// Ends the connection after a failure in a cluster, so that the client reconnects and sends
+    /// again what is not acknowledged.
+    pub(super) fn give_up(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.sequence.abort();
+        self.end(shard, ReasonCode::ServerUnavailable);
+    }
+
+    /// Ends the connection when nothing waits for a commit.
+    pub(super) fn end_when_idle(self: &Rc<Self>, shard: &Rc<Shard>) {
+        if self.core.borrow().waiting_publishes() == 0 {
+            self.end(shard, ReasonCode::ServerShuttingDown);
+        } else {
+            self.flush(shard);
+        }
+    }
+
+    /// The client has closed its side: what it sent before is still taken, whatever it waits for.
+    pub(super) async fn finish_held(&self) {
+        let finished = async {
+            while !self.is_closed() && self.has_held() {
+                self.room.wait().await;
+            }
+        };
+        // Whoever waits longer is not served by this.
+        let _late: Result<(), monoio::time::error::Elapsed> =
+            monoio::time::timeout(EOF_GRACE, finished).await;
+    }
+
+    fn has_held(&self) -> bool {
+        let core = self.core.borrow();
+        let waits = core.is_opening() || self.waits.get() || core.waiting_publishes() > 0;
+        self.held.borrow().is_some() || waits && !self.pending.borrow().is_empty()
+    }
+
+    /// Sends what the core has to say.
+    pub(super) fn flush(&self, shard: &Rc<Shard>) {
+        self.flush_with(shard, None);
+    }
+
+    /// As [`MqttConnection::flush`], then a streamed payload. The socket must not be blocked.
+    pub(super) fn flush_with(&self, shard: &Rc<Shard>, tail: Option<Tail>) {
+        let mut bytes = self.core.borrow_mut().poll_send();
+        if bytes.is_empty() {
+            return;
+        }
+        shard
+            .service::<MqttService>()
+            .metrics
+            .count_sent_packets(&bytes);
+        if let Some(websocket) = &self.websocket {
+            bytes = websocket
+                .borrow()
+                .frame_head(&bytes, tail.map_or(0, |tail| tail.bytes));
+        }
+        if tail.is_some() {
+            self.sender.start_writing(shard, bytes, tail);
+        } else if !self.sender.send(shard, bytes) {
+            if self.sender.is_behind() {
+                let (client_id, peer) = (self.client_id(), self.peer());
+                refusals::SEND_BACKLOG.reached(format_args!("client {client_id:?} at {peer}"));
+            }
+            self.core.borrow_mut().handle_lost();
+            self.sender.shut_down();
+        }
+    }
+
+    /// Waits until the task that writes has let the socket go.
+    pub(super) async fn finish_sending(&self) {
+        self.sender.finish().await;
+    }
+}

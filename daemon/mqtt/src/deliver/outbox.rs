@@ -1,0 +1,165 @@
+//! The last step of a delivery: writing PUBLISH and PUBREL to the connection.
+//!
+//! For a persistent session, a PUBLISH with QoS 2 and a PUBREL wait here until the send window is
+//! committed (see [`mqtt::outbound`]). Later packets queue after them, and one commit covers all.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use mqtt::encode::Delivery;
+use mqtt::message::Qos;
+use mqtt::reason::ReasonCode;
+use node::shard::Shard;
+
+use super::Deliveries;
+use crate::connection::MqttConnection;
+use crate::limits::MQTT_HELD_BYTES_MAX;
+use crate::messages::Deliverable;
+use crate::{MqttService, refusals, sessions};
+
+/// Packets that wait for a commit.
+#[derive(Default)]
+pub(super) struct Outbox {
+    queue: RefCell<Vec<Packet>>,
+    /// Bytes of the messages that are not written yet.
+    bytes: Cell<usize>,
+    is_draining: Cell<bool>,
+}
+
+enum Packet {
+    Publish(Rc<Deliverable>, Delivery),
+    Pubrel(u16),
+}
+
+impl Outbox {
+    /// Whether another message may be added.
+    pub(super) fn has_capacity(&self) -> bool {
+        self.bytes.get() < MQTT_HELD_BYTES_MAX
+    }
+}
+
+impl Packet {
+    fn is_exact(&self) -> bool {
+        match self {
+            Self::Publish(_, delivery) => delivery.qos == Qos::ExactlyOnce,
+            Self::Pubrel(_) => true,
+        }
+    }
+
+    fn size_bytes(&self) -> usize {
+        match self {
+            Self::Publish(message, _) => message.stored.size_bytes(),
+            Self::Pubrel(_) => 0,
+        }
+    }
+}
+
+/// Sends a message. Only directly after [`Deliveries::has_room`] said yes.
+pub(crate) fn send(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    message: Rc<Deliverable>,
+    delivery: Delivery,
+) {
+    submit(
+        shard,
+        connection,
+        deliveries,
+        Packet::Publish(message, delivery),
+    );
+}
+
+/// Sends PUBREL for these identifiers.
+pub(crate) fn release(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    packet_ids: &[u16],
+) {
+    for packet_id in packet_ids {
+        submit(shard, connection, deliveries, Packet::Pubrel(*packet_id));
+    }
+}
+
+fn submit(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    packet: Packet,
+) {
+    let outbox = &deliveries.outbox;
+    let needs_commit = packet.is_exact() && connection.expiry_seconds.get() > 0;
+    if !needs_commit && !outbox.is_draining.get() {
+        return write(shard, connection, deliveries, &packet);
+    }
+    outbox.bytes.set(outbox.bytes.get() + packet.size_bytes());
+    outbox.queue.borrow_mut().push(packet);
+    if outbox.is_draining.replace(true) {
+        return;
+    }
+    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+    let deliveries = Rc::clone(deliveries);
+    drop(monoio::spawn(async move {
+        drain(&shard, &connection, &deliveries).await;
+        deliveries.outbox.is_draining.set(false);
+    }));
+}
+
+async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &Deliveries) {
+    let outbox = &deliveries.outbox;
+    loop {
+        let packets = outbox.queue.take();
+        // After the end of the connection the session may belong to the next one.
+        if packets.is_empty() || deliveries.has_ended() {
+            return;
+        }
+        if packets.iter().any(Packet::is_exact) {
+            let window = deliveries.outbound.borrow().window();
+            let saved = sessions::change(shard, connection.client_id(), |store, client_id| {
+                store.save_window(client_id, window)
+            });
+            if !saved.await {
+                return connection.end(shard, ReasonCode::QuotaExceeded);
+            }
+        }
+        for packet in packets {
+            connection.sender.written().await;
+            outbox.bytes.set(outbox.bytes.get() - packet.size_bytes());
+            write(shard, connection, deliveries, &packet);
+        }
+        deliveries.give_room();
+    }
+}
+
+fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries, packet: &Packet) {
+    let mut core = connection.core.borrow_mut();
+    if !core.is_open() {
+        return;
+    }
+    let (message, delivery) = match packet {
+        Packet::Publish(message, delivery) => (message, delivery),
+        Packet::Pubrel(packet_id) => {
+            core.send_pubrel(*packet_id, ReasonCode::Success);
+            drop(core);
+            return connection.flush(shard);
+        }
+    };
+    let (content, tail_bytes) = (
+        &message.stored.message,
+        message.tail.map_or(0, |one| one.bytes),
+    );
+    let fits = core.deliver_head(content, delivery, tail_bytes);
+    drop(core);
+    if !fits {
+        let (client_id, topic) = (connection.client_id(), &content.topic);
+        refusals::UNDELIVERABLE.reached(format_args!(
+            "topic {topic:?}: the message exceeds the Maximum Packet Size of client {client_id:?}"
+        ));
+        // It counts as delivered [MQTT-3.1.2-25].
+        return deliveries.handle_acknowledged(shard, delivery.packet_id);
+    }
+    let metrics = &shard.service::<MqttService>().metrics;
+    metrics.count_delivered(content.payload.len() + tail_bytes);
+    connection.flush_with(shard, message.tail);
+}

@@ -1,0 +1,369 @@
+//! Records of a partition, on whatever shard of this node it lives, or from its leader in a
+//! cluster.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kafka_lite::catalog::is_internal;
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use node::append::Location;
+use node::housekeeping;
+use node::limits::MQTT_FETCH_BYTES;
+use node::partition::{Isolation, Partition, ReadSignal};
+use node::shard::Shard;
+use storage::{LogRead, ReadError, join_parts};
+use tracing::{error, warn};
+
+use crate::MqttService;
+use crate::leader_reads::{self, Query};
+use crate::limits::{MQTT_COMMIT_WAIT, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
+
+/// The log message for a batch of sessions or retained messages that is left out.
+pub(super) const CORRUPT_STATE: &str = "stored MQTT sessions or retained messages are corrupt";
+
+/// What a partition gave.
+#[derive(Clone, Debug)]
+pub(super) struct Fetched {
+    /// As a log gives them; empty when nothing came in time.
+    pub(super) pieces: Vec<Bytes>,
+    /// First offset that is not known to be committed.
+    pub(super) high_watermark: i64,
+    /// First offset that is there.
+    pub(super) log_start_offset: i64,
+}
+
+/// The partition is gone, or cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unreadable;
+
+/// Reads about `bytes_max` of what is committed from `offset` on. The first batch comes whole.
+pub(super) async fn fetch(
+    shard: &Rc<Shard>,
+    place: Location,
+    offset: i64,
+    bytes_max: usize,
+) -> Result<Fetched, Unreadable> {
+    if shard.is_clustered() {
+        let query = Query::Records { offset, bytes_max };
+        return leader_reads::ask(shard, place, query).await;
+    }
+    if place.shard == shard.id() {
+        return fetch_here(shard, place, offset, bytes_max).await;
+    }
+    let fetched = shard.call_with(place.shard, move |there, answer| {
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            let fetched = fetch_here(&there, place, offset, bytes_max).await;
+            answer.send(&there, fetched);
+        }));
+    });
+    fetched.await
+}
+
+/// Visits the records from `offset` to the present high watermark, until `visit` returns true.
+pub(super) async fn scan(
+    shard: &Rc<Shard>,
+    place: Location,
+    mut offset: i64,
+    mut visit: impl FnMut(&Record<'_>) -> bool,
+) -> Result<(), Unreadable> {
+    let (mut end, mut is_done) = (i64::MAX, false);
+    while offset < end && !is_done {
+        let fetched = fetch(shard, place, offset, MQTT_FETCH_BYTES).await?;
+        end = end.min(fetched.high_watermark);
+        let next = for_each_record(fetched.pieces, offset, |record| {
+            is_done = is_done || visit(record);
+        });
+        is_done |= next <= offset;
+        offset = next;
+    }
+    Ok(())
+}
+
+/// The first offset that is not known to be committed.
+pub(super) async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+    let fetched = fetch(shard, place, i64::MAX, 0).await?;
+    Ok(fetched.high_watermark)
+}
+
+/// Where a new subscription starts: after everything that is appended now. That is committed first,
+/// because a stored cursor above the high watermark would skip new messages after a crash.
+pub(super) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+    if shard.is_clustered() {
+        let start = leader_reads::ask(shard, place, Query::Start).await?;
+        return Ok(start.high_watermark);
+    }
+    let start = shard.call_with(place.shard, move |there, answer| {
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            answer.send(&there, start_offset_here(&there, place).await);
+        }));
+    });
+    start.await
+}
+
+async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+    let partition = shard.state().partitions().get(place.topic_id, place.index);
+    let partition = partition.ok_or(Unreadable)?;
+    wait_for_commit(&partition).await;
+    end_offset(shard, place).await
+}
+
+/// Waits briefly until what is appended now is committed.
+pub(super) async fn wait_for_commit(partition: &Partition) {
+    let end = partition.log().log_end_offset();
+    let committed = async {
+        while partition.high_watermark() < end
+            && partition.failure().is_none()
+            && !partition.is_deleted()
+        {
+            let signal = ReadSignal::new();
+            partition.watch(&signal);
+            signal.raised().await;
+        }
+    };
+    if partition.high_watermark() < end {
+        let _late: Result<(), _> = monoio::time::timeout(MQTT_COMMIT_WAIT, committed).await;
+    }
+}
+
+/// Waits until there is something to read at `offset`, or the partition is gone, or for
+/// [`MQTT_FETCH_WAIT`]; false when the reader's `end` comes first.
+pub(super) async fn wait_for_more(
+    shard: &Rc<Shard>,
+    place: Location,
+    offset: i64,
+    end: impl Future<Output = ()>,
+) -> bool {
+    if shard.is_clustered() {
+        return monoio::select! {
+            () = leader_reads::wait_for_more(shard, place, offset) => true,
+            () = end => false,
+        };
+    }
+    if place.shard == shard.id() {
+        let signal = ReadSignal::new();
+        watch(shard, place, offset, &signal);
+        return monoio::select! {
+            () = signal.raised() => true,
+            () = monoio::time::sleep(MQTT_FETCH_WAIT) => true,
+            () = end => false,
+        };
+    }
+    let next_wait = &shard.service::<MqttService>().next_wait;
+    let waiter = (shard.id(), next_wait.replace(next_wait.get() + 1));
+    let waited = shard.call_with(place.shard, move |there, answer| {
+        let signal = there.service::<MqttService>().remote_waits.begin(waiter);
+        watch(there, place, offset, &signal);
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            let waits = &there.service::<MqttService>().remote_waits;
+            answer.send(&there, waits.finish(waiter, signal, MQTT_FETCH_WAIT).await);
+        }));
+    });
+    let cancel =
+        move |there: &Rc<Shard>| there.service::<MqttService>().remote_waits.cancel(waiter);
+    monoio::select! {
+        _is_raised = waited => return true,
+        () = end => shard.send(place.shard, cancel),
+    }
+    false
+}
+
+/// Raises `signal` when a partition of this shard has more than `offset` or cannot be read.
+fn watch(shard: &Shard, place: Location, offset: i64, signal: &Rc<ReadSignal>) {
+    let partition = shard.state().partitions().get(place.topic_id, place.index);
+    match partition.filter(|one| offset >= one.high_watermark() && one.failure().is_none()) {
+        Some(partition) => partition.watch(signal),
+        None => signal.signal(),
+    }
+}
+
+/// Waits before a partition that could not be read is tried again; false when its topic is gone.
+pub(super) async fn wait_until_retry(shard: &Rc<Shard>, place: Location) -> bool {
+    if shard.catalog().topic_by_id(&place.topic_id.0).is_none() {
+        return false;
+    }
+    monoio::time::sleep(MQTT_UNREADABLE_PAUSE).await;
+    true
+}
+
+async fn fetch_here(
+    shard: &Rc<Shard>,
+    place: Location,
+    offset: i64,
+    bytes_max: usize,
+) -> Result<Fetched, Unreadable> {
+    let partitions = shard.state().partitions();
+    let partition = partitions
+        .get(place.topic_id, place.index)
+        .ok_or(Unreadable)?;
+    partition.wait_until_ready().await;
+    read(shard, &partition, offset, bytes_max).await
+}
+
+/// Reads what is committed in a partition of this shard.
+pub(super) async fn read(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    offset: i64,
+    bytes_max: usize,
+) -> Result<Fetched, Unreadable> {
+    if partition.is_deleted() || partition.failure().is_some() {
+        return Err(Unreadable);
+    }
+    let high_watermark = partition.readable_end(Isolation::ReadCommitted);
+    let log_start_offset = partition.log().log_start_offset();
+    let from = offset.max(log_start_offset);
+    let mut pieces = Vec::new();
+    if from < high_watermark {
+        let read = partition.read_parts(
+            from..high_watermark,
+            Isolation::ReadCommitted,
+            bytes_max,
+            true,
+        );
+        pieces = match read.await {
+            Ok(found) => intact(shard, partition, from, found).await?,
+            // Retention was faster.
+            Err(ReadError::OutOfRange { .. }) => Vec::new(),
+            Err(ReadError::Disk(_)) => return Err(Unreadable),
+            Err(ReadError::Corrupt(_)) => {
+                find_damage(shard, partition, from).await;
+                hand_over_state(partition, from);
+                return Err(Unreadable);
+            }
+        };
+    }
+    Ok(Fetched {
+        pieces,
+        high_watermark,
+        log_start_offset,
+    })
+}
+
+/// Lets another replica serve sessions or retained messages that are corrupt here. Returns false
+/// for other topics, and if there is no such replica.
+fn hand_over_state(partition: &Partition, offset: i64) -> bool {
+    let has_successor = is_internal(partition.topic()) && partition.replica().hand_over();
+    if has_successor {
+        warn!(
+            ?partition,
+            offset, "stored MQTT state is corrupt; handing it to another node"
+        );
+    }
+    has_successor
+}
+
+/// Makes the damage that a read from `offset` has met known to the next start. It may lie in a
+/// later segment.
+async fn find_damage(shard: &Rc<Shard>, partition: &Rc<Partition>, mut offset: i64) {
+    let mut sound_bytes = 0;
+    while sound_bytes <= MQTT_FETCH_BYTES
+        && let Ok(Some(step)) = housekeeping::examine(shard, partition, offset).await
+    {
+        sound_bytes += step.bytes as usize;
+        offset = step.next_offset;
+    }
+}
+
+/// What was read up to the first batch whose checksum is wrong: a subscriber gets none to judge by.
+/// When that one is next, damage on the disk halts the log; of sessions and retained messages only
+/// the batch is given up, if no other replica has it and it can be told where it ends.
+async fn intact(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    from: i64,
+    mut found: LogRead,
+) -> Result<Vec<Bytes>, Unreadable> {
+    found.pieces = join_parts(found.pieces);
+    match found.bytes_before_damage() {
+        None => Ok(found.pieces),
+        Some(0) if hand_over_state(partition, from) => Err(Unreadable),
+        Some(0) if is_internal(partition.topic()) => {
+            let checked = partition.log().check_extent(from).await;
+            checked.map_err(|_halted| Unreadable)?;
+            Ok(found.take_front(0, true).pieces)
+        }
+        Some(0) => {
+            if housekeeping::examine(shard, partition, from).await.is_ok() {
+                warn!(
+                    ?partition,
+                    from,
+                    "checksum mismatch in cached records that are valid on disk; reading them again"
+                );
+                partition.log().forget_cached();
+            }
+            Err(Unreadable)
+        }
+        Some(bytes) => Ok(found.take_front(bytes, false).pieces),
+    }
+}
+
+/// The batches of pieces, one after the other; each piece holds whole ones.
+fn batches(pieces: &[Bytes]) -> impl Iterator<Item = BatchView<'_>> {
+    pieces.iter().flat_map(|piece| {
+        let mut rest: &[u8] = piece;
+        std::iter::from_fn(move || {
+            let (view, after) = BatchView::split_first(rest).ok().flatten()?;
+            rest = after;
+            Some(view)
+        })
+    })
+}
+
+/// Calls `look` with every record of the pieces at `from` or behind it. Returns the offset behind
+/// the last batch, or `from`.
+pub(super) fn for_each_record(
+    pieces: Vec<Bytes>,
+    from: i64,
+    mut look: impl FnMut(&Record<'_>),
+) -> i64 {
+    let mut next = from;
+    for view in batches(&join_parts(pieces)) {
+        next = next.max(view.header().next_offset());
+        if view.header().is_control() {
+            continue;
+        }
+        if let Err(error) = view.check_crc() {
+            let offset = view.header().base_offset;
+            error!(offset, %error, "{CORRUPT_STATE}");
+            continue;
+        }
+        let mut scratch = Vec::new();
+        let Ok(records) = view.records(&DecompressLimits::default(), &mut scratch) else {
+            continue;
+        };
+        for record in records
+            .map_while(Result::ok)
+            .filter(|one| one.offset >= from)
+        {
+            look(&record);
+        }
+    }
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    fn batch(base_offset: i64) -> bytes::Bytes {
+        use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+        let mut builder = BatchBuilder::new(BatchOptions {
+            base_offset,
+            ..BatchOptions::default()
+        });
+        builder.append(1, None, Some(b"value"), &[]).unwrap();
+        builder.finish().unwrap().into()
+    }
+
+    #[test]
+    fn a_batch_that_came_in_two_parts_is_not_passed_over() {
+        let mut rest = batch(1);
+        let head = rest.split_to(16);
+        let mut seen = Vec::new();
+        let pieces = vec![batch(0), head, rest, batch(2)];
+        let next = for_each_record(pieces, 0, |record| seen.push(record.offset));
+        assert_eq!((seen, next), (vec![0, 1, 2], 3));
+    }
+}

@@ -1,0 +1,303 @@
+//! The MQTT listener: sensors publish straight into the log.
+//!
+//! What it is        sockets, memory and appends around `mqtt::connection::Connection`. A
+//!                   connection lives on one shard; the session of a client identifier has one
+//!                   owner shard, which knows who is connected.
+//! What it is not    a rule of MQTT, nor of the mapping.
+//! Invariants        1. a PUBACK or PUBREC follows the commit of its message, through the same
+//!                      `node::append` as a produced batch.
+//!                   2. a client identifier has at most one connection: the next one waits until
+//!                      the one before is closed.
+//! Source            docs/decisions/2026-11-24-mqtt.md, docs/mqtt.md.
+//! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
+//!                   [`subscribe`], [`deliver`], [`shares`], [`bridged`]; for a cluster [`home`],
+//!                   [`relay`], [`leader_reads`].
+
+mod access;
+pub mod bridge;
+pub(crate) mod bridged;
+mod connection;
+mod deliver;
+mod exact;
+mod fetch;
+pub mod home;
+mod leader_reads;
+pub mod limits;
+mod login;
+mod member;
+mod messages;
+pub mod metrics;
+mod open;
+mod owed;
+mod publish;
+mod reader;
+pub(crate) mod refusals;
+mod registry;
+pub mod relay;
+mod retained;
+mod sender;
+mod sessions;
+pub mod shares;
+pub mod status;
+mod subscribe;
+mod sys;
+mod timers;
+mod topics;
+mod turn;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic, TopicId};
+use mqtt::connection::ConnectionOptions;
+use mqtt::mapping::{Mapping, Outgoing};
+use mqtt::message::Qos;
+use mqtt::reason::ReasonCode;
+use mqtt::store::{DelayedWills, Registry};
+use node::partition::{Leadership, Partition, RemoteWaits};
+use node::shard::service::{Loading, Service};
+use node::shard::{CallAnswer, ConnectionId, Shard};
+use node::state::{self, Acks};
+use runtime::memory_budget::MemoryBudget;
+use storage::disk::Clock as _;
+
+use self::connection::MqttConnection;
+use self::deliver::Deliveries;
+use self::home::Home;
+use self::leader_reads::Watches;
+use self::login::Login;
+use self::messages::SharedReads;
+use self::metrics::MqttMetrics;
+use self::registry::Holder;
+use self::retained::RetainedIndex;
+use self::sessions::Sessions;
+use self::shares::Shares;
+use self::timers::Timers;
+use self::turn::UnderWay;
+use crate::limits::{
+    MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_RELAY_OPENINGS_MAX,
+    MQTT_SUBSCRIPTIONS_MAX,
+};
+
+pub use self::reader::{Framing, serve};
+pub use self::retained::list_retained;
+
+/// What MQTT keeps on one shard.
+pub struct MqttService {
+    mapping: Mapping,
+    outgoing: Outgoing,
+    options: ConnectionOptions,
+    /// Origins whose pages may connect over WebSocket; `None` is any.
+    origins: Option<Arc<[String]>>,
+    login: Login,
+    connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
+    registry: RefCell<Registry<Holder, CallAnswer<()>>>,
+    /// Topics that are known to take records.
+    ready_topics: RefCell<BTreeSet<TopicId>>,
+    sessions: Sessions,
+    retained: RetainedIndex,
+    shares: Shares,
+    reads: SharedReads,
+    remote_waits: RemoteWaits,
+    /// Number of the next wait for a partition of another shard.
+    next_wait: Cell<u64>,
+    delayed_wills: RefCell<DelayedWills>,
+    /// Delayed wills that are being published. A client that returns must not overtake its own.
+    due_wills: UnderWay,
+    home: Home,
+    watches: Watches,
+    /// Counts connections that look for the home node, not bytes.
+    relay_turns: Rc<MemoryBudget>,
+    timers: Timers,
+    metrics: MqttMetrics,
+    stopping: Cell<bool>,
+}
+
+impl MqttService {
+    /// A service without clients.
+    pub fn new(shard: &Shard) -> Rc<Self> {
+        let config = shard.config();
+        let packet_bytes_max = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
+        Rc::new(Self {
+            mapping: config.mqtt_rules.clone(),
+            outgoing: config.mqtt_publish_rules.clone(),
+            options: ConnectionOptions {
+                packet_bytes_max,
+                keep_alive_seconds_max: 0,
+                qos_max: Qos::ExactlyOnce,
+            },
+            origins: config.mqtt_websocket_origins.clone(),
+            login: Login::new(config),
+            connections: RefCell::default(),
+            registry: RefCell::default(),
+            ready_topics: RefCell::default(),
+            sessions: Sessions::default(),
+            retained: RetainedIndex::new(shard.process().memory_bytes),
+            shares: Shares::default(),
+            reads: SharedReads::default(),
+            remote_waits: RemoteWaits::default(),
+            next_wait: Cell::new(0),
+            delayed_wills: RefCell::default(),
+            due_wills: UnderWay::default(),
+            home: Home::default(),
+            watches: Watches::default(),
+            relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
+            timers: Timers::default(),
+            metrics: MqttMetrics::new(config.mqtt_rules.rules().len()),
+            stopping: Cell::new(false),
+        })
+    }
+
+    /// No packet is taken any more; what was taken is still acknowledged.
+    pub fn begin_stop(&self, shard: &Rc<Shard>) {
+        self.stopping.set(true);
+        for connection in self.connections() {
+            connection.end_when_idle(shard);
+        }
+    }
+
+    /// Reads the password file again, even if it seems unchanged.
+    pub fn reload_passwords(&self) {
+        self.login.reload();
+    }
+
+    /// Ends all connections.
+    pub fn close_all(&self, shard: &Rc<Shard>) {
+        for connection in self.connections() {
+            connection.end(shard, ReasonCode::ServerShuttingDown);
+        }
+    }
+
+    /// Whether no client is connected to this shard.
+    pub fn is_empty(&self) -> bool {
+        self.connections.borrow().is_empty()
+    }
+
+    /// Whether a client of this name was accepted no longer ago than `within`.
+    pub(crate) fn has_accepted(&self, shard: &Shard, client_id: &str, within: Duration) -> bool {
+        // Both times are whole ms.
+        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        let first_ms = now_ms(shard).saturating_sub(within_ms.saturating_add(1));
+        let connections = self.connections.borrow();
+        let mut named = connections
+            .values()
+            .filter(|one| *one.client_id() == *client_id);
+        named.any(|one| one.accepted_ms() >= first_ms)
+    }
+
+    /// How many subscriptions a client may have that wants `new_count` more: some in any case, and
+    /// as many as the clients of the shard have left of those that they share.
+    fn subscriptions_max(&self, client: &Deliveries, new_count: usize) -> usize {
+        let beyond = |count: usize| count.saturating_sub(MQTT_SUBSCRIPTIONS_MAX);
+        let own_count = client.counts().0;
+        if own_count + new_count <= MQTT_SUBSCRIPTIONS_MAX {
+            return MQTT_SUBSCRIPTIONS_MAX;
+        }
+        let connections = self.connections.borrow();
+        let all = connections
+            .values()
+            .filter_map(|one| one.deliveries_if_any());
+        let taken: usize = all.map(|one| beyond(one.counts().0)).sum();
+        let own_and_left =
+            (MQTT_FURTHER_SUBSCRIPTIONS_MAX + beyond(own_count)).saturating_sub(taken);
+        MQTT_SUBSCRIPTIONS_MAX + own_and_left
+    }
+
+    fn connections(&self) -> Vec<Rc<MqttConnection>> {
+        self.connections.borrow().values().cloned().collect()
+    }
+
+    fn connection(&self, id: ConnectionId) -> Option<Rc<MqttConnection>> {
+        self.connections.borrow().get(&id).cloned()
+    }
+
+    fn add(&self, connection: &Rc<MqttConnection>) {
+        self.metrics.count_opened();
+        let connection = Rc::clone(connection);
+        self.connections
+            .borrow_mut()
+            .insert(connection.id(), connection);
+    }
+
+    fn remove(&self, connection: &MqttConnection) {
+        self.metrics.count_closed();
+        self.timers.remove(connection.id());
+        self.connections.borrow_mut().remove(&connection.id());
+    }
+}
+
+impl Service for MqttService {
+    /// Starts what runs for all connections.
+    fn start(&self, shard: &Rc<Shard>) {
+        if shard.is_clustered() {
+            // Without a listener of its own a node may still lead partitions, or be the home.
+            leader_reads::register(shard);
+            relay::register(shard);
+        } else if !shard.config().serves_mqtt() {
+            return;
+        }
+        refusals::register();
+        self.login.start(shard);
+        drop(monoio::spawn(timers::run(Rc::clone(shard))));
+        drop(monoio::spawn(expire_sessions(Rc::clone(shard))));
+        let service = Rc::clone(shard.service::<Self>());
+        shard.register_collector(move |collector| service.metrics.collect(collector, &service));
+    }
+
+    fn handle_leadership_gained(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        leadership: Leadership,
+    ) -> Option<Loading> {
+        let open = || state::open(shard, partition, leadership, Acks::All);
+        match &**partition.topic() {
+            MQTT_SESSIONS_TOPIC if shard.is_clustered() => {
+                home::take_over(shard, partition, leadership);
+                None
+            }
+            MQTT_SESSIONS_TOPIC => {
+                drop(monoio::spawn(sessions::load(Rc::clone(shard), open())));
+                None
+            }
+            MQTT_RETAINED_TOPIC if !shard.is_clustered() => {
+                let log = open();
+                drop(monoio::spawn(retained::load(
+                    Rc::clone(shard),
+                    Rc::clone(&log),
+                )));
+                // The start does not wait for retries.
+                Some(Box::pin(async move { drop(log.ready().await) }))
+            }
+            _ => None,
+        }
+    }
+
+    fn handle_leadership_lost(&self, shard: &Rc<Shard>, partition: &Partition) {
+        if shard.is_clustered() && &**partition.topic() == MQTT_SESSIONS_TOPIC {
+            home::resign(shard);
+        }
+    }
+
+    fn handle_topic_created(&self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
+        deliver::handle_topic_created(shard, topic);
+        shares::handle_topic_created(shard, topic);
+    }
+}
+
+/// Deletes expired sessions and retained messages, periodically.
+async fn expire_sessions(shard: Rc<Shard>) {
+    loop {
+        monoio::time::sleep(MQTT_EXPIRY_INTERVAL).await;
+        retained::expire(&shard);
+        sessions::expire(&shard).await;
+    }
+}
+
+/// Time of the shard's clock in ms.
+fn now_ms(shard: &Shard) -> u64 {
+    u64::try_from(shard.clock().now().as_millis()).unwrap_or(u64::MAX)
+}

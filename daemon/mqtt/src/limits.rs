@@ -1,0 +1,141 @@
+//! Bounds of the MQTT front end: unit, reason, and what happens when one is reached.
+
+use std::time::Duration;
+
+/// A client above its quota is not read, in steps of this length: shorter than the shortest keep
+/// alive, which starts again at each.
+pub(crate) const MQTT_THROTTLE_STEP: Duration = Duration::from_millis(500);
+
+/// Read buffer of an MQTT connection in bytes while little arrives: a packet of a sensor.
+pub(crate) const MQTT_READ_BUFFER_IDLE_BYTES: usize = 256;
+
+/// Read buffer of a busy MQTT connection in bytes, and how much is read ahead of what can be taken:
+/// a client that waits for acknowledgements sends PINGREQ, which must be seen. Beyond it the socket
+/// is not read; a larger packet waits for memory first.
+pub(crate) const MQTT_READ_AHEAD_BYTES: usize = 16 * 1024;
+
+/// Bytes that wait for an MQTT client which does not read. Beyond it the connection closes.
+pub(crate) const MQTT_SEND_BYTES_MAX: usize = 512 * 1024;
+
+/// Bytes of one batch of MQTT messages; the next message begins another one. A message may be
+/// larger alone.
+pub(crate) const MQTT_BATCH_BYTES_MAX: usize = 256 * 1024;
+
+/// Memory counted per MQTT message in flight beside topic and payload, in bytes.
+pub(crate) const MQTT_MESSAGE_OVERHEAD_BYTES: u64 = 512;
+
+/// Pause before a partition that could not be read is tried again for an MQTT subscriber: an error
+/// of the disk may pass.
+pub(crate) const MQTT_UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Longest time that a read for an MQTT subscriber waits for something new before it asks again.
+pub(crate) const MQTT_FETCH_WAIT: Duration = Duration::from_secs(60);
+
+/// Time in ms between two savings of the cursors of a session while messages flow. A crash in
+/// between sends what was acknowledged meanwhile again.
+pub(crate) const MQTT_CURSOR_SAVE_MS: u64 = 1_000;
+
+/// Subscriptions that each MQTT client may have, some 100 bytes each. Further ones are shared.
+pub(crate) const MQTT_SUBSCRIPTIONS_MAX: usize = 100;
+
+/// Further subscriptions of all MQTT clients of one shard together: Home Assistant has one or more
+/// for each entity, a sensor has none. 6 MB with the longest filters. More are refused in SUBACK.
+pub(crate) const MQTT_FURTHER_SUBSCRIPTIONS_MAX: usize = 10_000;
+
+/// Bytes of session records that are sent to their owner shards at once during start-up.
+pub(crate) const MQTT_LOADED_BYTES_PER_MESSAGE: usize = 64 * 1024;
+
+/// Bytes of one batch in `__mqtt_retained`, and of a read for a single message: a retained message
+/// that is not cached costs a read of its whole batch. A larger message is alone in its batch.
+pub(crate) const MQTT_RETAINED_BATCH_BYTES: usize = 8 * 1024;
+
+/// Longest wait for `__mqtt_retained` to open and load. After it a retained publish is refused, and
+/// a subscriber's connection ends.
+pub(crate) const MQTT_RETAINED_LOAD_WAIT: Duration = Duration::from_secs(30);
+
+/// Retained messages that are sent to one subscriber before other tasks run.
+pub(crate) const MQTT_RETAINED_AT_ONCE: usize = 128;
+
+/// Payloads of more bytes than this are not held for a subscriber. They are streamed from the
+/// shard's shared reads, and read from the log again if evicted meanwhile.
+pub(crate) const MQTT_STREAMED_PAYLOAD_BYTES: usize = 64 * 1024;
+
+/// Bytes of a streamed payload that are copied while the socket is full.
+pub(crate) const MQTT_STREAMED_CHUNK_BYTES: usize = 16 * 1024;
+
+/// Bytes that a batch of one message may have beyond its packet: the key and the headers.
+pub(crate) const MQTT_RECORD_OVERHEAD_BYTES: usize = 64 * 1024;
+
+/// Longest time that a new subscription waits for a partition to commit what was appended before.
+/// After it those messages are delivered too.
+pub(crate) const MQTT_COMMIT_WAIT: Duration = Duration::from_secs(1);
+
+/// Interval between updates of `$SYS`, as Mosquitto's default.
+pub(crate) const MQTT_SYS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often MQTT sessions whose time is over are looked for.
+pub(crate) const MQTT_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Passwords that a shard has given to its thread at once: one is hashed, the next is at hand.
+/// Further clients wait their turn, and nothing is hashed for those who leave before it.
+pub(crate) const MQTT_LOGINS_AT_ONCE: u64 = 2;
+
+/// Topics that a shard remembers to take records of MQTT clients, 16 bytes each. Beyond it all are
+/// forgotten, and each costs one question to the controller again.
+pub(crate) const MQTT_READY_TOPICS_MAX: usize = 10_000;
+
+/// Partitions that are read for each MQTT subscriber whatever the others have. Further ones come
+/// out of a budget.
+pub(crate) const MQTT_OWN_SOURCES_MAX: usize = 4;
+
+/// Bytes of messages that wait for a subscriber that is slow, or one message that is larger.
+/// What does not fit is read from the log again.
+pub(crate) const MQTT_HELD_BYTES_MAX: usize = 32 * 1024;
+
+/// Bytes of the messages that one read is made into: a tiny record takes thirty times as much as a
+/// message as it does in its batch. The rest of the batch is read again.
+pub(crate) const MQTT_DECODED_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Groups of shared subscriptions that one shard owns, each with a task per partition it reads.
+/// More are refused in SUBACK.
+pub(crate) const MQTT_GROUPS_MAX: usize = 1_000;
+
+/// Time in seconds for a bridged MQTT broker to accept a connection, TLS and CONNACK included, and
+/// to take what is sent. Then the bridge dials again later.
+pub(crate) const MQTT_BRIDGE_CONNECT_SECONDS: u64 = 15;
+
+/// How long a new MQTT connection waits for the cluster to have a home node: one failover after a
+/// silent node, and the loading. Then it is closed, and the client tries again.
+pub(crate) const MQTT_HOME_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a node that is still loading holds a relayed connection. It saves the other node a TLS
+/// handshake for each attempt.
+pub(crate) const MQTT_LOADING_WAIT: Duration = Duration::from_secs(1);
+
+/// Pause before a new home node tries again to load sessions and retained messages.
+pub(crate) const MQTT_HOME_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Connections of one shard that look for the home node at once; the others wait their turn. When
+/// all clients reconnect, the home's RPC port must keep handshakes free for links.
+pub(crate) const MQTT_RELAY_OPENINGS_MAX: u64 = 16;
+
+/// Time between checks whether the home has closed a connection whose client reads nothing.
+pub(crate) const MQTT_RELAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a read waits for its partition to have a leader: one failover after a silent node.
+pub(crate) const MQTT_LEADER_WAIT: Duration = Duration::from_secs(5);
+
+/// Time between checks for a leader or a home node; short beside a failover.
+pub(crate) const MQTT_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Longest time that a leader holds a wait for new records, so that unused waits end.
+pub(crate) const MQTT_WATCH_WAIT: Duration = Duration::from_secs(20);
+
+/// Time for another node to respond to a read; above [`MQTT_WATCH_WAIT`].
+pub(crate) const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time for the home node to send its status; below the admin API's own timeout.
+pub const MQTT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time between a bridge's checks whether its node is the home. It delays a move by that much.
+pub(crate) const MQTT_BRIDGE_HOME_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,0 +1,164 @@
+//! Who may connect to `mqtt.listen` and `mqtt.websocket.listen`.
+//!
+//! What it is        the check of user name and password of a CONNECT, before anything else is done
+//!                   for it: a client that is not let in takes no session over.
+//! Invariants        1. hashing runs on a thread of its own, one for each shard: neither the shard
+//!                      nor its disk waits for it. 2. a changed file holds from the next CONNECT
+//!                      on; one that cannot be read leaves the earlier entries in force.
+//!                   3. nothing is hashed for a client that has left before its turn.
+
+use std::cell::OnceCell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use config::Config;
+use config::passwords::{self, Stamp};
+use mqtt::packet::Connect;
+use mqtt::password::{Passwords, Verifier};
+use mqtt::reason::ReasonCode;
+use node::shard::Shard;
+use runtime::io::helper_thread::Helper;
+use runtime::memory_budget::MemoryBudget;
+use security::audit::Kind;
+use tracing::{info, warn};
+
+use super::connection::MqttConnection;
+use crate::limits::MQTT_LOGINS_AT_ONCE;
+
+/// The check of one shard.
+#[derive(Debug)]
+pub(super) struct Login {
+    allows_anonymous: bool,
+    file: Option<PathBuf>,
+    loaded: Arc<Mutex<Loaded>>,
+    helper: OnceCell<Helper>,
+    /// Counts passwords, not bytes.
+    turns: Rc<MemoryBudget>,
+}
+
+/// What was read of the file last.
+#[derive(Debug)]
+struct Loaded {
+    stamp: Option<Stamp>,
+    verifier: Verifier,
+}
+
+impl Login {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            allows_anonymous: config.allows_anonymous_mqtt(),
+            file: config.mqtt_password_file.clone(),
+            loaded: Arc::new(Mutex::new(Loaded {
+                stamp: None,
+                verifier: Verifier::new(Passwords::default(), random_key()),
+            })),
+            helper: OnceCell::new(),
+            turns: MemoryBudget::new("logins", MQTT_LOGINS_AT_ONCE),
+        }
+    }
+
+    /// Makes the thread's way back to the shard; without a password file there is none.
+    pub(super) fn start(&self, shard: &Rc<Shard>) {
+        if self.file.is_none() {
+            return;
+        }
+        match shard.new_helper("login", 1) {
+            Ok(helper) => drop(self.helper.set(helper)),
+            Err(error) => {
+                warn!(%error, "failed to start the password thread; MQTT logins with a password are refused")
+            }
+        }
+        // A file that breaks before the first login must not lock everybody out.
+        self.reload();
+    }
+
+    /// Reads the file on the hashing thread, ahead of all later logins.
+    pub(super) fn reload(&self) {
+        let (Some(file), Some(helper)) = (self.file.clone(), self.helper.get().cloned()) else {
+            return;
+        };
+        let loaded = Arc::clone(&self.loaded);
+        let read = move || {
+            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            loaded.stamp = None;
+            loaded.refresh(&file);
+        };
+        drop(monoio::spawn(async move { helper.run(read).await }));
+    }
+
+    /// Whether a client may connect.
+    pub(super) async fn check(
+        &self,
+        shard: &Rc<Shard>,
+        connection: &MqttConnection,
+        connect: &Connect,
+    ) -> Result<(), ReasonCode> {
+        let Some(user) = &connect.user_name else {
+            return if self.allows_anonymous {
+                Ok(())
+            } else {
+                Err(ReasonCode::NotAuthorized)
+            };
+        };
+        let Some(file) = self.file.clone() else {
+            // Without a password file nobody has a password: all are anonymous.
+            return Ok(());
+        };
+        let Some(helper) = self.helper.get() else {
+            return Err(ReasonCode::ServerUnavailable);
+        };
+        let turn = connection.unless_closed(self.turns.reserve(1)).await;
+        let _turn = turn.ok_or(ReasonCode::Unspecified)?;
+        let (loaded, user) = (Arc::clone(&self.loaded), Arc::clone(user));
+        let password = connect.password.clone().unwrap_or_default();
+        let verified = helper.run(move || {
+            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            loaded.refresh(&file);
+            loaded.verifier.verify(&user, &password)
+        });
+        let (kind, outcome) = match verified.await {
+            true => (Kind::Login, Ok(())),
+            false => (Kind::LoginFailed, Err(ReasonCode::BadUserNameOrPassword)),
+        };
+        let user = connect.user_name.as_deref();
+        connection
+            .session
+            .record(shard, kind, user, &[("mechanism", "password file")]);
+        outcome
+    }
+}
+
+impl Loaded {
+    fn refresh(&mut self, file: &Path) {
+        let now = passwords::stamp(file);
+        if now == self.stamp {
+            return;
+        }
+        match passwords::read(file) {
+            Ok((entries, stamp)) => {
+                if self.stamp.is_some() {
+                    info!(users = entries.count(), "reloaded the MQTT password file");
+                }
+                self.stamp = Some(stamp);
+                self.verifier = Verifier::new(entries, random_key());
+            }
+            Err(reason) => {
+                // Told once for each state of the file.
+                self.stamp = now;
+                warn!(
+                    reason,
+                    "failed to reload the MQTT password file; keeping the previous passwords"
+                );
+            }
+        }
+    }
+}
+
+fn random_key() -> [u8; 32] {
+    let mut key = [0; 32];
+    let (first, second) = key.split_at_mut(16);
+    first.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
+    second.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
+    key
+}

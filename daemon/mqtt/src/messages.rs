@@ -1,0 +1,325 @@
+//! Messages of a partition for those who are served from the log.
+//!
+//! What it is        one read of committed batches, made into messages once for all subscribers
+//!                   that stand at the same offset: thousands of them wake up for one record.
+//! What it is not    the choice of who gets what.
+//! Invariants        1. memory comes from `mqtt_reads` before anything is read, and stays
+//!                      reserved as long as the messages are kept for others. 2. at most
+//!                      [`MQTT_SHARED_READS_MAX`] reads are kept. 3. a large payload is held only
+//!                      by these reads, which are evicted by size: subscribers get a [`Tail`].
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_lite::catalog::Topic;
+use mqtt::record::StoredMessage;
+use mqtt::session::PartitionName;
+use node::append::Location;
+use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
+
+use super::fetch::{Unreadable, fetch, for_each_record};
+use super::sessions::name_of;
+use super::{home, refusals};
+use crate::MqttService;
+use crate::limits::{
+    MQTT_DECODED_BYTES_MAX, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
+    MQTT_STREAMED_PAYLOAD_BYTES,
+};
+
+/// A message as it is held for subscribers.
+#[derive(Clone)]
+pub(super) struct Deliverable {
+    /// With a tail its payload is empty.
+    pub(super) stored: StoredMessage,
+    pub(super) tail: Option<Tail>,
+}
+
+/// A large payload that is streamed from the log.
+#[derive(Clone, Copy)]
+pub(super) struct Tail {
+    place: Location,
+    offset: i64,
+    /// Bytes that are still to be sent.
+    pub(super) bytes: usize,
+}
+
+/// A message and its offset.
+pub(super) type Read = (i64, Rc<Deliverable>);
+
+/// Reads of one shard that others may want as well.
+#[derive(Default)]
+pub(super) struct SharedReads {
+    reads: RefCell<VecDeque<Rc<SharedRead>>>,
+    count: Cell<u64>,
+}
+
+/// One read; others wait for it while it is under way.
+struct SharedRead {
+    place: Location,
+    from: i64,
+    found: OnceCell<Result<Rc<Messages>, Unreadable>>,
+    done: Notify,
+}
+
+/// The messages of one read.
+struct Messages {
+    /// Each with the bytes that it takes, roughly.
+    messages: Vec<(Read, usize)>,
+    /// The payloads of those with a tail, by offset.
+    payloads: Vec<(i64, Bytes)>,
+    /// Offset behind the last record that was looked at.
+    behind: i64,
+    _memory: Reservation,
+}
+
+/// Messages that are wanted.
+pub(super) struct Wanted {
+    pub(super) messages: Vec<Read>,
+    /// Everything before this offset was looked at.
+    pub(super) behind: i64,
+    /// Up to this offset (exclusive) messages were made, and are kept for a short while.
+    pub(super) decoded_end: i64,
+}
+
+impl SharedReads {
+    /// Batches that were made into messages.
+    pub(super) fn count(&self) -> u64 {
+        self.count.get()
+    }
+
+    /// A read at this offset, or one that is there and holds it.
+    fn find(&self, place: Location, from: i64) -> Option<Rc<SharedRead>> {
+        let reads = self.reads.borrow();
+        let mut found = reads
+            .iter()
+            .filter(|one| one.place == place && (one.from == from || one.holds(from)));
+        found.next().cloned()
+    }
+
+    fn add(&self, read: &Rc<SharedRead>) {
+        let mut reads = self.reads.borrow_mut();
+        if reads.len() >= MQTT_SHARED_READS_MAX {
+            reads.pop_front();
+        }
+        reads.push_back(Rc::clone(read));
+    }
+
+    /// Evicts the oldest reads until large payloads fit `limit_bytes`, or one read is left.
+    fn evict_payloads(&self, limit_bytes: u64) {
+        let limit_bytes = usize::try_from(limit_bytes).unwrap_or(usize::MAX);
+        let mut reads = self.reads.borrow_mut();
+        let mut total_bytes: usize = reads.iter().map(|read| read.payload_bytes()).sum();
+        reads.retain(|read| {
+            let bytes = read.payload_bytes();
+            let is_evicted = bytes > 0 && total_bytes > limit_bytes.max(bytes);
+            total_bytes -= usize::from(is_evicted) * bytes;
+            !is_evicted
+        });
+    }
+
+    fn remove(&self, read: &Rc<SharedRead>) {
+        let mut reads = self.reads.borrow_mut();
+        reads.retain(|other| !Rc::ptr_eq(other, read));
+    }
+}
+
+/// The messages of a partition at `from` and behind it that `is_wanted` says, as many as one source
+/// may hold, when it is its turn to deliver them.
+pub(super) async fn read(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+    is_wanted: impl Fn(i64, &StoredMessage) -> bool,
+) -> Result<Wanted, Unreadable> {
+    let all = read_all(shard, place, from, MQTT_FETCH_BYTES).await?;
+    let mut wanted = Wanted {
+        messages: Vec::new(),
+        behind: all.behind,
+        decoded_end: all.behind,
+    };
+    let mut bytes = 0;
+    for ((offset, stored), record_bytes) in &all.messages {
+        if *offset < from || !is_wanted(*offset, &stored.stored) {
+            continue;
+        }
+        if !wanted.messages.is_empty() && bytes + record_bytes > MQTT_HELD_BYTES_MAX {
+            // What a slow client waits for is in the log.
+            wanted.behind = *offset;
+            break;
+        }
+        bytes += record_bytes;
+        wanted.messages.push((*offset, Rc::clone(stored)));
+    }
+    drop(all);
+    let looked_at = wanted.behind.abs_diff(from);
+    shard.budgets().deliveries.admit(shard, looked_at).await;
+    Ok(wanted)
+}
+
+async fn read_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+    bytes_max: usize,
+) -> Result<Rc<Messages>, Unreadable> {
+    let service = Rc::clone(shard.service::<MqttService>());
+    let known = service.reads.find(place, from);
+    if let Some(read) = known {
+        return read.wait().await;
+    }
+    let read = Rc::new(SharedRead {
+        place,
+        from,
+        found: OnceCell::new(),
+        done: Notify::default(),
+    });
+    service.reads.add(&read);
+    let found = fetch_all(shard, place, from, bytes_max).await;
+    // What is empty or unreadable now may be different when the next one comes.
+    let is_kept = found.as_ref().is_ok_and(|found| found.behind > from);
+    if !is_kept {
+        service.reads.remove(&read);
+    }
+    let _first: Result<(), _> = read.found.set(found.clone());
+    service
+        .reads
+        .evict_payloads(shard.budgets().plan.responses_bytes);
+    read.done.notify();
+    found
+}
+
+impl SharedRead {
+    fn payload_bytes(&self) -> usize {
+        let found = self.found.get().and_then(|found| found.as_ref().ok());
+        let payloads = found.into_iter().flat_map(|found| &found.payloads);
+        payloads.map(|(_, payload)| payload.len()).sum()
+    }
+
+    fn holds(&self, offset: i64) -> bool {
+        let found = self.found.get().and_then(|found| found.as_ref().ok());
+        found.is_some_and(|found| self.from <= offset && offset < found.behind)
+    }
+
+    async fn wait(&self) -> Result<Rc<Messages>, Unreadable> {
+        loop {
+            if let Some(found) = self.found.get() {
+                return found.clone();
+            }
+            self.done.wait().await;
+        }
+    }
+}
+
+async fn fetch_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+    bytes_max: usize,
+) -> Result<Rc<Messages>, Unreadable> {
+    let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
+    let memory = shard.budgets().mqtt_reads.reserve(bytes).await;
+    // Counted twice, since a batch of MQTT messages may be larger than a usual first batch.
+    let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
+    let fetched = fetch(shard, place, from, bytes_max).await?;
+    let service = shard.service::<MqttService>();
+    let outgoing = topic_of(shard, place);
+    let outgoing = outgoing
+        .as_ref()
+        .and_then(|topic| Some((&topic.name, service.outgoing.rule(&topic.name)?)));
+    let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
+    let mut payloads = Vec::new();
+    let behind = for_each_record(fetched.pieces, from, |record| {
+        if decoded_bytes >= MQTT_DECODED_BYTES_MAX {
+            rest.get_or_insert(record.offset);
+            return;
+        }
+        let published = StoredMessage::read(record);
+        let mapped = || {
+            let (name, rule) = outgoing?;
+            let stored = rule.message(name, record);
+            if stored.is_none() {
+                let offset = record.offset;
+                refusals::UNDELIVERABLE.reached(format_args!(
+                    "topic {name} offset {offset}: its key gives no valid MQTT topic name"
+                ));
+            }
+            stored
+        };
+        let Some(mut stored) = published.or_else(mapped) else {
+            return;
+        };
+        decoded_bytes += stored.size_bytes();
+        let (offset, bytes) = (record.offset, stored.message.payload.len());
+        let tail = (bytes > MQTT_STREAMED_PAYLOAD_BYTES).then_some(Tail {
+            place,
+            offset,
+            bytes,
+        });
+        if tail.is_some() {
+            payloads.push((offset, std::mem::take(&mut stored.message.payload)));
+        }
+        let held_bytes = stored.size_bytes();
+        messages.push(((offset, Rc::new(Deliverable { stored, tail })), held_bytes));
+    });
+    service.reads.count.set(service.reads.count.get() + 1);
+    Ok(Rc::new(Messages {
+        messages,
+        payloads,
+        behind: rest.unwrap_or(behind).max(fetched.log_start_offset),
+        _memory: memory,
+    }))
+}
+
+/// The message at an offset; `None` when the log has none there any more.
+pub(super) async fn read_one(
+    shard: &Rc<Shard>,
+    place: Location,
+    offset: i64,
+) -> Result<Option<Rc<Deliverable>>, Unreadable> {
+    let found = read_all(shard, place, offset, MQTT_RETAINED_BATCH_BYTES).await?;
+    let mut messages = found.messages.iter().map(|(read, _)| read);
+    let found = messages.find(|(at, _)| *at == offset);
+    Ok(found.map(|(_, message)| Rc::clone(message)))
+}
+
+/// The whole payload of a tail; `None` if it cannot be read. Not to be held across a wait.
+pub(super) async fn read_tail(shard: &Rc<Shard>, tail: Tail) -> Option<Bytes> {
+    let found = read_all(shard, tail.place, tail.offset, MQTT_FETCH_BYTES)
+        .await
+        .ok()?;
+    let mut payloads = found.payloads.iter();
+    let found = payloads.find(|(offset, _)| *offset == tail.offset);
+    found.map(|(_, payload)| payload.clone())
+}
+
+fn topic_of(shard: &Rc<Shard>, place: Location) -> Option<Arc<Topic>> {
+    shard.catalog().topic_by_id(&place.topic_id.0).cloned()
+}
+
+/// The partitions of a topic, if it may hold messages that one of the filters matches.
+pub(super) fn places<'a>(
+    shard: &Rc<Shard>,
+    topic: &Arc<Topic>,
+    mut filters: impl Iterator<Item = &'a str>,
+) -> Vec<(Location, PartitionName)> {
+    let service = shard.service::<MqttService>();
+    let may_feed = |filter: &str| {
+        service.mapping.may_feed(&topic.name, filter)
+            || service.outgoing.may_feed(&topic.name, filter)
+    };
+    if topic.is_internal() || !filters.any(may_feed) {
+        return Vec::new();
+    }
+    let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+    let place = |index| {
+        let place = home::locate(shard, topic, index)?;
+        Some((place, name_of(place)))
+    };
+    (0..count).filter_map(place).collect()
+}

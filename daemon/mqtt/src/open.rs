@@ -1,0 +1,314 @@
+//! From CONNECT to CONNACK, and what is left to do when a connection ends.
+//!
+//! Invariants        1. an identifier is held before its session is opened, and let go after it is
+//!                      saved: nobody sees a session half done.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
+use mqtt::connection::OpenedSession;
+use mqtt::message::Message;
+use mqtt::packet::{Connect, Will};
+use mqtt::reason::ReasonCode;
+use mqtt::session::Session;
+use mqtt::store::Resumed;
+use node::controller;
+use node::shard::Shard;
+use security::acl::Operation;
+use tracing::debug;
+
+use super::connection::MqttConnection;
+use super::publish::publish_alone;
+use super::registry::{self, owner_of};
+use super::sessions;
+use super::{home, member, refusals};
+use crate::MqttService;
+
+/// A session that was opened.
+pub(super) struct Opened {
+    pub(super) client_id: Arc<str>,
+    pub(super) opened: OpenedSession,
+    pub(super) session: Session,
+}
+
+/// Opens the session of a CONNECT; the connection hears of it.
+pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, connect: Box<Connect>) {
+    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+    drop(monoio::spawn(async move {
+        let opened = open(&shard, &connection, &connect).await;
+        if !connection.is_closed() {
+            connection.handle_opened(&shard, *connect, opened);
+        } else if let Ok(opened) = opened {
+            abandon(&shard, &connection, &connect, opened).await;
+        }
+    }));
+}
+
+/// The client is gone before its session was open.
+async fn abandon(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    connect: &Connect,
+    opened: Opened,
+) {
+    let mut session = opened.session;
+    if connect.session_expiry_seconds > 0 {
+        session.ended_at_ms = Some(shard.wall_clock_ms());
+        // If it cannot be stored, the session has no end until its client comes again.
+        let _saved: bool = save_session(shard, &opened.client_id, session).await;
+    }
+    release(shard, connection, opened.client_id);
+}
+
+async fn open(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    connect: &Connect,
+) -> Result<Opened, ReasonCode> {
+    let service = shard.service::<MqttService>();
+    let checked = match connection.session.listener.is_table() {
+        true => connection.log_in(shard, connect).await,
+        false => service.login.check(shard, connection, connect).await,
+    };
+    if let Err(reason) = checked {
+        // Who left before the check was not refused.
+        if reason != ReasonCode::Unspecified {
+            service.metrics.count_login_refused();
+        }
+        // A `[[listener]]` has reported it.
+        if reason != ReasonCode::Unspecified && !connection.session.listener.is_table() {
+            let (client_id, peer) = (&connect.client_id, connection.peer());
+            refusals::LOGIN.reached(format_args!("client {client_id:?} at {peer}: {reason:?}"));
+        }
+        return Err(reason);
+    }
+    let is_assigned = connect.client_id.is_empty();
+    let client_id: Arc<str> = if is_assigned {
+        format!("auto-{}", uuid::Uuid::new_v4().simple()).into()
+    } else {
+        Arc::clone(&connect.client_id)
+    };
+    let will = connect.will.as_ref().map(|will| &will.message.topic);
+    if will.is_some_and(|topic| !connection.may_publish(shard, "CONNECT will", &client_id, topic)) {
+        return Err(ReasonCode::NotAuthorized);
+    }
+    if let Some(user) = connection.session.user().filter(|_| !is_assigned)
+        && registry::is_foreign(shard, &client_id, user).await
+    {
+        let resource = format!("MqttSession:{client_id}");
+        connection
+            .session
+            .report_denial(shard, "CONNECT", Operation::Read, resource);
+        return Err(ReasonCode::NotAuthorized);
+    }
+    acquire(shard, connection, &client_id).await?;
+    let resumed = match resume(shard, &client_id, connect).await {
+        Ok(resumed) => resumed,
+        Err(reason) => {
+            release(shard, connection, client_id);
+            return Err(reason);
+        }
+    };
+    Ok(Opened {
+        opened: OpenedSession {
+            is_present: resumed.is_present,
+            received_ids: resumed.received_ids,
+            assigned_client_id: is_assigned.then(|| Arc::clone(&client_id)),
+        },
+        session: resumed.session,
+        client_id,
+    })
+}
+
+/// Waits until the client identifier belongs to the connection; one whose client gives up before
+/// that waits no longer.
+async fn acquire(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    client_id: &Arc<str>,
+) -> Result<(), ReasonCode> {
+    let holder = connection.holder(shard);
+    let name = Arc::clone(client_id);
+    let acquired = shard.call_with(owner_of(shard, client_id), move |there, answer| {
+        registry::acquire(there, name, holder, answer);
+    });
+    if connection.unless_closed(acquired).await.is_none() {
+        release(shard, connection, Arc::clone(client_id));
+        return Err(ReasonCode::Unspecified);
+    }
+    Ok(())
+}
+
+/// Gets the session from its owner; a client that needs none, on a broker that has none, gets an
+/// empty one at once.
+async fn resume(
+    shard: &Rc<Shard>,
+    client_id: &Arc<str>,
+    connect: &Connect,
+) -> Result<Resumed, ReasonCode> {
+    let (is_clean, expiry) = (connect.clean_start, connect.session_expiry_seconds);
+    if expiry > 0 {
+        let made = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC).await;
+        made.map_err(|_| ReasonCode::ServerUnavailable)?;
+    } else if !sessions::exist(shard) {
+        return Ok(Resumed::default());
+    }
+    let owner = owner_of(shard, client_id);
+    let client_id = Arc::clone(client_id);
+    let resumed = shard.call_with(owner, move |there, answer| {
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            settle_will(&there, &client_id, is_clean).await;
+            let resumed = sessions::open(&there, &client_id, is_clean, expiry).await;
+            answer.send(&there, resumed);
+        }));
+    });
+    resumed.await.map_err(|code| {
+        debug!(?code, "failed to open an MQTT session");
+        ReasonCode::ServerUnavailable
+    })
+}
+
+/// Whether the session may have more subscriptions, as far as what is kept of it has room.
+pub(super) async fn has_room(shard: &Rc<Shard>, connection: &MqttConnection) -> bool {
+    if connection.expiry_seconds.get() == 0 {
+        return true;
+    }
+    let owner = owner_of(shard, &connection.client_id());
+    let have_room = shard.call(owner, |there| {
+        let store = &there.service::<MqttService>().sessions.store;
+        store.borrow().accepts_subscriptions()
+    });
+    have_room.await
+}
+
+/// Keeps the session as it is now; false when it could not be stored. At the end of the connection
+/// that is left to [`finish`]: the next one may have the session already.
+pub(super) async fn save_now(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    let deliveries = connection.deliveries_if_any();
+    let has_ended = deliveries.is_some_and(|deliveries| deliveries.has_ended());
+    if has_ended || connection.expiry_seconds.get() == 0 {
+        return true;
+    }
+    save(shard, connection, None).await
+}
+
+async fn save(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    ended_at_ms: Option<i64>,
+) -> bool {
+    let mut session = Session {
+        expiry_seconds: connection.expiry_seconds.get(),
+        ended_at_ms,
+        catalog_version: shard.catalog().version(),
+        user: connection.session.user().map(|user| String::from(&**user)),
+        ..Session::default()
+    };
+    if let Some(deliveries) = connection.deliveries_if_any() {
+        deliveries.snapshot(&mut session);
+    }
+    save_session(shard, &connection.client_id(), session).await
+}
+
+/// Has the owner keep a session, or forget one that does not outlive its connection.
+async fn save_session(shard: &Rc<Shard>, client_id: &Arc<str>, session: Session) -> bool {
+    let client_id = Arc::clone(client_id);
+    sessions::change(shard, client_id, |store, client_id| {
+        store.save(client_id, session)
+    })
+    .await
+}
+
+/// The connection has ended: its will, its session, its identifier.
+pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
+    let client_id = connection.client_id();
+    if client_id.is_empty() {
+        return;
+    }
+    if let Some(deliveries) = connection.deliveries_if_any() {
+        deliveries.end();
+    }
+    connection.exact.ended().await;
+    let kept = connection.expiry_seconds.get();
+    let expiry = connection.closing_expiry().unwrap_or(kept);
+    if let Some(deliveries) = connection.deliveries_if_any() {
+        member::end(shard, &deliveries, kept > 0 && expiry > 0).await;
+    }
+    if kept > 0 {
+        let now_ms = shard.wall_clock_ms();
+        connection.expiry_seconds.set(expiry);
+        let is_saved = save(shard, connection, Some(now_ms)).await;
+        debug!(client = ?client_id, is_saved, "MQTT session saved");
+    }
+    let will = connection
+        .take_will()
+        .filter(|_| !shard.is_stopping() && home::is_loaded(shard));
+    let is_allowed =
+        |will: &Will| connection.may_publish(shard, "will", &client_id, &will.message.topic);
+    if let Some(will) = will.filter(is_allowed) {
+        publish_will(shard, &client_id, will, connection.expiry_seconds.get()).await;
+    }
+    release(shard, connection, client_id);
+}
+
+fn release(shard: &Rc<Shard>, connection: &MqttConnection, client_id: Arc<str>) {
+    let holder = connection.holder(shard);
+    let owner = owner_of(shard, &client_id);
+    shard.send(owner, move |there| {
+        registry::release(there, &client_id, holder)
+    });
+}
+
+async fn publish_will(shard: &Rc<Shard>, client_id: &Arc<str>, will: Will, expiry_seconds: u32) {
+    let Will {
+        message,
+        delay_seconds,
+    } = will;
+    let delay_seconds = delay_seconds.min(expiry_seconds);
+    if delay_seconds == 0 {
+        publish_now(shard, client_id, message).await;
+        return;
+    }
+    let (owner, client_id) = (owner_of(shard, client_id), Arc::clone(client_id));
+    shard.send(owner, move |there| {
+        let wills = &there.service::<MqttService>().delayed_wills;
+        let id = wills.borrow_mut().insert(Arc::clone(&client_id), message);
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            monoio::time::sleep(Duration::from_secs(u64::from(delay_seconds))).await;
+            let service = there.service::<MqttService>();
+            let due = service
+                .delayed_wills
+                .borrow_mut()
+                .handle_timeout(&client_id, id);
+            if let Some(message) = due {
+                service.due_wills.begin();
+                publish_now(&there, &client_id, message).await;
+                service.due_wills.end();
+            }
+        }));
+    });
+}
+
+/// The client is back: its delayed will is cancelled, or committed before it can publish.
+async fn settle_will(shard: &Rc<Shard>, client_id: &Arc<str>, is_clean: bool) {
+    let service = shard.service::<MqttService>();
+    let due = service
+        .delayed_wills
+        .borrow_mut()
+        .handle_connect(client_id, is_clean);
+    if let Some(message) = due {
+        publish_now(shard, client_id, message).await;
+    }
+    service.due_wills.ended().await;
+}
+
+async fn publish_now(shard: &Rc<Shard>, client_id: &Arc<str>, message: Message) {
+    let outcome = publish_alone(shard, client_id, &message).await;
+    if outcome.is_error() {
+        tracing::warn!(client = ?client_id, ?outcome, "failed to publish a last will");
+    }
+}

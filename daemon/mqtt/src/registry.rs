@@ -1,0 +1,91 @@
+//! Session take-over: [`mqtt::store::Registry`] on the shard that owns the client identifier.
+
+use std::hash::{BuildHasher, RandomState};
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use mqtt::reason::ReasonCode;
+use mqtt::store::Granted;
+use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
+
+use super::sessions;
+use crate::MqttService;
+
+/// A connection, wherever it lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Holder {
+    pub(super) shard: ShardId,
+    pub(super) connection: ConnectionId,
+    /// The [`user_key`] of its user, if it has logged in.
+    pub(super) user: Option<u64>,
+}
+
+/// Stands for a user in a [`Holder`]. The hash has a secret key, so no name can be chosen to match.
+pub(super) fn user_key(user: &str) -> u64 {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(user)
+}
+
+/// Whether somebody other than this user is connected with the identifier, or has stored a session
+/// under it. A stored session without a user is free, so that a client can move to a secured
+/// listener.
+pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &Arc<str>) -> bool {
+    let (owner, has_sessions) = (owner_of(shard, client_id), sessions::exist(shard));
+    let (client_id, user) = (Arc::clone(client_id), Arc::clone(user));
+    let checked = shard.call_with(owner, move |there, answer| {
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            let stored = match has_sessions {
+                true => sessions::user_of(&there, &client_id).await,
+                false => None,
+            };
+            let holder = there
+                .service::<MqttService>()
+                .registry
+                .borrow()
+                .holder(&client_id);
+            let is_foreign = stored.is_some_and(|stored| *stored != *user)
+                || holder.is_some_and(|holder| holder.user != Some(user_key(&user)));
+            answer.send(&there, is_foreign);
+        }));
+    });
+    checked.await
+}
+
+/// The shard that owns a client identifier.
+pub(super) fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
+    let hash = crc32c::crc32c(client_id.as_bytes());
+    let count = u32::from(shard.shard_count()).max(1);
+    ShardId::try_from(hash.rem_euclid(count)).unwrap_or(0)
+}
+
+/// Gives the identifier to `holder` when it is free; one who has it is sent away.
+pub(super) fn acquire(
+    shard: &Rc<Shard>,
+    client_id: Arc<str>,
+    holder: Holder,
+    answer: CallAnswer<()>,
+) {
+    let registry = &shard.service::<MqttService>().registry;
+    let granted = registry.borrow_mut().acquire(client_id, holder, answer);
+    carry_out(shard, granted);
+}
+
+/// The holder is closed, or has stopped waiting.
+pub(super) fn release(shard: &Rc<Shard>, client_id: &str, holder: Holder) {
+    let registry = &shard.service::<MqttService>().registry;
+    let granted = registry.borrow_mut().release(client_id, holder);
+    carry_out(shard, granted);
+}
+
+fn carry_out(shard: &Rc<Shard>, granted: Granted<Holder, CallAnswer<()>>) {
+    if let Some(answer) = granted.wake {
+        answer.send(shard, ());
+    }
+    let Some(holder) = granted.evict else { return };
+    shard.send(holder.shard, move |there| {
+        if let Some(connection) = there.service::<MqttService>().connection(holder.connection) {
+            connection.end(there, ReasonCode::SessionTakenOver);
+        }
+    });
+}

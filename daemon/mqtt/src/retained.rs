@@ -1,0 +1,504 @@
+//! Retained messages: the appends and the calls between shards around [`mqtt::retained::Retained`].
+//!
+//! The index lives on the shard that owns `__mqtt_retained`. A publisher gets an [`Admitted`] from
+//! there before its first append, and passes it to [`retain`] with the offset of that commit.
+//! Admission alone locks the index from other shards: a round trip for each message would hold up
+//! its connection and leave one message in each batch. In a cluster it lives on shard 0 of the
+//! home node, wherever the partition is led.
+
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cluster::OnCorruption;
+use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record, RecordHeader};
+use mqtt::message::Message;
+use mqtt::record::{Headers, RETAIN, StoredMessage};
+use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket};
+use mqtt::session::PartitionName;
+use node::append::Location;
+use node::controller;
+use node::ingest::{DISCARDED_OFFSET, is_transformed};
+use node::peers::Sequence;
+use node::shard::Shard;
+use node::state::StateLog;
+use runtime::notify::{Notify, Step};
+use runtime::promise::{Promise, promise};
+
+use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
+use super::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_LOAD_WAIT};
+use super::messages::{self, Deliverable};
+use super::sessions::name_of;
+use super::{MqttService, home, leader_reads, refusals};
+
+/// The index of one shard; empty unless the shard owns `__mqtt_retained`.
+pub(super) struct RetainedIndex {
+    core: Arc<Mutex<Retained>>,
+    /// The owner's `core`, once this shard knows that it is loaded.
+    owners: OnceCell<Arc<Mutex<Retained>>>,
+    /// On a single node; held so that a load that has failed is reported.
+    log: Cell<Option<Rc<StateLog>>>,
+    is_loaded: Cell<bool>,
+    loaded: Step,
+    /// A ticket has finished.
+    finished: Notify,
+}
+
+/// The answer to a retained publish.
+pub(super) enum Admission {
+    Admitted(Admitted),
+    /// It clears a topic, and nothing was ever retained.
+    Unneeded,
+    /// The reason is logged.
+    Refused,
+}
+
+/// A ticket of the index. Dropping it finishes the ticket.
+pub(super) struct Admitted {
+    shard: Rc<Shard>,
+    place: Location,
+    ticket: Ticket,
+    /// The home's term; the index of another one does not know the ticket.
+    term: Option<u32>,
+}
+
+/// An admitted message on its way into the partition of its topic.
+pub(super) struct Retaining {
+    pub(super) admitted: Admitted,
+    pub(super) message: StoredMessage,
+}
+
+impl RetainedIndex {
+    pub(super) fn new(memory_bytes: u64) -> Self {
+        Self {
+            core: Arc::new(Mutex::new(Retained::new(RetainedLimits::of_process(
+                memory_bytes,
+            )))),
+            owners: OnceCell::new(),
+            log: Cell::new(None),
+            is_loaded: Cell::new(false),
+            loaded: Step::default(),
+            finished: Notify::default(),
+        }
+    }
+
+    /// Number of retained messages.
+    pub(super) fn count(&self) -> usize {
+        self.core().count()
+    }
+
+    /// Memory of the index and its limit, in bytes.
+    pub(super) fn usage(&self) -> Option<(usize, usize)> {
+        let core = self.core();
+        let usage = (core.index_bytes(), core.limits().index_bytes);
+        self.is_loaded.get().then_some(usage)
+    }
+
+    fn core(&self) -> MutexGuard<'_, Retained> {
+        lock(&self.core)
+    }
+}
+
+fn lock(core: &Mutex<Retained>) -> MutexGuard<'_, Retained> {
+    core.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        let (ticket, term) = (self.ticket, self.term);
+        self.shard.send(self.place.shard, move |there| {
+            if home::term(there) == term {
+                index(there).core().finish(ticket);
+            }
+            index(there).finished.notify();
+        });
+    }
+}
+
+fn index(shard: &Shard) -> &RetainedIndex {
+    &shard.service::<MqttService>().retained
+}
+
+fn place(shard: &Shard) -> Option<Location> {
+    home::locate(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
+}
+
+/// Builds the index of a single node, on the partition's shard. If the log is corrupt the index
+/// stays empty: any of the messages that could be read may have been replaced.
+pub(super) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) {
+    index(&shard).log.set(Some(Rc::clone(&log)));
+    let loaded = log.load(OnCorruption::Skip(CORRUPT_STATE), |record| {
+        apply(&shard, record);
+        Ok(())
+    });
+    if loaded.await.is_err() {
+        unload(&shard);
+    }
+    finish_loading(&shard);
+}
+
+/// Builds the index of a new home, after the last write of earlier ones; false if that failed.
+pub(super) async fn load_as_home(shard: Rc<Shard>, term: u32) -> bool {
+    let Some(place) = place(&shard) else {
+        return false;
+    };
+    let loading = async {
+        leader_reads::fence(&shard, place, term).await?;
+        let start = fetch(&shard, place, i64::MAX, 0).await?.log_start_offset;
+        let visit = |record: &Record<'_>| {
+            apply(&shard, record);
+            false
+        };
+        scan(&shard, place, start, visit).await
+    };
+    loading.await.map(|()| finish_loading(&shard)).is_ok()
+}
+
+fn apply(shard: &Shard, record: &Record<'_>) {
+    let Some(topic) = record.key.and_then(|key| std::str::from_utf8(key).ok()) else {
+        return;
+    };
+    let message = record.value.and_then(|_| StoredMessage::read(record));
+    let (mut core, now_ms) = (index(shard).core(), shard.expiry_clock_ms());
+    let reason = match core.load(topic, message.as_ref(), record.offset, now_ms) {
+        Err(IndexFull) => "the index is full",
+        Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
+        Ok(()) => return,
+    };
+    refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: {reason}"));
+}
+
+/// Waits until the index, if there is one, is loaded; false if that takes too long.
+pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
+    let owners = &index(shard).owners;
+    let Some(place) = place(shard).filter(|_| owners.get().is_none()) else {
+        return true;
+    };
+    let loaded = shard.call_async(place.shard, |there| async move {
+        // The catalog lists a new topic before its partition is open.
+        let index = index(&there);
+        let loaded = monoio::time::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
+        loaded.await.ok().map(|()| Arc::clone(&index.core))
+    });
+    loaded
+        .await
+        .map(|core| owners.get_or_init(|| core))
+        .is_some()
+}
+
+fn finish_loading(shard: &Shard) {
+    index(shard).is_loaded.set(true);
+    index(shard).loaded.take();
+}
+
+/// Empties the index, and leaves what is stored.
+pub(super) fn unload(shard: &Shard) {
+    let limits = RetainedLimits::of_process(shard.process().memory_bytes);
+    let index = index(shard);
+    *index.core() = Retained::new(limits);
+    index.is_loaded.set(false);
+    index.finished.notify();
+}
+
+/// Admits a retained publish if that needs no waiting.
+pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admission> {
+    let clears = message.payload.is_empty();
+    let Some(place) = place(shard) else {
+        return clears.then_some(Admission::Unneeded);
+    };
+    if !home::is_loaded(shard) {
+        return Some(Admission::Refused);
+    }
+    let (mut core, topic) = (lock(index(shard).owners.get()?), &message.topic);
+    let Ok(ticket) = core.admit(topic, clears, shard.expiry_clock_ms()) else {
+        let (count, limit) = (core.count(), core.limits().index_bytes);
+        drop(core);
+        refusals::RETAINED.reached(format_args!(
+            "{count} topics fill the index of {limit} bytes; topic {topic:?}"
+        ));
+        return Some(Admission::Refused);
+    };
+    Some(Admission::Admitted(Admitted {
+        term: home::term(shard),
+        shard: Rc::clone(shard),
+        place,
+        ticket,
+    }))
+}
+
+/// Admits a retained publish, after creating `__mqtt_retained` or waiting for its index.
+pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
+    if let Some(admission) = try_admit(shard, message) {
+        return admission;
+    }
+    let created = controller::ensure_internal_topic(shard, MQTT_RETAINED_TOPIC).await;
+    wait_until_loaded(shard).await;
+    try_admit(shard, message).unwrap_or_else(|| {
+        let cause = created.err().map_or("timeout", |code| code.name());
+        refusals::APPEND.reached(format_args!("opening {MQTT_RETAINED_TOPIC}: {cause}"));
+        Admission::Refused
+    })
+}
+
+/// Retains messages that are committed at these offsets of a partition.
+///
+/// Errors: why `__mqtt_retained` did not take them.
+pub(super) async fn retain(
+    shard: &Rc<Shard>,
+    partition: Location,
+    messages: Vec<(i64, Retaining)>,
+) -> Result<(), ErrorCode> {
+    let (mut tickets, mut committed) = (Vec::new(), Vec::new());
+    for (offset, Retaining { admitted, message }) in messages {
+        let Some(message) = as_stored(shard, partition, offset, message).await? else {
+            continue;
+        };
+        committed.push((admitted.ticket, offset, message));
+        tickets.push(admitted);
+    }
+    let Some((place, term)) = tickets.first().map(|one| (one.place, one.term)) else {
+        return Ok(());
+    };
+    let written = shard.call_with(place.shard, move |there, answer| {
+        if home::term(there) != term {
+            return answer.send(there, Err(ErrorCode::NotLeaderOrFollower));
+        }
+        let writes = write_all(there, place, name_of(partition), committed);
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            let mut result = Ok(());
+            for write in writes {
+                result = result.and(write.await);
+            }
+            answer.send(&there, result);
+        }));
+    });
+    written.await.inspect_err(|code| {
+        refusals::APPEND.reached(format_args!("topic {MQTT_RETAINED_TOPIC}: {}", code.name()));
+    })
+}
+
+/// The message as a transform on ingest stored it; `None` if it was dropped or lost its topic.
+async fn as_stored(
+    shard: &Rc<Shard>,
+    partition: Location,
+    offset: i64,
+    published: StoredMessage,
+) -> Result<Option<StoredMessage>, ErrorCode> {
+    if offset == DISCARDED_OFFSET {
+        return Ok(None);
+    }
+    if !is_transformed(shard, partition.topic_id) {
+        return Ok(Some(published));
+    }
+    let mut stored = None;
+    let scanned = scan(shard, partition, offset, |record| {
+        stored = StoredMessage::read(record).filter(|_| record.offset == offset);
+        true
+    });
+    let unreadable = |Unreadable| ErrorCode::KafkaStorageError;
+    scanned.await.map_err(unreadable)?;
+    Ok(stored.filter(|stored| stored.message.topic == published.message.topic))
+}
+
+/// Appends the newest message of each topic, in batches small enough to read for one of them.
+fn write_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    name: PartitionName,
+    committed: Vec<(Ticket, i64, StoredMessage)>,
+) -> Vec<Promise<Result<(), ErrorCode>>> {
+    let mut newest = BTreeMap::new();
+    for (ticket, offset, message) in committed {
+        let mut core = index(shard).core();
+        let stored = core.handle_appended(ticket, (name, offset), message);
+        newest.insert(Arc::clone(&stored.message.topic), stored);
+    }
+    let (mut writes, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+    for stored in newest.into_values() {
+        let bytes = stored.size_bytes();
+        if !batch.is_empty() && batch_bytes + bytes > MQTT_RETAINED_BATCH_BYTES {
+            writes.push(write(shard, place, std::mem::take(&mut batch)));
+            batch_bytes = 0;
+        }
+        batch_bytes += bytes;
+        batch.push(stored);
+    }
+    writes.push(write(shard, place, batch));
+    writes
+}
+
+/// The index changes in the callback of the commit, and so in the order of the log.
+fn write(
+    shard: &Rc<Shard>,
+    place: Location,
+    messages: Vec<StoredMessage>,
+) -> Promise<Result<(), ErrorCode>> {
+    let (fulfil, result) = promise();
+    let Ok(batch) = encode(&messages) else {
+        fulfil.fulfil(Err(ErrorCode::RecordListTooLarge));
+        return result;
+    };
+    let (own, term) = (Rc::clone(shard), home::term(shard));
+    home::append(shard, place, &Sequence::default(), batch, move |result| {
+        if let Some(appended) = result.as_ref().ok().filter(|_| home::term(&own) == term) {
+            let mut core = index(&own).core();
+            for (offset, stored) in (appended.base_offset..).zip(&messages) {
+                core.handle_written(stored, offset);
+            }
+        }
+        fulfil.fulfil(result.map(drop).map_err(|fault| fault.error));
+    });
+    result
+}
+
+fn encode(messages: &[StoredMessage]) -> Result<Vec<u8>, BuildError> {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for stored in messages {
+        let message = &stored.message;
+        let headers = Headers::of(message, stored.client_id.as_deref().unwrap_or_default());
+        let fields: Vec<RecordHeader<'_>> = headers.iter().collect();
+        let value = Some(&message.payload[..]).filter(|payload| !payload.is_empty());
+        builder.append(
+            stored.timestamp_ms,
+            Some(message.topic.as_bytes()),
+            value,
+            &fields,
+        )?;
+    }
+    builder.finish()
+}
+
+/// Finishes a QoS 2 publish that is in its partition and perhaps not retained: its client will not
+/// send it again. A later message of the same topic in that partition takes its place.
+///
+/// Errors: a log cannot be read or written.
+pub(super) async fn restore(
+    shard: &Rc<Shard>,
+    partition: Location,
+    (mut offset, mut message): (i64, StoredMessage),
+) -> Result<(), ErrorCode> {
+    if !wait_until_loaded(shard).await {
+        return Err(ErrorCode::KafkaStorageError);
+    }
+    let topic = Arc::clone(&message.message.topic);
+    let everything = Missing {
+        from: "".into(),
+        end: i64::MAX,
+    };
+    if let Some(located) = next(shard, Arc::clone(&topic), everything).await
+        && let Some(current) = read(shard, located).await
+        && (current.stored.timestamp_ms > message.timestamp_ms
+            || current.tail.is_none() && current.stored.message.payload == message.message.payload)
+    {
+        return Ok(());
+    }
+    let Admission::Admitted(admitted) = admit(shard, &message.message).await else {
+        return Ok(());
+    };
+    let scanned = scan(shard, partition, offset + 1, |record| {
+        let mut headers = record.headers;
+        if headers.any(|header| header.key == RETAIN)
+            && let Some(later) = StoredMessage::read(record)
+            && later.message.topic == topic
+        {
+            (offset, message) = (record.offset, later);
+        }
+        false
+    });
+    scanned
+        .await
+        .map_err(|Unreadable| ErrorCode::KafkaStorageError)?;
+    retain(
+        shard,
+        partition,
+        vec![(offset, Retaining { admitted, message })],
+    )
+    .await
+}
+
+/// The [`Missing::end`] of a new subscription, after the publishes that are in progress for its
+/// filter; `None` when no retained message matches.
+pub(super) async fn end_for(shard: &Rc<Shard>, filter: Arc<str>) -> Option<i64> {
+    let end = shard.call_with(place(shard)?.shard, move |there, answer| {
+        let (there, barrier) = (Rc::clone(there), index(there).core().barrier());
+        drop(monoio::spawn(async move {
+            let index = index(&there);
+            let term = home::term(&there);
+            let is_over = || !home::is_loaded(&there) || home::term(&there) != term;
+            let is_settled = || is_over() || index.core().is_settled(&filter, barrier);
+            index.finished.until(is_settled).await;
+            let end = index.core().end_for(&filter);
+            answer.send(&there, end);
+        }));
+    });
+    end.await
+}
+
+/// Whether a topic has a retained message below an offset.
+pub(super) async fn has(shard: &Rc<Shard>, topic: Arc<str>, end: i64) -> bool {
+    ask(shard, move |core| core.has(&topic, end)).await
+}
+
+/// The next missing message of a filter, in the order of topics.
+pub(super) async fn next(shard: &Rc<Shard>, filter: Arc<str>, missing: Missing) -> Option<Located> {
+    ask(shard, move |core| core.next(&filter, &missing)).await
+}
+
+/// The first `count` messages of a filter whose topics sort after `after`. Small ones come with
+/// their content.
+pub async fn list_retained(
+    shard: &Rc<Shard>,
+    filter: &str,
+    after: &str,
+    count: usize,
+) -> Vec<Located> {
+    let (filter, mut listed): (Arc<str>, Vec<Located>) = (filter.into(), Vec::new());
+    while listed.len() < count {
+        let last = listed.last().map_or(after, |last| &*last.topic);
+        let (from, end) = (format!("{last}\0").into(), i64::MAX);
+        match next(shard, Arc::clone(&filter), Missing { from, end }).await {
+            Some(located) => listed.push(located),
+            None => break,
+        }
+    }
+    listed
+}
+
+/// The message of an entry; `None` if compaction has replaced it meanwhile or it cannot be read.
+pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Rc<Deliverable>> {
+    if let Some(stored) = located.cached {
+        return Some(Rc::new(Deliverable { stored, tail: None }));
+    }
+    let found = messages::read_one(shard, place(shard)?, located.offset).await;
+    let found = found.ok().flatten();
+    if found.is_none() && has(shard, Arc::clone(&located.topic), located.offset + 1).await {
+        let topic = located.topic;
+        refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: failed to read it"));
+    }
+    found
+}
+
+/// Frees the entries of expired messages, on any shard.
+pub(super) fn expire(shard: &Shard) {
+    index(shard).core().remove_expired(shard.expiry_clock_ms());
+}
+
+/// Queries the index on its shard. Before the first retained message, and until it is loaded,
+/// there is none.
+async fn ask<T: Default + Send + 'static>(
+    shard: &Rc<Shard>,
+    query: impl FnOnce(&Retained) -> T + Send + 'static,
+) -> T {
+    let Some(place) = place(shard) else {
+        return T::default();
+    };
+    let answer = shard.call(place.shard, move |there| {
+        let index = index(there);
+        index.is_loaded.get().then(|| query(&index.core()))
+    });
+    answer.await.unwrap_or_default()
+}

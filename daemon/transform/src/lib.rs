@@ -1,0 +1,329 @@
+//! The transforms of one shard: from the catalog and the configuration to running modules.
+//!
+//! What it is        which transforms exist, and their tasks: a lane for each input partition that
+//!                   this shard leads, the queues of ingest, the reads of mirrors.
+//! What it is not    the sandbox or the rules of delivery: those are in the crate `transform`.
+//! Invariants        1. a transform on ingest or on a mirror fails closed: from the moment that the
+//!                   shard's catalog has it, no record passes around it. 2. without a transform
+//!                   nothing runs, except that a new leader in a cluster asks for those that it
+//!                   may have missed ([`takeover`]).
+//! Reading order     [`running`], then [`lane`], [`ingest`] and [`mirrored`]; [`manage`].
+
+mod calls;
+mod ingest;
+mod lane;
+mod limits;
+pub mod manage;
+mod memory;
+mod metrics;
+mod mirrored;
+mod modules;
+mod running;
+pub mod status;
+mod store;
+mod takeover;
+mod writer;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use config::transform::TransformConfig;
+use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
+use kafka_lite::primitive::Uuid;
+use node::ingest::Incoming;
+use node::partition::{Leadership, Partition};
+use node::shard::Shard;
+use node::shard::service::{Loading, MirrorRead, Reading, Service};
+use runtime::notify::Notify;
+use storage::disk::Clock;
+use tracing::error;
+use transform::{Deployment, ModuleHash, Place};
+
+use self::ingest::IngestQueues;
+use self::lane::Lane;
+use self::limits::UNDER_WAY_MAX;
+use self::modules::Modules;
+use self::running::Running;
+use self::store::Store;
+use self::takeover::Takeovers;
+use self::writer::Offers;
+
+/// Catalog entries by name: the [`Deployment`]s, and an empty value for each paused transform.
+const DEPLOYMENTS: &str = "transforms";
+const PAUSED: &str = "transforms.paused";
+
+/// Set in the id of a transform that the configuration declares.
+const DECLARED_BIT: u64 = 1 << 63;
+
+/// Name of a transform, topic id and partition.
+type LaneKey = (String, Uuid, i32);
+
+/// The transforms of a shard.
+#[derive(Default)]
+pub struct TransformService {
+    transforms: RefCell<BTreeMap<String, Rc<Running>>>,
+    /// Those on ingest, by topic.
+    on_ingest: RefCell<BTreeMap<String, Rc<Running>>>,
+    /// Topics whose transform on ingest was deleted, and until when its batches may be under way.
+    formerly_on_ingest: RefCell<BTreeMap<String, Duration>>,
+    /// Whether these show the shard's catalog.
+    is_current: Cell<bool>,
+    /// Version of the catalog at the last change of a transform that they show.
+    version: Cell<u64>,
+    /// Lanes that are running or stopping.
+    lanes: RefCell<BTreeMap<LaneKey, Rc<Lane>>>,
+    /// Lanes may have to be started.
+    changed: Notify,
+    /// What the transforms of the process take from the other budgets.
+    share_bytes: Cell<u64>,
+    takeovers: Takeovers,
+    queues: IngestQueues,
+    offers: Offers,
+    /// While this shard leads the state topic.
+    store: RefCell<Option<Rc<Store>>>,
+    /// Used on shard 0 only.
+    modules: Modules,
+}
+
+impl Service for TransformService {
+    fn start(&self, shard: &Rc<Shard>) {
+        self.is_current.set(false);
+        calls::serve(shard);
+        status::serve(shard);
+        takeover::serve(shard);
+        metrics::register(shard);
+        let shard = Rc::clone(shard);
+        drop(monoio::spawn(async move {
+            let service = shard.service::<Self>();
+            loop {
+                service.refresh(&shard);
+                service.take_memory(&shard);
+                service.start_lanes(&shard);
+                service.changed.wait().await;
+            }
+        }));
+    }
+
+    fn handle_leadership_gained(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        leadership: Leadership,
+    ) -> Option<Loading> {
+        if &**partition.topic() == TRANSFORMS_TOPIC {
+            let store = Store::open(shard, partition, leadership);
+            self.store.replace(Some(store));
+        }
+        // From now on, so that one report confirms all partitions of a failover.
+        self.takeovers.unconfirmed_since(shard, partition);
+        self.changed.notify();
+        None
+    }
+
+    fn handle_leadership_lost(&self, _shard: &Rc<Shard>, partition: &Partition) {
+        if &**partition.topic() == TRANSFORMS_TOPIC
+            && let Some(store) = self.store.take()
+        {
+            store.close();
+        }
+        self.takeovers.forget(partition);
+        let (topic_id, index) = (partition.topic_id(), partition.index());
+        for (name, running) in self.transforms.borrow().iter() {
+            if let Some(lane) = self.lanes.borrow().get(&(name.clone(), topic_id, index)) {
+                lane.stop();
+            }
+            let mut cache = running.cache.borrow_mut();
+            cache.release((topic_id, index), i64::MAX);
+        }
+    }
+
+    fn handle_catalog_changed(&self) {
+        self.is_current.set(false);
+        self.changed.notify();
+        if let Some(store) = &*self.store.borrow() {
+            store.handle_catalog_changed();
+        }
+    }
+
+    fn transforms_ingest(&self, shard: &Rc<Shard>, partition: &Partition) -> bool {
+        let topic: &str = partition.topic();
+        self.ingest_transform(shard, topic).is_some()
+            || self.queues.has(topic)
+            || self.takeovers.unconfirmed_since(shard, partition).is_some()
+    }
+
+    fn may_transform_ingest(&self, shard: &Rc<Shard>, topic: &str) -> bool {
+        let until = || self.formerly_on_ingest.borrow().get(topic).copied();
+        self.ingest_transform(shard, topic).is_some()
+            || until().is_some_and(|at| shard.clock().now() < at)
+    }
+
+    fn handle_ingest(&self, shard: &Rc<Shard>, incoming: Incoming) {
+        let running = self.ingest_transform(shard, incoming.partition.topic());
+        self.queues.push(shard, running, incoming);
+    }
+
+    fn read_for_mirror(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
+        match self.takeovers.unconfirmed_since(shard, read.partition) {
+            Some(_) => Some(mirrored::read_when_confirmed(shard, read)),
+            None => self.read_transformed(shard, read),
+        }
+    }
+}
+
+impl TransformService {
+    fn ingest_transform(&self, shard: &Rc<Shard>, topic: &str) -> Option<Rc<Running>> {
+        self.refresh(shard);
+        self.on_ingest.borrow().get(topic).cloned()
+    }
+
+    /// `None` if the mirror gets the stored records.
+    fn read_transformed(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
+        self.refresh(shard);
+        let transforms = self.transforms.borrow();
+        let topic: &str = read.partition.topic();
+        let of_topic = || {
+            let all = transforms.values();
+            all.filter(|one| one.definition().input_topic == topic)
+        };
+        let is_own = |one: &&Rc<Running>| one.definition().mirror.as_deref() == Some(read.mirror);
+        if let Some(running) = of_topic().find(is_own) {
+            return Some(mirrored::read(shard, running, read));
+        }
+        // The transform may be meant for this mirror, which has been renamed.
+        let reason = of_topic().find_map(|one| mirrored::missing_mirror(shard, one))?;
+        Some(Box::pin(std::future::ready(Err(reason))))
+    }
+
+    /// Adjusts the share of `memory` to the transforms that there are.
+    fn take_memory(&self, shard: &Rc<Shard>) {
+        let all = self.all();
+        let sizes = all
+            .iter()
+            .map(|one| (one.definition(), one.code_bytes.get()));
+        let bytes = memory::needed_bytes(shard, sizes);
+        if self.share_bytes.replace(bytes) != bytes {
+            memory::take(shard, bytes);
+        }
+    }
+
+    /// Follows the catalog, if it has changed.
+    fn refresh(&self, shard: &Rc<Shard>) {
+        if self.is_current.replace(true) {
+            return;
+        }
+        let (catalog, mut previous) = (shard.catalog(), self.transforms.take());
+        let (mut transforms, mut on_ingest) = (BTreeMap::new(), BTreeMap::new());
+        for (name, deployment) in deployments(&shard.config().transforms, &catalog) {
+            let running = match previous.get(&name) {
+                Some(same) if same.deployment == deployment => previous.remove(&name),
+                Some(_) | None => None,
+            };
+            let running = running.unwrap_or_else(|| Running::start(shard, deployment));
+            let is_paused = catalog.entry(PAUSED, &name).is_some();
+            running.is_paused.set(is_paused);
+            let definition = running.definition();
+            if definition.on == Place::Ingest {
+                on_ingest.insert(definition.input_topic.clone(), Rc::clone(&running));
+            }
+            transforms.insert(name, running);
+        }
+        let (now, mut former) = (shard.clock().now(), self.formerly_on_ingest.take());
+        former.retain(|_, until| now < *until);
+        for retired in previous.values() {
+            retired.is_retired.set(true);
+            let definition = retired.definition();
+            if definition.on == Place::Ingest {
+                former.insert(definition.input_topic.clone(), now + UNDER_WAY_MAX);
+            }
+        }
+        self.formerly_on_ingest.replace(former);
+        let versions = [DEPLOYMENTS, PAUSED].map(|space| catalog.entries_changed_at(space));
+        self.version.set(versions.into_iter().max().unwrap_or(0));
+        self.transforms.replace(transforms);
+        self.on_ingest.replace(on_ingest);
+        let lanes = self.lanes.borrow();
+        let halted = lanes.values().filter(|lane| !lane.running.may_run());
+        halted.for_each(|lane| lane.stop());
+    }
+
+    /// Starts the lanes that are missing. A lane waits for its predecessor's last checkpoint.
+    fn start_lanes(&self, shard: &Rc<Shard>) {
+        let transforms = self.transforms.borrow();
+        let is_due = |one: &&Rc<Running>| one.definition().on == Place::Topic && one.may_run();
+        for running in transforms.values().filter(is_due) {
+            let definition = running.definition();
+            for partition in led_partitions(shard, &definition.input_topic) {
+                let name = definition.name.clone();
+                let key = (name, partition.topic_id(), partition.index());
+                if !self.lanes.borrow().contains_key(&key) {
+                    let lane = Lane::start(shard, running, partition, key.clone());
+                    self.lanes.borrow_mut().insert(key, lane);
+                }
+            }
+        }
+    }
+
+    fn all(&self) -> Vec<Rc<Running>> {
+        self.transforms.borrow().values().cloned().collect()
+    }
+}
+
+/// The partitions of a topic that this shard leads.
+fn led_partitions(shard: &Shard, topic: &str) -> Vec<Rc<Partition>> {
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic(topic) else {
+        return Vec::new();
+    };
+    let (partitions, topic_id) = (shard.state().partitions(), Uuid(topic.topic_id));
+    let indexes = (0..).take(topic.partitions.len());
+    let present = indexes.filter_map(|index| partitions.get(topic_id, index));
+    present.filter(|partition| partition.is_ready()).collect()
+}
+
+/// All transforms by name. One in the configuration hides a deployed one of the same name.
+fn deployments(
+    declared: &[TransformConfig],
+    catalog: &CatalogSnapshot,
+) -> BTreeMap<String, Deployment> {
+    let mut all = BTreeMap::new();
+    for (name, value) in catalog.entries(DEPLOYMENTS) {
+        match Deployment::decode(value) {
+            Ok(deployment) => drop(all.insert(name.to_owned(), deployment)),
+            Err(reason) => error!(transform = name, reason, "failed to decode a deployment"),
+        }
+    }
+    for TransformConfig { file, definition } in declared {
+        let deployment = Deployment {
+            id: ModuleHash::of(definition.name.as_bytes()).prefix() | DECLARED_BIT,
+            // It only names the module in the cache.
+            module: ModuleHash::of(file.as_os_str().as_encoded_bytes()),
+            module_bytes: 0,
+            definition: definition.clone(),
+        };
+        all.insert(definition.name.clone(), deployment);
+    }
+    all
+}
+
+/// Whether the configuration declares it.
+fn is_declared(deployment: &Deployment) -> bool {
+    deployment.id & DECLARED_BIT != 0
+}
+
+/// Runs an asynchronous task on a shard and returns its result.
+fn run_on<T: Send + 'static>(
+    shard: &Rc<Shard>,
+    target: node::shard::ShardId,
+    task: impl AsyncFnOnce(Rc<Shard>) -> T + Send + 'static,
+) -> runtime::promise::Promise<T> {
+    shard.call_with(target, move |there, answer| {
+        let there = Rc::clone(there);
+        drop(monoio::spawn(async move {
+            let result = task(Rc::clone(&there)).await;
+            answer.send(&there, result);
+        }));
+    })
+}

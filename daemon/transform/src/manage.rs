@@ -1,0 +1,328 @@
+//! Deploying, pausing and deleting, on the home shard of any node.
+//!
+//! A deployment stores its module and its start offsets first, and its catalog entry last. One that
+//! fails in between leaves records that nothing refers to, and the store deletes them.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use config::transform::{check_memory, check_mirror, start_once};
+use kafka_lite::catalog::Topic;
+use kafka_lite::primitive::Uuid;
+use node::controller;
+use node::shard::Shard;
+use serde::Deserialize;
+use storage::disk::Clock;
+use tracing::info;
+use transform::limits::CHUNK_BYTES;
+use transform::state::{Checkpoint, StateKey};
+use transform::{Definition, Deployment, Module, ModuleHash, Place, StartOffset};
+
+use super::calls::{self, Request, Response};
+use super::limits::DEPLOY_STEP_TIMEOUT;
+pub use super::modules::HOME_SHARD;
+use super::modules::compiler;
+use super::running::{Backoff, release_idle_instances};
+use super::{
+    DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, status, store, writer,
+};
+
+/// The first line of a request to deploy.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeployRequest {
+    /// The transform to deploy.
+    pub definition: Definition,
+    #[serde(default)]
+    from_offset: Option<StartOffset>,
+}
+
+/// A deployment that has succeeded.
+pub struct Deployed {
+    /// Whether a transform of that name existed.
+    pub is_replacement: bool,
+    /// What the operator may not expect.
+    pub notices: Vec<String>,
+}
+
+/// Why a request was not carried out.
+#[derive(Debug)]
+pub enum Refusal {
+    /// The request or the module is not valid.
+    Invalid(String),
+    /// The transform or one of its topics does not exist.
+    NotFound(String),
+    /// It may succeed later.
+    Unavailable(String),
+}
+
+/// Validates and stores the module, then creates or replaces the transform.
+pub async fn deploy(
+    shard: &Rc<Shard>,
+    request: DeployRequest,
+    bytes: Bytes,
+) -> Result<Deployed, Refusal> {
+    let definition = request.definition;
+    let (name, catalog) = (definition.name.clone(), shard.catalog());
+    let compiler = compiler(shard).map_err(Refusal::Unavailable)?;
+    let all = deployments(&shard.config().transforms, &catalog);
+    let replaced = all.get(&name);
+    replaced.map_or(Ok(()), refuse_declared)?;
+    let others = all.values().filter(|other| other.definition.name != name);
+    let sizes = others.map(|other| (&other.definition, other.module_bytes));
+    let sizes = sizes.chain([(&definition, bytes.len())]);
+    let compiled = sizes
+        .clone()
+        .map(|(one, bytes)| (one, Module::compiled_bytes(bytes)));
+    let share_bytes = memory::needed_bytes(shard, compiled);
+    definition
+        .check()
+        .and_then(|()| definition.check_among(all.values().map(|one| &one.definition)))
+        .and_then(|()| check_mirror(shard.config(), &definition))
+        .and_then(|()| check_memory(&compiler.pool, sizes))
+        .and_then(|()| memory::check_fits(shard, share_bytes))
+        .map_err(Refusal::Invalid)?;
+
+    let hashed = bytes.clone();
+    let hash = compiler.helper.run(move || ModuleHash::of(&hashed)).await;
+    // Kept to the end, so that the shards find it compiled.
+    let module = compiler.load(shard, hash, async { Ok(bytes.clone()) });
+    let module = module.await.map_err(Refusal::Invalid)?;
+    if compiler.pool.limit_bytes() - compiler.pool.used_bytes() < definition.memory_bytes {
+        release_idle_instances(shard).await;
+    }
+    let trial = (module.clone(), definition.clone());
+    let started = compiler.run_engine(move || start_once(&trial.0, &trial.1));
+    started.await.map_err(Refusal::Invalid)?;
+
+    let continued = replaced.filter(|old| {
+        let is_same = |old: &Definition| {
+            (old.on, &old.input_topic) == (definition.on, &definition.input_topic)
+        };
+        request.from_offset.is_none() && is_same(&old.definition)
+    });
+    let new_id = || uuid::Uuid::new_v4().as_u64_pair().0 & !DECLARED_BIT;
+    let deployment = Deployment {
+        id: continued.map_or_else(new_id, |old| old.id),
+        module: hash,
+        module_bytes: bytes.len(),
+        definition,
+    };
+    let start = continued
+        .is_none()
+        .then(|| request.from_offset.unwrap_or(StartOffset::BeforeEnd(0)));
+    let prepared = prepare(shard, &deployment, &bytes, start).await;
+    let mut notices = prepared.map_err(Refusal::Unavailable)?;
+    let checked = wait_for_replicas(shard, &deployment.definition).await;
+    checked.map_err(|reason| Refusal::Unavailable(format!("{reason}; nothing was deployed")))?;
+    commit(shard, &deployment).await?;
+    info!(transform = name, module = %hash, "deployed a transform");
+    if shard.catalog().entry(PAUSED, &name).is_some() {
+        notices.push(format!(
+            "it stays paused until `sluice transform resume {name}`"
+        ));
+    }
+    let checked = wait_for_replicas(shard, &deployment.definition).await;
+    checked.map_err(|reason| {
+        Refusal::Unavailable(format!(
+            "the transform is stored, but {reason}; deploy it again"
+        ))
+    })?;
+    notices.extend(wait_until_applied(shard, &name).await);
+    Ok(Deployed {
+        is_replacement: replaced.is_some(),
+        notices,
+    })
+}
+
+async fn wait_for_replicas(shard: &Rc<Shard>, definition: &Definition) -> Result<(), String> {
+    let check = async || status::check_replicas(shard, definition).await;
+    patiently(shard, check).await
+}
+
+/// Creates the output topics and stores what the deployment refers to; returns notices.
+async fn prepare(
+    shard: &Rc<Shard>,
+    deployment: &Deployment,
+    bytes: &Bytes,
+    start: Option<StartOffset>,
+) -> Result<Vec<String>, String> {
+    let (definition, mut notices) = (&deployment.definition, Vec::new());
+    let keys = StateKey::chunks(deployment.module, bytes.len());
+    for (key, chunk) in keys.zip(bytes.chunks(CHUNK_BYTES)) {
+        patiently(shard, async || {
+            store::write(shard, key, bytes.slice_ref(chunk)).await
+        })
+        .await?;
+    }
+    for name in &definition.output_topics {
+        if shard.catalog().topic(name).is_none() {
+            writer::output_topic(shard, &definition.input_topic, name).await?;
+            notices.push(format!("created topic {name}"));
+        }
+    }
+    let (catalog, name) = (shard.catalog(), &definition.input_topic);
+    match (catalog.topic(name), start) {
+        (None, _) => notices.push(format!("topic {name} does not exist yet")),
+        (Some(input), Some(start)) if definition.on == Place::Topic => {
+            let partitions = (0..).take(input.partitions.len());
+            let stored =
+                partitions.map(|index| store_start(shard, deployment.id, (input, index), start));
+            futures_util::future::try_join_all(stored).await?;
+        }
+        (Some(_), _) => {}
+    }
+    Ok(notices)
+}
+
+async fn store_start(
+    shard: &Rc<Shard>,
+    id: u64,
+    (topic, partition): (&Topic, i32),
+    start: StartOffset,
+) -> Result<(), String> {
+    let locate = async || {
+        calls::ask(
+            shard,
+            (topic, partition),
+            Request::Locate(start),
+            Bytes::new(),
+        )
+        .await
+    };
+    let (Response::Offset(next_offset), _) = patiently(shard, locate).await? else {
+        return Err("a leader sent an unexpected response".to_owned());
+    };
+    let key = StateKey::Checkpoint {
+        id,
+        topic_id: Uuid(topic.topic_id),
+        partition,
+    };
+    let checkpoint = Checkpoint {
+        next_offset,
+        targets: Vec::new(),
+    };
+    let write = async || store::write(shard, key, checkpoint.encode().into()).await;
+    patiently(shard, write).await.map(drop)
+}
+
+/// Repeats a step while a leader may be being elected.
+async fn patiently<T>(
+    shard: &Shard,
+    mut step: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    let (deadline, mut backoff) = (shard.clock().now() + DEPLOY_STEP_TIMEOUT, Backoff::new());
+    loop {
+        match step().await {
+            Err(_) if shard.clock().now() < deadline => backoff.wait().await,
+            result => return result,
+        }
+    }
+}
+
+/// Writes the catalog entry, unless another deployment has come in between and conflicts with it.
+async fn commit(shard: &Rc<Shard>, deployment: &Deployment) -> Result<(), Refusal> {
+    let (declared, deployment) = (shard.config().transforms.clone(), deployment.clone());
+    change(shard, move |catalog| {
+        let all = deployments(&declared, catalog);
+        let definition = &deployment.definition;
+        definition.check_among(all.values().map(|one| &one.definition))?;
+        let mut entries = vec![(
+            DEPLOYMENTS,
+            definition.name.clone(),
+            Some(deployment.encode()),
+        )];
+        if !all.contains_key(&definition.name) {
+            // Left by a transform that was removed from the configuration.
+            entries.push((PAUSED, definition.name.clone(), None));
+        }
+        Ok(entries)
+    })
+    .await
+}
+
+/// Pauses or resumes a transform.
+pub async fn set_paused(shard: &Rc<Shard>, name: String, is_paused: bool) -> Result<(), Refusal> {
+    find(shard, &name)?;
+    let entry = (PAUSED, name.clone(), is_paused.then(Vec::new));
+    change(shard, move |_| Ok(vec![entry.clone()])).await?;
+    info!(
+        transform = name,
+        is_paused, "changed the state of a transform"
+    );
+    wait_until_applied(shard, &name).await;
+    Ok(())
+}
+
+/// Deletes a transform.
+pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<(), Refusal> {
+    // One that the configuration hides, or that cannot be decoded, can be deleted too.
+    if shard.catalog().entry(DEPLOYMENTS, &name).is_none() {
+        refuse_declared(&find(shard, &name)?)?;
+    }
+    let entries = [DEPLOYMENTS, PAUSED].map(|space| (space, name.clone(), None));
+    change(shard, move |_| Ok(entries.to_vec())).await?;
+    info!(transform = name, "deleted a transform");
+    wait_until_applied(shard, &name).await;
+    Ok(())
+}
+
+/// The deployment of the transform `name`.
+pub fn find(shard: &Shard, name: &str) -> Result<Deployment, Refusal> {
+    let found = deployments(&shard.config().transforms, &shard.catalog()).remove(name);
+    let name = config::value::printable(name);
+    found.ok_or_else(|| Refusal::NotFound(format!("there is no transform named {name}")))
+}
+
+fn refuse_declared(deployment: &Deployment) -> Result<(), Refusal> {
+    let name = &deployment.definition.name;
+    match is_declared(deployment) {
+        true => Err(Refusal::Invalid(format!(
+            "transform {name} is declared in the configuration; change it there and restart"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Space, key and new value of a catalog entry.
+type EntryChange = (&'static str, String, Option<Vec<u8>>);
+
+async fn change(
+    shard: &Rc<Shard>,
+    plan: impl Fn(&kafka_lite::catalog::CatalogSnapshot) -> Result<Vec<EntryChange>, String>
+    + Send
+    + 'static,
+) -> Result<(), Refusal> {
+    let changed = controller::change(shard, move |catalog, context| {
+        let layers = catalog
+            .view()
+            .layers(context.node_id, &context.static_configs);
+        let mut planner = context.planner(catalog, layers);
+        let commands = plan(catalog.view()).and_then(|entries| {
+            let set = |(space, key, value): EntryChange| planner.set_entry(space, &key, value);
+            let commands: Result<Vec<_>, _> = entries.into_iter().map(set).collect();
+            commands.map_err(|fault| fault.to_string())
+        });
+        match commands {
+            Ok(commands) => (commands, Ok(())),
+            Err(reason) => (Vec::new(), Err(reason)),
+        }
+    });
+    let changed = monoio::time::timeout(DEPLOY_STEP_TIMEOUT, changed).await;
+    let failed = |cause: &str| {
+        Refusal::Unavailable(format!(
+            "the controller did not confirm the change ({cause}); check `sluice transform list`"
+        ))
+    };
+    let changed = changed.map_err(|_elapsed| failed("timeout"))?;
+    changed
+        .map_err(|code| failed(code.name()))?
+        .map_err(Refusal::Invalid)
+}
+
+/// Waits until every node that is up has this node's catalog, so that the next record that a client
+/// sends meets the change. Returns a notice if one does not.
+async fn wait_until_applied(shard: &Rc<Shard>, name: &str) -> Option<String> {
+    let applied = patiently(shard, async || status::check_applied(shard, name).await);
+    applied.await.err()
+}
