@@ -185,7 +185,7 @@ def test_certificates_of_tls_init_work_when_the_clock_is_in_1970(tmp_path):
 
 @pytest.mark.default
 def test_every_admin_route_needs_a_login_and_a_rule(site):
-    source = "".join(path.read_text() for path in (ROOT / "daemon/src/admin").glob("*.rs"))
+    source = "".join(path.read_text() for path in (ROOT / "daemon/admin/src").glob("*.rs"))
     routes = []
     for rest in source.split(".route(")[1:]:
         path, handlers = re.match(r'\s*"([^"]+)",\s*(\S+)', rest).groups()
