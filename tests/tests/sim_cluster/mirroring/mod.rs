@@ -12,6 +12,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use mirror::{PartitionMapping, Progress, StateKey};
+use replication::planted::Bug;
 
 use self::runner::Runner;
 use self::simulation::centre::{Centre, Faults, Seen, value_of};
@@ -318,4 +319,10 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
         let found = crate::planted::search(mistake, check, first, run);
         assert!(found.is_some(), "{mistake:?} was not found");
     }
+}
+
+#[test]
+fn a_mirror_state_that_is_served_after_a_partial_load_is_found() {
+    let bugs = [(Bug::ServesPartialLoad, "[partial state]", 25)];
+    crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, None, false));
 }
