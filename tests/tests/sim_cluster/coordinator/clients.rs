@@ -281,12 +281,17 @@ impl Group {
             group_instance_id: None,
         };
         let before = self.generation.0.get();
-        let reply =
-            self.submit(move |core, now, token| core.handle_heartbeat(now, token, &request));
+        let is_loaded = Rc::new(Cell::new(false));
+        let was_loaded = is_loaded.clone();
+        let reply = self.submit(move |core, now, token| {
+            is_loaded.set(fetch(core, &request.group_id).is_some());
+            core.handle_heartbeat(now, token, &request);
+        });
         let Some((Reply::Heartbeat(error), term)) = reply.await else {
             return true;
         };
-        if error.is_none() {
+        // During a load every heartbeat succeeds, as in Apache Kafka.
+        if error.is_none() && was_loaded.get() {
             self.check_generation(joined, term, before);
             self.world.count("heartbeats");
             successes.set(successes.get() + 1);
