@@ -57,7 +57,8 @@ impl Listener {
 
     /// A `[[listener]]` that is bound to this address.
     ///
-    /// Errors: what is wrong with its TLS files.
+    /// # Errors
+    /// What is wrong with its TLS files.
     pub fn of_table(config: &ListenerConfig, bound: SocketAddr) -> Result<Arc<Self>, String> {
         let mut advertised = config.advertise.clone().unwrap_or_else(|| HostPort {
             host: match bound.ip().is_unspecified() {
@@ -99,7 +100,8 @@ impl Listener {
 
     /// Reads the TLS files again.
     ///
-    /// Errors: what is wrong with them.
+    /// # Errors
+    /// What is wrong with them.
     pub fn reload(&self) -> Result<(), String> {
         *lock(&self.stamps) = self.stamps_now();
         let tls = self.config.load_tls()?;

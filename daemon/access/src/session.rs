@@ -136,7 +136,8 @@ impl Session {
     /// The check of Produce (`Write`) and Fetch (`Read`) for a topic that may not exist. `name` is
     /// `None` if the request gives an id.
     ///
-    /// Errors: TOPIC_AUTHORIZATION_FAILED.
+    /// # Errors
+    /// TOPIC_AUTHORIZATION_FAILED.
     pub fn check_topic(
         &self,
         shard: &Rc<Shard>,

@@ -18,6 +18,9 @@ use super::listener::AdminListener;
 use crate::process_info;
 
 /// Serves until the tokio runtime that is entered is dropped.
+///
+/// # Errors
+/// The listener cannot be registered with the runtime.
 pub fn start(
     listener: TcpListener,
     reason: watch::Receiver<String>,
@@ -44,6 +47,9 @@ pub struct Background {
 
 impl Background {
     /// Serves `listener` from a thread of its own until this value is dropped.
+    ///
+    /// # Errors
+    /// The runtime or its thread cannot be created.
     pub fn start(listener: &TcpListener) -> io::Result<Self> {
         let (reason, mut receiver) = watch::channel("the node is starting".to_owned());
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -57,6 +57,9 @@ pub(super) async fn report(admin: &Admin) -> Result<Value, NoAnswer> {
 }
 
 /// Lets the other nodes of a cluster ask for this one's status, and for its part of the page.
+///
+/// # Errors
+/// A shard did not respond.
 pub async fn serve_mqtt_status(admin: &Admin) -> Result<(), NoAnswer> {
     for id in admin.control.shards() {
         let bridges = admin.bridges.clone();

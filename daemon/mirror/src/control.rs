@@ -96,7 +96,8 @@ pub async fn set_paused(shard: &Rc<Shard>, mirror: &str, is_paused: bool) -> boo
 
 /// Queues dead letters wherever their topics are led.
 ///
-/// Errors: why not, for the operator.
+/// # Errors
+/// Why not, for the operator.
 pub async fn retry(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, String> {
     let mut retried = retry_node(shard, retry.clone()).await?;
     for (node, response) in call_data_nodes(shard, retry).await {

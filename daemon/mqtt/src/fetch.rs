@@ -347,7 +347,7 @@ pub(super) fn for_each_record(
 #[cfg(test)]
 mod tests {
     use super::*;
-    fn batch(base_offset: i64) -> bytes::Bytes {
+    fn batch(base_offset: i64) -> Bytes {
         use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
         let mut builder = BatchBuilder::new(BatchOptions {
             base_offset,

@@ -57,6 +57,9 @@ pub enum Refusal {
 }
 
 /// Validates and stores the module, then creates or replaces the transform.
+///
+/// # Errors
+/// The request or module is invalid, or it cannot be stored now.
 pub async fn deploy(
     shard: &Rc<Shard>,
     request: DeployRequest,
@@ -242,6 +245,9 @@ async fn commit(shard: &Rc<Shard>, deployment: &Deployment) -> Result<(), Refusa
 }
 
 /// Pauses or resumes a transform.
+///
+/// # Errors
+/// The transform does not exist, or the catalog cannot be changed now.
 pub async fn set_paused(shard: &Rc<Shard>, name: String, is_paused: bool) -> Result<(), Refusal> {
     find(shard, &name)?;
     let entry = (PAUSED, name.clone(), is_paused.then(Vec::new));
@@ -255,6 +261,9 @@ pub async fn set_paused(shard: &Rc<Shard>, name: String, is_paused: bool) -> Res
 }
 
 /// Deletes a transform.
+///
+/// # Errors
+/// The transform does not exist, or the catalog cannot be changed now.
 pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<(), Refusal> {
     // One that the configuration hides, or that cannot be decoded, can be deleted too.
     if shard.catalog().entry(DEPLOYMENTS, &name).is_none() {
@@ -268,6 +277,9 @@ pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<(), Refusal> {
 }
 
 /// The deployment of the transform `name`.
+///
+/// # Errors
+/// The transform does not exist.
 pub fn find(shard: &Shard, name: &str) -> Result<Deployment, Refusal> {
     let found = deployments(&shard.config().transforms, &shard.catalog()).remove(name);
     let name = config::value::printable(name);

@@ -3,7 +3,8 @@
 //!
 //! The same minority is hit throughout a run. Each strike arranges the worst case: only the victim
 //! and some intact nodes have the newest records, and those are away when the victim returns.
-//! The model excuses what the victim forgets, but no leader may lack a committed entry.
+//! The model excuses what the victim forgets, but the victim must notice it, and no leader may lack
+//! a committed entry.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -374,8 +375,8 @@ fn a_minority_that_returns_with_less_loses_nothing() {
 #[test]
 fn planted_bugs_of_suspect_replicas_are_found() {
     let bugs = [
-        (Bug::JournalHeadIgnored, "[loss]", 0),
-        (Bug::OlderCopyTrusted, "[loss]", 0),
+        (Bug::JournalHeadIgnored, "[unnoticed loss]", 0),
+        (Bug::OlderCopyTrusted, "[unnoticed loss]", 0),
         (Bug::SuspectReplicaVotes, "[loss]", 0),
         (Bug::SurveyOfMajority, "[loss]", 0),
         (Bug::SuspicionEndsEarly, "[loss]", 0),

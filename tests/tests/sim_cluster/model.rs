@@ -90,6 +90,8 @@ struct Promised {
     may_forget_vote: bool,
     /// Its disk was damaged at some time.
     was_excused: bool,
+    /// `end` before its disk was damaged, until a start has opened that disk.
+    excused_end: i64,
 }
 
 #[derive(Default)]
@@ -224,6 +226,7 @@ impl PartitionModel {
     /// The disk of `node` was damaged, so it need not have what it had flushed.
     pub(crate) fn excuse(&mut self, node: usize) {
         let promised = &mut self.promised[node];
+        promised.excused_end = promised.excused_end.max(promised.end);
         (promised.end, promised.may_forget_vote) = (0, true);
         promised.was_excused = true;
         for proposal in self.proposals.values_mut() {
@@ -245,6 +248,18 @@ impl PartitionModel {
             }
         }
         was_deleted
+    }
+
+    /// A log that a damaged disk has made shorter must know that, whoever wins the next election.
+    pub(crate) fn check_loss_noticed(&mut self, node: usize, log: Option<&SimLog>) {
+        let end = std::mem::take(&mut self.promised[node].excused_end);
+        let trusted = log.filter(|log| log.failure().is_none() && log.suspicion().is_none());
+        let found = trusted.map_or(end, SimLog::log_end_offset);
+        assert!(
+            found >= end,
+            "[unnoticed loss] p{} n{node}: the log ends at {found} instead of {end}",
+            self.number
+        );
     }
 
     /// Checks a log that a new process has recovered. All of it counts as flushed.

@@ -229,16 +229,7 @@ async fn start(world: Rc<World>, number: usize) {
         hosted: RefCell::new(vec![None; world.models.len()]),
     });
     node.process.replace(Some(process.clone()));
-    for (partition, model) in world.models.iter().enumerate() {
-        let log = process.engine.log(log_key(partition));
-        if let Some(log) = log.as_ref().filter(|log| log.failure().is_some()) {
-            world.report("corruption found by recovery", (partition, number));
-            let hard_state = log.hard_state();
-            model.borrow_mut().handle_vote_flushed(number, hard_state);
-            continue;
-        }
-        model.borrow_mut().check_recovered(number, log.as_ref());
-    }
+    check_recovered(&world, &process);
     if settings.is_clustered {
         match world.moves {
             Some(_) => crate::moves::start(&world, &process),
@@ -253,6 +244,21 @@ async fn start(world: Rc<World>, number: usize) {
         process.apply_placement(&world, GROWING_PARTITION);
     }
     crate::coordinator::start(&world, &process);
+}
+
+fn check_recovered(world: &World, process: &Process) {
+    let number = process.node;
+    for (partition, model) in world.models.iter().enumerate() {
+        let log = process.engine.log(log_key(partition));
+        model.borrow_mut().check_loss_noticed(number, log.as_ref());
+        if let Some(log) = log.as_ref().filter(|log| log.failure().is_some()) {
+            world.report("corruption found by recovery", (partition, number));
+            let hard_state = log.hard_state();
+            model.borrow_mut().handle_vote_flushed(number, hard_state);
+            continue;
+        }
+        model.borrow_mut().check_recovered(number, log.as_ref());
+    }
 }
 
 impl Process {

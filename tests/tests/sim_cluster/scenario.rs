@@ -44,6 +44,7 @@ pub(crate) struct Scenario {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(crate) struct PartitionPlan {
     pub(crate) founders: Vec<usize>,
     pub(crate) is_compacted: bool,

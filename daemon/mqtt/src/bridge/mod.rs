@@ -72,7 +72,8 @@ pub struct BridgeStatus {
 
 /// Makes the bridges of a configuration; nothing is dialled yet.
 ///
-/// Errors: one line that names the key, the file and the bridge.
+/// # Errors
+/// One line that names the key, the file and the bridge.
 pub fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>, String> {
     let configs = config.mqtt_bridges.iter().enumerate();
     configs
@@ -119,6 +120,9 @@ pub fn start(
 
 impl BridgeTask {
     /// Reads the password and certificates again, for the next connection.
+    ///
+    /// # Errors
+    /// A file cannot be used; the bridge keeps what it had.
     pub fn reload(&self) -> Result<(), String> {
         let packet_bytes = self.dialler().packet_bytes_max;
         let dialler = read_dialler(&self.config, &self.client_id, packet_bytes)?;

@@ -175,7 +175,7 @@ impl<H: Host> Replica<H> {
     fn electorate(&self, survey: &Survey) -> Vec<NodeId> {
         let raft = self.raft.borrow();
         let newer = survey.newer_voters(raft.log().last());
-        let set = newer.unwrap_or(&raft.voters().set);
+        let set = newer.unwrap_or_else(|| &raft.voters().set);
         let mut nodes = [set.voters(), set.outgoing()].concat();
         if set.is_sole_voter(raft.node()) {
             // A founder may have lost the very entry that gave the others their votes.
