@@ -216,8 +216,8 @@ def test_a_standby_stops_the_expiry_of_a_primary_with_another_time(make_site):
 
 
 def test_a_rolling_upgrade_stays_healthy_and_expires_once_a_majority_sends_clocks(make_site):
-    if not (old := os.environ.get("SLUICE_WITHOUT_CLOCKS")):
-        pytest.skip("SLUICE_WITHOUT_CLOCKS names no binary of release 0.1.0 with clusters")
+    if not (old := os.environ.get("SLUICE_E69BECD")):
+        pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
     cluster = make_site()
     first, second, third = cluster.nodes
     second.program = third.program = Path(old).resolve()

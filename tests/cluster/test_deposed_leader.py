@@ -1,6 +1,8 @@
 """A leader that hung and was replaced answers nothing from its memory when it wakes up."""
 
 import contextlib
+import os
+from pathlib import Path
 
 import pytest
 
@@ -142,3 +144,28 @@ def test_offsets_do_not_outlive_a_topic_that_is_created_again(make_cluster, endi
         assert connection.ask("CreateTopics", 5, **fields).topics[0].error_code == 0
     getattr(victim, ending)()
     assert (committed(cluster, "events"), committed(cluster, "other")) == (-1, 7)
+
+
+def test_offsets_of_an_older_release_with_one_replica_do_not_outlive_their_topic(make_cluster):
+    if not (old := os.environ.get("SLUICE_E69BECD")):
+        pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
+    cluster = make_cluster(settings={"offsets.topic.replication.factor": 1}, start=False)
+    for node in cluster.nodes:
+        node.program = Path(old).resolve()
+    cluster.start()
+    cluster.create_topic("events")
+    cluster.create_topic("other")
+    commit(cluster, "events", 50)
+    coordinator = commit(cluster, "other", 7)
+    for node in cluster.nodes:
+        node.stop()
+        node.program = None
+    cluster.start()
+    # This commit follows the rewritten offsets in the log.
+    commit(cluster, "other", 8)
+    coordinator.stop()
+    survivor = cluster.others(coordinator)[0]
+    survivor.cli("topic", "delete", "events")
+    survivor.cli("topic", "create", "events", "--replicas", 1)
+    cluster.start(coordinator)
+    assert (committed(cluster, "events"), committed(cluster, "other")) == (-1, 8)

@@ -92,8 +92,8 @@ impl<H: Host> GroupCoordinator<H> {
                 core.finish_loading(now, index);
                 let topic_id = |name: &str| self.host.topic_id(name).map(Uuid);
                 core.forget_missing_topics(now, index, topic_id);
-                // An only replica sees every deletion itself.
-                if log.replica().has_peers() {
+                // A single node sees every deletion itself.
+                if log.replica().is_clustered() {
                     core.store_topic_ids(now, index, topic_id);
                 }
             }),
