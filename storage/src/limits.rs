@@ -259,8 +259,8 @@ pub const SHORTAGE_TOLD_INTERVAL: Duration = Duration::from_secs(60);
 /// told.
 pub const ROOM_IS_MADE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Least time between two writes of the journal head. They go to the page cache, so this bounds only
-/// their CPU time, and what a killed process leaves unrecorded.
+/// Least time between two writes of the journal head. They go to the page cache, so this bounds
+/// only their CPU time, and what a killed process leaves unrecorded.
 pub const HEAD_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Logs whose end the journal head records: as many large batches fit between two checkpoints.

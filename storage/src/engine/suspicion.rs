@@ -1,7 +1,7 @@
 //! Suspect logs: those of a cluster member that may have lost something it had acknowledged.
 //!
-//! Recovery cannot tell a torn write from corruption in the last write. It marks the logs concerned,
-//! and their replicas compare themselves with the other voters before they take part again.
+//! Recovery cannot tell a torn write from corruption in the last write. It marks those logs, and
+//! their replicas compare themselves with the other voters before they take part again.
 //!
 //! Invariant         a mark is durable before the evidence for it is overwritten, and stays over
 //!                   restarts until its owner clears it.

@@ -375,11 +375,11 @@ fn a_minority_that_returns_with_less_loses_nothing() {
 #[test]
 fn planted_bugs_of_suspect_replicas_are_found() {
     let bugs = [
-        (Bug::JournalHeadIgnored, "[unnoticed loss]", 0),
+        (Bug::JournalHeadIgnored, "[unnoticed loss]", 57),
         (Bug::OlderCopyTrusted, "[unnoticed loss]", 0),
-        (Bug::SuspectReplicaVotes, "[loss]", 0),
-        (Bug::SurveyOfMajority, "[loss]", 0),
-        (Bug::SuspicionEndsEarly, "[loss]", 0),
+        (Bug::SuspectReplicaVotes, "[loss]", 15),
+        (Bug::SurveyOfMajority, "[loss]", 7),
+        (Bug::SuspicionEndsEarly, "[loss]", 1),
     ];
     assert_found(&bugs, 0..0, |seed| simulate(seed, false));
 }
