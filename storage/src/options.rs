@@ -67,6 +67,8 @@ pub struct Options {
     /// Record in a file outside the journal how far the shard has come, so that recovery notices a
     /// journal or a segment that has become shorter.
     pub keeps_head: bool,
+    /// An earlier run has kept a head, so a missing one was lost.
+    pub expects_head: bool,
     /// Acknowledge at once and store nothing: the control of the benchmark.
     pub store_nothing: bool,
 }
@@ -97,6 +99,7 @@ impl Options {
             is_cluster_member: false,
             suspicion: None,
             keeps_head: false,
+            expects_head: false,
             store_nothing: false,
         }
     }

@@ -3,6 +3,7 @@
 import contextlib
 import shutil
 import time
+from functools import partial
 
 import pytest
 
@@ -115,6 +116,20 @@ def test_a_damaged_file_costs_no_record(site, name, kind, ending):
     if kind == "flipped" and not path.stat().st_size:
         kind = "missing"
     damage(path, kind, position, older)
+    site.victim.spawn()
+    site.lagging.spawn()
+    time.sleep(ELECTION_SECONDS)
+    site.assert_nothing_is_lost()
+
+
+@pytest.mark.parametrize("also", [RING, "journal"])
+def test_a_missing_head_does_not_hide_another_loss(site, also):
+    site.write(*(b"late-%d" % number for number in range(20)))
+    site.intact.kill()
+    site.victim.kill()
+    shutil.rmtree(site.victim.data_dir / "heads")
+    copy = shutil.copyfile if also == RING else partial(shutil.copytree, dirs_exist_ok=True)
+    copy(site.image / also, site.victim.data_dir / also)
     site.victim.spawn()
     site.lagging.spawn()
     time.sleep(ELECTION_SECONDS)

@@ -112,9 +112,14 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
 /// Logs what is doubtful about the shard as a whole. Returns it for a cluster member.
 fn suspicion(options: &Options, head: &FoundHead, has_remnants: bool) -> Option<Suspicion> {
     let mut found = None;
-    if matches!(head, FoundHead::Corrupt) {
+    let fault = match head {
+        FoundHead::Corrupt => Some("corrupt"),
+        FoundHead::Missing => (options.keeps_head && options.expects_head).then_some("missing"),
+        FoundHead::Valid(_) => None,
+    };
+    if let Some(fault) = fault {
         let file = head_path(options.shard);
-        tracing::warn!(file, "the journal head is corrupt; it is written again");
+        tracing::warn!(file, "the journal head is {fault}; it is written again");
         found = Some(Suspicion::JournalHead);
     }
     if has_remnants {

@@ -26,7 +26,7 @@ pub(super) const PREFIX: &[u8] = b"suspect/";
 pub enum Suspicion {
     /// The last commit of the journal was incomplete or corrupt.
     JournalTail = 1,
-    /// The journal head was corrupt, so recovery could not be checked.
+    /// The journal head was corrupt or missing, so recovery could not be checked.
     JournalHead = 2,
     /// The end of the log's segments was incomplete or corrupt.
     SegmentTail = 3,
@@ -52,7 +52,7 @@ impl fmt::Display for Suspicion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::JournalTail => "the last journal commit was incomplete or corrupt",
-            Self::JournalHead => "the journal head was corrupt",
+            Self::JournalHead => "the journal head was corrupt or missing",
             Self::SegmentTail => "the end of the last segment was incomplete or corrupt",
             Self::Directory => "the data directory may be an older copy",
             Self::Leader => "the log is shorter than what it had acknowledged to its leader",

@@ -38,6 +38,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         is_cluster_member: shard.is_clustered(),
         suspicion: process.doubt.clone(),
         keeps_head: true,
+        expects_head: process.had_heads,
         store_nothing: config.storage_discard,
         ..sizes
     }

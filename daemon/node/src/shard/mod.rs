@@ -88,6 +88,8 @@ pub struct Process {
     pub identity: Identity,
     /// Why a member's data directory may hold less than the node has acknowledged.
     pub doubt: Option<String>,
+    /// The member's last run kept journal heads.
+    pub had_heads: bool,
     /// The RPC listener and what the links of all shards share; `None` on a single node.
     pub endpoint: Option<Arc<Endpoint>>,
     /// One mailbox per shard, in the order of their ids.

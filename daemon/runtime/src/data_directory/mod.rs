@@ -99,6 +99,7 @@ pub struct DataDirectory {
     was_clean: bool,
     is_new: bool,
     doubt: Option<String>,
+    had_heads: bool,
     /// Holds the lock; the system frees it with the process.
     _lock: File,
 }
@@ -274,6 +275,9 @@ impl LockedDirectory {
     /// [`DataDirectoryError`]; the marker is then the old one or the new one.
     pub fn open(self, identity: Identity) -> Result<DataDirectory, DataDirectoryError> {
         let doubt = self.doubt();
+        // Releases that store the incarnation also keep journal heads.
+        let has_run = |one: Progress| one.incarnation.is_some() && one.controller_offset > 0;
+        let had_heads = self.progress().is_some_and(has_run);
         let Self { path, root, .. } = self;
         let is_new = self.identity.is_none();
         if is_new {
@@ -301,6 +305,7 @@ impl LockedDirectory {
             identity,
             is_new,
             doubt,
+            had_heads,
             _lock: self.lock,
         })
     }
@@ -338,6 +343,11 @@ impl DataDirectory {
     /// Who it belongs to.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// Whether a member's progress shows that its last run kept journal heads.
+    pub fn had_heads(&self) -> bool {
+        self.had_heads
     }
 
     /// As [`LockedDirectory::doubt`].

@@ -199,7 +199,15 @@ fn a_suspect_log_stays_suspect_on_another_shard() {
 }
 
 #[test]
-fn a_corrupt_head_makes_a_member_suspect_and_a_missing_one_does_not() {
+fn a_corrupt_head_makes_a_member_suspect_and_a_missing_one_if_it_is_expected() {
+    let (disk, _) = killed(&[10]);
+    remove(&disk, HEAD);
+    let expecting = Options {
+        expects_head: true,
+        ..member()
+    };
+    let (_harness, log) = reopened(&disk, expecting);
+    assert_eq!(log.suspicion(), Some(Suspicion::JournalHead));
     let (disk, _) = killed(&[10]);
     remove(&disk, HEAD);
     assert_eq!(reopened(&disk, member()).1.suspicion(), None);
