@@ -136,6 +136,22 @@ def test_a_missing_head_does_not_hide_another_loss(site, also):
     site.assert_nothing_is_lost()
 
 
+def test_a_pinned_protocol_version_costs_no_record(make_cluster, tmp_path):
+    site = Site(make_cluster(settings={"cluster.protocol.version": 2}), tmp_path / "image")
+    site.begin()
+    site.write(*(b"late-%d" % number for number in range(20)))
+    site.intact.pause()
+    site.victim.kill()
+    shutil.rmtree(site.victim.data_dir)
+    shutil.copytree(site.image, site.victim.data_dir)
+    site.victim.spawn()
+    site.lagging.spawn()
+    wait_until(lambda: "may have lost acknowledged records" in site.victim.log(), "the warning")
+    time.sleep(ELECTION_SECONDS)
+    site.intact.kill()
+    site.assert_nothing_is_lost()
+
+
 def tear_last_commit(node, older_head):
     """What a power cut leaves of a commit in flight, or a bad bit in the last acknowledged one."""
     ring = node.data_dir / RING

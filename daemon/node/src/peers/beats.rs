@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::link::{Beat, FrameLimits, Lane, NodeCard};
+use cluster::link::{Beat, FrameLimits, Lane, NodeCard, SURVEY_VERSION};
 use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
 use config::HostPort;
 use runtime::notify::{Notify, Step};
@@ -293,7 +293,7 @@ pub(super) async fn receive(
             clocks.handle_beat(shard, card.node, wall_ms);
             clocks.evaluate(shard, endpoint);
             for change in changes {
-                report(shard, card, change);
+                report(shard, card, change, wall_ms.is_some());
             }
             contact.is_leaving.set(beat.is_draining);
         }
@@ -303,7 +303,7 @@ pub(super) async fn receive(
     };
     let change = liveness.borrow_mut().handle_link_closed(source);
     if let Some(change) = change {
-        report(shard, card, change);
+        report(shard, card, change, false);
     }
     result
 }
@@ -321,13 +321,17 @@ fn is_barred(shard: &Shard, node: i32) -> bool {
         || catalog.is_some_and(|catalog| catalog.is_removed(node))
 }
 
-fn report(shard: &Rc<Shard>, card: &NodeCard, change: Change) {
+fn report(shard: &Rc<Shard>, card: &NodeCard, change: Change, sends_clock: bool) {
     let node = card.node;
     match change {
         Change::Up => {
             info!(node, address = %session::address(card), "node is up");
+            // `cluster.protocol.version` lowers the offer. Releases that send a clock also report.
+            let reports_logs = sends_clock || card.versions.max >= SURVEY_VERSION;
             let card = card.clone();
-            tell_all(shard, move |there| session::open(there, card.clone()));
+            tell_all(shard, move |there| {
+                session::open(there, card.clone(), reports_logs)
+            });
         }
         Change::Draining => {
             info!(node, "node is shutting down");

@@ -24,6 +24,8 @@ use crate::shard::Shard;
 /// One period in which a node is up.
 pub(super) struct Session {
     pub(super) card: NodeCard,
+    /// Its replicas respond to suspect ones.
+    pub(super) reports_logs: bool,
     pub(super) closed: Step,
     pub(super) is_draining: Cell<bool>,
     /// Present while all links to the node work.
@@ -57,13 +59,14 @@ pub(crate) fn registered_address(catalog: &CatalogSnapshot, node: i32) -> Option
 }
 
 /// A node is up: connects to it.
-pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
+pub(super) fn open(shard: &Rc<Shard>, card: NodeCard, reports_logs: bool) {
     if shard.peers().stopped.is_taken() {
         return;
     }
     let node = card.node;
     let session = Rc::new(Session {
         card,
+        reports_logs,
         closed: Step::default(),
         is_draining: Cell::new(false),
         outbound: RefCell::default(),

@@ -193,9 +193,9 @@ impl<H: Host> Groups<H> {
         }
     }
 
-    /// States the newest protocol version that a node offers, before it is reported as up.
-    pub fn set_peer_version(&self, node: NodeId, version: u16) {
-        self.shared.peer(node).version.set(version);
+    /// States whether a node's release responds to suspect replicas, before it is reported as up.
+    pub fn set_peer_reports(&self, node: NodeId, reports_logs: bool) {
+        self.shared.peer(node).reports_logs.set(reports_logs);
     }
 
     /// A node that is down has lost its data directory. No suspect replica waits for it, unless it

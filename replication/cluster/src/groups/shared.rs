@@ -12,7 +12,6 @@ use storage::notify::Changes;
 use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING_INTERVAL};
 use super::throttle::Throttle;
 use crate::host::{Host, Roles, Settings};
-use crate::link::VERSIONS;
 use crate::message::GroupHeader;
 use crate::replica::Replica;
 
@@ -48,8 +47,8 @@ pub(crate) struct Peer<H: Host> {
     /// `None` while it is down.
     pub(super) up_since: Cell<Option<Duration>>,
     pub(super) is_draining: Cell<bool>,
-    /// The newest protocol version that it offers.
-    pub(super) version: Cell<u16>,
+    /// Its release responds to suspect replicas.
+    pub(super) reports_logs: Cell<bool>,
     /// It is down, and its data directory is known to be empty or corrupt.
     pub(super) is_lost: Cell<bool>,
     pub(super) control: RefCell<VecDeque<GroupHeader>>,
@@ -94,7 +93,7 @@ impl<H: Host> Shared<H> {
             Rc::new(Peer {
                 up_since: Cell::new(None),
                 is_draining: Cell::new(false),
-                version: Cell::new(VERSIONS.max),
+                reports_logs: Cell::new(true),
                 is_lost: Cell::new(false),
                 control: RefCell::default(),
                 control_queued: Changes::default(),
@@ -113,9 +112,9 @@ impl<H: Host> Shared<H> {
         self.up_since(node).is_some()
     }
 
-    pub(crate) fn peer_version(&self, node: NodeId) -> u16 {
+    pub(crate) fn reports_logs(&self, node: NodeId) -> bool {
         let peers = self.peers.borrow();
-        peers.get(&node).map_or(0, |peer| peer.version.get())
+        peers.get(&node).is_some_and(|peer| peer.reports_logs.get())
     }
 
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {

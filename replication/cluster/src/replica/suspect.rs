@@ -15,7 +15,6 @@ use storage::disk::Clock;
 use super::{Log, Replica};
 use crate::groups::limits::{LEAVING_NODE_TIMEOUT, SURVEY_INTERVAL};
 use crate::host::{Event, Host, Members};
-use crate::link::SURVEY_VERSION;
 use crate::message::{GroupMessage, LogReport};
 use crate::survey::{Survey, recency};
 
@@ -165,7 +164,7 @@ impl<H: Host> Replica<H> {
             Some(last) => raft.leader().is_none() && recency(last) > recency(raft.log().last()),
         };
         for node in nodes.into_iter().filter(is_due) {
-            if node != raft.node() && self.shared.peer_version(node) >= SURVEY_VERSION {
+            if node != raft.node() && self.shared.reports_logs(node) {
                 self.send_control(node, GroupMessage::ReportRequest);
             }
         }
@@ -202,8 +201,7 @@ impl<H: Host> Replica<H> {
         let mut missing = Vec::new();
         if suspect.required.is_none() {
             // An older release cannot report. Being up, it can at least be elected.
-            let is_excused =
-                |node| shared.is_up(node) && shared.peer_version(node) < SURVEY_VERSION;
+            let is_excused = |node| shared.is_up(node) && !shared.reports_logs(node);
             missing = self.electorate(&suspect.survey);
             missing.retain(|node| {
                 suspect.survey.last_of(*node).is_none() && !is_lost(*node) && !is_excused(*node)
@@ -280,7 +278,7 @@ impl<H: Host> Replica<H> {
         let acknowledged = self.with_follower(from, |one| std::mem::take(&mut one.acknowledged));
         if let AppendResult::Rejected { hint, .. } = result
             && acknowledged.is_some_and(|index| hint.index < index)
-            && self.shared.peer_version(from) >= SURVEY_VERSION
+            && self.shared.reports_logs(from)
         {
             self.send_control(from, GroupMessage::EntriesLost);
         }
