@@ -9,6 +9,7 @@ from kafka.record.util import calc_crc32c
 
 from support import PATIENCE_SECONDS, wait_until
 from support.cluster import Node
+from support.damage import damage
 from support.history_workload import HistoryWorkload
 from support.kafka import Connection, Record, batch
 from support.two_gateways import WitnessedCluster, health, roles, wait_for_health
@@ -152,6 +153,45 @@ def test_a_standby_is_promoted_by_a_command_that_names_the_loss_and_bars_the_oth
     assert values(cluster, "t") == [b"on both", b"promoted"]
     assert first.try_start() == REFUSED
     assert "node 1 was removed" in first.log().splitlines()[-1]
+
+
+def test_a_restored_primary_does_not_lead_without_what_its_standby_has(make_cluster, tmp_path):
+    cluster = pair(make_cluster)
+    first, second = cluster.nodes
+    cluster.create_topic("t", configs={"min.insync.replicas": 2})
+    send(cluster, "t", b"early")
+    first.pause()
+    shutil.copytree(first.data_dir, tmp_path / "image")
+    first.resume()
+    send(cluster, "t", b"late")
+    first.kill()
+    second.kill()
+    shutil.rmtree(first.data_dir)
+    shutil.copytree(tmp_path / "image", first.data_dir)
+    first.spawn()
+    second.spawn()
+
+    def advice():
+        return "promote the standby" in first.cli("status", check=False).stdout
+
+    wait_until(advice, "the advice")
+    kill(first, second)
+    second.cli("cluster", "promote", "--force")
+    assert values(cluster, "t") == [b"early", b"late"]
+
+
+def test_a_primary_with_a_torn_write_goes_on_without_its_standby(make_cluster):
+    cluster = pair(make_cluster)
+    first, second = cluster.nodes
+    cluster.create_topic("t")
+    send(cluster, "t", b"early")
+    second.kill()
+    first.kill()
+    damage(first.data_dir / "heads/shard-000", "flipped", 30)
+    first.start()
+    send(cluster, "t", b"late")
+    assert values(cluster, "t") == [b"early", b"late"]
+    assert "may have lost acknowledged records" in first.log()
 
 
 def test_a_primary_that_was_only_paused_stops_after_a_promotion_and_returns_empty(make_cluster):

@@ -86,6 +86,8 @@ pub struct LogReport {
     pub last: EntryId,
     /// The voter set in force in its log.
     pub voters: VoterSet,
+    /// Only from a standby: its last entry and its commit index.
+    pub standby: Option<(EntryId, LogIndex)>,
 }
 
 /// What travels with every Raft message. It is outside the log because a follower with a full disk

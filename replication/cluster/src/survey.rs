@@ -85,6 +85,7 @@ mod tests {
             term: Term(term),
             last,
             voters: VoterSet::sole(NodeId(voter)),
+            standby: None,
         }
     }
 

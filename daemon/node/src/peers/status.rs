@@ -174,6 +174,14 @@ pub fn report(shard: &Shard) -> ClusterReport {
     health.problems.extend(unfinished_changes(&catalog));
     let repair = crate::repair::report(shard);
     health.problems.extend(repair.problems());
+    let lacks_records = (repair.suspect_replicas.iter()).any(|one| one.waits_for.is_empty());
+    let standby = catalog.standby().filter(|node| *node != shard.node_id());
+    if let Some(standby) = standby.filter(|_| lacks_records) {
+        health.problems.push(format!(
+            "the standby, node {standby}, has records that this node has lost: stop this node and \
+             promote the standby"
+        ));
+    }
     health.problems.extend(survival::problems(&catalog));
     let clocks = shard.peers().watch.clocks.agreement();
     for (node, member) in &mut members {

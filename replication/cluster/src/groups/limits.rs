@@ -85,6 +85,6 @@ pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// its replica yet.
 pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Time for which a suspect replica waits for a voter that is down and is being removed. That node
-/// may only be starting too.
+/// Time for which a suspect replica waits for a voter that is down and is being removed, or for a
+/// standby. That node may only be starting too.
 pub(crate) const LEAVING_NODE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -109,8 +109,11 @@ impl<H: Host> Replica<H> {
         match message {
             _ if self.is_closed.get() => return Some(message),
             GroupMessage::ReportRequest => self.send_report(from),
-            GroupMessage::Report(report) => {
+            GroupMessage::Report(mut report) => {
                 if let Some(suspect) = self.suspect.borrow_mut().as_mut() {
+                    if let Some(last) = self.loss_shown_by_standby(&report, suspect.cause) {
+                        report.last = last;
+                    }
                     suspect.survey.handle_report(from, report);
                 }
                 self.evaluate_survey();
@@ -143,8 +146,18 @@ impl<H: Host> Replica<H> {
                 false => EntryId::ZERO,
             },
             voters: raft.voters().set.clone(),
+            standby: (self.shared.is_standby(raft.node()) && !self.is_stopped())
+                .then(|| (raft.log().last(), raft.commit_index())),
         };
         self.send_control(to, GroupMessage::Report(report));
+    }
+
+    /// The last entry of a standby, if a sole voter must not lead without it. After a power cut a
+    /// standby may have entries that were never committed, and those are no loss.
+    fn loss_shown_by_standby(&self, report: &LogReport, cause: Suspicion) -> Option<EntryId> {
+        let ((last, commit), raft) = (report.standby?, self.raft.borrow());
+        let is_shown = cause == Suspicion::Directory || commit > raft.log().last().index;
+        (is_shown && raft.voters().set.is_sole_voter(raft.node())).then_some(last)
     }
 
     /// Asks those that have not reported. Without a leader it also asks those that are ahead again:
@@ -161,6 +174,8 @@ impl<H: Host> Replica<H> {
         let raft = self.raft.borrow();
         let is_due = |node: &NodeId| match suspect.survey.last_of(*node) {
             None => suspect.required.is_none(),
+            // Its commit index does not survive its restart.
+            Some(_) if self.shared.is_standby(*node) => false,
             Some(last) => raft.leader().is_none() && recency(last) > recency(raft.log().last()),
         };
         for node in nodes.into_iter().filter(is_due) {
@@ -182,6 +197,8 @@ impl<H: Host> Replica<H> {
             if nodes.is_empty() {
                 nodes = set.learners().to_vec();
             }
+            let learners = set.learners().iter();
+            nodes.extend(learners.filter(|node| self.shared.is_standby(**node)));
         }
         nodes.retain(|node| *node != raft.node());
         nodes.sort_unstable();
@@ -201,7 +218,10 @@ impl<H: Host> Replica<H> {
         let mut missing = Vec::new();
         if suspect.required.is_none() {
             // An older release cannot report. Being up, it can at least be elected.
-            let is_excused = |node| shared.is_up(node) && !shared.reports_logs(node);
+            let is_older = |node| shared.is_up(node) && !shared.reports_logs(node);
+            // A torn write is ordinary, and must not make a primary depend on its standby.
+            let is_late = has_waited && suspect.cause != Suspicion::Directory;
+            let is_excused = |node| is_older(node) || is_late && shared.is_standby(node);
             missing = self.electorate(&suspect.survey);
             missing.retain(|node| {
                 suspect.survey.last_of(*node).is_none() && !is_lost(*node) && !is_excused(*node)
