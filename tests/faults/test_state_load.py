@@ -6,8 +6,10 @@ import pytest
 
 from mqtt_client import PUBACK, Client
 from support import Broker, wait_until
+from support.kafka import Connection
 from support.transforms import deploy, produce, read, read_until, texts
 
+COORDINATOR_NOT_AVAILABLE = 15
 UNAVAILABLE = "sluice_state_partitions_unavailable"
 
 
@@ -130,3 +132,30 @@ def test_a_transform_goes_on(gateway, disk):
     produce(gateway, "raw", ["b"])
     assert read_until(gateway, "copied", "b") == ["a", "b"]
     assert_retried(gateway)
+
+
+def test_the_status_names_a_skipped_retained_message(gateway):
+    gateway.start()
+    sensor = Client(gateway.mqtt_port, "sensor")
+    sensor.publish("valve", "closed", 1, 1, retain=True)
+    sensor.expect(PUBACK, 1)
+    gateway.stop()
+    segment = segment_of(gateway, "__mqtt_retained")
+    segment.write_bytes(segment.read_bytes().replace(b"closed", b"cloned"))
+    gateway.start()
+    wait_until(lambda: gateway.metrics().total("sluice_state_batches_skipped") == 1, "the metric")
+    assert "were skipped" in gateway.cli("status", check=False).stdout
+
+
+def test_groups_are_not_listed_in_part(gateway):
+    gateway.start()
+    gateway.cli("topic", "create", "events")
+    gateway.cli("produce", "events", stdin="a\n")
+    gateway.cli("consume", "events", "--group", "readers", "--num", 1)
+    gateway.stop()
+    for segment in gateway.data_dir.glob("logs/__consumer_offsets-*/*.log"):
+        segment.write_bytes(segment.read_bytes().replace(b"readers", b"leaders"))
+    gateway.start()
+    wait_until(lambda: gateway.metrics().total(UNAVAILABLE) == 1, "the metric")
+    with Connection(gateway.bootstrap) as kafka:
+        assert kafka.ask("ListGroups", 0).error_code == COORDINATOR_NOT_AVAILABLE

@@ -76,6 +76,9 @@ impl StateLogs {
         let failed =
             checks.filter(|one| matches!(one, Err(StateError::Disk(_) | StateError::Corrupt(_))));
         collector.number(&UNAVAILABLE, &[], failed.count() as u64);
+        let held = logs.iter().filter_map(Weak::upgrade);
+        let skipped: u64 = held.map(|log| log.skipped_batches()).sum();
+        collector.number(&SKIPPED, &[], skipped);
     }
 }
 
@@ -83,5 +86,10 @@ static UNAVAILABLE: Family = Family {
     name: "sluice_state_partitions_unavailable",
     help: "Partitions of internal topics that failed to load; the groups, mirrors, transforms or \
            MQTT state in them are not served.",
+    kind: Kind::Gauge,
+};
+static SKIPPED: Family = Family {
+    name: "sluice_state_batches_skipped",
+    help: "Corrupt batches of MQTT sessions or retained messages that the last load left out.",
     kind: Kind::Gauge,
 };

@@ -4,7 +4,7 @@
 //! Layout: docs/formats/replication.md.
 
 use bytes::Bytes;
-use replication::{AppendRequest, EntryId, InstallRequest, Message, Term, VoterSet};
+use replication::{AppendRequest, EntryId, InstallRequest, LogIndex, Message, Term, VoterSet};
 use serde::{Deserialize, Serialize};
 use storage::{LogKey, SideKind};
 

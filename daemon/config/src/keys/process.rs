@@ -65,7 +65,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "info",
         value: "LEVEL",
-        help: "error, warn, info, debug or trace, or a filter such as info,daemon::connection=debug",
+        help: "error, warn, info, debug or trace, or a filter such as info,daemon_kafka=debug",
         apply: |config, text| set(&mut config.log_level, log_filter(text)),
     },
     Key {

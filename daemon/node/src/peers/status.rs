@@ -177,7 +177,7 @@ pub fn report(shard: &Shard) -> ClusterReport {
     let lacks_records = (repair.suspect_replicas.iter()).any(|one| one.waits_for.is_empty());
     let standby = catalog.standby().filter(|node| *node != shard.node_id());
     if let Some(standby) = standby.filter(|_| lacks_records) {
-        health.problems.push(format!(
+        health.problems.insert(0, format!(
             "the standby, node {standby}, has records that this node has lost: stop this node and \
              promote the standby"
         ));

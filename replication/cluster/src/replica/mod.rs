@@ -504,11 +504,6 @@ impl<H: Host> Replica<H> {
         stored_term(self.raft.borrow().term())
     }
 
-    /// Whether this node is a member of a cluster.
-    pub(crate) fn is_clustered(&self) -> bool {
-        self.shared.settings.is_clustered
-    }
-
     /// Whether the group has a member on another node.
     pub fn has_peers(&self) -> bool {
         self.has_peers.get()

@@ -92,10 +92,7 @@ impl<H: Host> GroupCoordinator<H> {
                 core.finish_loading(now, index);
                 let topic_id = |name: &str| self.host.topic_id(name).map(Uuid);
                 core.forget_missing_topics(now, index, topic_id);
-                // A single node sees every deletion itself.
-                if log.replica().is_clustered() {
-                    core.store_topic_ids(now, index, topic_id);
-                }
+                core.store_topic_ids(now, index, topic_id);
             }),
             // The end of the leadership unloads it, and a later one may be loading by now.
             Err(StateError::NotLeader) => {}
@@ -140,11 +137,17 @@ impl<H: Host> GroupCoordinator<H> {
     ///
     /// # Errors
     /// NOT_COORDINATOR: the leadership of a partition that is loaded was not confirmed.
+    /// COORDINATOR_NOT_AVAILABLE: all are wanted, and one is corrupt.
     pub async fn read<T>(
         &self,
         partition: Option<i32>,
         read: impl FnOnce(&Coordinator) -> T,
     ) -> Result<T, GroupError> {
+        let is_corrupt =
+            |log: &Rc<StateLog<H>>| matches!(*log.status.borrow(), Err(StateError::Corrupt(_)));
+        if partition.is_none() && self.logs.borrow().values().any(is_corrupt) {
+            return Err(GroupError::CoordinatorNotAvailable);
+        }
         let value = self.inspect(read);
         let range = partition.unwrap_or(i32::MIN)..=partition.unwrap_or(i32::MAX);
         let indexes: Vec<i32> = self.logs.borrow().range(range).map(|one| *one.0).collect();

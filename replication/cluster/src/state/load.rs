@@ -65,6 +65,11 @@ impl<H: Host> StateLog<H> {
         loaded
     }
 
+    /// Corrupt batches that the load has left out.
+    pub fn skipped_batches(&self) -> u64 {
+        self.skipped_batches.get()
+    }
+
     async fn replay(&self, policy: OnCorruption, apply: Apply<'_>) -> Result<(), StateError> {
         let (replica, mut offset, mut failures) = (&self.replica, 0, 0);
         loop {
@@ -149,6 +154,7 @@ impl<H: Host> StateLog<H> {
         let checked = self.replica.log().check_extent(offset).await;
         checked.map_err(|error| self.read_failure(offset, error))?;
         error!(partition = ?self.replica, offset, %error, "{message}");
+        self.skipped_batches.set(self.skipped_batches.get() + 1);
         Ok(())
     }
 

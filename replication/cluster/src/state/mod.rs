@@ -93,6 +93,7 @@ pub struct StateLog<H: Host> {
     /// `Ok` once the whole log has been applied.
     status: RefCell<Result<(), StateError>>,
     status_changed: Changes,
+    skipped_batches: Cell<u64>,
 }
 
 impl<H: Host> StateLog<H> {
@@ -108,6 +109,7 @@ impl<H: Host> StateLog<H> {
             writer: Box::new(writer),
             status: RefCell::new(Err(StateError::Loading)),
             status_changed: Changes::default(),
+            skipped_batches: Cell::new(0),
         })
     }
 

@@ -223,6 +223,10 @@ fn storage(broker: &Snapshot) -> Check {
             let detail = "the journal had lost its end at this start; the newest records are gone";
             Check::warning("storage", detail).advise("the broker's log names the file")
         }
+        0 if metric("sluice_state_batches_skipped") > 0 => {
+            let detail = "corrupt MQTT sessions or retained messages were skipped at this start";
+            Check::warning("storage", detail).advise("older versions may have taken their place")
+        }
         0 => Check::ok("storage", detail),
         halted => Check::failed("storage", format!("{} halted", count(halted, "partition")))
             .advise("the broker's log names the corrupt files"),

@@ -141,7 +141,10 @@ async fn build_list(shard: &Rc<Shard>, request: &RequestContext) -> Built {
     };
     let calls: Vec<_> = (0..shard.shard_count()).map(list).collect();
     // Clients retry ListGroups on this error, and not on NOT_COORDINATOR.
-    let unconfirmed = |_| (Some(GroupError::CoordinatorLoadInProgress), Vec::new());
+    let unconfirmed = |error| match error == GroupError::NotCoordinator {
+        true => (Some(GroupError::CoordinatorLoadInProgress), Vec::new()),
+        false => (Some(error), Vec::new()),
+    };
     let mut found = Vec::with_capacity(calls.len());
     for call in calls {
         found.push(call.await.unwrap_or_else(unconfirmed));
