@@ -24,8 +24,7 @@ pub const SKEW_MAX_MS: u64 = 5 * 60 * 1000;
 /// beats does not show in timestamps.
 const OWN_CLOCK_SKEW_MAX_MS: u64 = 2000;
 
-/// For this long after the start, a member without a vote counts although it has sent no beat. A
-/// primary would otherwise trust its own clock before its standby has connected.
+/// For this long after the start, a member without a vote counts although it has sent no beat.
 const FIRST_BEAT_WAIT: Duration = Duration::from_secs(60);
 
 /// Both clocks of this node at one moment.
@@ -138,7 +137,8 @@ impl ClusterTime {
 
         let mut counted = BTreeSet::<i32>::new();
         counted.extend(nodes.voters.iter().chain(nodes.up).chain(origins.keys()));
-        if now.monotonic < FIRST_BEAT_WAIT {
+        // A sole voter never trusts itself alone: its standby would repeat the deletions.
+        if now.monotonic < FIRST_BEAT_WAIT || nodes.voters.len() == 1 {
             counted.extend(nodes.members);
         }
         let majority = counted.len().div_euclid(2) + 1;

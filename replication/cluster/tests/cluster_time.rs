@@ -164,12 +164,12 @@ fn a_node_that_knows_no_voters_agrees_with_nobody() {
 }
 
 #[test]
-fn a_standby_checks_its_primary_and_is_not_needed_for_expiry() {
+fn a_standby_checks_its_primary_and_need_not_stay_for_expiry() {
     assert!(!Site::new(&[1]).settle(MONTH, &[Off(0)]).0);
     let mut site = Site::new(&[1]);
-    assert!(!site.settle(0, &[Down]).0, "it may be about to connect");
-    site.now += Duration::from_secs(60);
-    assert!(site.settle(0, &[Down]).0);
+    assert!(!site.settle(0, &[Down]).0);
+    site.now += Duration::from_secs(3600);
+    assert!(!site.settle(0, &[Down]).0, "nothing has checked its clock");
     assert!(site.settle(0, &[Off(0)]).0);
     assert_eq!(site.settle(0, &[Down]), (true, 0, vec![]));
     assert_eq!(site.settle(MONTH, &[Down]), (false, 0, vec![1]));

@@ -121,8 +121,8 @@ fn judge_cluster(report: &Value) -> Check {
     let problems = items(health, "problems").iter().filter_map(Value::as_str);
     let problems = problems.collect::<Vec<_>>().join("; ");
     // No problem of the cluster's health, on which a rolling upgrade waits.
-    let is_unconfirmed = health.get("time_agreed") == Some(&Value::Bool(false))
-        && !items(health, "clocks_unreported").is_empty();
+    let is_agreed = health.get("time_agreed") != Some(&Value::Bool(false));
+    let is_unconfirmed = !is_agreed && !items(health, "clocks_unreported").is_empty();
     if problems.is_empty() && is_unconfirmed {
         let detail = "nothing expires on this node: nodes of an older release send no clock";
         return Check::warning("cluster", detail).advise("upgrade the other nodes");
@@ -137,6 +137,11 @@ fn judge_cluster(report: &Value) -> Check {
         );
     }
     let has_quorum = health.get("has_quorum") == Some(&Value::Bool(true));
+    let is_silent = has_quorum && !is_agreed && items(health, "clocks_skewed").is_empty();
+    let problems = match is_silent {
+        true => format!("{problems}; nothing expires by time"),
+        false => problems,
+    };
     let check = match has_quorum && number(health, "leaderless") == 0 {
         true => Check::warning("cluster", problems),
         false => Check::failed("cluster", problems),
