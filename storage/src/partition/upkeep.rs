@@ -9,7 +9,7 @@ use kafka_lite::record_batch::BatchHeader;
 
 use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::EngineState;
-use crate::errors::ChangeError;
+use crate::errors::{AppendError, ChangeError};
 use crate::partition::PartitionLog;
 use crate::partition::read::missing_segment;
 use crate::partition::segments::Readable;
@@ -26,7 +26,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     pub async fn roll(&self) -> Result<(), ChangeError> {
         self.write_back().await?;
         let _turn = self.log.gate.enter().await;
-        Ok(self.shared.roll_active(&self.log).await?)
+        self.stop_if_poisoned(self.shared.roll_active(&self.log).await)
     }
 
     /// Closes the active segment as it is; what is in the append buffer goes into the next one. It
@@ -36,7 +36,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// [`ChangeError`]; the log stays as it is, or stops when its files are in doubt.
     pub async fn close_segment(&self) -> Result<(), ChangeError> {
         let _turn = self.log.gate.enter().await;
-        Ok(self.shared.roll_active(&self.log).await?)
+        self.stop_if_poisoned(self.shared.roll_active(&self.log).await)
     }
 
     /// Leaves the files of an idle log as other programs read them: everything is in segments, the
@@ -50,7 +50,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             return Ok(false);
         }
         self.write_back().await?;
-        self.shared.settle_log(&self.log).await?;
+        self.stop_if_poisoned(self.shared.settle_log(&self.log).await)?;
         Ok(true)
     }
 
@@ -64,8 +64,21 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             let mut state = self.log.state.borrow_mut();
             state.write_goal = state.log_end_offset;
         }
-        shared.write_log(&self.log, Durability::OnSync).await?;
-        Ok(shared.sync_log(&self.log).await?)
+        self.stop_if_poisoned(shared.write_log(&self.log, Durability::OnSync).await)?;
+        self.stop_if_poisoned(shared.sync_log(&self.log).await)
+    }
+
+    /// After a failed flush the file may lack what was written, which readers would take for
+    /// corruption.
+    fn stop_if_poisoned(&self, result: Result<(), SegmentError>) -> Result<(), ChangeError> {
+        let active = self.log.state.borrow().segments.active.clone();
+        if let Err(SegmentError::Disk(error)) = &result
+            && active.is_some_and(|segment| segment.is_poisoned())
+        {
+            let failure = AppendError::Poisoned(error.clone());
+            self.shared.fail_log(&self.log, failure);
+        }
+        Ok(result?)
     }
 
     /// Call before each step of background work that would read or write `bytes_max` bytes. While

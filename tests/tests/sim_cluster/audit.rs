@@ -25,7 +25,9 @@ pub(crate) async fn read_and_compare(world: &World, hosted: &Hosted, from: i64) 
     let (mut next, mut found) = (start, Vec::new());
     while next < end {
         let read = log.read(next, end, 16 * 1024, true).await;
-        if log.failure().is_some() && world.corruption.was_hit(hosted.partition, hosted.node) {
+        // An older image may be from when it was the sole voter, which verifies no checksums.
+        let is_unverified = log.failure().is_some() || !log.is_repairable();
+        if is_unverified && world.corruption.was_hit(hosted.partition, hosted.node) {
             return false;
         }
         let bytes = match read {
