@@ -237,6 +237,16 @@ def test_a_leader_recognises_a_follower_that_has_less_than_it_acknowledged(make_
     cluster.assert_replicas_identical(TOPIC)
 
 
+def test_a_node_says_that_it_waits_for_a_copy_of_the_controller_log(site):
+    site.intact.kill()
+    site.victim.stop()
+    site.path("controller").unlink()
+    site.victim.spawn()
+    wait_until(lambda: "waiting for a copy" in site.victim.cli("status", check=False).stdout, "it")
+    site.lagging.spawn()
+    site.assert_nothing_is_lost()
+
+
 def test_a_newer_checkpoint_is_refused_and_starts_no_rebuild(make_cluster):
     node = make_cluster().nodes[0]
     node.stop()

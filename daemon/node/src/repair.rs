@@ -107,6 +107,12 @@ impl Repairs {
             suspects: Suspects::default(),
         }
     }
+
+    /// Whether a replica waits for a copy.
+    pub fn has_corrupt_replica(&self) -> bool {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        !state.corrupt.is_empty()
+    }
 }
 
 impl RepairReport {

@@ -25,6 +25,7 @@ use std::time::Instant;
 
 use access::Listener;
 use admin::Admin;
+use admin::degraded::Background;
 use cli::command::complain;
 use config::load::Flags;
 use config::plan::ShardPlan;
@@ -302,9 +303,14 @@ fn start_shards(
         })
         .map_err(failure("failed to start the shards"))?;
     }
-    let mut driver = FileDriver::Ring;
+    let (mut driver, mut admin) = (FileDriver::Ring, None);
+    let mut on_pause = || {
+        if admin.is_none() && process.repairs.has_corrupt_replica() {
+            admin = Some(serve_during_repair(prepared));
+        }
+    };
     for _ in 0..shards {
-        driver = wait_for_one(&results, signals, started).map_err(|not_opened| {
+        driver = wait_for_one(&results, signals, started, &mut on_pause).map_err(|not_opened| {
             if not_opened.is_corrupt {
                 membership::restart_for_rebuild(&process.identity, &not_opened.line);
             }
@@ -317,11 +323,20 @@ fn start_shards(
     Ok(driver)
 }
 
+/// Responds on the admin listener while a corrupt controller log keeps the shards from opening.
+fn serve_during_repair(prepared: &Prepared) -> Option<Background> {
+    let admin = Background::start(prepared.listeners.admin.as_ref()?).ok()?;
+    let reason = "the node is waiting for a copy of a corrupt log; start the other nodes";
+    admin.set_reason(reason.to_owned());
+    Some(admin)
+}
+
 /// Waits for the next shard that is open, or for the signal to stop: the disk may be slow or stuck.
 fn wait_for_one(
     results: &mpsc::Receiver<Result<FileDriver, NotOpened>>,
     signals: &StopSignals,
     started: Instant,
+    on_pause: &mut impl FnMut(),
 ) -> Result<FileDriver, NotOpened> {
     let mut next_report = Instant::now();
     loop {
@@ -331,7 +346,10 @@ fn wait_for_one(
         }
         match results.recv_timeout(START_SIGNAL_PAUSE) {
             Ok(result) => return result,
-            Err(RecvTimeoutError::Timeout) => end_if_told(signals),
+            Err(RecvTimeoutError::Timeout) => {
+                end_if_told(signals);
+                on_pause();
+            }
             Err(RecvTimeoutError::Disconnected) => {
                 return Err("a shard exited during startup".to_owned().into());
             }
