@@ -16,6 +16,10 @@ pub enum Bug {
     IgnoresEpochEnd,
     /// A record that another producer wrote with the same origin counts as delivered.
     TrustsOtherProducers,
+    /// A new producer id keeps the epoch that the centre gave, as another holder of the id does.
+    KeepsGivenEpoch,
+    /// A record with the lane's producer id and another epoch counts as delivered.
+    TrustsOtherEpochs,
     /// A producer id that copies may use is kept after offsets were skipped.
     SharesProducerAcrossGap,
     /// A backlog goes under a new producer id without a search for another copy of it.

@@ -9,8 +9,8 @@
 //!                   producer, the last sequence before and behind the scan is the same: offsets
 //!                   and sequences belong together. 4. only a fetch proves delivery:
 //!                   DescribeProducers also shows batches that no follower has yet. 5. only records
-//!                   under the lane's producer id prove it: a copy of this directory may have other
-//!                   records at the same source offsets.
+//!                   under the lane's producer id and epoch prove it: a copy of this directory may
+//!                   have other records at the same source offsets.
 //! Source            KIP-664 (DescribeProducers); Fetch 4–17; ListOffsets 1–10.
 
 use std::collections::BTreeSet;
@@ -192,7 +192,7 @@ impl Tail {
         if is_epoch && is_ahead(progress, last) {
             self.foreign_sequence = Some(last);
         } else {
-            // It lost what it had acknowledged.
+            // It lost what it had acknowledged, or has given the id to another producer too.
             self.must_renew = true;
             self.is_forgotten = true;
             if is_epoch {
@@ -336,8 +336,10 @@ impl Tail {
             if view.header().is_control() {
                 continue;
             }
-            let writer = view.header().producer().map(|producer| producer.id);
-            let is_own = writer.is_some() && writer == progress.producer.map(|own| own.id);
+            let writers = view.header().producer().zip(progress.producer);
+            let is_own = writers.is_some_and(|(writer, own)| {
+                writer.id == own.id && (writer.epoch == own.epoch || planted!(TrustsOtherEpochs))
+            });
             if is_own {
                 self.scanned_sequence = Some(view.header().last_sequence());
             } else if lane.source.is_retry() {
@@ -368,7 +370,7 @@ impl Tail {
         Some(next)
     }
 
-    /// Notes a record with this source offset; `batch` is given if it has the lane's producer id.
+    /// Notes a record with this source offset; `batch` is given if the lane's producer wrote it.
     fn take_record(&mut self, progress: &Progress, batch: Option<&BatchHeader>, offset: i64) {
         let mut intents = progress.in_flight.iter();
         let intent = intents.find(|one| (one.first_offset..one.end_offset).contains(&offset));

@@ -6,11 +6,15 @@
 
 use std::collections::BTreeSet;
 
+use kafka_lite::partitioner::murmur2;
+
 use super::sending::is_old;
 use super::{Batch, BatchState, Lane, Phase};
 use crate::limits::{
-    CURSOR_DELAY, REPLICATION_TIME, TAIL_CHECKS_MAX, TIMESTAMPS_OMITTED_TIME, WRITE_PAUSE,
+    CURSOR_DELAY, FIRST_EPOCHS, REPLICATION_TIME, TAIL_CHECKS_MAX, TIMESTAMPS_OMITTED_TIME,
+    WRITE_PAUSE,
 };
+use crate::origin::Site;
 use crate::progress::Producer;
 use crate::sequence;
 use crate::tail::Tail;
@@ -152,6 +156,29 @@ impl Lane {
             }
         }
         self.enter_placing();
+    }
+
+    /// The epoch at which a new producer id starts, if the centre has `given` this one.
+    ///
+    /// A restored centre hands out ids that are still in use. With equal epochs it would drop one
+    /// producer's batch as a resend of the other's; with different ones it refuses one of them.
+    /// An idempotent producer may raise its own epoch (KIP-360), so each picks one by hash.
+    pub(crate) fn first_epoch(&self, now: &Now, site: &Site, given: i16) -> i16 {
+        // Every batch of the previous id was refused: this centre may not allow a raised epoch.
+        let is_refused = self.is_stuck() && self.progress.first_open_sequence() == 0;
+        if is_refused || planted!(KeepsGivenEpoch) {
+            return given;
+        }
+        let identity = [
+            site.name().as_bytes(),
+            &self.key.source.topic_id.0,
+            &self.key.source.partition.to_be_bytes(),
+            &self.key.lane.to_be_bytes(),
+            &now.wall_ms.to_be_bytes(),
+            &now.monotonic.as_nanos().to_be_bytes(),
+        ];
+        let step = i64::from(murmur2(&identity.concat())).rem_euclid(FIRST_EPOCHS) + 1;
+        i16::try_from(i64::from(given) + step).unwrap_or(given)
     }
 
     /// Takes a new producer id: sequences begin at 0.

@@ -145,7 +145,7 @@ impl Mirror {
             .filter(|_| response.error_code.is_none())
         {
             Some(id) => {
-                let epoch = response.producer_epoch;
+                let epoch = lane.first_epoch(now, &self.options.site, response.producer_epoch);
                 lane.handle_producer(Producer { id, epoch });
             }
             None => {

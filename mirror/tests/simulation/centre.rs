@@ -81,11 +81,15 @@ pub(crate) struct Faults {
     pub(crate) any_error: u64,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(crate) struct Centre {
     pub(crate) cluster_id: String,
     pub(crate) advertised_host: String,
     topics: BTreeMap<String, Topic>,
-    next_producer: i64,
+    /// The last producer id that was handed out. It goes back in a restore.
+    pub(crate) next_producer: i64,
+    /// A batch is refused unless it has the epoch that InitProducerId gave.
+    pub(crate) requires_given_epoch: bool,
     next_topic: u8,
     pub(crate) random: Random,
     pub(crate) faults: Faults,
@@ -128,6 +132,7 @@ impl Centre {
             advertised_host: "centre".to_owned(),
             topics: BTreeMap::new(),
             next_producer: 1000,
+            requires_given_epoch: false,
             next_topic: 1,
             random,
             faults: Faults::default(),
@@ -437,6 +442,9 @@ impl Centre {
                     .or_insert(*value);
                 assert_eq!(first, *value, "[sequence] {sequence} of {one:?}");
             }
+        }
+        if self.requires_given_epoch && view.header().producer().is_some_and(|one| one.epoch > 0) {
+            return Err(ErrorCode::InvalidProducerEpoch);
         }
         if values.iter().any(|value| self.poison.contains(value)) {
             return Err(ErrorCode::InvalidRecord);

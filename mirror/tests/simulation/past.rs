@@ -178,6 +178,7 @@ impl History {
             let centre = &mut self.first().centre;
             centre.lose_end(TOPIC, index, usize::try_from(batches).expect("few"));
         }
+        self.first().centre.next_producer -= i64::try_from(batches).expect("few");
         let after = self.at_centre();
         self.removed
             .extend(before.iter().filter(|one| !after.contains(one)));
@@ -309,6 +310,48 @@ fn a_gap_of_one_copy_does_not_shift_the_sequences_of_another() {
     (0..40).for_each(copy_beside_a_gap);
 }
 
+/// A restored centre gives a second gateway the producer id that the first one still uses. Both
+/// have the same origin headers, and batches with the same sequences.
+fn reissued_producer_id(seed: u64) {
+    let mut history = History::new(seed, Weather::CALM, PartitionMapping::Sticky);
+    let empty = history.first().back_up();
+    let next_producer = history.first().centre.next_producer;
+    history.first().append(0, 3);
+    history.run(10_000 + seed);
+    history.removed.extend(history.at_centre());
+    let centre = &mut history.first().centre;
+    centre.lose_end(TOPIC, 0, usize::MAX);
+    centre.next_producer = next_producer;
+    centre.may_read = seed & 1 == 0;
+    if seed & 2 > 0 {
+        centre.missing_apis = vec![ApiKey::DescribeProducers];
+    }
+    history.first().go_offline(0);
+    let second = history.first().copy(empty, 1);
+    history.gateways.push(second);
+    let turns = [[1, 1, 0, 0, 1], [0, 1, 1, 0, 1]][usize::from(seed & 4 > 0)];
+    for gateway in turns {
+        history.gateways[gateway].append(0, 3);
+        history.run(2_000);
+    }
+    assert_eq!(history.finish(), 0, "[duplicate] seed {seed}");
+}
+
+#[test]
+fn two_gateways_with_one_producer_id_lose_nothing() {
+    crate::seeds(0..32).for_each(reissued_producer_id);
+}
+
+#[test]
+fn a_centre_that_refuses_a_raised_epoch_gets_the_one_that_it_gave() {
+    let mut world = World::new(1, 1, Weather::CALM, |_| {});
+    world.centre.requires_given_epoch = true;
+    world.append(0, 10);
+    world.finish(60_000);
+    assert_eq!(world.judge(&BTreeSet::new()), 10);
+    assert_eq!(possible_duplicates(&world), 0);
+}
+
 fn deleted_backlog(seed: u64) {
     let mapping = [PartitionMapping::Sticky, PartitionMapping::Key][usize::from(seed > 0)];
     let mut world = World::cut_from_the_start(mapping);
@@ -337,6 +380,8 @@ fn planted_bugs_are_found() {
         (Bug::FollowsIntoLaterEpochs, any_past, "[loss]", 0),
         (Bug::IgnoresEpochEnd, any_past, "[loss]", 0),
         (Bug::TrustsOtherProducers, any_past, "[loss]", 56),
+        (Bug::KeepsGivenEpoch, reissued_producer_id, "[sequence]", 0),
+        (Bug::TrustsOtherEpochs, reissued_producer_id, "[loss]", 0),
         (
             Bug::SharesProducerAcrossGap,
             copy_beside_a_gap,
