@@ -136,22 +136,6 @@ def test_a_missing_head_does_not_hide_another_loss(site, also):
     site.assert_nothing_is_lost()
 
 
-def test_a_pinned_protocol_version_costs_no_record(make_cluster, tmp_path):
-    site = Site(make_cluster(settings={"cluster.protocol.version": 2}), tmp_path / "image")
-    site.begin()
-    site.write(*(b"late-%d" % number for number in range(20)))
-    site.intact.pause()
-    site.victim.kill()
-    shutil.rmtree(site.victim.data_dir)
-    shutil.copytree(site.image, site.victim.data_dir)
-    site.victim.spawn()
-    site.lagging.spawn()
-    wait_until(lambda: "may have lost acknowledged records" in site.victim.log(), "the warning")
-    time.sleep(ELECTION_SECONDS)
-    site.intact.kill()
-    site.assert_nothing_is_lost()
-
-
 def tear_last_commit(node, older_head):
     """What a power cut leaves of a commit in flight, or a bad bit in the last acknowledged one."""
     ring = node.data_dir / RING
@@ -216,9 +200,12 @@ def test_a_torn_write_on_every_node_needs_no_operator(make_cluster, tmp_path, lo
     assert all("may have lost acknowledged records" in node.log() for node in cluster.nodes[:2])
 
 
-def test_a_leader_recognises_a_follower_that_has_less_than_it_acknowledged(make_cluster, tmp_path):
+@pytest.mark.parametrize("settings", [{}, {"cluster.protocol.version": 2}], ids=["new", "pinned"])
+def test_a_leader_recognises_a_follower_that_has_less_than_it_acknowledged(
+    make_cluster, tmp_path, settings
+):
     """All files go back in place to an image from the same run, so the node cannot know."""
-    cluster = make_cluster()
+    cluster = make_cluster(settings=settings)
     site = Site(cluster, tmp_path / "image")
     cluster.create_topic(TOPIC)
     site.victim = victim = cluster.others(cluster.leader(TOPIC))[0]
