@@ -21,6 +21,7 @@ pub enum CommitInterval {
 
 /// Settings of one engine (one shard); sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Options {
     /// Number of this shard, from 0.
     pub shard: u32,
