@@ -220,6 +220,7 @@ def test_a_rolling_upgrade_stays_healthy_and_expires_once_a_majority_sends_clock
         pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
     cluster = make_site()
     first, second, third = cluster.nodes
+    first.settings["cluster.protocol.version"] = 2
     second.program = third.program = Path(old).resolve()
     cluster.start()
     wait_for_health(first, healthy=True, time_agreed=False, clocks_unreported=[2, 3])

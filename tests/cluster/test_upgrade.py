@@ -58,6 +58,8 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
         node.program = old_build
     cluster.start()
     cluster.create_topic("history", partitions=3)
+    # A build with only version 1 does not report it.
+    old_version = first.admin_json("/cluster").get("protocol_version", 1)
     with HistoryWorkload(cluster, "history") as workload:
         for node in (first, second):
             node.program = None
@@ -66,7 +68,7 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
         third.stop()
         cluster.create_topic("mixed", partitions=3)
         workload.wait_for_progress(records=400)
-        assert (agreed(first), agreed(second)) == (1, 1)
+        assert (agreed(first), agreed(second)) == (old_version, old_version)
         cluster.start(third)
         cluster.wait_until_in_sync("mixed")
         first.program = old_build
@@ -84,9 +86,11 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
         print(workload.judge(tmp_path))
     assert workload.client_errors == []
     cluster.assert_replicas_identical("history")
-    third.program = old_build
-    assert third.try_start() is not None
-    assert "written by a newer release" in third.log().splitlines()[-1]
+    # Version 3 stores nothing that a release with version 2 cannot read.
+    if old_version == 1:
+        third.program = old_build
+        assert third.try_start() is not None
+        assert "written by a newer release" in third.log().splitlines()[-1]
 
 
 def test_a_witness_waits_while_one_node_holds_the_version_back(make_cluster):
