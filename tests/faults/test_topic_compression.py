@@ -28,7 +28,7 @@ def create(broker, configs, partitions=1):
 def stored_codec(broker, topic):
     """The codec in the attributes of the partition's first batch."""
     with Connection(broker.bootstrap) as connection:
-        return struct.unpack_from(">h", connection._fetch(topic, 0, 0), 21)[0] & 7
+        return struct.unpack_from(">h", connection.fetch(topic, 0, 0), 21)[0] & 7
 
 
 def test_librdkafka_reads_back_what_the_broker_recompressed(tmp_path):
