@@ -104,7 +104,7 @@ impl Controller {
         }
     }
 
-    /// Makes a change as `node::controller::change` does, and checks what the requester is told.
+    /// Makes a change as `node::controller::change` does, and checks the response to the requester.
     pub(super) async fn change<T>(
         &self,
         is_wanted: impl Fn() -> bool,
