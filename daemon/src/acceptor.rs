@@ -4,7 +4,8 @@
 //! What it is not    SO_REUSEPORT: the kernel would spread few connections unevenly.
 //! Invariants        1. `accept` is never cancelled; at the end the listening socket is shut down
 //!                      and accept returns.
-//!                   2. a connection beyond a limit is closed at once, counted and logged.
+//!                   2. a connection beyond a limit is closed, counted and logged, unless one that
+//!                      has not logged in gives way.
 
 use std::io;
 use std::net::{IpAddr, TcpListener};
@@ -13,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use access::ticket::{self, ConnectionTicket};
-use access::{Listener, entrance};
+use access::{Listener, admission, entrance};
 use kafka_server::connection;
 use monoio::net::TcpStream;
 use mqtt_server::Framing;
@@ -54,7 +55,8 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
     // A task for the entrance, then one of two kinds: in one task the smaller kind would take the
     // memory of the larger.
     drop(monoio::spawn(async move {
-        let Some((stream, session)) = entrance::admit(&shard, socket, listener).await else {
+        let admitted = entrance::admit(&shard, socket, listener, ticket.protocol);
+        let Some((stream, session)) = admitted.await else {
             return;
         };
         match framing {
@@ -86,7 +88,7 @@ async fn accept_all(
         match socket.accept().await {
             Ok((stream, peer)) => {
                 is_told = false;
-                place(&shard, stream, peer.ip(), protocol, Arc::clone(&listener));
+                place(&shard, stream, peer.ip(), protocol, Arc::clone(&listener)).await;
             }
             Err(_shut_down) if shard.is_stopping() => break,
             Err(error) => {
@@ -104,7 +106,7 @@ async fn accept_all(
 }
 
 /// Gives an accepted socket to a shard, or closes it.
-fn place(
+async fn place(
     shard: &Rc<Shard>,
     stream: TcpStream,
     address: IpAddr,
@@ -112,7 +114,7 @@ fn place(
     listener: Arc<Listener>,
 ) {
     let target = shard.process().least_connected_shard(protocol);
-    let ticket = match ConnectionTicket::issue(shard.process(), address, protocol, target) {
+    let ticket = match admission::issue_ticket(shard, address, protocol, target).await {
         Ok(ticket) => ticket,
         Err((limit, value)) => {
             limit.reached(format_args!("client {address}, limit {value}"));

@@ -1,8 +1,8 @@
 //! Who a client is, what it may do, how fast, and what is recorded about it.
 //!
-//! What it is        the rules of logins ([`user`], [`sasl`], [`penalty`]), of access ([`acl`],
-//!                   [`access`]), of [`quota`]s and of the [`audit`] trail, and their application
-//!                   to the Kafka API ([`kafka`]).
+//! What it is        the rules of logins ([`admission`], [`user`], [`sasl`], [`penalty`]), of
+//!                   access ([`acl`], [`access`]), of [`quota`]s and of the [`audit`] trail, and
+//!                   their application to the Kafka API ([`kafka`]).
 //! What it is not    TLS, sockets, threads or storage. Users, ACLs and quotas are entries of the
 //!                   catalog, which replicates them.
 //! Invariants        1. whatever is not allowed is denied.
@@ -13,6 +13,7 @@
 
 pub mod access;
 pub mod acl;
+pub mod admission;
 pub mod audit;
 pub mod certificate;
 pub mod kafka;

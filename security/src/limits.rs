@@ -23,6 +23,10 @@ pub const SALT_BYTES_DEFAULT: usize = 32;
 /// connection.
 pub const LOGIN_FRAME_BYTES_MAX: usize = 8 * 1024;
 
+/// Time for which a login keeps its slot in any case. After it, an address with fewer slots can
+/// take the slot over, and the connection is closed.
+pub const LOGIN_SLOT_GRACE: Duration = Duration::from_secs(1);
+
 /// Delay after the first failed login from an address. It doubles with each further one.
 pub const PENALTY_MIN: Duration = Duration::from_millis(100);
 

@@ -55,6 +55,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
             "daemon-runtime",
             "kafka-lite",
             "replication",
+            "security",
             "storage",
         ],
     ),

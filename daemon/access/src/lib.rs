@@ -4,15 +4,15 @@
 //! Invariants        1. a client of an authenticated listener has no rights until it has logged in.
 //!                   2. a connection keeps no index of the ACLs, so that idle connections do not
 //!                      keep old ones alive.
-//! Reading order     [`listener`], [`entrance`], [`session`], [`client`], [`audit`].
+//! Reading order     [`listener`], [`entrance`], [`admission`], [`session`], [`client`], [`audit`].
 
+pub mod admission;
 pub mod audit;
 mod client;
 pub mod entrance;
 pub mod limits;
 pub mod listener;
 mod session;
-mod slots;
 pub mod ticket;
 
 use std::cell::{OnceCell, RefCell};
@@ -20,6 +20,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kafka_lite::catalog::CatalogSnapshot;
+use node::admission::Admission;
 use node::shard::Shard;
 use node::shard::service::Service;
 use runtime::io::helper_thread::Helper;
@@ -32,7 +33,6 @@ use tracing::error;
 pub use self::client::Client;
 pub use self::listener::Listener;
 pub use self::session::Session;
-use self::slots::LoginSlots;
 
 /// An index of the ACLs, with the version of the catalog at which they last changed.
 type VersionedIndex = Option<(u64, Arc<AclIndex>)>;
@@ -43,7 +43,7 @@ static NEWEST_INDEX: Mutex<VersionedIndex> = Mutex::new(None);
 /// What access control keeps on one shard.
 pub struct AccessService {
     index: RefCell<VersionedIndex>,
-    slots: Rc<LoginSlots>,
+    admission: Arc<Admission>,
     /// The thread that hashes passwords.
     hasher: OnceCell<Helper>,
     /// Wakes the writer of the audit topic, on shard 0.
@@ -55,7 +55,7 @@ impl AccessService {
     pub fn new(shard: &Shard) -> Rc<Self> {
         Rc::new(Self {
             index: RefCell::default(),
-            slots: LoginSlots::new(shard.shard_count()),
+            admission: admission::of_shard(shard.shard_count()),
             hasher: OnceCell::new(),
             audit_pending: Notify::default(),
         })

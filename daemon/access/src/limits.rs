@@ -6,15 +6,21 @@ use node::limit_events::Limit;
 
 /// TLS handshakes and logins in progress in the whole process. Each may buffer about 80 KiB, so all
 /// take 10 MiB at most. Further connections wait and are not read.
-pub(crate) const LOGINS_MAX: u64 = 128;
+pub(crate) const LOGINS_MAX: usize = 128;
 
 /// Those of them that come from one address. With the delay of 3 s, one address gets about ten
 /// guesses a second. Further connections wait.
-pub(crate) const LOGINS_PER_ORIGIN_MAX: u64 = 32;
+pub(crate) const LOGINS_PER_ORIGIN_MAX: usize = 32;
 
-/// Connections from one address that may wait for their login, however low the limit on all
-/// connections is: a client opens several at once. Further ones are closed.
-pub(crate) const WAITING_PER_ORIGIN_MIN: u64 = 16;
+/// Connections that may be open before their login, however low the limit on all connections is: a
+/// client opens several at once. Above it, one is evicted.
+pub(crate) const PLACES_MIN: u64 = 16;
+
+/// Pause while a new connection waits for an evicted one to end.
+pub(crate) const EVICTION_WAIT: Duration = Duration::from_millis(1);
+
+/// Such pauses for one connection. After them it is refused.
+pub(crate) const EVICTION_WAIT_STEPS: u32 = 20;
 
 /// Time for a new connection to send its first byte, then for its TLS handshake, then for its SASL
 /// exchange. After it the connection is closed.

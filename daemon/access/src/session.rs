@@ -8,28 +8,26 @@ use std::time::Duration;
 
 use kafka_lite::catalog::{CatalogSnapshot, Topic, TopicId};
 use kafka_lite::error_code::ErrorCode;
+use node::admission::Applicant;
 use node::shard::Shard;
 use security::access::Resource;
 use security::acl::Operation;
-use security::penalty::Penalties;
 use security::quota::{self, Direction, Quota, Usage};
 use security::user;
 use storage::disk::Clock;
 
-use super::limits::{LOGIN_QUEUE, LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED_TOPICS_MAX};
-use super::slots::LoginSlot;
+use super::limits::{LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED_TOPICS_MAX};
 use super::{AccessService, Client, lock};
 
-/// The connections of one client are spread over the shards, so these belong to the process.
-static PENALTIES: LazyLock<Mutex<Penalties>> = LazyLock::new(Mutex::default);
+/// The connections of one client are spread over the shards, so this belongs to the process.
 static USAGE: LazyLock<Mutex<Usage>> = LazyLock::new(Mutex::default);
 
 /// A [`Client`] with what its connection keeps.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
-    /// Held from the first byte until the login has succeeded, or has failed and been delayed.
-    slot: RefCell<Option<Box<LoginSlot>>>,
+    /// Held from the accept until the login has succeeded, or has failed and been delayed.
+    pub(super) applicant: RefCell<Option<Arc<Applicant>>>,
     /// The catalog when the login began: a password that is changed during it must not count.
     login_catalog: RefCell<Option<Arc<CatalogSnapshot>>>,
     /// A version of the catalog, and what was allowed under it.
@@ -60,31 +58,28 @@ impl Session {
     pub fn new(client: Client) -> Self {
         Self {
             client,
-            slot: RefCell::default(),
+            applicant: RefCell::default(),
             login_catalog: RefCell::default(),
             allowed: RefCell::default(),
             quotas: RefCell::default(),
         }
     }
 
-    /// Waits until the client may log in; false if that takes too long.
+    /// Waits until the client may log in; false if that takes too long or it is evicted.
     pub async fn begin_login(&self, shard: &Shard) -> bool {
-        let slot = shard
-            .service::<AccessService>()
-            .slots
-            .acquire(self.peer.ip());
-        let Ok(slot) = monoio::time::timeout(LOGIN_QUEUE_TIMEOUT, slot).await else {
-            LOGIN_QUEUE.reached(format_args!("client {}", self.peer));
+        let admission = &shard.service::<AccessService>().admission;
+        let new = || Arc::new(admission.without_place(self.peer));
+        let applicant = Arc::clone(self.applicant.borrow_mut().get_or_insert_with(new));
+        if !applicant.wait_for_slot(LOGIN_QUEUE_TIMEOUT).await {
             return false;
-        };
-        self.slot.replace(Some(Box::new(slot)));
+        }
         self.login_catalog.replace(Some(shard.catalog()));
         true
     }
 
     /// Lets the next client log in.
-    pub(super) fn end_login(&self) {
-        self.slot.take();
+    pub fn end_login(&self) {
+        self.applicant.take();
         self.login_catalog.take();
     }
 
@@ -113,8 +108,7 @@ impl Session {
     ) {
         self.client.report_failure(shard, user, mechanism, reason);
         if user.is_some() {
-            let delay = lock(&PENALTIES).handle_failure(shard.clock().now(), self.peer.ip());
-            monoio::time::sleep(delay).await;
+            self.delay_refusal().await;
         }
         self.end_login();
     }
@@ -122,7 +116,13 @@ impl Session {
     /// Checks a user name and a password, and accepts or rejects the client.
     pub async fn log_in(&self, shard: &Rc<Shard>, user: &str, password: Vec<u8>) -> bool {
         const MECHANISM: &str = "password";
-        let is_right = super::verify_password(shard, user, password).await;
+        // HMAC pads its key with zeros, so trailing ones would not change the hash.
+        let is_padded = password.ends_with(&[0]);
+        let verified = super::verify_password(shard, user, password);
+        let Some(is_verified) = self.unless_evicted(verified).await else {
+            return false;
+        };
+        let is_right = is_verified && !is_padded;
         match is_right {
             true => self.accept(shard, user, MECHANISM),
             false => {

@@ -18,12 +18,12 @@ static MQTT_CONNECTIONS_MAX: Limit = Limit::new(
     "connection refused: too many MQTT connections",
     "raise mqtt.connections.max or `memory`",
 );
-static MAX_CONNECTIONS_PER_IP: Limit = Limit::new(
+pub(crate) static MAX_CONNECTIONS_PER_IP: Limit = Limit::new(
     "max_connections_per_ip",
     "connection refused: too many connections from one address",
     "raise max.connections.per.ip",
 );
-static OPEN_FILES: Limit = Limit::new(
+pub(crate) static OPEN_FILES: Limit = Limit::new(
     "open_files",
     "connection refused: connections may use only half of the open file limit",
     "raise ulimit -n (LimitNOFILE with systemd)",
@@ -93,7 +93,8 @@ impl ConnectionTicket {
             [Protocol::Kafka, Protocol::Mqtt].map(|one| process.connection_count(one));
         // In a cluster an MQTT client may need a second socket, to the home node.
         let relayed = mqtt * u64::from(process.endpoint.is_some());
-        if kafka + mqtt + relayed >= process.open_files >> 1 {
+        if kafka + mqtt + relayed + super::admission::descriptor_count() >= process.open_files >> 1
+        {
             return Err((&OPEN_FILES, process.open_files));
         }
         let per_address_max = process.config.max_connections_per_ip;

@@ -24,10 +24,8 @@ use security::access::{Access, Resource};
 use security::acl::Operation;
 use security::kafka::changes::UNKNOWN;
 use security::limits::LOGIN_FRAME_BYTES_MAX;
-use tokio::sync::Semaphore;
 
 use super::listener::Peer;
-use crate::limits::ADMIN_CONNECTIONS_MAX;
 
 /// The routes for probes, which cannot log in and learn only whether the broker is well.
 const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
@@ -36,8 +34,6 @@ const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 pub(super) struct Guard {
     listener: Arc<Listener>,
     control: Arc<Control>,
-    /// Bounds the logins on the shard, which go on when their client hangs up.
-    logins: Arc<Semaphore>,
 }
 
 /// The client of a request, as an extension of that request.
@@ -67,20 +63,16 @@ enum Proof {
 
 impl Guard {
     pub(super) fn new(listener: Arc<Listener>, control: Arc<Control>) -> Arc<Self> {
-        let logins = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
-        Arc::new(Self {
-            listener,
-            control,
-            logins,
-        })
+        Arc::new(Self { listener, control })
     }
 
     /// The client with its rights; `None` if it has not proved who it is.
-    async fn log_in(&self, client: Client, proof: Proof) -> Option<(Client, Access)> {
-        let permit = Arc::clone(&self.logins).acquire_owned().await.ok()?;
+    async fn log_in(&self, peer: &Peer, client: Client, proof: Proof) -> Option<(Client, Access)> {
+        // The login and its penalty go on when the client hangs up, and count until they end.
+        let standing = peer.standing().clone();
         let control = Arc::clone(&self.control);
         let login = tokio::spawn(async move {
-            let _permit = permit;
+            let _standing = standing;
             let checked = control.call(0, move |shard, answer| {
                 let shard = Rc::clone(shard);
                 drop(monoio::spawn(async move {
@@ -90,7 +82,9 @@ impl Guard {
             });
             checked.await.ok()?
         });
-        login.await.ok()?
+        let known = login.await.ok()??;
+        peer.admit().await;
+        Some(known)
     }
 }
 
@@ -132,6 +126,9 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let (path, is_read) = (request.uri().path().to_owned(), request.method().is_safe());
+    if !guard.listener.config.authenticates() {
+        peer.admit().await;
+    }
     if is_read && PUBLIC_PATHS.contains(&path.as_str()) {
         return next.run(request).await;
     }
@@ -142,7 +139,7 @@ pub(super) async fn guard(
     };
     let known = match proof {
         _ if !client.is_restricted() => Some((client, Access::Everything)),
-        Some(proof) => guard.log_in(client, proof).await,
+        Some(proof) => guard.log_in(&peer, client, proof).await,
         None => None,
     };
     let Some((client, access)) = known else {

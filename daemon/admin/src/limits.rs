@@ -2,8 +2,16 @@
 
 use std::time::Duration;
 
-/// Connections of admin HTTP that are open at once; later ones wait. Each may buffer 400 KiB.
+/// Connections of admin HTTP that are served at once, and as many whose first request is being read
+/// or authenticated; later ones wait. Each may buffer 400 KiB.
 pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 16;
+
+/// Those of one address whose first request is being read or authenticated. Later ones wait.
+pub(crate) const ADMIN_LOGINS_PER_ORIGIN_MAX: usize = 12;
+
+/// Connections that have not authenticated, including those that wait. Above it, one is evicted.
+/// Each takes two descriptors, so a low limit on open files lowers it.
+pub(crate) const ADMIN_PLACES_MAX: usize = 256;
 
 /// Longest time that a connection of admin HTTP is open when it waits for its peer; then it is
 /// closed. Longer than a page may take.

@@ -3,32 +3,38 @@
 //! What it is        a listener for axum, which bounds neither number nor time. What a connection
 //!                   may buffer (hyper: 400 KiB of headers) times their number is all that the
 //!                   control thread holds for others.
-//! Invariants        1. at most [`ADMIN_CONNECTIONS_MAX`] are open; later ones wait in the backlog
-//!                      of the socket.
+//! Invariants        1. at most [`ADMIN_CONNECTIONS_MAX`] are served. Until its first request is
+//!                      authenticated, a connection is subject to `node::admission` instead.
 //!                   2. none is open for longer than [`ADMIN_CONNECTION_TIMEOUT`], so that silent
 //!                      ones do not keep others out.
 
+use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
+use node::admission::{Admission, Applicant, SLOT_CHECK_INTERVAL};
 use node::limit_events::Limit;
 use node::shard::control::Control;
+use runtime::sys::process::open_files_max;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, timeout};
 
 use super::transport::Transport;
-use crate::limits::{ADMIN_CONNECTION_TIMEOUT, ADMIN_CONNECTIONS_MAX};
+use crate::limits::{
+    ADMIN_CONNECTION_TIMEOUT, ADMIN_CONNECTIONS_MAX, ADMIN_LOGINS_PER_ORIGIN_MAX, ADMIN_PLACES_MAX,
+};
 
 static ADMIN_CONNECTIONS: Limit = Limit::new(
     "admin_connections",
-    "too many admin HTTP connections: further ones wait",
+    "too many admin HTTP connections: further ones wait, or one that has not logged in is closed",
     "the limit is fixed, close unused connections to admin.listen",
 );
 static ADMIN_TIMEOUT: Limit = Limit::new(
@@ -42,7 +48,17 @@ pub(super) struct AdminListener {
     listener: TcpListener,
     /// `None` while the broker has no shards.
     served: Option<(Arc<access::Listener>, Arc<Control>)>,
-    places: Arc<Semaphore>,
+    admission: Arc<Admission>,
+    places_max: usize,
+    /// For the connections that have authenticated.
+    permits: Arc<Semaphore>,
+}
+
+/// What a connection counts against. A clone keeps that taken after the connection has ended.
+#[derive(Clone, Debug)]
+pub(super) enum Standing {
+    Unauthenticated { _applicant: Arc<Applicant> },
+    Served { _permit: Arc<OwnedSemaphorePermit> },
 }
 
 /// The other end of a connection, as its requests see it.
@@ -51,6 +67,30 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// Of its certificate; set by the handshake.
     pub(super) common_name: Arc<OnceLock<String>>,
+    standing: Arc<Mutex<Standing>>,
+    permits: Arc<Semaphore>,
+}
+
+impl Peer {
+    pub(super) fn standing(&self) -> MutexGuard<'_, Standing> {
+        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The client has authenticated, or need not: waits until its connection may be served.
+    pub(super) async fn admit(&self) {
+        if matches!(*self.standing(), Standing::Served { .. }) {
+            return;
+        }
+        if self.permits.available_permits() == 0 {
+            ADMIN_CONNECTIONS.reached(format_args!("limit {ADMIN_CONNECTIONS_MAX}"));
+        }
+        // The semaphore is never closed.
+        if let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await {
+            *self.standing() = Standing::Served {
+                _permit: Arc::new(permit),
+            };
+        }
+    }
 }
 
 impl Connected<IncomingStream<'_, AdminListener>> for Peer {
@@ -66,11 +106,14 @@ impl AdminListener {
     ) -> Self {
         ADMIN_CONNECTIONS.register();
         ADMIN_TIMEOUT.register();
-        let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
+        let (slots, per_origin) = (ADMIN_CONNECTIONS_MAX, ADMIN_LOGINS_PER_ORIGIN_MAX);
+        let affordable = usize::try_from(open_files_max() >> 4).unwrap_or(usize::MAX);
         Self {
             listener,
             served,
-            places,
+            admission: Admission::new(&ADMIN_CONNECTIONS, slots, per_origin),
+            places_max: affordable.clamp(ADMIN_CONNECTIONS_MAX, ADMIN_PLACES_MAX),
+            permits: Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX)),
         }
     }
 }
@@ -80,27 +123,48 @@ impl Listener for AdminListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (AdminConnection, SocketAddr) {
-        if self.places.available_permits() == 0 {
-            ADMIN_CONNECTIONS.reached(format_args!("limit {ADMIN_CONNECTIONS_MAX}"));
-        }
-        let place = Arc::clone(&self.places).acquire_owned().await.ok();
         let (stream, address) = Listener::accept(&mut self.listener).await;
+        let applicant = (self.admission).accept(self.places_max, address, stream.as_raw_fd());
+        let applicant = Arc::new(applicant);
         let peer = Peer {
             address,
             common_name: Arc::default(),
+            standing: Arc::new(Mutex::new(Standing::Unauthenticated {
+                _applicant: Arc::clone(&applicant),
+            })),
+            permits: Arc::clone(&self.permits),
+        };
+        let (own_peer, served) = (peer.clone(), self.served.clone());
+        let transport = async move {
+            match wait_for_slot(&stream, &applicant).await {
+                true => Transport::new(stream, &own_peer, served.as_ref()),
+                false => Transport::Failed,
+            }
         };
         let connection = AdminConnection {
-            stream: Transport::new(stream, &peer, self.served.as_ref()),
+            stream: Transport::Waiting(Box::pin(transport)),
             peer,
             unserved_peer: Some(address),
             end: Box::pin(sleep(ADMIN_CONNECTION_TIMEOUT)),
-            _place: place,
         };
         (connection, address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+}
+
+/// Waits for the first byte and then for a slot; false if the connection is evicted.
+async fn wait_for_slot(stream: &TcpStream, applicant: &Applicant) -> bool {
+    if stream.readable().await.is_err() {
+        return false;
+    }
+    loop {
+        let slot = poll_fn(|context| applicant.poll_slot(context));
+        if let Ok(has_slot) = timeout(SLOT_CHECK_INTERVAL, slot).await {
+            return has_slot;
+        }
     }
 }
 
@@ -112,8 +176,6 @@ pub(super) struct AdminConnection {
     /// routine and not reported.
     unserved_peer: Option<SocketAddr>,
     end: Pin<Box<Sleep>>,
-    /// Always there: the semaphore is never closed.
-    _place: Option<OwnedSemaphorePermit>,
 }
 
 impl AdminConnection {

@@ -24,6 +24,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// The state of a connection.
 pub(super) enum Transport {
+    /// For its first byte and a login slot.
+    Waiting(Pin<Box<dyn Future<Output = Self> + Send>>),
     Handshaking(Box<Handshake>),
     Open(Box<dyn Duplex>),
     Failed,
@@ -61,6 +63,9 @@ impl Transport {
         context: &mut Context<'_>,
         step: impl FnOnce(Pin<&mut Box<dyn Duplex>>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
+        if let Self::Waiting(admitted) = self {
+            *self = ready!(admitted.as_mut().poll(context));
+        }
         if let Self::Handshaking(handshake) = self {
             let accepted = ready!(Pin::new(&mut handshake.accept).poll(context));
             *self = match accepted {
@@ -87,7 +92,7 @@ impl Transport {
         }
         match self {
             Self::Open(stream) => step(Pin::new(stream), context),
-            Self::Handshaking(_) | Self::Failed => {
+            Self::Waiting(_) | Self::Handshaking(_) | Self::Failed => {
                 Poll::Ready(Err(io::ErrorKind::NotConnected.into()))
             }
         }

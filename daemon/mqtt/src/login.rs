@@ -96,6 +96,7 @@ impl Login {
     ) -> Result<(), ReasonCode> {
         let Some(user) = &connect.user_name else {
             return if self.allows_anonymous {
+                connection.session.end_login();
                 Ok(())
             } else {
                 Err(ReasonCode::NotAuthorized)
@@ -108,6 +109,10 @@ impl Login {
         let Some(helper) = self.helper.get() else {
             return Err(ReasonCode::ServerUnavailable);
         };
+        let slot = connection.session.begin_login(shard);
+        if connection.unless_closed(slot).await != Some(true) {
+            return Err(ReasonCode::Unspecified);
+        }
         let turn = connection.unless_closed(self.turns.reserve(1)).await;
         let _turn = turn.ok_or(ReasonCode::Unspecified)?;
         let (loaded, user) = (Arc::clone(&self.loaded), Arc::clone(user));
@@ -125,6 +130,10 @@ impl Login {
         connection
             .session
             .record(shard, kind, user, &[("mechanism", "password file")]);
+        if outcome.is_err() {
+            connection.session.delay_refusal().await;
+        }
+        connection.session.end_login();
         outcome
     }
 }

@@ -7,6 +7,7 @@
 //!                      written.
 //!                   2. nothing is read from a client before a home has accepted it.
 
+use std::future::ready;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::pin::pin;
@@ -17,7 +18,7 @@ use access::{Client, Listener, Session};
 use config::listener::Authentication;
 use futures_util::future::join;
 use node::peers::{self, Tunnel};
-use node::shard::{ConnectionId, Shard};
+use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
 use serde::{Deserialize, Serialize};
@@ -73,25 +74,25 @@ pub async fn serve(
 ) {
     let client = RelayedClient::of(&shard, &session, framing);
     // Each step is boxed, so that a connection takes the memory of its current one only.
-    match Box::pin(find_home(&shard, client)).await {
+    match Box::pin(find_home(&shard, &session, client)).await {
         Some(Found::Here) => Box::pin(reader::serve(shard, stream, session, id, framing)).await,
         Some(Found::There(tunnel)) => {
             // This frees its login slot.
             drop(session);
             Box::pin(relay(stream, *tunnel)).await;
         }
-        None if shard.is_stopping() => {}
+        None if shard.is_stopping() || session.unless_evicted(ready(())).await.is_none() => {}
         None => refusals::NO_HOME.reached(format_args!("closing client {}", session.peer)),
     }
 }
 
-async fn find_home(shard: &Rc<Shard>, client: RelayedClient) -> Option<Found> {
+async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) -> Option<Found> {
     let deadline = shard.clock().now() + MQTT_HOME_WAIT;
     let is_over = || shard.is_stopping() || shard.clock().now() >= deadline;
     let turns = &shard.service::<MqttService>().relay_turns;
     let _turn = match home::is_here(shard) {
         true => return Some(Found::Here),
-        false => turns.reserve(1).await,
+        false => session.unless_evicted(turns.reserve(1)).await?,
     };
     // The turn may have taken long, so there is one attempt in any case.
     loop {
@@ -203,6 +204,9 @@ async fn admit(
     tunnel.accept().await.ok()?;
     let session = Session::new(client.identity(shard)?);
     let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip())?;
+    if session.listener.takes_passwords() || session.uses_password_file(shard, Protocol::Mqtt) {
+        session.take_place(shard, Protocol::Mqtt, tunnel.stream.descriptor());
+    }
     if session.listener.takes_passwords() && !session.begin_login(shard).await {
         return None;
     }

@@ -6,6 +6,7 @@
 //!
 //! Reading order     [`shard`], [`shard_state`], [`append`], [`partition`], [`controller`].
 
+pub mod admission;
 pub mod append;
 pub mod controller;
 pub mod health;

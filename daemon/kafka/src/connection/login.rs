@@ -19,7 +19,9 @@ pub(super) async fn log_in(shard: &Rc<Shard>, stream: &mut Stream, session: &Ses
     let timeout = LOGIN_TIMEOUT / shard.config().timeout_divisor();
     let nonce = uuid::Uuid::new_v4().simple().to_string();
     let mut login = Login::new(session.listener.config.has_tls(), nonce);
-    let outcome = monoio::time::timeout(timeout, exchange(shard, stream, &mut login)).await;
+    let exchanged = session.unless_evicted(exchange(shard, stream, &mut login));
+    let outcome = monoio::time::timeout(timeout, exchanged).await;
+    let outcome = outcome.map(Option::flatten);
     let outcome = outcome.unwrap_or_else(|_| Some(Step::violation("timeout during the login")));
     let (response, is_accepted) = match outcome {
         Some(Step::Accept(response, user)) => {

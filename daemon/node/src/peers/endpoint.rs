@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::sync::atomic::AtomicU32;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use cluster::control::{Claimant, Credentials, Rejection, offered_versions};
 use cluster::leaders::LeaderTable;
@@ -12,8 +12,10 @@ use config::cluster::{ClusterConfig, is_unspecified};
 use config::{HostPort, machine_name};
 use runtime::data_directory::{Identity, Origin, Progress};
 
+use super::listener::Handshakes;
 use super::time::SharedTime;
 use super::tls::Tls;
+use crate::admission::Admission;
 use crate::shard::Shard;
 
 /// A bound RPC port with the keys of the cluster. It exists before the node has an identity.
@@ -23,6 +25,8 @@ pub struct Endpoint {
     advertised: HostPort,
     process_id: u64,
     pub(super) tls: Tls,
+    /// The connections that are served before the shards are open.
+    pub(super) visitors: Arc<Admission>,
     leaders: Mutex<LeaderTable>,
     credentials: Mutex<Credentials>,
     pub(super) rejection: OnceLock<Rejection>,
@@ -43,6 +47,7 @@ impl Endpoint {
             listener,
             process_id: uuid::Uuid::new_v4().as_u64_pair().1,
             tls: Tls::from_secret(secret).map_err(io::Error::other)?,
+            visitors: Handshakes::default().0,
             leaders: Mutex::default(),
             credentials: Mutex::default(),
             rejection: OnceLock::new(),

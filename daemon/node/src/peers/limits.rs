@@ -9,8 +9,15 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for preamble, TLS handshake and greeting together. The connection is closed after it.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections of one shard that have not finished their greeting. Further ones are closed.
+/// Connections of one shard that have not proved the secret. Above it, one is evicted.
 pub(super) const HANDSHAKES_MAX: usize = 128;
+
+/// TLS handshakes of one address on one shard. One with a wrong secret counts until its penalty has
+/// passed. Further connections wait.
+pub(super) const HANDSHAKES_PER_ORIGIN_MAX: usize = 64;
+
+/// Connections that a starting node serves, each by a thread. Above it, one is evicted.
+pub(super) const VISITORS_MAX: usize = 32;
 
 /// Pause after the first failed attempt to connect; it doubles with each further one.
 pub(super) const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(20);

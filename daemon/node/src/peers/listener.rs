@@ -5,6 +5,7 @@
 //! Invariant         nothing changes before the other end has proved the secret and its greeting
 //!                   is accepted.
 
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
@@ -26,35 +27,34 @@ use runtime::stream::Stream;
 use runtime::sys::socket;
 use tracing::warn;
 
-use super::limits::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, LINK_SETUP_WAIT, REDIAL_PAUSE_MAX};
+use super::limits::{
+    HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HANDSHAKES_PER_ORIGIN_MAX, LINK_SETUP_WAIT, REDIAL_PAUSE_MAX,
+};
 use super::link::Link;
 use super::rejections::{self, invalid};
 use super::session::Session;
-use super::{Endpoint, beats, claimants, inbound, poll_until, tunnel, within};
+use super::{Endpoint, beats, claimants, inbound, poll_until, tls, tunnel, within};
+use crate::admission::{Admission, Applicant};
 use crate::route::CONTROLLER_KEY;
 use crate::shard::Shard;
 
-/// Counts a connection that has not been accepted as a link yet.
-struct Handshake(Rc<Shard>);
+/// The connections of a shard that have not proved the secret.
+#[derive(Debug)]
+pub(super) struct Handshakes(pub(super) Arc<Admission>);
 
-impl Handshake {
-    fn begin(shard: &Rc<Shard>, other: SocketAddr) -> Option<Self> {
-        let count = &shard.peers().handshakes;
-        if count.get() >= HANDSHAKES_MAX {
-            rejections::HANDSHAKES.reached(other);
-            return None;
-        }
-        count.set(count.get() + 1);
-        Some(Self(Rc::clone(shard)))
+impl Default for Handshakes {
+    fn default() -> Self {
+        let limit = &rejections::HANDSHAKES;
+        Self(Admission::new(
+            limit,
+            HANDSHAKES_MAX,
+            HANDSHAKES_PER_ORIGIN_MAX,
+        ))
     }
 }
 
-impl Drop for Handshake {
-    fn drop(&mut self) {
-        let count = &self.0.peers().handshakes;
-        count.set(count.get() - 1);
-    }
-}
+/// A new connection on its shard, with its place until it has proved the secret.
+struct Handshake(Rc<Shard>, Cell<Option<Applicant>>);
 
 /// Registers the RPC port with this shard's runtime.
 pub(super) fn open(endpoint: &Endpoint) -> io::Result<TcpListener> {
@@ -75,7 +75,7 @@ pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>, listener: Tcp
             Ok((socket, other)) => {
                 is_logged = false;
                 let endpoint = Arc::clone(&endpoint);
-                spawn_connection(&shard, other, move |handshake| {
+                spawn_connection(&shard, other, socket.as_raw_fd(), move |handshake| {
                     identify(handshake, endpoint, socket, other)
                 });
             }
@@ -92,15 +92,16 @@ pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>, listener: Tcp
 fn spawn_connection<F: Future<Output = io::Result<()>> + 'static>(
     shard: &Rc<Shard>,
     other: SocketAddr,
+    descriptor: RawFd,
     serve: impl FnOnce(Handshake) -> F,
 ) {
-    if let Some(served) = Handshake::begin(shard, other).map(serve) {
-        drop(monoio::spawn(async move {
-            if let Err(error) = served.await {
-                rejections::report(other, &error);
-            }
-        }));
-    }
+    let applicant = (shard.peers().handshakes.0).accept(HANDSHAKES_MAX, other, descriptor);
+    let served = serve(Handshake(Rc::clone(shard), Cell::new(Some(applicant))));
+    drop(monoio::spawn(async move {
+        if let Err(error) = served.await {
+            rejections::report(other, &error);
+        }
+    }));
 }
 
 async fn identify(
@@ -114,20 +115,25 @@ async fn identify(
     let descriptor = socket.as_raw_fd();
     let preamble = or_shut_down(descriptor, read_preamble(&mut socket)).await?;
     let (Preamble::Link { shard: sender } | Preamble::Tunnel { shard: sender }) = preamble else {
-        return answer_visit(&shard, secure(&shard, &endpoint, socket).await?).await;
+        return answer_visit(&shard, secure(&handshake, &endpoint, socket).await?).await;
     };
     drop(handshake);
     let socket = socket::release(socket);
     let target = sender.checked_rem(shard.shard_count()).unwrap_or(0);
     shard.send(target, move |there| {
-        spawn_connection(there, other, move |handshake| async move {
-            let socket = TcpStream::from_std(socket)?;
-            if matches!(preamble, Preamble::Tunnel { .. }) {
-                let stream = accept_tls(&endpoint, socket).await?;
-                return tunnel::receive(&handshake.0, stream).await;
-            }
-            serve_link(handshake, &endpoint, socket, other).await
-        });
+        spawn_connection(
+            there,
+            other,
+            socket.as_raw_fd(),
+            move |handshake| async move {
+                let socket = TcpStream::from_std(socket)?;
+                if matches!(preamble, Preamble::Tunnel { .. }) {
+                    let stream = accept_tls(&handshake, &endpoint, socket).await?;
+                    return tunnel::receive(&handshake.0, stream).await;
+                }
+                serve_link(handshake, &endpoint, socket, other).await
+            },
+        );
     });
     Ok(())
 }
@@ -159,16 +165,27 @@ async fn read_preamble(socket: &mut TcpStream) -> io::Result<Preamble> {
     Preamble::decode(bytes.as_slice().try_into().map_err(invalid)?).map_err(invalid)
 }
 
-async fn secure(shard: &Shard, endpoint: &Endpoint, socket: TcpStream) -> io::Result<Link> {
-    let stream = accept_tls(endpoint, socket).await?;
-    Ok(Link::new(stream, &shard.peers().traffic))
+async fn secure(handshake: &Handshake, endpoint: &Endpoint, socket: TcpStream) -> io::Result<Link> {
+    let stream = accept_tls(handshake, endpoint, socket).await?;
+    Ok(Link::new(stream, &handshake.0.peers().traffic))
 }
 
-async fn accept_tls(endpoint: &Endpoint, socket: TcpStream) -> io::Result<Stream> {
+async fn accept_tls(
+    handshake: &Handshake,
+    endpoint: &Endpoint,
+    socket: TcpStream,
+) -> io::Result<Stream> {
+    let applicant = handshake.1.take().ok_or(io::ErrorKind::AlreadyExists)?;
+    if !applicant.wait_for_slot(HANDSHAKE_TIMEOUT).await {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    }
     let mut stream = Stream::new(socket);
     let config = Arc::clone(&endpoint.tls.server);
-    stream.accept_tls(config, HANDSHAKE_TIMEOUT).await?;
-    Ok(stream)
+    let result = stream.accept_tls(config, HANDSHAKE_TIMEOUT).await;
+    if result.as_ref().is_err_and(tls::is_wrong_secret) {
+        Arc::new(applicant).penalize();
+    }
+    result.map(|()| stream)
 }
 
 /// Without a handler the connection is closed, and the visitor tries again.
@@ -195,7 +212,7 @@ async fn serve_link(
     other: SocketAddr,
 ) -> io::Result<()> {
     let shard = &Rc::clone(&handshake.0);
-    let mut link = secure(shard, endpoint, socket).await?;
+    let mut link = secure(&handshake, endpoint, socket).await?;
     let greeted = within(HANDSHAKE_TIMEOUT, link.reader.extended_message()).await?;
     let (greeting, credentials): (Greeting, Option<Credentials>) = greeted;
     if greeting.lane == Lane::Beats && shard.id() != beats::SHARD {
@@ -215,7 +232,6 @@ async fn serve_link(
     let response = GreetingResponse { card, refusal };
     let response = (response, own.credentials, rejection.flatten());
     link.writer.send(&response).await?;
-    drop(handshake);
     match verdict {
         Err(_refused) => Ok(()),
         Ok(None) => beats::receive(shard, endpoint, link, &greeting.card).await,

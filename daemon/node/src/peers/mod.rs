@@ -30,7 +30,7 @@ mod tls;
 mod tunnel;
 mod visit;
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
@@ -58,6 +58,7 @@ use self::leaders::Claims;
 pub(crate) use self::leaders::announce;
 use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
+use self::listener::Handshakes;
 use self::outbound::Outbound;
 use self::session::Session;
 pub(crate) use self::session::registered_address;
@@ -80,7 +81,7 @@ pub(crate) struct Peers {
     tunnel_handler: TunnelHandler,
     received: ReceiveBudget,
     traffic: Rc<Traffic>,
-    handshakes: Cell<usize>,
+    handshakes: Handshakes,
     lookups: OnceCell<Result<Helper, TooManySenders>>,
     stopped: Step,
 }

@@ -36,7 +36,7 @@ static NODE_ID: Limit = Limit::new(
 );
 pub(super) static HANDSHAKES: Limit = Limit::new(
     "peer_handshakes",
-    "RPC connection refused: too many connections have not completed their handshake",
+    "RPC connection closed: too many connections have not completed their handshake",
     "check what else connects to the RPC port",
 );
 

@@ -4,6 +4,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use cluster::link::{
@@ -13,6 +14,7 @@ use cluster::link::{
 use config::HostPort;
 use rustls::{ClientConnection, ServerConnection, StreamOwned};
 
+use super::limits::VISITORS_MAX;
 use super::rejections::{self, invalid};
 use super::{Endpoint, tls};
 
@@ -61,6 +63,7 @@ impl Endpoint {
         answer: impl FnOnce(&[u8]) -> Vec<u8>,
     ) -> io::Result<Option<NodeCard>> {
         let visitor = socket.peer_addr()?;
+        let _place = (self.visitors).accept(VISITORS_MAX, visitor, socket.as_raw_fd());
         let exchange = || {
             let mut socket = Timed::new(socket, timeout)?;
             let mut preamble = [0; PREAMBLE_BYTES];

@@ -1,7 +1,7 @@
 //! Sending on a socket without waiting, beside the runtime that owns it.
 
 use std::io::{self, IoSlice};
-use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd, RawFd};
+use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -52,6 +52,17 @@ fn shut(descriptor: RawFd, how: Shutdown) {
     // SAFETY: the caller owns the open socket and keeps it open during this call.
     let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
     let _ignored: Result<(), rustix::io::Errno> = shutdown(socket, how);
+}
+
+/// A second descriptor of a socket. The connection stays open until both are closed.
+///
+/// The caller owns the socket.
+///
+/// # Errors
+/// No descriptor is free.
+pub fn duplicate(descriptor: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: the caller owns the open socket and keeps it open during this call.
+    unsafe { BorrowedFd::borrow_raw(descriptor) }.try_clone_to_owned()
 }
 
 /// How a peer has ended a connection.

@@ -21,8 +21,9 @@ use crate::start::not_started::{NotStarted, failure};
 /// Interval at which the RPC listener is checked for visitors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
-/// Visitors that are served at once, each by a thread; the others wait in the listener's backlog.
-const VISITORS_MAX: usize = 16;
+/// Threads that serve visitors. The endpoint evicts connections well below this number, so it only
+/// bounds those whose eviction has not ended them yet.
+const VISITORS_MAX: usize = 64;
 
 /// The RPC addresses of the first members that have contacted this process.
 #[derive(Clone, Default)]

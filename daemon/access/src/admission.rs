@@ -1,0 +1,138 @@
+//! The places of Kafka and MQTT clients that have not logged in, and the end of their wait.
+//!
+//! Invariants        1. each protocol has its own places, which all shards share.
+//!                   2. they cover half of its connections at most, and give way at the limit, so
+//!                      strangers cannot keep out the operator or other addresses.
+
+use std::net::IpAddr;
+use std::os::fd::RawFd;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use node::admission::{Admission, Evicted, SharedPlaces};
+use node::limit_events::Limit;
+use node::shard::{Protocol, Shard, ShardId};
+
+use super::limits::{
+    EVICTION_WAIT, EVICTION_WAIT_STEPS, LOGIN_QUEUE, LOGINS_MAX, LOGINS_PER_ORIGIN_MAX, PLACES_MIN,
+};
+use super::ticket::{ConnectionTicket, MAX_CONNECTIONS_PER_IP, OPEN_FILES};
+use super::{AccessService, Session};
+
+static KAFKA: LazyLock<SharedPlaces> = LazyLock::new(SharedPlaces::default);
+static MQTT: LazyLock<SharedPlaces> = LazyLock::new(SharedPlaces::default);
+
+/// The login slots of one shard.
+pub(super) fn of_shard(shard_count: u16) -> Arc<Admission> {
+    let share = |count: usize| count.div_ceil(usize::from(shard_count.max(1)));
+    let (all, per_origin) = (share(LOGINS_MAX).max(4), share(LOGINS_PER_ORIGIN_MAX));
+    Admission::new(&LOGIN_QUEUE, all, per_origin)
+}
+
+/// The descriptors that places hold in addition to their connections.
+pub(super) fn descriptor_count() -> u64 {
+    u64::try_from(KAFKA.count() + MQTT.count()).unwrap_or(u64::MAX)
+}
+
+/// The places of a protocol, then those of the other one.
+fn places(protocol: Protocol) -> [&'static SharedPlaces; 2] {
+    match protocol {
+        Protocol::Kafka => [&KAFKA, &MQTT],
+        Protocol::Mqtt | Protocol::MqttWebSocket => [&MQTT, &KAFKA],
+    }
+}
+
+fn capacity(shard: &Shard, protocol: Protocol) -> usize {
+    let process = shard.process();
+    let connections_max = match protocol {
+        Protocol::Kafka => process.connections_max,
+        Protocol::Mqtt | Protocol::MqttWebSocket => process.mqtt_connections_max,
+    };
+    let places = (connections_max >> 1).min(process.open_files >> 3);
+    usize::try_from(places.max(PLACES_MIN)).unwrap_or(usize::MAX)
+}
+
+fn evict(shard: &Rc<Shard>, (id, owner): Evicted) {
+    shard.send(owner, move |owner| {
+        owner.service::<AccessService>().admission.evict(id);
+    });
+}
+
+/// As [`ConnectionTicket::issue`]. At a limit, a connection that has not logged in gives way.
+///
+/// # Errors
+/// A limit is reached, and no connection has given way.
+pub async fn issue_ticket(
+    shard: &Rc<Shard>,
+    address: IpAddr,
+    protocol: Protocol,
+    target: ShardId,
+) -> Result<ConnectionTicket, (&'static Limit, u64)> {
+    let issue = || ConnectionTicket::issue(shard.process(), address, protocol, target);
+    let mut issued = issue();
+    let [own, other] = places(protocol);
+    let evicted = match &issued {
+        Ok(_) => None,
+        Err((limit, _)) if limit.name == MAX_CONNECTIONS_PER_IP.name => None,
+        Err((limit, _)) if limit.name == OPEN_FILES.name && other.count() > own.count() => {
+            other.handle_connection_limit()
+        }
+        Err(_) => own.handle_connection_limit(),
+    };
+    let Some(evicted) = evicted else {
+        return issued;
+    };
+    evict(shard, evicted);
+    shard.yield_now().await;
+    for _ in 0..EVICTION_WAIT_STEPS {
+        issued = issue();
+        if issued.is_ok() {
+            break;
+        }
+        monoio::time::sleep(EVICTION_WAIT).await;
+    }
+    issued
+}
+
+impl Session {
+    /// Whether a client of this protocol is checked against `mqtt.password.file`.
+    pub fn uses_password_file(&self, shard: &Shard, protocol: Protocol) -> bool {
+        protocol != Protocol::Kafka
+            && !self.listener.is_table()
+            && shard.config().mqtt_password_file.is_some()
+    }
+
+    /// Takes a place until the login ends. Another connection may be closed for it.
+    pub fn take_place(&self, shard: &Rc<Shard>, protocol: Protocol, socket: RawFd) {
+        let [own, _] = places(protocol);
+        let admission = &shard.service::<AccessService>().admission;
+        let places = (own, capacity(shard, protocol));
+        let (applicant, evicted) = admission.accept_shared(places, shard.id(), self.peer, socket);
+        self.applicant.replace(Some(Arc::new(applicant)));
+        if let Some(evicted) = evicted {
+            evict(shard, evicted);
+        }
+    }
+
+    /// What `wait` gives; `None` as soon as the connection is evicted.
+    pub async fn unless_evicted<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        let applicant = self.applicant.borrow().clone();
+        let Some(applicant) = applicant else {
+            return Some(wait.await);
+        };
+        monoio::select! {
+            biased;
+            () = applicant.evicted() => None,
+            value = wait => Some(value),
+        }
+    }
+
+    /// A password was wrong: waits for the penalty of the client's address.
+    pub async fn delay_refusal(&self) {
+        let applicant = self.applicant.borrow().clone();
+        if let Some(applicant) = applicant {
+            let delay = monoio::time::sleep(applicant.penalize());
+            self.unless_evicted(delay).await;
+        }
+    }
+}
