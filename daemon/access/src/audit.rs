@@ -1,6 +1,7 @@
 //! Takes the audit events of all threads and stores them in the audit topic, from shard 0.
 //!
-//! Invariants        1. there is an audit trail only if some listener authenticates.
+//! Invariants        1. there is an audit trail only if some listener authenticates, here or on a
+//!                      node that relays clients to this one.
 //!                   2. a record leaves memory when it is committed. A batch whose outcome is
 //!                      unknown is sent again, so a record may be stored twice.
 
@@ -29,6 +30,14 @@ static LOG: Mutex<Option<AuditLog>> = Mutex::new(None);
 /// The writer has been woken and has not looked yet, so a flood sends it no further messages.
 static IS_SIGNALLED: AtomicBool = AtomicBool::new(false);
 
+/// Another node has relayed a client of an authenticating listener.
+static HAS_RELAYED_LOGINS: AtomicBool = AtomicBool::new(false);
+
+/// Starts the audit trail on a node whose own listeners need none.
+pub fn enable() {
+    HAS_RELAYED_LOGINS.store(true, Ordering::Relaxed);
+}
+
 /// Records an event.
 pub(super) fn record(shard: &Rc<Shard>, event: &Event<'_>) {
     let (now, time_ms) = (shard.clock().now(), shard.wall_clock_ms());
@@ -45,7 +54,7 @@ pub fn record_omitted(shard: &Rc<Shard>, kind: Kind, count: usize) {
 }
 
 fn update(shard: &Rc<Shard>, change: impl FnOnce(&mut AuditLog)) {
-    if !shard.config().has_authentication() {
+    if !shard.config().has_authentication() && !HAS_RELAYED_LOGINS.load(Ordering::Relaxed) {
         return;
     }
     with_log(shard, change);

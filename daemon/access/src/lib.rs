@@ -80,7 +80,8 @@ impl AccessService {
 
 impl Service for AccessService {
     fn start(&self, shard: &Rc<Shard>) {
-        if shard.config().listeners.is_empty() {
+        // As the MQTT home, a node serves the logins of other nodes' listeners.
+        if shard.config().listeners.is_empty() && !shard.is_clustered() {
             return;
         }
         limits::register();
@@ -88,7 +89,7 @@ impl Service for AccessService {
             Ok(helper) => drop(self.hasher.set(helper)),
             Err(error) => error!(%error, "failed to start the password thread; logins will fail"),
         }
-        if shard.id() == 0 && shard.config().has_authentication() {
+        if shard.id() == 0 && (shard.config().has_authentication() || shard.is_clustered()) {
             drop(monoio::spawn(audit::write_records(Rc::clone(shard))));
         }
     }

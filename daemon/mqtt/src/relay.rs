@@ -203,6 +203,9 @@ async fn admit(
     // From here on a refusal is final, and closes the client's connection.
     tunnel.accept().await.ok()?;
     let session = Session::new(client.identity(shard)?);
+    if session.is_restricted() {
+        access::audit::enable();
+    }
     let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip())?;
     if session.listener.takes_passwords() || session.uses_password_file(shard, Protocol::Mqtt) {
         session.take_place(shard, Protocol::Mqtt, tunnel.stream.descriptor());
