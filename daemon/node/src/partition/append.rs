@@ -165,8 +165,17 @@ impl Partition {
         None
     }
 
+    /// Whether a batch is below the log's fence, or is from a writer whose successor has already
+    /// written under this leadership.
+    fn is_fenced(&self, fence: u64) -> bool {
+        let (epoch, writer_term) = (self.leader_epoch(), fence >> u32::BITS);
+        let newest = self.newest_writer.get().max((epoch, writer_term));
+        self.newest_writer.set(newest);
+        newest != (epoch, writer_term) || self.replica.is_fenced(fence)
+    }
+
     fn check(&self, request: &AppendRequest) -> Result<Checked, AppendFault> {
-        if request.fence.is_some_and(|one| self.replica.is_fenced(one)) {
+        if request.fence.is_some_and(|fence| self.is_fenced(fence)) {
             return Err(AppendFault::code(ErrorCode::NotLeaderOrFollower));
         }
         let rules = self.rules(request);

@@ -65,6 +65,8 @@ pub struct Partition {
     /// Since when the disk was full when messages had waited in vain: the next ones do not wait for
     /// the same shortage.
     stays_full: Cell<Option<Duration>>,
+    /// A leader epoch, and the highest term of a fenced writer whose batch has come in it.
+    newest_writer: Cell<(i32, u64)>,
     waiting_appends: Rc<MemoryBudget>,
     /// The shard's catalog has the partition, so services may hear of it.
     is_attached: Cell<bool>,
@@ -140,6 +142,7 @@ impl Partition {
             last_append_ms: Cell::new(0),
             is_draining: Cell::new(false),
             stays_full: Cell::new(None),
+            newest_writer: Cell::new((0, 0)),
             waiting_appends: Rc::clone(&shard.budgets().waiting_appends),
             is_attached: Cell::new(false),
             served: Cell::new(None),
