@@ -36,3 +36,4 @@ pub mod store;
 pub mod subscriptions;
 pub mod sys;
 pub mod websocket;
+pub mod will;

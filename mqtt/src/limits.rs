@@ -15,6 +15,17 @@ pub const RETAINED_ENTRY_BYTES: usize = 64;
 /// Largest retained payload in bytes that is cached in memory. Larger ones are read from the log.
 pub const RETAINED_CACHED_PAYLOAD_BYTES_MAX: usize = 1024;
 
+/// Bytes of one shard's wills that are due and have failed to be published. A further one that
+/// fails is lost.
+pub const OVERDUE_WILL_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Time in ms for which a published will stays stored: a client that reconnects at once with the
+/// same will costs no write. After a crash within this time the will may be published again.
+pub const PUBLISHED_WILL_KEPT_MS: u64 = 1_000;
+
+/// Pause in ms after the first failure to publish a will, and the longest that doubling gives.
+pub const WILL_RETRY_MS: (u64, u64) = (100, 5_000);
+
 /// Persistent sessions of one shard. More are refused in CONNACK.
 pub const SESSIONS_MAX: usize = 10_000;
 

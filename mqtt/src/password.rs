@@ -251,6 +251,12 @@ impl Verifier {
         }
     }
 
+    /// Whether the file has this user.
+    #[must_use]
+    pub fn has_user(&self, user: &str) -> bool {
+        self.passwords.entries.contains_key(user)
+    }
+
     /// Whether this is the password of the user.
     pub fn verify(&mut self, user: &str, password: &[u8]) -> bool {
         let digest = self.digest(user, password);

@@ -26,6 +26,9 @@ const GROUP: u8 = b'G';
 /// First byte of the key of a send window.
 const WINDOW: u8 = b'W';
 
+/// First byte of the key of a last will.
+const WILL: u8 = b'L';
+
 /// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
@@ -227,6 +230,8 @@ pub enum SessionKey {
     Group(String),
     /// Of a send window: the client identifier.
     Window(String),
+    /// Of a last will: the client identifier.
+    Will(String),
 }
 
 /// Why a record cannot be read.
@@ -251,7 +256,8 @@ impl SessionKey {
             Self::Session(name)
             | Self::Intent(name, _)
             | Self::Group(name)
-            | Self::Window(name) => name,
+            | Self::Window(name)
+            | Self::Will(name) => name,
         }
     }
 
@@ -265,6 +271,7 @@ impl SessionKey {
                 [&[INTENT][..], &packet_id, client_id.as_bytes()].concat()
             }
             Self::Window(client_id) => [&[WINDOW], client_id.as_bytes()].concat(),
+            Self::Will(client_id) => [&[WILL], client_id.as_bytes()].concat(),
             Self::Group(filter) => [&[GROUP], filter.as_bytes()].concat(),
         }
     }
@@ -285,6 +292,7 @@ impl SessionKey {
                 Ok(Self::Intent(text(client_id)?, packet_id))
             }
             [WINDOW, client_id @ ..] => Ok(Self::Window(text(client_id)?)),
+            [WILL, client_id @ ..] => Ok(Self::Will(text(client_id)?)),
             [GROUP, filter @ ..] => Ok(Self::Group(text(filter)?)),
             _ => Err(SessionFormatError::Key),
         }
@@ -417,11 +425,11 @@ impl Intent {
     clippy::expect_used,
     reason = "postcard writes these types to a vector without failing"
 )]
-fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_extend(value, vec![VERSION]).expect("a vector takes everything")
 }
 
-fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, SessionFormatError> {
+pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, SessionFormatError> {
     match bytes {
         [VERSION, rest @ ..] => postcard::from_bytes(rest).map_err(|_| SessionFormatError::Value),
         [version, ..] => Err(SessionFormatError::Version(*version)),

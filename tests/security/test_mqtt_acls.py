@@ -6,7 +6,7 @@ from mqtt5_client import Client5
 from mqtt_client import DISCONNECT, PUBACK, PUBREC, Client
 from support import wait_until
 from support.kafka import Connection
-from support.secure import SecureMqtt
+from support.secure import SecureMqtt, Site
 
 pytestmark = pytest.mark.default
 
@@ -102,6 +102,48 @@ def test_a_session_is_kept_from_other_users_and_over_a_change_of_password(site):
         assert SecureMqtt(site, "eve", "history", **options).code == NOT_AUTHORIZED
     site.audited(event="denied", user="eve", resource="MqttSession:history")
     assert SecureMqtt(site, "ada", "history", password="new", **session).message().topic == "kept"
+
+
+def test_a_stored_will_and_a_session_keep_their_user_over_a_crash(site):
+    users, session = ("ada", "bob", "eve"), {"clean": False, "session_expiry": 60}
+    for user in users[1:]:
+        site.add_user(user)
+    for user in users:
+        site.allow(user, "write", "--mqtt", f"will/{user}")
+    clients = [
+        SecureMqtt(site, user, user, will=(f"will/{user}", "x", 1, {}), **session) for user in users
+    ]
+    assert [client.code for client in clients] == [0] * 3
+    publish(site, "first")
+    site.kill()
+    site.start()
+    assert SecureMqtt(site, "eve", "ada", **session).code == NOT_AUTHORIZED
+    site.cli("user", "delete", "bob")
+    site.cli("acl", "delete", "--user", "eve")
+    site.stop()
+    site.settings["mqtt.will.grace.ms"] = 1000
+    site.start()
+    for user in users[1:]:
+        site.audited(event="denied", request="will", user=user)
+    wait_until(lambda: stored(site) == ["first", "will/ada"], "only the allowed will")
+
+
+def test_a_header_with_the_user_cannot_be_forged(tmp_path):
+    with Site(tmp_path, {"mqtt.rules": "signed -> mqtt header.by={user}"}) as site:
+        forged = {"user_property": [("by", "bob")]}
+        root = SecureMqtt(site, "root", certified=True, will=("signed", "x", 1, forged))
+        for topic in ("signed", "unsigned"):
+            root.publish(topic, "x", qos=1, packet_id=1, **forged)
+            assert root.acknowledged(PUBACK, 1) == 0
+        claimed = Client(site.mqtt_port, user="bob")
+        claimed.publish("signed", "x", qos=1, packet_id=1)
+        claimed.expect(PUBACK, 1)
+        root.close()
+        wait_until(lambda: len(stored(site)) == 4, "the will")
+        with Connection(site.bootstrap) as operator:
+            records = operator.read("mqtt")
+        found = [[value for name, value in one.headers if name == "by"] for one in records]
+        assert found == [[b"root"], [], [b""], [b"root"]]
 
 
 def test_a_shared_subscription_swallows_no_message(site):

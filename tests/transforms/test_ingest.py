@@ -125,8 +125,6 @@ def test_a_refused_mqtt_message_takes_no_other_with_it(broker):
     wait_until(lambda: b"b" in [one.value for one in read(broker, "__mqtt_retained")], "retaining")
     sensor.subscribe(2, ("t", 0))
     assert sensor.message()[1] == b"b"
-    sensor.publish("t", "panic", 1, 3)
-    assert sensor.ends(PATIENCE_SECONDS) == []
 
 
 def test_a_bridge_goes_on_after_a_refused_message(tmp_path):
@@ -181,3 +179,44 @@ def test_a_message_does_not_pass_around_its_transform_into_the_catch_all(tmp_pat
         sensor.publish("people/a", person("secret"), 1, 1)
         assert sensor.acknowledged(PUBACK, 1) >= 0x80
         assert not is_stored(broker, "secret")
+
+
+@pytest.mark.default
+def test_a_stored_will_is_transformed_once_and_before_it_is_stored(broker):
+    rules = "people/# -> people; marked/# -> marked"
+    broker.stop()
+    broker.settings |= {"mqtt.rules": rules, "mqtt.will.grace.ms": 1000}
+    broker.start()
+    deploy(broker, "redact", "redact", "-i people --on ingest")
+    deploy(broker, "mark", "probe", "-i marked --on ingest --var SUFFIX=!")
+    wills = {"people/a": person("secret-will"), "people/b": "secret-not-json", "marked/a": "gone"}
+    clients = [Client(broker.mqtt_port, one, will=(one, wills[one], 1, True)) for one in wills]
+    assert [client.code for client in clients] == [0] * 3
+    assert broker.metrics().total("sluice_limit_reached_total", limit="mqtt_will_unstored") == 1
+    broker.kill()
+    broker.start()
+    wait_until(lambda: broker.admin_json("/mqtt")["retained_messages"] == 2, "the wills")
+    assert [record.value for record in read(broker, "people")] == [person(None).encode()]
+    assert [record.value for record in read(broker, "marked")] == [b"gone!"]
+    assert not is_stored(broker, "secret-")
+
+
+def test_a_will_waits_for_a_paused_transform(broker):
+    deploy(broker, "mark", "probe", "-i mqtt --on ingest --var SUFFIX=!")
+    device = Client(broker.mqtt_port, "device", will=("status", "gone", 1, False))
+    broker.cli("transform", "pause", "mark")
+    device.close()
+    wait_until(lambda: "it is paused" in broker.log(), "a failed attempt")
+    broker.cli("transform", "resume", "mark")
+    assert read_until(broker, "mqtt", "gone!") == ["gone!"]
+
+
+@pytest.mark.default
+def test_a_rejected_message_of_an_mqtt_3_client_is_acknowledged_and_counted(broker):
+    deploy(broker, "probe", "probe", "-i mqtt --on ingest")
+    sensor = Client(broker.mqtt_port, "sensor", clean=False)
+    for number, (value, qos) in enumerate([("panic", 1), ("panic", 2), ("good", 1)], 1):
+        sensor.publish("t", value, qos, number, retain=True)
+        sensor.expect(PUBACK if qos == 1 else PUBREC, number)
+    assert [record.value for record in read(broker, "mqtt")] == [b"good"]
+    assert broker.metrics().total("sluice_limit_reached_total", limit="mqtt_rejected") == 2

@@ -116,6 +116,10 @@ pub struct Config {
     pub mqtt_publish_rules: mqtt::mapping::Outgoing,
     /// `mqtt.topics.max`
     pub mqtt_topics_max: usize,
+    /// Whether MQTT messages also go to partitions that were added to their topic.
+    pub mqtt_uses_added_partitions: bool,
+    /// How long a stored will waits for its client in ms; `None` stores no wills.
+    pub mqtt_will_grace_ms: Option<u64>,
     /// `mqtt.packet.max.bytes`
     pub mqtt_packet_max_bytes: u32,
     /// `mqtt.connections.max`; `None` chooses by memory.

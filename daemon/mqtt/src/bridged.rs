@@ -15,17 +15,17 @@ use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::filter::is_topic_name;
-use mqtt::mapping::Target;
+use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
 use node::append::Location;
 use node::health;
 use node::ingest::is_transformed;
-use node::partition::{AppendFault, AppendResult};
+use node::partition::AppendResult;
 use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::promise::promise;
 
-use super::publish::{OwnRecord, place_of};
+use super::publish::{OwnRecord, is_rejected, place_of};
 use super::topics::{self, Found};
 use super::{home, refusals};
 use crate::MqttService;
@@ -66,7 +66,11 @@ pub(crate) async fn append_all(
                  character: {topic:?}"
             ));
         }
-        match place_of(shard, client_id, message).await {
+        let publisher = Publisher {
+            client_id,
+            user: None,
+        };
+        match place_of(shard, publisher, message).await {
             Ok((place, target)) => {
                 let record = OwnRecord::new(shard, place, message, &target, client_id);
                 // A transform refuses a batch whole, so there each message has its own.
@@ -180,7 +184,7 @@ async fn append_one(
         return Ok(());
     }
     let other = target.clone().fall_back();
-    let find = || topics::find(shard, &other.topic, other.key.as_bytes());
+    let find = || topics::find(shard, &other);
     if find() == Found::Missing {
         let made = topics::make(shard, other.topic.clone()).await;
         made.map_err(|code| reason(shard, &other.topic, code))?;
@@ -204,10 +208,6 @@ fn is_too_large(code: ErrorCode) -> bool {
     )
 }
 
-fn is_refused_record(fault: &AppendFault) -> bool {
-    fault.error == ErrorCode::InvalidRecord && !fault.record_errors.is_empty()
-}
-
 fn told(
     shard: &Rc<Shard>,
     topic: &str,
@@ -215,8 +215,11 @@ fn told(
 ) -> Result<(), String> {
     match result {
         Ok(Ok(_)) => Ok(()),
-        // A transform has refused and counted it. The remote broker would send it for ever.
-        Ok(Err(fault)) if is_refused_record(fault) => Ok(()),
+        // The remote broker would send it for ever.
+        Ok(Err(fault)) if is_rejected(shard, topic, fault) => {
+            refusals::REJECTED.reached(format_args!("a bridge, topic {topic}"));
+            Ok(())
+        }
         Ok(Err(fault)) => Err(reason(shard, topic, fault.error)),
         Err(line) => Err(format!("topic {topic}: {line}")),
     }

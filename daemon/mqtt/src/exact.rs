@@ -20,7 +20,7 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::fetch::end_offset;
-use super::publish::{Ready, append_alone, outcome_of, report};
+use super::publish::{Ready, append_alone, is_dropped, outcome_of, report};
 use super::sessions::{self, name_of};
 use super::turn::Turn;
 use super::{home, retained};
@@ -108,6 +108,7 @@ async fn run(
                 Err(_logged) => (Outcome::Unknown, ReasonCode::ServerUnavailable),
             }
         }
+        Err(fault) if is_dropped(shard, connection, place, &fault) => return ReasonCode::Success,
         Err(fault) => (outcome_of(&fault), report(shard, place, &fault)),
     };
     drop(memory);

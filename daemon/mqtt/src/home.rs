@@ -28,7 +28,7 @@ use tracing::info;
 
 use super::limits::{MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
 use super::turn::Turn;
-use super::{MqttService, refusals, retained, sessions, shares};
+use super::{MqttService, refusals, retained, sessions, shares, wills};
 
 /// What one shard knows of this node's role.
 #[derive(Default)]
@@ -105,15 +105,30 @@ pub(super) fn append(
     batch: impl Into<Bytes>,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
+    append_as(shard, place, (Author::MqttClient, sequence), batch, then);
+}
+
+/// As [`append`]. A transform on ingest does not see the batches of [`Author::Broker`].
+pub(super) fn append_as(
+    shard: &Rc<Shard>,
+    place: Location,
+    (author, sequence): (Author, &Sequence),
+    batch: impl Into<Bytes>,
+    then: impl FnOnce(AppendResult) + 'static,
+) {
     if !shard.is_clustered() {
-        return node::append::append(shard, place, Author::MqttClient, batch, then);
+        return node::append::append(shard, place, author, batch, then);
     }
     let then = |result: AppendResult| then(result.map_err(as_unknown_if_retriable));
     let Some(term) = term(shard) else {
         return then(Err(AppendFault::code(ErrorCode::NotLeaderOrFollower)));
     };
     let sequence = sequence.clone();
-    let writer = FencedWriter { term, sequence };
+    let writer = FencedWriter {
+        term,
+        author,
+        sequence,
+    };
     append_fenced(shard, place, writer, batch.into(), then);
 }
 
@@ -170,6 +185,9 @@ pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership
                 let told = shard.call(id, move |there| {
                     home(there).term.set(Some(term));
                     home(there).admits_clients.set(admits_clients);
+                    if admits_clients {
+                        wills::begin_grace(there);
+                    }
                 });
                 told.await;
             }
@@ -210,10 +228,8 @@ pub(super) fn resign(shard: &Rc<Shard>) {
         shard.send(id, |there| {
             home(there).term.set(None);
             home(there).admits_clients.set(false);
-            let service = there.service::<MqttService>();
-            // Their clients may be back at the next home before they are due.
-            service.delayed_wills.borrow_mut().cancel_all();
-            for connection in service.connections() {
+            wills::resign(there);
+            for connection in there.service::<MqttService>().connections() {
                 connection.give_up(there);
             }
         });

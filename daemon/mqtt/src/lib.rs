@@ -10,8 +10,8 @@
 //!                      the one before is closed.
 //! Source            docs/decisions/2026-11-24-mqtt.md, docs/mqtt.md.
 //! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
-//!                   [`subscribe`], [`deliver`], [`shares`], [`bridged`]; for a cluster [`home`],
-//!                   [`relay`], [`leader_reads`].
+//!                   [`wills`], [`subscribe`], [`deliver`], [`shares`], [`bridged`]; for a cluster
+//!                   [`home`], [`relay`], [`leader_reads`].
 
 mod access;
 pub mod bridge;
@@ -44,6 +44,7 @@ mod sys;
 mod timers;
 mod topics;
 mod turn;
+mod wills;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,7 @@ use mqtt::connection::ConnectionOptions;
 use mqtt::mapping::{Mapping, Outgoing};
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
-use mqtt::store::{DelayedWills, Registry};
+use mqtt::store::Registry;
 use node::partition::{Leadership, Partition, RemoteWaits};
 use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
@@ -76,7 +77,7 @@ use self::retained::RetainedIndex;
 use self::sessions::Sessions;
 use self::shares::Shares;
 use self::timers::Timers;
-use self::turn::UnderWay;
+use self::wills::WillService;
 use crate::limits::{
     MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_RELAY_OPENINGS_MAX,
     MQTT_SUBSCRIPTIONS_MAX,
@@ -104,9 +105,7 @@ pub struct MqttService {
     remote_waits: RemoteWaits,
     /// Number of the next wait for a partition of another shard.
     next_wait: Cell<u64>,
-    delayed_wills: RefCell<DelayedWills>,
-    /// Delayed wills that are being published. A client that returns must not overtake its own.
-    due_wills: UnderWay,
+    wills: WillService,
     home: Home,
     watches: Watches,
     /// Counts connections that look for the home node, not bytes.
@@ -140,8 +139,7 @@ impl MqttService {
             reads: SharedReads::default(),
             remote_waits: RemoteWaits::default(),
             next_wait: Cell::new(0),
-            delayed_wills: RefCell::default(),
-            due_wills: UnderWay::default(),
+            wills: WillService::default(),
             home: Home::default(),
             watches: Watches::default(),
             relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
@@ -154,6 +152,7 @@ impl MqttService {
     /// No packet is taken any more; what was taken is still acknowledged.
     pub fn begin_stop(&self, shard: &Rc<Shard>) {
         self.stopping.set(true);
+        wills::delete_published(shard);
         for connection in self.connections() {
             connection.end_when_idle(shard);
         }
@@ -171,9 +170,9 @@ impl MqttService {
         }
     }
 
-    /// Whether no client is connected to this shard.
+    /// Whether no client is connected to this shard, and no will is being written.
     pub fn is_empty(&self) -> bool {
-        self.connections.borrow().is_empty()
+        self.connections.borrow().is_empty() && self.wills.is_idle()
     }
 
     /// Whether a client of this name was accepted no longer ago than `within`.
@@ -242,6 +241,7 @@ impl Service for MqttService {
         refusals::register();
         self.login.start(shard);
         drop(monoio::spawn(timers::run(Rc::clone(shard))));
+        drop(monoio::spawn(wills::run(Rc::clone(shard))));
         drop(monoio::spawn(expire_sessions(Rc::clone(shard))));
         let service = Rc::clone(shard.service::<Self>());
         shard.register_collector(move |collector| service.metrics.collect(collector, &service));

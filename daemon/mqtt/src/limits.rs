@@ -139,3 +139,15 @@ pub const MQTT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time between a bridge's checks whether its node is the home. It delays a move by that much.
 pub(crate) const MQTT_BRIDGE_HOME_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time that a client which is back waits in a cluster while its previous will fails to be
+/// published: more than one failover. Then the will is dropped, so that it cannot follow newer
+/// messages. A single node drops it at the first failure.
+pub(crate) const MQTT_WILL_PATIENCE_MS: u64 = 8_000;
+
+/// Searches of one shard for wills whose append had an unknown outcome; each holds a read.
+pub(crate) const MQTT_WILL_SEARCHES_MAX: u64 = 16;
+
+/// Time before a takeover in a cluster. A relay passes on the end of a connection only after its
+/// CONNECT, and a client that has left must not evict anybody.
+pub(crate) const MQTT_TAKEOVER_PAUSE: Duration = Duration::from_millis(100);

@@ -136,6 +136,21 @@ impl Login {
         connection.session.end_login();
         outcome
     }
+
+    /// Whether the password file has this user now. Without a file nobody has been removed.
+    pub(super) async fn has_user(&self, user: &str) -> bool {
+        let (Some(file), Some(helper)) = (self.file.clone(), self.helper.get()) else {
+            return true;
+        };
+        let _turn = self.turns.reserve(1).await;
+        let (loaded, user) = (Arc::clone(&self.loaded), user.to_owned());
+        let found = helper.run(move || {
+            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            loaded.refresh(&file);
+            loaded.verifier.has_user(&user)
+        });
+        found.await
+    }
 }
 
 impl Loaded {

@@ -5,12 +5,10 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use mqtt::connection::OpenedSession;
-use mqtt::message::Message;
-use mqtt::packet::{Connect, Will};
+use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Resumed;
@@ -20,10 +18,10 @@ use security::acl::Operation;
 use tracing::debug;
 
 use super::connection::MqttConnection;
-use super::publish::publish_alone;
+use super::limits::MQTT_TAKEOVER_PAUSE;
 use super::registry::{self, owner_of};
 use super::sessions;
-use super::{home, member, refusals};
+use super::{member, refusals, wills};
 use crate::MqttService;
 
 /// A session that was opened.
@@ -39,7 +37,7 @@ pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, connect:
     drop(monoio::spawn(async move {
         let opened = open(&shard, &connection, &connect).await;
         if !connection.is_closed() {
-            connection.handle_opened(&shard, *connect, opened);
+            connection.handle_opened(&shard, &connect, opened);
         } else if let Ok(opened) = opened {
             abandon(&shard, &connection, &connect, opened).await;
         }
@@ -59,6 +57,10 @@ async fn abandon(
         // If it cannot be stored, the session has no end until its client comes again.
         let _saved: bool = save_session(shard, &opened.client_id, session).await;
     }
+    connection
+        .expiry_seconds
+        .set(connect.session_expiry_seconds);
+    wills::disconnect(shard, connection, &opened.client_id).await;
     release(shard, connection, opened.client_id);
 }
 
@@ -84,6 +86,7 @@ async fn open(
         }
         return Err(reason);
     }
+    connection.user.replace(connect.user_name.clone());
     let is_assigned = connect.client_id.is_empty();
     let client_id: Arc<str> = if is_assigned {
         format!("auto-{}", uuid::Uuid::new_v4().simple()).into()
@@ -104,13 +107,14 @@ async fn open(
         return Err(ReasonCode::NotAuthorized);
     }
     acquire(shard, connection, &client_id).await?;
-    let resumed = match resume(shard, &client_id, connect).await {
+    let resumed = match resume(shard, connection, &client_id, connect).await {
         Ok(resumed) => resumed,
         Err(reason) => {
             release(shard, connection, client_id);
             return Err(reason);
         }
     };
+    wills::connect(shard, connection, &client_id, connect, resumed.is_present).await;
     Ok(Opened {
         opened: OpenedSession {
             is_present: resumed.is_present,
@@ -129,6 +133,18 @@ async fn acquire(
     connection: &MqttConnection,
     client_id: &Arc<str>,
 ) -> Result<(), ReasonCode> {
+    if registry::is_in_use(shard, client_id).await {
+        if shard.is_clustered() {
+            monoio::time::sleep(MQTT_TAKEOVER_PAUSE).await;
+        }
+        // An attempt that was held up must not evict the connection that has replaced it.
+        if !connection.is_alive() {
+            return Err(ReasonCode::ServerUnavailable);
+        }
+    }
+    if connection.is_closed() {
+        return Err(ReasonCode::Unspecified);
+    }
     let holder = connection.holder(shard);
     let name = Arc::clone(client_id);
     let acquired = shard.call_with(owner_of(shard, client_id), move |there, answer| {
@@ -145,6 +161,7 @@ async fn acquire(
 /// empty one at once.
 async fn resume(
     shard: &Rc<Shard>,
+    connection: &MqttConnection,
     client_id: &Arc<str>,
     connect: &Connect,
 ) -> Result<Resumed, ReasonCode> {
@@ -156,12 +173,12 @@ async fn resume(
         return Ok(Resumed::default());
     }
     let owner = owner_of(shard, client_id);
-    let client_id = Arc::clone(client_id);
+    let (client_id, user) = (Arc::clone(client_id), connection.session.user().cloned());
     let resumed = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            settle_will(&there, &client_id, is_clean).await;
-            let resumed = sessions::open(&there, &client_id, is_clean, expiry).await;
+            let client = (&client_id, user.as_deref());
+            let resumed = sessions::open(&there, client, is_clean, expiry).await;
             answer.send(&there, resumed);
         }));
     });
@@ -243,14 +260,7 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         let is_saved = save(shard, connection, Some(now_ms)).await;
         debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
-    let will = connection
-        .take_will()
-        .filter(|_| !shard.is_stopping() && home::is_loaded(shard));
-    let is_allowed =
-        |will: &Will| connection.may_publish(shard, "will", &client_id, &will.message.topic);
-    if let Some(will) = will.filter(is_allowed) {
-        publish_will(shard, &client_id, will, connection.expiry_seconds.get()).await;
-    }
+    wills::disconnect(shard, connection, &client_id).await;
     release(shard, connection, client_id);
 }
 
@@ -260,55 +270,4 @@ fn release(shard: &Rc<Shard>, connection: &MqttConnection, client_id: Arc<str>) 
     shard.send(owner, move |there| {
         registry::release(there, &client_id, holder)
     });
-}
-
-async fn publish_will(shard: &Rc<Shard>, client_id: &Arc<str>, will: Will, expiry_seconds: u32) {
-    let Will {
-        message,
-        delay_seconds,
-    } = will;
-    let delay_seconds = delay_seconds.min(expiry_seconds);
-    if delay_seconds == 0 {
-        publish_now(shard, client_id, message).await;
-        return;
-    }
-    let (owner, client_id) = (owner_of(shard, client_id), Arc::clone(client_id));
-    shard.send(owner, move |there| {
-        let wills = &there.service::<MqttService>().delayed_wills;
-        let id = wills.borrow_mut().insert(Arc::clone(&client_id), message);
-        let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
-            monoio::time::sleep(Duration::from_secs(u64::from(delay_seconds))).await;
-            let service = there.service::<MqttService>();
-            let due = service
-                .delayed_wills
-                .borrow_mut()
-                .handle_timeout(&client_id, id);
-            if let Some(message) = due {
-                service.due_wills.begin();
-                publish_now(&there, &client_id, message).await;
-                service.due_wills.end();
-            }
-        }));
-    });
-}
-
-/// The client is back: its delayed will is cancelled, or committed before it can publish.
-async fn settle_will(shard: &Rc<Shard>, client_id: &Arc<str>, is_clean: bool) {
-    let service = shard.service::<MqttService>();
-    let due = service
-        .delayed_wills
-        .borrow_mut()
-        .handle_connect(client_id, is_clean);
-    if let Some(message) = due {
-        publish_now(shard, client_id, message).await;
-    }
-    service.due_wills.ended().await;
-}
-
-async fn publish_now(shard: &Rc<Shard>, client_id: &Arc<str>, message: Message) {
-    let outcome = publish_alone(shard, client_id, &message).await;
-    if outcome.is_error() {
-        tracing::warn!(client = ?client_id, ?outcome, "failed to publish a last will");
-    }
 }

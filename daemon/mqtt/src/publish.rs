@@ -18,13 +18,15 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
 use mqtt::connection::Output;
 use mqtt::inbound::PublishToken;
-use mqtt::mapping::Target;
+use mqtt::mapping::{Publisher, Target};
+
 use mqtt::message::Message;
+use mqtt::packet::Version;
 use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
 use mqtt::store::Outcome;
 use node::append::Location;
-use node::ingest::is_transformed;
+use node::ingest::{is_name_transformed, is_transformed};
 use node::partition::{AppendFault, AppendResult};
 use node::peers::Sequence;
 use node::shard::Shard;
@@ -88,8 +90,12 @@ impl PublishBatch {
         &mut self,
         shard: &Rc<Shard>,
         connection: &Rc<MqttConnection>,
-        output: Output,
+        mut output: Output,
     ) -> Taken {
+        if let Output::Publish { message, .. } = &mut output {
+            let mapping = &shard.service::<MqttService>().mapping;
+            mapping.remove_forged_properties(message);
+        }
         let Output::Publish {
             token,
             exactly_once_id,
@@ -299,15 +305,17 @@ fn find_place(
     client_id: &str,
 ) -> (Found, Target) {
     let mapping = &shard.service::<MqttService>().mapping;
-    let mut target = mapping.target(&message.topic, client_id);
-    let mut found = topics::find(shard, &target.topic, target.key.as_bytes());
+    let user = connection.proven_user(shard);
+    let user = user.as_deref();
+    let mut target = mapping.target(&message.topic, Publisher { client_id, user });
+    let mut found = topics::find(shard, &target);
     if found == Found::Refused || connection.falls_back.replace(false) {
         // In the catch-all the message would be stored without its topic's transform.
-        if node::ingest::is_name_transformed(shard, &target.topic) {
+        if is_name_transformed(shard, &target.topic) {
             return (Found::Refused, target);
         }
         target = target.fall_back();
-        found = topics::find(shard, &target.topic, target.key.as_bytes());
+        found = topics::find(shard, &target);
     }
     (found, target)
 }
@@ -323,6 +331,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
     } = group;
     connection.appends.begin();
     let sequence = connection.sequence.clone();
+    let publisher = Rc::clone(connection);
     let (own, connection) = (Rc::clone(shard), Rc::clone(connection));
     let finish = move |outcome: ReasonCode| {
         drop(memory);
@@ -343,6 +352,11 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
     };
     let own = Rc::clone(shard);
     home::append(shard, place, &sequence, batch, move |result| {
+        if let Err(fault) = &result
+            && is_dropped(&own, &publisher, place, fault)
+        {
+            return finish(ReasonCode::Success);
+        }
         if retained.is_empty() {
             return finish(
                 result.map_or_else(|fault| report(&own, place, &fault), |_| ReasonCode::Success),
@@ -374,48 +388,21 @@ async fn retain_all(
     }
 }
 
-/// Publishes a message of no connection: a last will. Returns when it is committed.
-pub(super) async fn publish_alone(
-    shard: &Rc<Shard>,
-    client_id: &Arc<str>,
-    message: &Message,
-) -> ReasonCode {
-    let Ok((place, target)) = place_of(shard, client_id, message).await else {
-        return ReasonCode::QuotaExceeded;
-    };
-    let service = Rc::clone(shard.service::<MqttService>());
-    service.metrics.count_publish(message.qos, target.rule);
-    let record = OwnRecord::new(shard, place, message, &target, client_id);
-    let admission = match message.retain {
-        true => retained::admit(shard, message).await,
-        false => Admission::Unneeded,
-    };
-    let retained = retaining(shard, admission, message, client_id);
-    let result = append_alone(shard, place, &Sequence::default(), &record).await;
-    retain_all(
-        shard,
-        place,
-        result,
-        retained.map(|one| (0, one)).into_iter().collect(),
-    )
-    .await
-}
-
 /// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
 ///
 /// Errors: why not even the catch-all can be made.
 pub(super) async fn place_of(
     shard: &Rc<Shard>,
-    client_id: &str,
+    publisher: Publisher<'_>,
     message: &Message,
 ) -> Result<(Location, Target), ErrorCode> {
     let mut target = shard
         .service::<MqttService>()
         .mapping
-        .target(&message.topic, client_id);
+        .target(&message.topic, publisher);
     let mut refused = ErrorCode::InvalidTopicException;
     for is_last in [false, false, true] {
-        match topics::find(shard, &target.topic, target.key.as_bytes()) {
+        match topics::find(shard, &target) {
             Found::Place(place) => {
                 if topics::is_limit_too_low(shard, place, message) {
                     topics::raise_limit(shard, place).await;
@@ -429,7 +416,7 @@ pub(super) async fn place_of(
             },
             Found::Refused => {}
         }
-        if node::ingest::is_name_transformed(shard, &target.topic) {
+        if is_name_transformed(shard, &target.topic) {
             break;
         }
         if !is_last {
@@ -440,7 +427,7 @@ pub(super) async fn place_of(
 }
 
 /// What is kept of an admitted message until its batch is committed.
-fn retaining(
+pub(super) fn retaining(
     shard: &Shard,
     admission: Admission,
     message: &Message,
@@ -497,6 +484,33 @@ fn is_uncommitted(fault: &AppendFault) -> bool {
     )
 }
 
+/// Whether a topic's transform on ingest has refused a message that it would refuse again.
+pub(super) fn is_rejected(shard: &Rc<Shard>, topic: &str, fault: &AppendFault) -> bool {
+    let is_final = matches!(
+        fault.error,
+        ErrorCode::InvalidRecord | ErrorCode::MessageTooLarge
+    );
+    is_final && is_name_transformed(shard, topic)
+}
+
+/// Reports a message that a transform has rejected, and returns whether it is acknowledged all the
+/// same. Before MQTT 5 the only refusal is to disconnect, and the client would resend it for ever.
+pub(super) fn is_dropped(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    place: Location,
+    fault: &AppendFault,
+) -> bool {
+    let catalog = shard.catalog();
+    let topic = catalog.topic_by_id(&place.topic_id.0);
+    let Some(topic) = topic.filter(|topic| is_rejected(shard, &topic.name, fault)) else {
+        return false;
+    };
+    let (client_id, topic) = (connection.client_id(), &topic.name);
+    refusals::REJECTED.reached(format_args!("client {client_id:?}, topic {topic}"));
+    connection.core.borrow().version() != Version::V5
+}
+
 /// Logs a failed append and returns the reason for the client.
 pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) -> ReasonCode {
     let catalog = shard.catalog();
@@ -530,7 +544,7 @@ pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
 }
 
 /// Whether a topic was not created only because a cluster has no controller for the moment.
-fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
+pub(super) fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
     shard.is_clustered() && matches!(code, ErrorCode::NotController | ErrorCode::RequestTimedOut)
 }
 
@@ -569,11 +583,16 @@ impl OwnRecord {
         target: &Target,
         client_id: &str,
     ) -> Self {
+        let deletes = message.payload.is_empty() && topics::is_compacted(shard, place.topic_id);
+        Self::of(message, target, client_id, deletes)
+    }
+
+    /// With `deletes` it is a tombstone.
+    pub(super) fn of(message: &Message, target: &Target, client_id: &str, deletes: bool) -> Self {
         let mut headers = Headers::of(message, client_id);
         for (name, value) in &target.headers {
             headers.put(name.as_bytes(), value.as_bytes());
         }
-        let deletes = message.payload.is_empty() && topics::is_compacted(shard, place.topic_id);
         Self {
             key: target.key.clone(),
             value: (!deletes).then(|| message.payload.clone()),

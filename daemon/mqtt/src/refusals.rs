@@ -47,6 +47,12 @@ limits! {
         "give all nodes the same mqtt.password.file and mqtt.anonymous";
     APPEND = "mqtt_append", "failed to append MQTT messages",
         "check the disk and storage.bytes.max";
+    REJECTED = "mqtt_rejected", "dropping an MQTT message that a transform on ingest rejected",
+        "see `sluice transform logs NAME`, and fix the client or the module";
+    WILL_UNSTORED = "mqtt_will_unstored", "a last will is not stored and would not survive a crash",
+        "check the disk, and the transform on ingest of its topic";
+    WILL_LOST = "mqtt_will_lost", "failed to publish a last will",
+        "check the disk, `sluice cluster health` and the transform on ingest of its topic";
     BACKPRESSURE = "mqtt_backpressure", "dropping a QoS 0 message under backpressure",
         "publish with QoS 1, or raise memory";
     RETAINED = "mqtt_retained", "too many retained topics: refusing a new one",

@@ -52,6 +52,25 @@ pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
     checked.await
 }
 
+/// Whether a connection that is alive holds the identifier, or waits for it.
+pub(super) async fn is_in_use(shard: &Rc<Shard>, client_id: &Arc<str>) -> bool {
+    let name = Arc::clone(client_id);
+    let claimants = shard.call(owner_of(shard, client_id), move |there| {
+        let registry = &there.service::<MqttService>().registry;
+        registry.borrow().claimants(&name)
+    });
+    for holder in claimants.await {
+        let is_alive = shard.call(holder.shard, move |there| {
+            let connection = there.service::<MqttService>().connection(holder.connection);
+            connection.is_some_and(|connection| connection.is_alive())
+        });
+        if is_alive.await {
+            return true;
+        }
+    }
+    false
+}
+
 /// The shard that owns a client identifier.
 pub(super) fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
     let hash = crc32c::crc32c(client_id.as_bytes());

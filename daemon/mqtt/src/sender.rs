@@ -85,6 +85,12 @@ impl Sender {
         drop(monoio::spawn(write_rest(shard, shared, half, rest, tail)));
     }
 
+    /// Whether the client has closed its side, however much of what it sent is unread.
+    pub(super) fn has_peer_closed(&self) -> bool {
+        let descriptor = self.shared.descriptor.get();
+        descriptor.is_none_or(|descriptor| socket::peer_end(descriptor).is_some())
+    }
+
     /// Whether the socket has not taken everything yet.
     pub(super) fn is_behind(&self) -> bool {
         self.shared.half.borrow().is_none()

@@ -31,7 +31,7 @@ use tracing::{info, warn};
 use super::fetch::{CORRUPT_STATE, Unreadable, scan};
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
-use super::{MqttService, home, leader_reads, refusals, retained, shares};
+use super::{MqttService, home, leader_reads, refusals, retained, shares, wills};
 
 /// A key with its value; `None` is a tombstone.
 type Pair = (SessionKey, Option<Vec<u8>>);
@@ -135,17 +135,23 @@ pub(super) fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
 pub(super) fn unload(shard: &Shard) {
     sessions(shard).is_loaded.set(false);
     sessions(shard).store.take();
+    wills::unload(shard);
 }
 
 fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
     for (key, value) in pairs {
-        if let SessionKey::Group(name) = key {
-            shares::receive(shard, name, value.as_deref());
-        } else if let Err(error) = sessions(shard)
-            .store
-            .borrow_mut()
-            .load(key, value.as_deref())
-        {
+        let value = value.as_deref();
+        let loaded = match key {
+            SessionKey::Group(name) => {
+                shares::receive(shard, name, value);
+                continue;
+            }
+            SessionKey::Will(client_id) => wills::load(shard, client_id, value),
+            SessionKey::Session(_) | SessionKey::Window(_) | SessionKey::Intent(..) => {
+                sessions(shard).store.borrow_mut().load(key, value)
+            }
+        };
+        if let Err(error) = loaded {
             warn!(?key, %error, "skipping an unreadable MQTT session record");
         }
     }
@@ -179,7 +185,7 @@ pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) {
 /// Errors: there are too many sessions, or a log cannot be read or written.
 pub(super) async fn open(
     shard: &Rc<Shard>,
-    client_id: &Arc<str>,
+    (client_id, user): (&Arc<str>, Option<&str>),
     clean_start: bool,
     expiry_seconds: u32,
 ) -> Result<Resumed, ErrorCode> {
@@ -208,7 +214,7 @@ pub(super) async fn open(
     let now_ms = shard.expiry_clock_ms();
     let opened = store
         .borrow_mut()
-        .open(client_id, clean_start, expiry_seconds, now_ms);
+        .open((client_id, user), clean_start, expiry_seconds, now_ms);
     let (resumed, change) = opened.map_err(|TooManySessions| {
         let detail = format!("client {client_id:?}: a shard holds at most {SESSIONS_MAX}");
         refusals::SESSIONS.reached(detail);
@@ -219,7 +225,7 @@ pub(super) async fn open(
 }
 
 /// Searches the log for the message of an intent, and retains it if that was still to be done.
-async fn recover(shard: &Rc<Shard>, intent: &Intent) -> Result<Outcome, ErrorCode> {
+pub(super) async fn recover(shard: &Rc<Shard>, intent: &Intent) -> Result<Outcome, ErrorCode> {
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&intent.name.topic_id);
     let Some(place) = topic.and_then(|one| home::locate(shard, one, intent.name.partition)) else {

@@ -9,7 +9,7 @@ use kafka_lite::partitioner::partition_of;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
 use mqtt::limits::PROPERTY_BYTES_MAX;
-use mqtt::mapping::CATCH_ALL_TOPIC;
+use mqtt::mapping::{CATCH_ALL_TOPIC, Target};
 use mqtt::message::Message;
 use node::append::Location;
 use node::controller;
@@ -34,9 +34,9 @@ pub(super) enum Found {
     Refused,
 }
 
-/// Finds the partition of a key.
-pub(super) fn find(shard: &Rc<Shard>, name: &str, key: &[u8]) -> Found {
-    let catalog = shard.catalog();
+/// Finds the partition of a message.
+pub(super) fn find(shard: &Rc<Shard>, target: &Target) -> Found {
+    let (catalog, name) = (shard.catalog(), target.topic.as_str());
     let Some(topic) = catalog.topic(name) else {
         let may_make = name == CATCH_ALL_TOPIC || !is_internal(name) && has_room(shard);
         return if may_make {
@@ -55,8 +55,8 @@ pub(super) fn find(shard: &Rc<Shard>, name: &str, key: &[u8]) -> Found {
     if !is_ready && !topic.is_internal() && !shard.is_clustered() {
         return Found::Missing;
     }
-    let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-    let index = partition_of(key, count);
+    let count = node::mqtt_partitions::count(shard, &catalog, topic);
+    let index = partition_of(target.hashed(), count);
     match home::locate(shard, topic, index) {
         Some(place) if !topic.is_internal() => Found::Place(place),
         _ => Found::Refused,

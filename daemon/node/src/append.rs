@@ -27,7 +27,7 @@ use crate::partition::{
 use crate::shard::{CallAnswer, Shard, ShardId};
 
 /// Produce version whose rules apply to batches that the broker builds.
-const OWN_API_VERSION: i16 = 9;
+pub const OWN_API_VERSION: i16 = 9;
 
 /// A partition and the shard that owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

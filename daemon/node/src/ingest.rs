@@ -11,6 +11,7 @@ use crate::partition::{
     AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Partition,
 };
 use crate::shard::Shard;
+use crate::shard::service::Preview;
 
 /// The base offset in the result of a batch of which nothing was stored.
 pub const DISCARDED_OFFSET: i64 = -1;
@@ -26,6 +27,18 @@ pub fn is_transformed(shard: &Rc<Shard>, topic_id: Uuid) -> bool {
 pub fn is_name_transformed(shard: &Rc<Shard>, topic: &str) -> bool {
     let mut services = shard.services();
     services.any(|one| one.may_transform_ingest(shard, topic))
+}
+
+/// The id of the deployment that transforms what clients write to a topic.
+pub fn deployment(shard: &Rc<Shard>, topic: &str) -> Option<u64> {
+    let mut services = shard.services();
+    services.find_map(|one| one.ingest_deployment(shard, topic))
+}
+
+/// What that deployment makes of a batch; `None` if there is none.
+pub fn preview(shard: &Rc<Shard>, topic: &str, batch: &Bytes) -> Option<Preview> {
+    let mut services = shard.services();
+    services.find_map(|one| one.preview_ingest(shard, topic, batch))
 }
 
 /// A batch on the leader of its partition. Each method that takes `self` gives it its one result.

@@ -16,6 +16,7 @@ mod intake;
 pub mod leader_call;
 pub mod limit_events;
 pub mod limits;
+pub mod mqtt_partitions;
 pub mod partition;
 pub mod peers;
 pub mod refusals;

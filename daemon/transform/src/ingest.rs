@@ -10,9 +10,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
+use node::append::OWN_API_VERSION;
 use node::ingest::Incoming;
 use node::partition::{AppendFault, Author};
 use node::shard::Shard;
@@ -22,7 +24,7 @@ use transform::ingest::{Ingest, Verdict};
 use transform::limits::TURN;
 use transform::{PassError, Unavailable};
 
-use super::limits::WAIT_MAX;
+use super::limits::{PREVIEW_WAIT_MAX, WAIT_MAX};
 use super::running::{Backoff, Running};
 use super::{TransformService, metrics};
 
@@ -147,6 +149,34 @@ async fn transform(
         backoff.wait().await;
     }
     Err(unavailable(topic, &reason))
+}
+
+/// What the module makes of a batch that is not stored now. It starts from an empty state and
+/// leaves one, so that a filter drops neither this batch nor the same records when they do come.
+pub(super) async fn preview(
+    shard: Rc<Shard>,
+    running: Rc<Running>,
+    batch: Bytes,
+) -> Result<Option<Bytes>, String> {
+    let deadline = shard.clock().now() + PREVIEW_WAIT_MAX;
+    running.wait_until_loaded(&shard, deadline).await?;
+    let limits = DecompressLimits {
+        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+    };
+    let ingest = Ingest::new(batch, OWN_API_VERSION, limits);
+    let mut ingest = ingest.map_err(|fault| fault.to_string())?;
+    let lock = running.lock().await;
+    running.forget();
+    let is_late = || shard.clock().now() >= deadline;
+    let result = running.run(&shard, &lock, &mut ingest.pass, is_late).await;
+    running.forget();
+    let result = result.ok_or("it is too slow")?;
+    result.map_err(|error| error.to_string())?;
+    match ingest.finish() {
+        Verdict::Append(batch) => Ok(Some(batch.into())),
+        Verdict::Dropped => Ok(None),
+        Verdict::Refused { cause, .. } => Err(cause),
+    }
 }
 
 fn conclude(running: Rc<Running>, incoming: Incoming, verdict: Result<Verdict, AppendFault>) {

@@ -29,13 +29,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use config::transform::TransformConfig;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
 use kafka_lite::primitive::Uuid;
 use node::ingest::Incoming;
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
-use node::shard::service::{Loading, MirrorRead, Reading, Service};
+use node::shard::service::{Loading, MirrorRead, Preview, Reading, Service};
 use runtime::notify::Notify;
 use storage::disk::Clock;
 use tracing::error;
@@ -158,6 +159,16 @@ impl Service for TransformService {
         let until = || self.formerly_on_ingest.borrow().get(topic).copied();
         self.ingest_transform(shard, topic).is_some()
             || until().is_some_and(|at| shard.clock().now() < at)
+    }
+
+    fn ingest_deployment(&self, shard: &Rc<Shard>, topic: &str) -> Option<u64> {
+        Some(self.ingest_transform(shard, topic)?.deployment.id)
+    }
+
+    fn preview_ingest(&self, shard: &Rc<Shard>, topic: &str, batch: &Bytes) -> Option<Preview> {
+        let running = self.ingest_transform(shard, topic)?;
+        let preview = ingest::preview(Rc::clone(shard), running, batch.clone());
+        Some(Box::pin(preview))
     }
 
     fn handle_ingest(&self, shard: &Rc<Shard>, incoming: Incoming) {

@@ -23,6 +23,10 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// an error that is retried, so that a slow module cannot hold the memory of requests.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// Time that an MQTT client's CONNECT waits for the transform of its will. Then the will is not
+/// stored.
+pub(super) const PREVIEW_WAIT_MAX: Duration = Duration::from_secs(3);
+
 /// Time that each step of a deployment waits for leaders and nodes. Admin connections last 20 s.
 pub(super) const DEPLOY_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 

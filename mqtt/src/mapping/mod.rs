@@ -3,8 +3,8 @@
 //! What it is        ordered rules, the first one whose filter matches holds; behind them a
 //!                   catch-all to the topic `mqtt`, so that nothing needs to be configured. A rule
 //!                   is a line: `FILTER -> TOPIC [key=TEMPLATE] [header.NAME=TEMPLATE ...]`. A
-//!                   template may hold `{topic}`, `{client}` and `{1}`, `{2}` ...: what the first,
-//!                   second ... wildcard of the filter stands for.
+//!                   template may hold `{topic}`, `{client}`, `{user}` and `{1}`, `{2}` ...: what
+//!                   the first, second ... wildcard of the filter stands for.
 //! What it is not    the creation of topics, and the cap on it: those need the catalog.
 //! Invariants        1. what comes out is a valid Kafka topic name.
 //! Source            `docs/mqtt.md`, "Rules".
@@ -15,12 +15,25 @@ mod template;
 
 use crate::filter::overlap;
 use crate::limits::RULES_MAX;
+use crate::message::Message;
 
 pub use self::outgoing::{Outgoing, OutgoingRule};
 pub use self::rule::{Rule, RuleError};
 
 /// The topic of what no rule matches, and of what may not have a topic of its own.
 pub const CATCH_ALL_TOPIC: &str = "mqtt";
+
+/// The first level of Sparkplug B's topics.
+const SPARKPLUG_PREFIX: &str = "spBv1.0/";
+
+/// Who has published a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Publisher<'a> {
+    /// Its client identifier.
+    pub client_id: &'a str,
+    /// The name that it has proved, not merely claimed.
+    pub user: Option<&'a str>,
+}
 
 /// Where a message goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,11 +44,19 @@ pub struct Target {
     pub topic: String,
     /// Record key.
     pub key: String,
+    /// What chooses the partition, if that is not the key.
+    pub partition_key: Option<String>,
     /// Headers that the rule adds.
     pub headers: Vec<(String, String)>,
 }
 
 impl Target {
+    /// The bytes whose hash chooses the partition.
+    #[must_use]
+    pub fn hashed(&self) -> &[u8] {
+        self.partition_key.as_ref().unwrap_or(&self.key).as_bytes()
+    }
+
     /// Where the message goes when its topic cannot be made or does not take it: to the catch-all,
     /// with the key and headers of its rule, and counted there.
     #[must_use]
@@ -46,6 +67,13 @@ impl Target {
             ..self
         }
     }
+}
+
+/// `GROUP/NODE` of `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`. Sparkplug numbers the messages of an edge
+/// node across all its topics, so they have to share a partition.
+fn sparkplug_node(topic: &str) -> Option<String> {
+    let mut levels = topic.strip_prefix(SPARKPLUG_PREFIX)?.split('/');
+    Some(format!("{}/{}", levels.next()?, levels.nth(1)?))
 }
 
 /// All rules.
@@ -74,10 +102,24 @@ impl Mapping {
 
     /// Where a message of this topic and client goes.
     #[must_use]
-    pub fn target(&self, topic: &str, client_id: &str) -> Target {
+    pub fn target(&self, topic: &str, publisher: Publisher<'_>) -> Target {
         let mut rules = self.rules.iter().enumerate();
-        let found = rules.find_map(|(number, rule)| rule.target(number, topic, client_id));
-        found.unwrap_or_else(|| Self::catch_all(topic))
+        let found = rules.find_map(|(number, rule)| rule.target(number, topic, publisher));
+        let mut target = found.unwrap_or_else(|| Self::catch_all(topic));
+        target.partition_key = sparkplug_node(topic).filter(|_| target.key == topic);
+        target
+    }
+
+    /// Removes the user properties that could pass for a header with `{user}`. The headers of all
+    /// rules count, because several rules may write to one Kafka topic.
+    pub fn remove_forged_properties(&self, message: &mut Message) {
+        let Some(properties) = &mut message.properties else {
+            return;
+        };
+        for header in self.rules.iter().flat_map(Rule::user_headers) {
+            let pairs = &mut properties.user_properties;
+            pairs.retain(|(name, _)| !name.eq_ignore_ascii_case(header));
+        }
     }
 
     /// Where a message goes that no rule matches.
@@ -86,6 +128,7 @@ impl Mapping {
             rule: None,
             topic: CATCH_ALL_TOPIC.to_owned(),
             key: topic.to_owned(),
+            partition_key: None,
             headers: Vec::new(),
         }
     }
@@ -112,7 +155,13 @@ impl Mapping {
 
 #[cfg(test)]
 mod tests {
-    use super::{Mapping, RuleError};
+    use super::{Mapping, Publisher, RuleError};
+    use crate::message::{Message, MessageProperties};
+
+    const C1: Publisher<'_> = Publisher {
+        client_id: "c1",
+        user: None,
+    };
 
     const RULES: &str = "
         // telemetry of each machine
@@ -134,7 +183,7 @@ mod tests {
             ("secret/x", "fixed", "secret/x", vec![]),
             ("other", "mqtt", "other", vec![]),
         ] {
-            let target = mapping.target(topic, "c1");
+            let target = mapping.target(topic, C1);
             assert_eq!((&*target.topic, &*target.key), (kafka_topic, key));
             let found: Vec<_> = target.headers.iter().map(|(n, v)| (&**n, &**v)).collect();
             assert_eq!(found, headers, "{topic}");
@@ -144,7 +193,7 @@ mod tests {
     #[test]
     fn what_falls_back_keeps_the_key_and_headers_of_its_rule() {
         let mapping = Mapping::parse(RULES).unwrap();
-        let target = mapping.target("cmd/a", "c1");
+        let target = mapping.target("cmd/a", C1);
         let expected = (target.key.clone(), target.headers.clone());
         let target = target.fall_back();
         assert_eq!((target.rule, &*target.topic), (None, "mqtt"));
@@ -166,6 +215,45 @@ mod tests {
     }
 
     #[test]
+    fn the_topics_of_a_sparkplug_node_share_a_partition_unless_a_rule_gives_a_key() {
+        let rules = "spBv1.0/own/# -> own key={1}; spBv1.0/ruled/# -> ruled";
+        let mapping = Mapping::parse(rules).unwrap();
+        for (topic, hashed) in [
+            ("spBv1.0/g/NBIRTH/e", "g/e"),
+            ("spBv1.0/g/DDATA/e/d", "g/e"),
+            ("spBv1.0/ruled/NDEATH/e", "ruled/e"),
+            ("spBv1.0/own/NDATA/e", "NDATA/e"),
+            ("spBv1.0/STATE/host", "spBv1.0/STATE/host"),
+            ("other/g/NDATA/e", "other/g/NDATA/e"),
+        ] {
+            assert_eq!(mapping.target(topic, C1).hashed(), hashed.as_bytes());
+        }
+        let topic = "spBv1.0/g/NDATA/e";
+        assert_eq!(mapping.target(topic, C1).key, topic);
+    }
+
+    #[test]
+    fn only_the_broker_writes_a_header_with_the_user() {
+        let mapping = Mapping::parse("a -> t header.by={user} header.site=1").unwrap();
+        for (user, value) in [(Some("ada"), "ada"), (None, "")] {
+            let target = mapping.target("a", Publisher { user, ..C1 });
+            assert_eq!(target.headers[0], ("by".to_owned(), value.to_owned()));
+        }
+        let with = |names: &[&str]| Message {
+            topic: "other".into(),
+            properties: MessageProperties {
+                user_properties: names.iter().map(|&one| (one.into(), "x".into())).collect(),
+                ..MessageProperties::default()
+            }
+            .boxed(),
+            ..Message::default()
+        };
+        let mut message = with(&["by", "site", "BY"]);
+        mapping.remove_forged_properties(&mut message);
+        assert_eq!(message, with(&["site"]));
+    }
+
+    #[test]
     fn names_are_made_valid() {
         let mapping = Mapping::parse("# -> {1}").unwrap();
         for (topic, kafka_topic) in [
@@ -180,9 +268,9 @@ mod tests {
             } else {
                 kafka_topic
             };
-            assert_eq!(mapping.target(topic, "").topic, expected, "{topic}");
+            assert_eq!(mapping.target(topic, C1).topic, expected, "{topic}");
         }
-        assert_eq!(mapping.target(&"a".repeat(400), "").topic.len(), 249);
+        assert_eq!(mapping.target(&"a".repeat(400), C1).topic.len(), 249);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use kafka_lite::catalog::{check_topic_name, is_internal};
 use thiserror::Error;
 
 use super::template::{Filling, Template};
-use super::{CATCH_ALL_TOPIC, Target};
+use super::{CATCH_ALL_TOPIC, Publisher, Target};
 use crate::filter::{captures, is_topic_filter};
 use crate::limits::{RULE_HEADERS_MAX, RULES_MAX};
 use crate::record::RESERVED;
@@ -92,11 +92,16 @@ impl Rule {
     }
 
     /// Where a message goes, if the rule matches it.
-    pub(super) fn target(&self, number: usize, topic: &str, client_id: &str) -> Option<Target> {
+    pub(super) fn target(
+        &self,
+        number: usize,
+        topic: &str,
+        publisher: Publisher<'_>,
+    ) -> Option<Target> {
         let wildcards = captures(&self.filter, topic)?;
         let filling = Filling {
             topic,
-            client_id,
+            publisher,
             wildcards: &wildcards,
         };
         let headers = self.headers.iter();
@@ -104,10 +109,17 @@ impl Rule {
             rule: Some(number),
             topic: valid_name(self.topic.fill(&filling)),
             key: self.key.fill(&filling),
+            partition_key: None,
             headers: headers
                 .map(|(name, template)| (name.clone(), template.fill(&filling)))
                 .collect(),
         })
+    }
+
+    /// The names of its headers that contain `{user}`.
+    pub(super) fn user_headers(&self) -> impl Iterator<Item = &str> {
+        let headers = self.headers.iter().filter(|(_, value)| value.has_user());
+        headers.map(|(name, _)| name.as_str())
     }
 
     /// Whether a message of this rule may go to this topic.

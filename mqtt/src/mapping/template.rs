@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use super::Publisher;
+
 /// Text and places, in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Template {
@@ -13,6 +15,7 @@ enum Part {
     Text(String),
     Topic,
     Client,
+    User,
     /// Number of a wildcard, from 0.
     Wildcard(usize),
 }
@@ -20,7 +23,7 @@ enum Part {
 /// What fills the places.
 pub(super) struct Filling<'a> {
     pub(super) topic: &'a str,
-    pub(super) client_id: &'a str,
+    pub(super) publisher: Publisher<'a>,
     pub(super) wildcards: &'a [&'a str],
 }
 
@@ -52,7 +55,8 @@ impl Template {
             text.push_str(match part {
                 Part::Text(text) => text,
                 Part::Topic => filling.topic,
-                Part::Client => filling.client_id,
+                Part::Client => filling.publisher.client_id,
+                Part::User => filling.publisher.user.unwrap_or_default(),
                 Part::Wildcard(number) => filling.wildcards.get(*number).copied().unwrap_or(""),
             });
         }
@@ -104,6 +108,11 @@ impl Template {
         text
     }
 
+    /// Whether it contains `{user}`.
+    pub(super) fn has_user(&self) -> bool {
+        self.parts.contains(&Part::User)
+    }
+
     /// Whether there is no place to fill.
     pub(super) fn is_fixed(&self) -> bool {
         self.parts.iter().all(|part| matches!(part, Part::Text(_)))
@@ -115,6 +124,7 @@ impl Part {
         match name {
             "topic" => return Ok(Self::Topic),
             "client" => return Ok(Self::Client),
+            "user" => return Ok(Self::User),
             _ => {}
         }
         let number = name
@@ -125,7 +135,7 @@ impl Part {
             Some(number) if number < wildcards => Ok(Self::Wildcard(number)),
             Some(_) => Err(format!("{{{name}}}: the filter has {wildcards} wildcards")),
             None => Err(format!(
-                "{{{name}}}: {{topic}}, {{client}} or a number is expected"
+                "{{{name}}}: {{topic}}, {{client}}, {{user}} or a number is expected"
             )),
         }
     }

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use self::registry::{Granted, Registry};
-pub use self::wills::{DelayedWills, WillId};
+pub use self::wills::{Attempt, WillTask, Wills};
 use crate::limits::{SESSION_BYTES_MAX, SESSIONS_MAX};
 use crate::session::{Intent, SendWindow, Session, SessionFormatError, SessionKey};
 
@@ -129,7 +129,7 @@ impl SessionStore {
         value: Option<&[u8]>,
     ) -> Result<(), SessionFormatError> {
         match key {
-            SessionKey::Group(_) => {}
+            SessionKey::Group(_) | SessionKey::Will(_) => {}
             SessionKey::Session(name) => {
                 let session = value.map(Session::decode).transpose()?;
                 self.update(name, |client| client.session = session);
@@ -173,13 +173,14 @@ impl SessionStore {
             .collect()
     }
 
-    /// Opens the session of a CONNECT. With an expiry of 0 it moves into the connection.
+    /// Opens the session of a CONNECT. With an expiry of 0 it moves into the connection. From now
+    /// on it belongs to `user`.
     ///
     /// # Errors
     /// [`TooManySessions`]; nothing has changed.
     pub fn open(
         &mut self,
-        client_id: &str,
+        (client_id, user): (&str, Option<&str>),
         clean_start: bool,
         expiry_seconds: u32,
         now_ms: i64,
@@ -203,6 +204,7 @@ impl SessionStore {
         if expiry_seconds > 0 {
             resumed.session.expiry_seconds = expiry_seconds;
             resumed.session.ended_at_ms = None;
+            resumed.session.user = user.map(str::to_owned);
             change.extend(self.save(client_id, resumed.session.clone()));
         }
         Ok((resumed, change))

@@ -44,6 +44,16 @@ impl<H: Copy + Eq, W> Registry<H, W> {
         self.clients.get(client_id).map(|client| client.holder)
     }
 
+    /// The connections that one more would evict: the holder, and those that wait.
+    #[must_use]
+    pub fn claimants(&self, client_id: &str) -> Vec<H> {
+        let Some(client) = self.clients.get(client_id) else {
+            return Vec::new();
+        };
+        let waiting = client.waiting.iter().map(|(waiting, _)| *waiting);
+        waiting.chain([client.holder]).collect()
+    }
+
     /// A connection asks for an identifier.
     pub fn acquire(&mut self, client_id: Arc<str>, holder: H, waker: W) -> Granted<H, W> {
         let (wake, evict) = if let Some(client) = self.clients.get_mut(&client_id) {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Change, DelayedWills, Outcome, Registry, SessionStore};
+use super::{Change, Outcome, Registry, SessionStore};
 use crate::inbound::{Admission, Inbound, PublishToken};
-use crate::message::{Message, Qos};
+use crate::message::Qos;
 use crate::outbound::Outbound;
 use crate::reason::ReasonCode;
 use crate::session::{Cursor, Intent, PartitionName, Session, SessionKey, Subscription};
@@ -33,7 +33,8 @@ impl Broker {
     }
 
     fn open(&mut self, client_id: &str, clean: bool, expiry: u32, now_ms: i64) -> super::Resumed {
-        let (resumed, change) = self.store.open(client_id, clean, expiry, now_ms).unwrap();
+        let opened = self.store.open((client_id, None), clean, expiry, now_ms);
+        let (resumed, change) = opened.unwrap();
         self.append(|_| change);
         self.commit();
         resumed
@@ -461,16 +462,12 @@ fn of_connections_with_one_identifier_one_holds_it_and_the_last_stays() {
 }
 
 #[test]
-fn a_delayed_will_is_due_once_unless_its_session_is_resumed() {
-    let (mut wills, will) = (DelayedWills::default(), Message::default);
-    let first = wills.insert(CLIENT.into(), will());
-    assert_eq!(wills.handle_connect(CLIENT, false), None);
-    let second = wills.insert(CLIENT.into(), will());
-    assert_eq!(wills.handle_timeout(CLIENT, first), None);
-    assert_eq!(wills.handle_timeout(CLIENT, second), Some(will()));
-    let third = wills.insert(CLIENT.into(), will());
-    assert_eq!(wills.handle_connect(CLIENT, true), Some(will()));
-    assert_eq!(wills.handle_timeout(CLIENT, third), None);
+fn a_session_has_its_user_from_the_first_record_on() {
+    let mut broker = Broker::default();
+    broker.append(|store| store.open((CLIENT, Some("ada")), false, 60, 0).unwrap().1);
+    broker.commit();
+    broker.crash(&mut Random(0), 0);
+    assert_eq!(broker.store.user_of(CLIENT, 0), Some("ada"));
 }
 
 #[test]

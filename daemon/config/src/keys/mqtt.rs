@@ -6,7 +6,7 @@ use mqtt::mapping::{Mapping, Outgoing};
 
 use super::Key;
 use super::values::{boolean, number, set, size, unless};
-use crate::value::{MQTT, WEBSOCKET, clean, expected, list, listen_address, path};
+use crate::value::{MQTT, WEBSOCKET, clean, expected, list, listen_address, milliseconds, path};
 
 /// `SCHEME://HOST[:PORT]`, separated by commas.
 fn origins(text: &str) -> Result<Arc<[String]>, String> {
@@ -140,6 +140,27 @@ pub(super) static KEYS: &[Key] = &[
         help: "Number of topics from which rules create no more; their messages then go to the \
                topic mqtt",
         apply: |config, text| set(&mut config.mqtt_topics_max, number(text, 0, 1_000_000)),
+    },
+    Key {
+        name: "mqtt.use.added.partitions",
+        flag: None,
+        default: "false",
+        value: "true|false",
+        help: "Whether MQTT messages also go to partitions that are added to a topic; subscribers \
+               that lag at that moment get messages out of order",
+        apply: |config, text| set(&mut config.mqtt_uses_added_partitions, boolean(text)),
+    },
+    Key {
+        name: "mqtt.will.grace.ms",
+        flag: None,
+        default: "60000",
+        value: "DURATION|off",
+        help: "Time that MQTT clients have to reconnect after a restart or failover, before their \
+               stored wills are published; off stores no wills",
+        apply: |config, text| {
+            let parsed = unless("off", text, |text| milliseconds(text, 1000, 86_400_000));
+            set(&mut config.mqtt_will_grace_ms, parsed)
+        },
     },
     Key {
         name: "mqtt.packet.max.bytes",

@@ -12,6 +12,7 @@ use kafka_lite::api::create_partitions::{
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewPartitions};
 use kafka_lite::error_code::ErrorCode;
 use node::controller::{self, PlanContext};
+use node::mqtt_partitions;
 use node::shard::Shard;
 
 use super::deadline::within;
@@ -23,6 +24,7 @@ struct Wanted {
     name: String,
     partitions_count: i32,
     assignments: Option<Vec<Vec<i32>>>,
+    takes_mqtt_messages: bool,
 }
 
 /// Answers CreatePartitions.
@@ -31,7 +33,11 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
-    let wanted: Vec<Wanted> = body.topics.iter().map(Wanted::new).collect();
+    let wanted: Vec<Wanted> = body
+        .topics
+        .iter()
+        .map(|one| Wanted::new(shard, one))
+        .collect();
     let names: Vec<String> = wanted.iter().map(|topic| topic.name.clone()).collect();
     let (validate_only, timeout_ms) = (body.validate_only, body.timeout_ms);
     let created = controller::change(shard, move |catalog, context| {
@@ -61,7 +67,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 }
 
 impl Wanted {
-    fn new(topic: &CreatePartitionsTopic<'_>) -> Self {
+    fn new(shard: &Shard, topic: &CreatePartitionsTopic<'_>) -> Self {
         let assignments = topic.assignments.as_ref().map(|assignments| {
             assignments
                 .iter()
@@ -72,6 +78,7 @@ impl Wanted {
             name: topic.name.clone().into_owned(),
             partitions_count: topic.count,
             assignments,
+            takes_mqtt_messages: mqtt_partitions::is_affected(shard, &topic.name),
         }
     }
 }
@@ -102,13 +109,19 @@ fn plan(
     let layers = catalog
         .view()
         .layers(context.node_id, &context.static_configs);
-    let planned = context
-        .planner(catalog, layers)
-        .create_partitions(&requests);
+    let mut planner = context.planner(catalog, layers);
+    let planned = planner.create_partitions(&requests);
     let faults = planned
         .iter()
         .map(|result| result.as_ref().err().cloned())
         .collect();
-    let commands = if validate_only { Vec::new() } else { planned };
-    (commands.into_iter().flatten().collect(), faults)
+    let mut commands = Vec::new();
+    for (topic, result) in wanted.iter().zip(planned).filter(|_| !validate_only) {
+        if topic.takes_mqtt_messages && result.is_ok() {
+            let view = catalog.view();
+            commands.extend(mqtt_partitions::keep_count(&mut planner, view, &topic.name));
+        }
+        commands.extend(result);
+    }
+    (commands, faults)
 }

@@ -17,7 +17,7 @@ use access::limits::EOF_GRACE;
 use mqtt::connection::{Closing, Connection, Output};
 use mqtt::framing::FrameStatus;
 use mqtt::inbound::PublishToken;
-use mqtt::packet::{Connect, Will};
+use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::websocket::{WebSocket, WebSocketError};
@@ -52,8 +52,10 @@ pub(super) struct MqttConnection {
     websocket: Option<Box<RefCell<WebSocket>>>,
     accepted_ms: u64,
     client_id: RefCell<Arc<str>>,
-    user: RefCell<Option<Arc<str>>>,
-    will: RefCell<Option<Will>>,
+    /// The user name of its CONNECT.
+    pub(super) user: RefCell<Option<Arc<str>>>,
+    /// The topic of its will, which the owner of its client identifier keeps.
+    pub(super) will_topic: RefCell<Option<Arc<str>>>,
     /// Seconds that the session outlives the connection.
     pub(super) expiry_seconds: Cell<u32>,
     deliveries: RefCell<Option<Rc<Deliveries>>>,
@@ -108,7 +110,7 @@ impl MqttConnection {
             accepted_ms: now_ms(shard),
             client_id: RefCell::new("".into()),
             user: RefCell::default(),
-            will: RefCell::default(),
+            will_topic: RefCell::default(),
             expiry_seconds: Cell::new(0),
             deliveries: RefCell::default(),
             exact: UnderWay::default(),
@@ -155,6 +157,19 @@ impl MqttConnection {
             .user()
             .cloned()
             .or_else(|| self.user.borrow().clone())
+    }
+
+    /// The user name that it proved, on a `[[listener]]` or against the password file.
+    pub(super) fn proven_user(&self, shard: &Shard) -> Option<Arc<str>> {
+        match self.session.listener.is_table() {
+            true => self.session.user().cloned(),
+            false => shard.config().mqtt_password_file.as_ref().and(self.user()),
+        }
+    }
+
+    /// Whether neither side has closed the connection.
+    pub(super) fn is_alive(&self) -> bool {
+        !self.is_closed() && !self.sender.has_peer_closed()
     }
 
     pub(super) fn peer(&self) -> SocketAddr {
@@ -396,14 +411,10 @@ impl MqttConnection {
         self.closing.get()?.session_expiry_seconds
     }
 
-    /// The last will, if it is to be published.
-    pub(super) fn take_will(&self) -> Option<Will> {
-        let publishes = self
-            .closing
-            .get()
-            .is_some_and(|closing| closing.publishes_will);
-        let will = self.will.borrow_mut().take();
-        will.filter(|_| publishes)
+    /// Whether the way in which it was closed asks for its will.
+    pub(super) fn leaves_will(&self) -> bool {
+        let closing = self.closing.get();
+        closing.is_some_and(|closing| closing.publishes_will)
     }
 
     /// The order at hand waits; [`MqttConnection::go_on`] ends that.
@@ -421,7 +432,7 @@ impl MqttConnection {
     pub(super) fn handle_opened(
         self: &Rc<Self>,
         shard: &Rc<Shard>,
-        connect: Connect,
+        connect: &Connect,
         opened: Result<open::Opened, ReasonCode>,
     ) {
         match opened {
@@ -431,15 +442,13 @@ impl MqttConnection {
         self.resume(shard);
     }
 
-    fn enter(self: &Rc<Self>, shard: &Rc<Shard>, mut connect: Connect, opened: open::Opened) {
+    fn enter(self: &Rc<Self>, shard: &Rc<Shard>, connect: &Connect, opened: open::Opened) {
         *self.client_id.borrow_mut() = opened.client_id;
         self.expiry_seconds.set(connect.session_expiry_seconds);
-        *self.will.borrow_mut() = connect.will.take();
-        *self.user.borrow_mut() = connect.user_name.take();
         let session = opened.session;
         self.core
             .borrow_mut()
-            .handle_opened(now_ms(shard), &connect, opened.opened);
+            .handle_opened(now_ms(shard), connect, opened.opened);
         if session.has_deliveries() {
             let maximum = self.core.borrow().client_receive_maximum();
             let deliveries = Deliveries::new(maximum, &session);

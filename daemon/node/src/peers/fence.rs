@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
+use crate::partition::Author;
 use crate::shard::Shard;
 
 /// Batches that must be stored in their order, such as those of one connection. After the first one
@@ -32,6 +33,8 @@ impl Sequence {
 pub struct FencedWriter {
     /// The term of the leadership that makes this node the writer.
     pub term: u32,
+    /// `Broker` for a batch that a transform on ingest has already seen.
+    pub author: Author,
     /// The batches that it must not overtake.
     pub sequence: Sequence,
 }

@@ -146,7 +146,7 @@ pub fn append_fenced(
         partition: location.index,
     };
     let waiting = Waiting {
-        author: Author::MqttClient,
+        author: writer.author,
         batch,
         deadline: shard.clock().now() + LEADER_WAIT,
         writer: Some(writer),

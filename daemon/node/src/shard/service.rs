@@ -24,6 +24,9 @@ pub type Loading = Pin<Box<dyn Future<Output = ()>>>;
 /// Pieces that each hold whole batches, or why there are none.
 pub type Reading = Pin<Box<dyn Future<Output = Result<Vec<Bytes>, String>>>>;
 
+/// The batch as a transform would store it, `None` if it drops all records, or why it fails.
+pub type Preview = Pin<Box<dyn Future<Output = Result<Option<Bytes>, String>>>>;
+
 /// What a mirror wants of a source partition.
 pub struct MirrorRead<'a> {
     /// Name of the mirror.
@@ -76,6 +79,16 @@ pub trait Service: 'static {
     /// stays true for a while after a transform is deleted.
     fn may_transform_ingest(&self, _shard: &Rc<Shard>, _topic: &str) -> bool {
         false
+    }
+
+    /// The id of the deployment that transforms what clients write to this topic.
+    fn ingest_deployment(&self, _shard: &Rc<Shard>, _topic: &str) -> Option<u64> {
+        None
+    }
+
+    /// Runs that deployment on a batch of the broker's making, and stores nothing.
+    fn preview_ingest(&self, _shard: &Rc<Shard>, _topic: &str, _batch: &Bytes) -> Option<Preview> {
+        None
     }
 
     /// Takes a client's batch. Batches of one partition must be passed on in their order.

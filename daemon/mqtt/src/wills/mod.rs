@@ -1,0 +1,298 @@
+//! Last wills: the calls between shards, the writes and the timer around [`Wills`].
+//!
+//! The shard that owns a client identifier keeps its will, and stores it in `__mqtt_sessions`.
+//!
+//! Invariants        1. CONNACK follows the commit of the client's previous will, if that was due,
+//!                      and of the record of its new one.
+//!                   2. a will follows all messages of its connection.
+//!                   3. a connection that ends with the broker or the home leaves its will stored.
+
+mod publish;
+mod stored;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mqtt::packet::Connect;
+use mqtt::session::SessionFormatError;
+use mqtt::store::{Change, WillTask, Wills};
+use mqtt::will::{LastWill, LoginKind, WillUser};
+use node::shard::Shard;
+use runtime::memory_budget::MemoryBudget;
+use runtime::notify::{Notify, Step};
+
+use crate::connection::MqttConnection;
+use crate::limits::{MQTT_WILL_PATIENCE_MS, MQTT_WILL_SEARCHES_MAX};
+use crate::registry::owner_of;
+use crate::{MqttService, home, now_ms, refusals, sessions};
+
+/// The wills of one owner shard.
+pub(super) struct WillService {
+    table: RefCell<Wills>,
+    /// The table has changed.
+    changed: Notify,
+    /// The shard is open.
+    started: Step,
+    /// Attempts and writes that are running.
+    running: Cell<usize>,
+    /// Counts searches in a log, not bytes.
+    searches: Rc<MemoryBudget>,
+}
+
+impl Default for WillService {
+    fn default() -> Self {
+        Self {
+            table: RefCell::default(),
+            changed: Notify::default(),
+            started: Step::default(),
+            running: Cell::new(0),
+            searches: MemoryBudget::new("will searches", MQTT_WILL_SEARCHES_MAX),
+        }
+    }
+}
+
+impl WillService {
+    pub(super) fn is_idle(&self) -> bool {
+        self.running.get() == 0
+    }
+}
+
+fn wills(shard: &Shard) -> &WillService {
+    &shard.service::<MqttService>().wills
+}
+
+fn update<T>(shard: &Shard, change: impl FnOnce(&mut Wills) -> T) -> T {
+    let result = change(&mut wills(shard).table.borrow_mut());
+    wills(shard).changed.notify();
+    result
+}
+
+/// Applies a record of `__mqtt_sessions`.
+pub(super) fn load(
+    shard: &Shard,
+    client_id: &str,
+    value: Option<&[u8]>,
+) -> Result<(), SessionFormatError> {
+    wills(shard).table.borrow_mut().load(client_id, value)
+}
+
+/// Forgets the wills of a load that was not completed.
+pub(super) fn unload(shard: &Shard) {
+    update(shard, Wills::unload);
+}
+
+/// Clients can connect from now on.
+pub(super) fn begin_grace(shard: &Shard) {
+    let grace_ms = shard.config().mqtt_will_grace_ms;
+    update(shard, |table| table.begin_grace(now_ms(shard), grace_ms));
+}
+
+/// This node is no longer the home. The next one has the stored wills.
+pub(super) fn resign(shard: &Shard) {
+    update(shard, |table| *table = Wills::default());
+}
+
+/// Before a stop, so that the next start publishes no will a second time.
+pub(super) fn delete_published(shard: &Rc<Shard>) {
+    write(shard, &update(shard, Wills::delete_published));
+}
+
+/// Replaces the client's previous will with that of its CONNECT. It holds its identifier.
+pub(super) async fn connect(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    client_id: &Arc<str>,
+    connect: &Connect,
+    resumes_session: bool,
+) {
+    let will = last_will(shard, connection, connect).map(Arc::new);
+    let topic = will.as_ref().map(|will| Arc::clone(&will.message.topic));
+    connection.will_topic.replace(topic);
+    let (name, user) = (Arc::clone(client_id), connection.proven_user(shard));
+    let replaced = shard.call_async(owner_of(shard, client_id), move |there| async move {
+        let stored = match &will {
+            Some(will) => Box::pin(stored::form_of(&there, &name, will)).await,
+            None => None,
+        };
+        wait_for_previous(&there, (&name, user.as_deref()), resumes_session).await;
+        if home::is_loaded(&there) {
+            replace(&there, &name, will, stored).await;
+        }
+    });
+    replaced.await;
+}
+
+fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> Option<LastWill> {
+    let will = connect.will.as_ref()?;
+    let mut message = will.message.clone();
+    let mapping = &shard.service::<MqttService>().mapping;
+    mapping.remove_forged_properties(&mut message);
+    let listener = &connection.session.listener;
+    let login = match (listener.is_table(), listener.takes_passwords()) {
+        (false, _) => LoginKind::PasswordFile,
+        (true, true) => LoginKind::Password,
+        (true, false) => LoginKind::Certificate,
+    };
+    let user = connection.proven_user(shard).map(|name| WillUser {
+        name: name.to_string(),
+        login,
+        address: connection.peer().ip(),
+    });
+    Some(LastWill {
+        message,
+        delay_seconds: will.delay_seconds.min(connect.session_expiry_seconds),
+        user: user.map(Box::new),
+        transformed: None,
+    })
+}
+
+async fn wait_for_previous(shard: &Shard, client: (&str, Option<&str>), resumes_session: bool) {
+    let now_ms = now_ms(shard);
+    let deadline_ms = now_ms + u64::from(shard.is_clustered()) * MQTT_WILL_PATIENCE_MS;
+    update(shard, |table| {
+        table.handle_return(client, resumes_session, now_ms, deadline_ms);
+    });
+    let WillService { table, changed, .. } = wills(shard);
+    changed.until(|| !table.borrow().is_due(client.0)).await;
+}
+
+async fn replace(
+    shard: &Rc<Shard>,
+    client_id: &Arc<str>,
+    will: Option<Arc<LastWill>>,
+    stored: Option<Arc<LastWill>>,
+) {
+    let (may_be_renamed, change) = update(shard, |table| {
+        let may_be_renamed = table.may_be_renamed(client_id, now_ms(shard));
+        let change = table.handle_connected(client_id, will, stored.clone());
+        (may_be_renamed, change)
+    });
+    if change.records.is_empty() {
+        return;
+    }
+    let written = sessions::write(shard, &change.records);
+    if let Some(stored) = stored.filter(|_| may_be_renamed) {
+        cancel_equal(shard, stored).await;
+    }
+    if let Err(code) = written.await
+        && home::is_loaded(shard)
+    {
+        update(shard, |table| table.handle_write_failed(client_id));
+        refusals::WILL_UNSTORED.reached(format_args!("client {client_id:?}: {}", code.name()));
+    }
+}
+
+/// Many clients take a random identifier for each connection, and are known by their will alone.
+async fn cancel_equal(shard: &Rc<Shard>, will: Arc<LastWill>) {
+    for id in 0..shard.shard_count() {
+        let will = Arc::clone(&will);
+        let found = shard.call(id, move |there| {
+            let change = update(there, |table| table.cancel_equal(&will));
+            change.inspect(|change| write(there, change)).is_some()
+        });
+        if found.await {
+            return;
+        }
+    }
+}
+
+/// The connection has ended, and still holds its identifier.
+pub(super) async fn disconnect(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    client_id: &Arc<str>,
+) {
+    let Some(topic) = connection.will_topic.take() else {
+        return;
+    };
+    let is_due =
+        connection.leaves_will() && connection.may_publish(shard, "will", client_id, &topic);
+    if is_due {
+        connection.appends.ended().await;
+        if shard.is_stopping() {
+            return;
+        }
+    }
+    let (name, expiry_seconds) = (Arc::clone(client_id), connection.expiry_seconds.get());
+    let handled = shard.call(owner_of(shard, client_id), move |there| {
+        if is_due {
+            let now_ms = now_ms(there);
+            update(there, |one| one.handle_lost(&name, expiry_seconds, now_ms));
+            start_tasks(there);
+        } else {
+            write(there, &update(there, |table| table.discard(&name)));
+        }
+    });
+    handled.await;
+}
+
+/// Publishes wills when they are due, for ever.
+pub(super) async fn run(shard: Rc<Shard>) {
+    let WillService { table, changed, .. } = wills(&shard);
+    wills(&shard).started.take();
+    if !shard.is_clustered() {
+        // No client can return before all shards are open.
+        for id in 0..shard.shard_count() {
+            let started = async |there: Rc<Shard>| wills(&there).started.taken().await;
+            shard.call_async(id, started).await;
+        }
+        sessions::wait_until_loaded(&shard).await;
+        begin_grace(&shard);
+    }
+    while !shard.is_stopping() {
+        start_tasks(&shard);
+        let next_ms = table.borrow().poll_timeout();
+        let left_ms = next_ms.map(|next_ms| next_ms.saturating_sub(now_ms(&shard)).max(1));
+        let left = left_ms.map(Duration::from_millis);
+        changed.wait_at_most(left).await;
+    }
+}
+
+fn start_tasks(shard: &Rc<Shard>) {
+    loop {
+        let task = wills(shard).table.borrow_mut().poll_task(now_ms(shard));
+        match task {
+            None => return,
+            Some(WillTask::Write(change)) => write(shard, &change),
+            Some(WillTask::Publish {
+                client_id,
+                will,
+                unsettled,
+            }) => spawn(shard, async move |shard| {
+                let attempt = publish::attempt(shard, &client_id, &will, unsettled).await;
+                let now_ms = now_ms(shard);
+                if update(shard, |one| one.handle_attempt(&client_id, attempt, now_ms)) {
+                    refusals::WILL_LOST.reached(format_args!(
+                        "client {client_id:?}: it has reconnected, or too many wills are waiting"
+                    ));
+                }
+                if shard.is_stopping() {
+                    delete_published(shard);
+                }
+            }),
+        }
+    }
+}
+
+/// Appends tombstones at once. A failure is reported there.
+fn write(shard: &Rc<Shard>, change: &Change) {
+    if !change.records.is_empty() {
+        let written = sessions::write(shard, &change.records);
+        spawn(shard, async move |_| {
+            let _reported: Result<(), _> = written.await;
+        });
+    }
+}
+
+/// Runs a task for which a stop, and the next term as the home, wait.
+fn spawn(shard: &Rc<Shard>, task: impl AsyncFnOnce(&Rc<Shard>) + 'static) {
+    let (running, shard) = (&wills(shard).running, Rc::clone(shard));
+    running.set(running.get() + 1);
+    drop(monoio::spawn(async move {
+        task(&shard).await;
+        let running = &wills(&shard).running;
+        running.set(running.get() - 1);
+    }));
+}
