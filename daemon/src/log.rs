@@ -5,7 +5,10 @@
 use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
+use cli::command::terminal::{Escaping, one_line};
 use config::{Config, LogFormat};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
@@ -48,6 +51,21 @@ fn with_moved_targets(filter: &str) -> String {
         .fold(filter.to_owned(), |all, one| format!("{all},{one}"))
 }
 
+/// The usual fields, in which a client's text can neither steer a terminal nor forge a line.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut out: Writer<'writer>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        out.write_str(&one_line(&text))
+    }
+}
+
 /// Starts logging for the whole process; a second call changes nothing.
 pub(crate) fn start(config: &Config) {
     let filter = EnvFilter::try_new(with_moved_targets(&config.log_level)).unwrap_or_default();
@@ -56,12 +74,16 @@ pub(crate) fn start(config: &Config) {
     let registry = Registry::default().with(filter);
     // A line that cannot be written (the reader of the pipe is gone, the disk of the log is full)
     // is lost; complaining about it on the same standard error would end the process.
-    let lines = fmt::layer()
-        .log_internal_errors(false)
-        .with_writer(io::stderr);
+    let lines = fmt::layer().log_internal_errors(false);
     let result = match config.log_format {
-        LogFormat::Text => registry.with(lines.with_ansi(has_colours())).try_init(),
-        LogFormat::Json => registry.with(lines.json()).try_init(),
+        LogFormat::Text => {
+            let lines = lines.with_ansi(has_colours()).fmt_fields(EscapedFields);
+            registry.with(lines.with_writer(io::stderr)).try_init()
+        }
+        LogFormat::Json => {
+            let lines = lines.with_writer(|| Escaping::lines(io::stderr().lock()));
+            registry.with(lines.json()).try_init()
+        }
     };
     drop(result);
 }

@@ -487,6 +487,27 @@ fn words_are_the_words_of_the_house() {
 }
 
 #[test]
+fn commands_print_through_the_escaping_writer() {
+    // These draw on the terminal, or write records that they have escaped.
+    let exempt = [
+        "terminal.rs",
+        "progress.rs",
+        "secret.rs",
+        "demo/table.rs",
+        "consume/mod.rs",
+        "consume/writer.rs",
+    ];
+    let prints = |line: &str| {
+        (line.contains("io::stdout") || line.contains("io::stderr"))
+            && !line.contains("is_terminal")
+    };
+    let mut faults = rust_files();
+    faults.retain(|path| path.starts_with("daemon/cli/") && read(path).lines().any(prints));
+    faults.retain(|path| !exempt.iter().any(|name| path.ends_with(name)));
+    check("commands print through `command::terminal`", &faults);
+}
+
+#[test]
 fn no_room_is_a_drawer() {
     let is_drawer = |path: &String| path.split(['/', '.']).any(|part| DRAWERS.contains(&part));
     let faults: Vec<String> = rust_files().into_iter().filter(is_drawer).collect();

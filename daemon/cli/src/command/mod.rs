@@ -25,6 +25,7 @@ pub mod produce;
 mod progress;
 mod recover;
 mod secret;
+pub mod terminal;
 mod time;
 pub mod tls;
 pub mod tools;
@@ -143,12 +144,12 @@ fn one_line(text: &str) -> String {
 
 /// One line on standard error.
 pub fn complain(line: impl std::fmt::Display) {
-    let _gone: io::Result<()> = writeln!(io::stderr(), "sluice: {line}");
+    terminal::print_error_line(&format!("sluice: {line}"));
 }
 
 /// Text on standard output.
 pub fn show(text: impl std::fmt::Display) {
-    let mut output = io::stdout().lock();
+    let mut output = terminal::stdout();
     let _gone: io::Result<()> = write!(output, "{text}").and_then(|()| output.flush());
 }
 

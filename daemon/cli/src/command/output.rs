@@ -10,6 +10,8 @@ use std::io::{self, Write};
 use clap::ValueEnum;
 use serde_json::{Map, Value};
 
+use super::terminal;
+
 /// How a result is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -110,7 +112,7 @@ impl Output {
 
     /// Prints one table.
     pub(super) fn table(&self, table: &Table) -> io::Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = terminal::stdout();
         match self.format {
             Format::Text => table.write_text(&mut out)?,
             Format::Json => writeln!(out, "{}", table.to_json())?,
@@ -120,7 +122,7 @@ impl Output {
 
     /// Prints one report.
     pub(super) fn report(&self, report: &Report) -> io::Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = terminal::stdout();
         match self.format {
             Format::Text => report.write_text(&mut out)?,
             Format::Json => writeln!(out, "{}", report.to_json())?,
@@ -130,7 +132,7 @@ impl Output {
 
     /// Prints several reports; as JSON an array, whatever their number.
     pub(super) fn reports(&self, reports: &[Report]) -> io::Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = terminal::stdout();
         match self.format {
             Format::Text => {
                 for (place, report) in reports.iter().enumerate() {
@@ -157,7 +159,7 @@ fn json_name(column: &str) -> String {
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => terminal::one_line(text),
         Value::Array(values) => {
             let values: Vec<String> = values.iter().map(cell).collect();
             format!("[{}]", values.join(","))

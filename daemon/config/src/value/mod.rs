@@ -28,6 +28,15 @@ pub fn is_blank(character: char) -> bool {
         || matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
+/// Whether a character can steer a terminal, break a line or reorder the text around it.
+pub fn is_terminal_control(character: char) -> bool {
+    let is_direction = matches!(
+        character,
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{206f}'
+    );
+    character.is_control() || is_direction || matches!(character, '\u{2028}' | '\u{2029}')
+}
+
 /// The value without the white space and the one pair of quotes around it.
 pub fn clean(text: &str) -> &str {
     let text = text.trim_matches(is_blank);
@@ -66,7 +75,7 @@ pub fn expected(what: &str, text: &str) -> String {
 pub fn printable(text: &str) -> String {
     let mut shown = String::new();
     for character in text.chars() {
-        if character != ' ' && (character.is_control() || is_blank(character)) {
+        if character != ' ' && (is_terminal_control(character) || is_blank(character)) {
             shown.extend(character.escape_default());
         } else {
             shown.push(character);

@@ -14,6 +14,7 @@ use kafka_lite::record_batch::Record;
 use super::json::{write_bytes, write_text};
 use crate::client::fetch::Delivery;
 use crate::command::escape::{self, Verb};
+use crate::command::terminal::Escaping;
 use crate::command::time::rfc3339;
 
 /// A format.
@@ -72,21 +73,28 @@ impl RecordFormat {
         Ok(Self::Parts(parts.collect::<Result<_, _>>()?))
     }
 
-    /// Writes one record; `number` counts them from 1.
+    /// Writes one record; `number` counts them from 1. Unless `is_raw`, what a producer chose is
+    /// escaped.
     pub(super) fn write(
         &self,
         delivery: &Delivery<'_>,
         number: u64,
+        is_raw: bool,
         out: &mut impl Write,
     ) -> io::Result<()> {
         match self {
             Self::Json => {
-                let source = delivery.source;
+                let (source, out) = (delivery.source, &mut Escaping::lines(out).unless(is_raw));
                 write_record_json(&source.topic, source.partition, delivery.record, out)
             }
-            Self::Parts(parts) => parts
-                .iter()
-                .try_for_each(|part| part.write(delivery, number, out)),
+            Self::Parts(parts) => parts.iter().try_for_each(|part| {
+                let is_raw = is_raw || matches!(part, Part::Literal(_));
+                part.write(
+                    delivery,
+                    number,
+                    &mut Escaping::field(&mut *out).unless(is_raw),
+                )
+            }),
         }
     }
 }
@@ -249,7 +257,7 @@ mod tests {
         };
         let mut text = Vec::new();
         let format = RecordFormat::parse(format).unwrap();
-        format.write(&delivery, 7, &mut text).unwrap();
+        format.write(&delivery, 7, true, &mut text).unwrap();
         String::from_utf8_lossy(&text).into_owned()
     }
 

@@ -26,6 +26,7 @@ use super::client::{BrokerOptions, CommandError, no_partition, partition_number,
 use super::complain;
 use super::interrupt::Interrupt;
 use super::progress::Progress;
+use super::terminal::has_raw_records;
 use super::time::now_ms;
 use crate::client::Cluster;
 use crate::client::fetch::{Delivery, Fetcher, Position, Verdict};
@@ -72,6 +73,9 @@ pub struct ConsumeArguments {
     /// Output format of a record, see below
     #[arg(short, long, default_value = "json", value_parser = RecordFormat::parse)]
     format: RecordFormat,
+    /// Do not escape control characters of records on a terminal
+    #[arg(long)]
+    raw: bool,
     /// Where to start and to stop, see below
     #[arg(
         short,
@@ -205,6 +209,7 @@ fn report_if_above_the_end(positions: &BTreeMap<TopicPartition, Position>) {
 /// Prints records and counts them.
 struct Printer<'a> {
     format: &'a RecordFormat,
+    is_raw: bool,
     interrupt: &'a Interrupt,
     writer: Writer,
     printed: u64,
@@ -218,6 +223,7 @@ impl<'a> Printer<'a> {
     fn new(arguments: &'a ConsumeArguments, interrupt: &'a Interrupt) -> Self {
         Self {
             format: &arguments.format,
+            is_raw: has_raw_records(arguments.raw),
             interrupt,
             writer: Writer::default(),
             printed: 0,
@@ -280,7 +286,7 @@ impl<'a> Printer<'a> {
         self.printed += 1;
         self.progress.advance(1, size_bytes(delivery.record));
         self.format
-            .write(delivery, self.printed, self.writer.text())
+            .write(delivery, self.printed, self.is_raw, self.writer.text())
     }
 
     /// Whether a signal has come, or the group waits for its member to join again: whoever has as

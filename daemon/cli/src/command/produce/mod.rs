@@ -9,7 +9,7 @@ pub(super) mod input;
 mod json;
 mod queue;
 
-use std::io::{self, BufWriter, ErrorKind, IsTerminal, StdoutLock, Write};
+use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::time::Instant;
 
 use clap::{Args, ValueEnum};
@@ -24,6 +24,7 @@ use super::client::{
 use super::complain;
 use super::output::Format;
 use super::progress::Progress;
+use super::terminal;
 use super::time::now_ms;
 use crate::client::limits::{LINGER, REQUEST_TIMEOUT};
 use crate::client::partitioner::{Sticky, partition_of};
@@ -129,7 +130,7 @@ impl ProduceArguments {
             arguments: self,
             producer: Producer::new(&mut cluster, topic, options)?,
             sticky: Sticky::new(u32::try_from(now_ms() & 0xffff).unwrap_or(0)),
-            out: BufWriter::new(io::stdout().lock()),
+            out: BufWriter::new(terminal::stdout()),
             is_quiet: self.quiet,
             // What is typed has its echo.
             progress: Progress::new(!self.quiet && !io::stdin().is_terminal()),
@@ -185,7 +186,7 @@ struct Rounds<'a> {
     arguments: &'a ProduceArguments,
     producer: Producer,
     sticky: Sticky,
-    out: BufWriter<StdoutLock<'static>>,
+    out: BufWriter<terminal::Stdout>,
     /// Nobody wants to know, or nobody listens any more.
     is_quiet: bool,
     progress: Progress,

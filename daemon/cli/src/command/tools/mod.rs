@@ -13,7 +13,7 @@ mod manual;
 mod settings;
 mod status;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -29,6 +29,7 @@ use self::manual::Shell;
 pub use self::settings::{ShowArguments, settings_json};
 use self::status::StatusArguments;
 use super::client::CommandError;
+use super::terminal;
 
 /// The commands; they appear at the top level of the command line.
 #[derive(Debug, Subcommand)]
@@ -126,7 +127,7 @@ fn dialable(listener: HostPort) -> HostPort {
 }
 
 fn print(text: impl AsRef<[u8]>) -> Result<(), CommandError> {
-    let mut output = io::stdout().lock();
+    let mut output = terminal::stdout();
     output.write_all(text.as_ref())?;
     Ok(output.flush()?)
 }

@@ -12,6 +12,7 @@ use crate::command::admin_client::AdminOptions;
 use crate::command::client::CommandError;
 use crate::command::complain;
 use crate::command::output::Format;
+use crate::command::terminal;
 use crate::command::time::rfc3339;
 
 /// Pause between two requests with `--follow`.
@@ -50,7 +51,7 @@ impl LogsArguments {
             let skipped = lines
                 .len()
                 .saturating_sub(tail.take().unwrap_or(usize::MAX));
-            let mut out = io::stdout().lock();
+            let mut out = terminal::stdout();
             for line in lines.into_iter().skip(skipped) {
                 self.print(line, &mut out)?;
             }
@@ -71,7 +72,7 @@ impl LogsArguments {
             out,
             "{time} {:5} {}",
             text(line, "level"),
-            text(line, "text")
+            terminal::one_line(text(line, "text"))
         )
     }
 }

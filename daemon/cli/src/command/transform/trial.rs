@@ -18,6 +18,7 @@ use crate::command::consume::write_record_json;
 use crate::command::output::Format;
 use crate::command::produce::encoding::as_utf8;
 use crate::command::produce::input::{InputFormat, InputReader, InputRecord};
+use crate::command::terminal;
 use crate::command::time::now_ms;
 
 /// Arguments of `test`.
@@ -35,6 +36,9 @@ pub struct TrialArguments {
     /// What is printed: the values (after the topic, if there are several), or whole records
     #[arg(long, value_enum, default_value_t = Format::Text)]
     output: Format,
+    /// Do not escape control characters of records on a terminal
+    #[arg(long)]
+    raw: bool,
 }
 
 fn failed(reason: impl ToString) -> CommandError {
@@ -56,7 +60,8 @@ impl TrialArguments {
         let stdin = as_utf8(io::stdin().lock());
         let (stdin, _notice) = stdin.map_err(|error| failed(format!("standard input: {error}")))?;
         let mut reader = InputReader::new(&format, stdin, false);
-        let mut out = BufWriter::new(io::stdout().lock());
+        let is_raw = terminal::has_raw_records(self.raw);
+        let mut out = BufWriter::new(terminal::stdout().unless(is_raw));
         let mut offset = 0;
         while let Some(record) = reader.read().map_err(failed)? {
             let batch = batch_of(&record, offset).map_err(failed)?;
@@ -140,6 +145,6 @@ fn batch_of(record: &InputRecord, base_offset: i64) -> Result<Vec<u8>, BuildErro
 
 fn show_log(processor: &mut Processor) {
     for line in processor.log().take_lines() {
-        let _gone: io::Result<()> = writeln!(io::stderr(), "module: {}", line.text);
+        terminal::print_error_line(&format!("module: {}", line.text));
     }
 }
