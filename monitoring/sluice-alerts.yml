@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} failed to load an internal topic"
           description: "Groups, mirrors, transforms or MQTT are unavailable. The log names the partition."
+      - alert: SluiceCertificateExpiring
+        expr: max without (shard) (sluice_certificate_expiry_time_seconds) - time() < 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.key }} of {{ $labels.owner }} on {{ $labels.instance }} expires within 30 days"
+          description: "Replace the file. No restart is needed."
       - alert: SluiceShardSilent
         expr: sluice_shards_silent > 0
         for: 5m

@@ -46,3 +46,6 @@ pub(crate) const START_SIGNAL_PAUSE: Duration = Duration::from_millis(50);
 
 /// Pause between two tries to take the port.
 pub(crate) const PORT_PAUSE: Duration = Duration::from_millis(10);
+
+/// How often TLS files are checked for changes.
+pub(crate) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 FUNCTIONS = {
     *("sum", "max", "count", "topk", "sort_desc", "rate", "increase", "changes"),
-    *("histogram_quantile", "label_values", "or"),
+    *("histogram_quantile", "label_values", "or", "time"),
 }
 
 

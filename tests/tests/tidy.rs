@@ -32,6 +32,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
             "kafka-lite",
             "mirror",
             "mqtt",
+            "security",
             "transform",
         ],
     ),

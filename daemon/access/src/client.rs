@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use node::shard::Shard;
+use runtime::stream::refusal::explain_to_server;
 use runtime::stream::tls_error;
-use rustls::CertificateError;
 use security::access::Access;
 use security::acl::Operation;
 use security::audit::{Event, Kind, shorten};
@@ -139,17 +139,12 @@ impl Client {
 
     /// Its TLS handshake has failed. A client that just leaves, such as a port probe, is no event.
     pub fn report_handshake(&self, shard: &Rc<Shard>, error: &io::Error) {
-        use CertificateError::{NotValidYet, NotValidYetContext};
-        let hint = match tls_error(error) {
-            None if error.kind() != io::ErrorKind::TimedOut => return,
-            Some(rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. })) => {
-                "; is the gateway's clock set?"
-            }
-            Some(rustls::Error::InvalidMessage(_)) => "; the client does not use TLS",
-            Some(_) | None => "",
+        let reason = match tls_error(error) {
+            Some(cause) => explain_to_server(cause),
+            None if error.kind() == io::ErrorKind::TimedOut => error.to_string(),
+            None => return,
         };
         let (peer, listener) = (self.peer, &self.listener.config.name);
-        let reason = format!("{error}{hint}");
         TLS_HANDSHAKE.reached(format_args!("client {peer} on {listener}: {reason}"));
         self.record(
             shard,

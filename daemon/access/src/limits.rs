@@ -34,9 +34,6 @@ pub(crate) const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// the index each time.
 pub(crate) const REMEMBERED_TOPICS_MAX: usize = 16;
 
-/// How often the files of TLS listeners are checked for changes.
-pub(crate) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Bytes of audit records in one batch. The rest follows in the next.
 pub(crate) const AUDIT_BATCH_BYTES_MAX: usize = 256 * 1024;
 

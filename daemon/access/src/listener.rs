@@ -8,14 +8,14 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 use config::listener::{Authentication, ListenerConfig, ListenerProtocol};
-use config::passwords::{Stamp, stamp};
+use config::tls::server::ServerTls;
 use config::{HostPort, machine_name};
 use node::controller;
 use node::shard::Shard;
 use rustls::ServerConfig;
-use tracing::{debug, info, warn};
+use tracing::debug;
 
-use super::limits::{CERTIFICATE_CHECK_INTERVAL, RETRY_PAUSE};
+use super::limits::RETRY_PAUSE;
 use super::lock;
 
 /// The space of the catalog in which `NODE/LISTENER` has the address that the node advertises.
@@ -28,9 +28,7 @@ pub struct Listener {
     pub config: ListenerConfig,
     /// The address that Kafka clients are sent to. Only a `[[listener]]` has one here.
     pub advertised: Option<HostPort>,
-    tls: Mutex<Option<Arc<ServerConfig>>>,
-    /// The state of its files when they were last read.
-    stamps: Mutex<Vec<Option<Stamp>>>,
+    tls: Mutex<Option<ServerTls>>,
 }
 
 impl Listener {
@@ -79,7 +77,6 @@ impl Listener {
             config,
             advertised,
             tls: Mutex::default(),
-            stamps: Mutex::default(),
         }
     }
 
@@ -95,7 +92,7 @@ impl Listener {
 
     /// The certificates for a new connection; `None` without TLS.
     pub fn tls(&self) -> Option<Arc<ServerConfig>> {
-        lock(&self.tls).clone()
+        lock(&self.tls).as_ref().map(|tls| Arc::clone(&tls.config))
     }
 
     /// Reads the TLS files again.
@@ -103,14 +100,9 @@ impl Listener {
     /// # Errors
     /// What is wrong with them.
     pub fn reload(&self) -> Result<(), String> {
-        *lock(&self.stamps) = self.stamps_now();
         let tls = self.config.load_tls()?;
         *lock(&self.tls) = tls;
         Ok(())
-    }
-
-    fn stamps_now(&self) -> Vec<Option<Stamp>> {
-        self.config.files().map(stamp).collect()
     }
 
     /// The address of a node for this listener's clients. `keyed` is that of its `kafka.listen`.
@@ -124,24 +116,6 @@ impl Listener {
                 let stored = catalog.entry(SPACE, &format!("{node_id}/{}", self.config.name))?;
                 std::str::from_utf8(stored).ok()?.parse().ok()
             }
-        }
-    }
-}
-
-/// Reloads a listener whenever its files change. It runs on the control thread.
-pub async fn watch_files(listener: Arc<Listener>, timeout_divisor: u32) {
-    let name = &listener.config.name;
-    loop {
-        tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL / timeout_divisor).await;
-        if *lock(&listener.stamps) == listener.stamps_now() {
-            continue;
-        }
-        match listener.reload() {
-            Ok(()) => info!(listener = name, "reloaded the TLS files"),
-            Err(reason) => warn!(
-                reason,
-                "failed to reload TLS files; keeping the previous ones"
-            ),
         }
     }
 }

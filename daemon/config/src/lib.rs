@@ -29,6 +29,7 @@ pub mod security;
 mod shared;
 mod tables;
 pub mod text_file;
+pub mod tls;
 pub mod tls_files;
 mod toml_text;
 pub mod transform;

@@ -5,22 +5,19 @@
 //! Invariants        1. `authentication` has no default: an open listener is a choice.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use rustls::ServerConfig;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 
 use super::hint::{self, Hint};
 use super::keys::reachable;
 use super::limits::LISTENERS_MAX;
 use super::mirror::name;
-use super::security::{authorities, certificates, private_key};
 use super::tables::Table;
+use super::tls::revocation;
+use super::tls::server::{self, ServerTls};
 use super::value::{self, listen_address, one_of, path};
 use super::{Config, HostPort};
 
 /// Every key of a listener.
-const KEYS: [&str; 8] = [
+const KEYS: [&str; 9] = [
     "name",
     "protocol",
     "listen",
@@ -29,16 +26,20 @@ const KEYS: [&str; 8] = [
     "tls.certificate",
     "tls.key",
     "tls.client.ca",
+    "tls.client.crl",
 ];
 
 /// Names in Kafka, Redpanda and Mosquitto, with our key for the same purpose.
-const FOREIGN_KEYS: [(&str, &str); 10] = [
+const FOREIGN_KEYS: [(&str, &str); 13] = [
     ("address", "listen"),
     ("port", "listen"),
     ("authentication.method", "authentication"),
     ("certfile", "tls.certificate"),
     ("keyfile", "tls.key"),
     ("cafile", "tls.client.ca"),
+    ("crlfile", "tls.client.crl"),
+    ("tls.crl", "tls.client.crl"),
+    ("ssl.crl.location", "tls.client.crl"),
     ("tls.ca", "tls.client.ca"),
     ("ssl.certificate.location", "tls.certificate"),
     ("ssl.key.location", "tls.key"),
@@ -89,6 +90,10 @@ pub struct ListenerConfig {
     pub key: Option<PathBuf>,
     /// `tls.client.ca`
     pub client_authorities: Option<PathBuf>,
+    /// `tls.client.crl`
+    pub revocations: Option<PathBuf>,
+    /// The default of `tls.client.crl`, which need not exist.
+    pub default_revocations: Option<PathBuf>,
 }
 
 impl ListenerProtocol {
@@ -161,7 +166,12 @@ impl Table for ListenerConfig {
             }
             "tls.certificate" => self.certificate = Some(path(value)?),
             "tls.key" => self.key = Some(path(value)?),
-            "tls.client.ca" => self.client_authorities = Some(path(value)?),
+            "tls.client.ca" => {
+                let file = path(value)?;
+                self.default_revocations = Some(revocation::default_file(&file));
+                self.client_authorities = Some(file);
+            }
+            "tls.client.crl" => self.revocations = Some(path(value)?),
             _ => return Err(None),
         }
         Ok(())
@@ -183,7 +193,7 @@ impl Table for ListenerConfig {
             ("tls.key", self.has_tls() && self.key.is_none()),
             (
                 "tls.client.ca",
-                is_mtls && self.client_authorities.is_none(),
+                (is_mtls || self.revocations.is_some()) && self.client_authorities.is_none(),
             ),
         ];
         let name = &self.name;
@@ -226,58 +236,28 @@ impl ListenerConfig {
     /// Its TLS files.
     pub fn files(&self) -> impl Iterator<Item = &Path> {
         let files = [&self.certificate, &self.key, &self.client_authorities];
-        files.into_iter().filter_map(Option::as_deref)
+        let files = files.into_iter().filter_map(Option::as_deref);
+        files.chain(self.revocation_file())
+    }
+
+    /// The file of `tls.client.crl`, or its default unless that is known not to exist.
+    pub(crate) fn revocation_file(&self) -> Option<&Path> {
+        let default = self.default_revocations.as_deref();
+        let default = default.filter(|file| file.try_exists().unwrap_or(true));
+        self.revocations.as_deref().or(default)
     }
 
     /// Reads its TLS files; `None` without TLS.
     ///
     /// # Errors
     /// One line that names the key and the file.
-    pub fn load_tls(&self) -> Result<Option<Arc<ServerConfig>>, String> {
+    pub fn load_tls(&self) -> Result<Option<ServerTls>, String> {
         let (Some(certificate), Some(key)) = (&self.certificate, &self.key) else {
             return Ok(None);
         };
-        let loaded = server_tls(certificate, key, self.client_authorities.as_deref());
-        let loaded = loaded.map_err(|reason| format!("listener.{reason} (listener {})", self.name));
-        loaded.map(|config| Some(Arc::new(config)))
+        let loaded = server::load(self, certificate, key).map(Some);
+        loaded.map_err(|reason| format!("listener.{reason} (listener {})", self.name))
     }
-}
-
-fn server_tls(
-    certificate: &Path,
-    key: &Path,
-    clients: Option<&Path>,
-) -> Result<ServerConfig, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = match clients {
-        None => WebPkiClientVerifier::no_client_auth(),
-        Some(file) => {
-            let roots = Arc::new(authorities("tls.client.ca", file)?);
-            let built = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
-            built
-                .build()
-                .map_err(|error| format!("tls.client.ca {}: {error}", file.display()))?
-        }
-    };
-    let chain = certificates("tls.certificate", certificate)?;
-    let private = private_key("tls.key", key)?;
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| {
-            builder
-                .with_client_cert_verifier(verifier)
-                .with_single_cert(chain, private)
-        })
-        .map_err(|error| {
-            format!(
-                "tls.key {}: it does not fit tls.certificate: {error}",
-                key.display()
-            )
-        })?;
-    // Without resumption, every connection is checked against the files that are in force.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(config)
 }
 
 /// The addresses of the listeners that have keys of their own, with those keys.

@@ -13,13 +13,14 @@ use mqtt::password::Passwords;
 use crate::limits::PASSWORD_FILE_BYTES_MAX;
 use crate::text_file;
 
-/// Tells two states of a file apart: device, inode, length, time of the last change in ns.
+/// Tells two states of a file apart: device, inode, length, and the time in ns of the last change
+/// of its content, mode or owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp(u64, u64, u64, i128);
 
 impl Stamp {
     fn of(metadata: &Metadata) -> Self {
-        let ns = i128::from(metadata.mtime()) * 1_000_000_000 + i128::from(metadata.mtime_nsec());
+        let ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
         Self(metadata.dev(), metadata.ino(), metadata.len(), ns)
     }
 }

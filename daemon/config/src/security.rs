@@ -1,7 +1,6 @@
-//! What a mirror proves itself with, and what it asks of the centre: files read at the start.
+//! What a mirror proves itself with, and what it asks of the centre.
 //!
 //! What it is        passwords, keys and certificates from their files, checked.
-//! What it is not    kept fresh: a changed file counts from the next start on.
 //! Invariants        1. a secret that everybody on this machine can read is refused. 2. no error
 //!                   shows what is in a file. 3. a server's certificate is always verified.
 
@@ -13,6 +12,7 @@ use std::sync::Arc;
 use kafka_lite::sasl::{Credentials, Mechanism};
 use mirror::options::Login;
 use runtime::http::proxy::Proxy;
+use runtime::stream::refusal::CLIENT_EXTENSION;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -21,6 +21,7 @@ use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
 use crate::oauth::TokenSource;
 use crate::text_file;
+use crate::tls::identity;
 use crate::tls_files::TlsFiles;
 
 /// What the files say.
@@ -116,10 +117,8 @@ pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, St
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else {
         return Ok(builder.with_no_client_auth());
     };
-    let chain = certificates(certificate_name, certificate)?;
-    builder
-        .with_client_auth_cert(chain, private_key(key_name, key)?)
-        .map_err(|error| format!("{key_name} {}: {error}", key.display()))
+    let (certificate, key) = ((certificate_name, &**certificate), (key_name, &**key));
+    Ok(builder.with_client_cert_resolver(identity::load(certificate, key, CLIENT_EXTENSION)?))
 }
 
 /// Reads an unencrypted PEM key.
@@ -136,7 +135,10 @@ pub fn private_key(key: &str, file: &Path) -> Result<PrivateKeyDer<'static>, Str
         ));
     }
     let private = PrivateKeyDer::from_pem_slice(pem.as_bytes());
-    private.map_err(|_| refused("the file has no PEM private key"))
+    private.map_err(|_| match pem.contains("PRIVATE KEY-----") {
+        true => refused(&identity::unusable_key(&[])),
+        false => refused("the file has no PEM private key"),
+    })
 }
 
 pub(crate) fn authorities(key: &str, file: &Path) -> Result<RootCertStore, String> {

@@ -8,6 +8,7 @@ use super::downlink::idle_patterns;
 use super::load::DEFAULT_FILE;
 use super::mirror::MirrorConfig;
 use super::security::read_password;
+use super::tls::file_set::FileSet;
 use super::value::is_blank;
 
 /// One line for each finding.
@@ -30,7 +31,26 @@ pub fn warnings(config: &Config) -> Vec<String> {
             )
         }));
     }
+    lines.extend(FileSet::all(config).flat_map(|files| files.unusable_authorities()));
+    lines.extend(
+        config
+            .super_users
+            .iter()
+            .filter_map(|name| doubtful_super_user(name)),
+    );
     lines
+}
+
+fn doubtful_super_user(name: &str) -> Option<String> {
+    let cause = match name {
+        "*" => "is no wildcard here; name each user",
+        _ if name.contains(',') => {
+            "is one user whose name has a comma; write several as User:a;User:b"
+        }
+        _ if name.contains(':') => "is a user whose name has a colon; the only prefix is `User:`",
+        _ => return None,
+    };
+    Some(format!("super.users: `{name}` {cause}"))
 }
 
 /// Files that look like configuration but are not read by a start without `--config`.

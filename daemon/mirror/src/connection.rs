@@ -256,7 +256,7 @@ async fn serve<H: Host>(host: &Rc<H>, link: &Rc<Link>, id: ConnectionId, stream:
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 break "the broker closed the connection".to_owned();
             }
-            Err(error) => break explain(error).to_string(),
+            Err(error) => break explain(error, None).to_string(),
         }
     };
     // What came of a last answer has passed the link as well.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mirror::Address;
 use runtime::http::proxy::Proxy;
 use runtime::stream::blocking::server_name;
+use runtime::stream::refusal::{ClientKeys, explain_to_client};
 use runtime::stream::{Stream, tls_error};
 use rustls::ClientConfig;
 
@@ -55,7 +56,8 @@ impl Transport {
         let Some(config) = self.tls.clone() else {
             return Ok(());
         };
-        let name = server_name(name.unwrap_or(&broker.host))?;
+        let host = name.unwrap_or(&broker.host);
+        let name = server_name(host)?;
         let shaken = stream
             .connect_tls(config, name, MIRROR_HANDSHAKE_TIMEOUT)
             .await;
@@ -64,20 +66,16 @@ impl Transport {
                 "TLS: the broker closed the connection during the handshake; is it a listener \
                  with TLS?",
             ),
-            false => explain(error),
+            false => explain(error, Some(host)),
         })
     }
 }
 
 /// Adds words for the operator to an error of TLS.
-pub(super) fn explain(error: io::Error) -> io::Error {
-    let hint = match tls_error(&error) {
-        None => return error,
-        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-            "; ssl.ca.location names the file with the certificate of its authority"
-        }
-        Some(rustls::Error::InvalidMessage(_)) => "; is it a listener with TLS?",
-        Some(_) => "",
+pub(super) fn explain(error: io::Error, host: Option<&str>) -> io::Error {
+    let Some(cause) = tls_error(&error) else {
+        return error;
     };
-    io::Error::other(format!("TLS: {error}{hint}"))
+    let reason = explain_to_client(cause, host, ClientKeys::CONFIGURATION);
+    io::Error::other(format!("TLS: {reason}"))
 }

@@ -71,7 +71,7 @@ impl Bound {
     }
 }
 
-/// Accepts their connections from now on, and reloads their certificates.
+/// Accepts their connections from now on.
 pub(super) async fn serve(
     all: Vec<Bound>,
     admin: &Arc<Admin>,
@@ -91,12 +91,6 @@ pub(super) async fn serve(
         socket, listener, ..
     } in all
     {
-        if listener.config.has_tls() {
-            tokio::spawn(listener::watch_files(
-                Arc::clone(&listener),
-                config.timeout_divisor(),
-            ));
-        }
         let protocol = match listener.config.protocol {
             ListenerProtocol::Kafka => Protocol::Kafka,
             ListenerProtocol::Mqtt => Protocol::Mqtt,

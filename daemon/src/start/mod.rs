@@ -15,6 +15,7 @@ mod not_started;
 mod prepare;
 mod read_only;
 mod reload;
+mod tls_watch;
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::ExitCode;
@@ -369,6 +370,8 @@ async fn serve(
     let admin_listener = listeners.admin.take();
     let tables = std::mem::take(&mut listeners.tables);
     let (control, admin) = (Arc::clone(&admin.control), Arc::new(admin));
+    let secured = tables.iter().map(|one| Arc::clone(&one.listener));
+    tls_watch::start(&admin, secured.collect()).await?;
     match process.config.is_witness {
         true => drop(kafka),
         false => accept(&control, kafka, listeners).await?,

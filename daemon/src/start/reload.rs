@@ -53,10 +53,12 @@ impl Reloader {
     async fn reload(&self) -> Vec<String> {
         let mut results = vec![self.reload_log_level(), self.reload_mqtt_passwords().await];
         for mirror in &self.config.mirrors {
-            results.push(self.reload_mirror(mirror).await);
+            results.push(reload_mirror(&self.control, mirror).await);
         }
         results.extend(self.bridges.iter().map(|bridge| bridge.reload()));
-        results.extend(self.listeners.iter().map(|listener| listener.reload()));
+        for listener in &self.listeners {
+            results.push(reload_listener(&self.control, listener).await);
+        }
         results.into_iter().filter_map(Result::err).collect()
     }
 
@@ -81,34 +83,40 @@ impl Reloader {
             return Ok(());
         };
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
-        self.on_all_shards(|shard| shard.service::<MqttService>().reload_passwords())
-            .await
+        let reload = |shard: &Shard| shard.service::<MqttService>().reload_passwords();
+        on_all_shards(&self.control, reload).await
     }
+}
 
-    async fn reload_mirror(&self, mirror: &MirrorConfig) -> Result<(), String> {
-        let name = mirror.name.clone();
-        let security = Security::load(mirror);
-        let security = security.map_err(|reason| format!("mirror.{reason} (mirror {name})"))?;
-        let security = Arc::new(security);
-        self.on_all_shards(move |shard| {
-            let mirrors = shard.service::<MirrorService>();
-            mirrors.replace_security(&name, &security);
-        })
-        .await
-    }
+/// Reads the TLS files of a listener again.
+pub(super) async fn reload_listener(_control: &Control, listener: &Listener) -> Result<(), String> {
+    listener.reload()
+}
 
-    async fn on_all_shards(
-        &self,
-        update: impl Fn(&Shard) + Clone + Send + 'static,
-    ) -> Result<(), String> {
-        let mut result = Ok(());
-        for shard in self.control.shards() {
-            let update = update.clone();
-            let updated = self.control.ask(shard, move |shard| update(shard)).await;
-            if let Err(no_answer) = updated {
-                result = Err(no_answer.to_string());
-            }
+/// Reads the passwords and the TLS files of a mirror again.
+pub(super) async fn reload_mirror(control: &Control, mirror: &MirrorConfig) -> Result<(), String> {
+    let name = mirror.name.clone();
+    let security = Security::load(mirror);
+    let security = security.map_err(|reason| format!("mirror.{reason} (mirror {name})"))?;
+    let security = Arc::new(security);
+    on_all_shards(control, move |shard| {
+        let mirrors = shard.service::<MirrorService>();
+        mirrors.replace_security(&name, &security);
+    })
+    .await
+}
+
+async fn on_all_shards(
+    control: &Control,
+    update: impl Fn(&Shard) + Clone + Send + 'static,
+) -> Result<(), String> {
+    let mut result = Ok(());
+    for shard in control.shards() {
+        let update = update.clone();
+        let updated = control.ask(shard, move |shard| update(shard)).await;
+        if let Err(no_answer) = updated {
+            result = Err(no_answer.to_string());
         }
-        result
     }
+    result
 }

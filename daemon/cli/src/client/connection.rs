@@ -23,7 +23,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::error::{ClientError, check, system_words};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
-use super::login::{Login, explain};
+use super::login::{Login, explain, secure};
 
 /// The name that we give ourselves.
 const CLIENT_ID: &str = "sluice";
@@ -68,7 +68,7 @@ impl Connection {
     /// fails.
     pub fn open(address: &Address) -> Result<Self, ClientError> {
         let stream = dial((address.host.as_str(), address.port))
-            .and_then(|socket| Login::current().secure(socket, &address.host))
+            .and_then(|socket| secure(socket, Login::current().tls.clone(), &address.host))
             .map_err(|error| unreachable_at(address, &error))?;
         let mut connection = Self {
             address: address.clone(),
@@ -236,7 +236,7 @@ impl Connection {
                 true => {
                     io::Error::other("the broker closed the connection; does it need --username?")
                 }
-                false => explain(error),
+                false => explain(error, None),
             },
         )?;
         if prefix.starts_with(&TLS_ALERT) {

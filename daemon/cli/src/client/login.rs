@@ -12,6 +12,7 @@ use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeRespons
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::{Credentials, Exchange, SaltedPassword, nonce};
 use runtime::stream::blocking::BlockingStream;
+use runtime::stream::refusal::{ClientKeys, explain_to_client};
 use runtime::stream::tls_error;
 use rustls::ClientConfig;
 
@@ -24,8 +25,10 @@ static LOGIN: OnceLock<Login> = OnceLock::new();
 /// TLS and credentials; the default has neither.
 #[derive(Default)]
 pub struct Login {
-    /// With TLS.
+    /// With TLS to Kafka listeners.
     pub tls: Option<Arc<ClientConfig>>,
+    /// With TLS to the admin listener.
+    pub admin_tls: Option<Arc<ClientConfig>>,
     /// For Kafka listeners.
     pub credentials: Option<Credentials>,
     /// The same as the value of an HTTP `Authorization` header.
@@ -41,15 +44,6 @@ impl Login {
     /// The login of this command.
     pub fn current() -> &'static Self {
         LOGIN.get_or_init(Self::default)
-    }
-
-    /// Performs the TLS handshake, if there is to be one.
-    ///
-    /// # Errors
-    /// Why it failed, with what to check.
-    pub fn secure(&self, socket: TcpStream, host: &str) -> io::Result<BlockingStream> {
-        socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        BlockingStream::new(socket, self.tls.clone(), host).map_err(explain)
     }
 
     /// Logs in with SASL, if there are credentials.
@@ -93,13 +87,27 @@ impl Login {
     }
 }
 
+/// Performs the TLS handshake, if there is to be one.
+///
+/// # Errors
+/// Why it failed, with what to check.
+pub fn secure(
+    socket: TcpStream,
+    tls: Option<Arc<ClientConfig>>,
+    host: &str,
+) -> io::Result<BlockingStream> {
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    BlockingStream::new(socket, tls, host).map_err(|error| explain(error, Some(host)))
+}
+
 /// Adds to an error of TLS what to check.
-pub fn explain(error: io::Error) -> io::Error {
-    let advice = match tls_error(&error) {
-        None => return error,
-        Some(rustls::Error::InvalidCertificate(_)) => "check --tls-ca, the host name and the clock",
-        Some(rustls::Error::AlertReceived(_)) => "check --tls-certificate and --tls-key",
-        Some(_) => "is it a listener with TLS?",
+pub fn explain(error: io::Error, host: Option<&str>) -> io::Error {
+    let Some(cause) = tls_error(&error) else {
+        return error;
     };
-    io::Error::other(format!("TLS: {error}; {advice}"))
+    let keys = ClientKeys {
+        authorities: "--tls-ca",
+        certificate: "--tls-certificate",
+    };
+    io::Error::other(format!("TLS: {}", explain_to_client(cause, host, keys)))
 }

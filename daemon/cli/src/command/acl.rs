@@ -15,6 +15,7 @@ use security::acl::{
     USER_PREFIX, WILDCARD,
 };
 use security::mosquitto;
+use security::principal::check_user;
 use serde_json::json;
 
 use super::client::{CommandError, TableOptions};
@@ -136,6 +137,9 @@ impl AclCommand {
             Self::Delete(arguments) => (&arguments.options, arguments.delete()?),
             Self::Import(arguments) => (&arguments.options, arguments.import()?),
         };
+        if matches!(self, Self::List(_)) {
+            warn_of_distinguished_names(&rules);
+        }
         let mut table = Table::new(&[
             "USER",
             "PERMISSION",
@@ -163,6 +167,16 @@ impl AclCommand {
             table.push(cells.iter().map(|cell| json!(cell)).collect());
         }
         Ok(options.output().table(&table)?)
+    }
+}
+
+/// Earlier releases stored such rules, which apply to no certificate.
+fn warn_of_distinguished_names(rules: &[Acl]) {
+    let users: BTreeSet<&str> = rules.iter().map(|rule| &*rule.user).collect();
+    for reason in users.into_iter().filter_map(|user| check_user(user).err()) {
+        complain(format_args!(
+            "unless it is a user with a password: {reason}"
+        ));
     }
 }
 

@@ -4,7 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use clap::Args;
-use config::value::{ADMIN, printable, remote_address};
+use config::HostPort;
+use config::value::{ADMIN, printable, remote_address, url};
 use runtime::http::{HttpError, Request, Response};
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ use crate::client::ClientError;
 use crate::client::connection::{TLS_ALERT, dial};
 use crate::client::error::system_words;
 use crate::client::limits::ADMIN_RESPONSE_BYTES_MAX;
-use crate::client::login::{Login, explain};
+use crate::client::login::{Login, explain, secure};
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -56,9 +57,18 @@ impl AdminOptions {
     }
 }
 
-/// Reads `HOST:PORT`, or the address of a page as `sluice start` prints it.
+/// Reads `HOST:PORT` or a URL. `https://` turns TLS on, which [`super::login`] sees to.
+pub(super) fn admin_host(text: &str) -> Result<HostPort, String> {
+    url(text, &["http", "https"])?.remote(ADMIN.port)
+}
+
+/// Whether an address asks for TLS.
+pub(super) fn is_https(text: &str) -> bool {
+    url(text, &["https"]).is_ok_and(|address| address.scheme.is_some())
+}
+
 fn admin_address(text: &str) -> Result<String, String> {
-    remote_address(text, ADMIN).map(|address| address.to_string())
+    admin_host(text).map(|address| address.to_string())
 }
 
 /// One HTTP request to an admin listener; returns the body of a good answer.
@@ -70,7 +80,7 @@ fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, 
     let login = Login::current().authorization.iter();
     let login: Vec<_> = login.map(|one| ("Authorization", one.as_str())).collect();
     let remote = remote_address(address, ADMIN).map_err(CommandError::Usage)?;
-    if !login.is_empty() && Login::current().tls.is_none() && !remote.is_loopback() {
+    if !login.is_empty() && Login::current().admin_tls.is_none() && !remote.is_loopback() {
         let line = format!("the password would go to {address} in clear text; add --tls");
         return Err(CommandError::Usage(line));
     }
@@ -86,7 +96,8 @@ fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, 
 }
 
 fn exchange(request: &Request<'_>, server_name: &str) -> Result<Response, HttpError> {
-    let stream = Login::current().secure(dial(request.host)?, server_name)?;
+    let tls = Login::current().admin_tls.clone();
+    let stream = secure(dial(request.host)?, tls, server_name)?;
     stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
     request.send(stream, ADMIN_RESPONSE_BYTES_MAX)
 }
@@ -117,11 +128,14 @@ fn describe(address: &str, error: HttpError) -> String {
                 true => NOT_ADMIN,
                 false => "is the broker running?",
             };
-            let reason = system_words(&explain(error));
+            let reason = system_words(&explain(error, None));
+            if reason.starts_with("TLS: ") {
+                return format!("{address}: {reason}");
+            }
             format!("cannot reach the admin listener {address}: {reason}; {hint}")
         }
         HttpError::NotHttp(bytes) if bytes.starts_with(&TLS_ALERT) => {
-            format!("{address} speaks TLS; add --tls or --tls-ca")
+            format!("{address} speaks TLS; add --tls or --tls-ca, or write https://")
         }
         HttpError::NotHttp(_) => format!("{address} sent no HTTP response; {NOT_ADMIN}"),
         HttpError::Incomplete | HttpError::TooLarge(_) => {
@@ -165,7 +179,7 @@ mod tests {
         for text in [
             "gateway:9644",
             "http://gateway:9644/metrics",
-            "http://gateway:9644",
+            "https://gateway:9644",
             "gateway",
         ] {
             assert_eq!(admin_address(text).as_deref(), Ok("gateway:9644"), "{text}");
@@ -177,7 +191,7 @@ mod tests {
             "gateway:",
             "gateway:0",
             "gateway:70000",
-            "https://g:1",
+            "ftp://g:1",
         ] {
             admin_address(text).unwrap_err();
         }

@@ -63,7 +63,7 @@ pub enum ClientCommand {
     /// Create, test, deploy and manage WebAssembly transforms
     #[command(subcommand)]
     Transform(TransformCommand),
-    /// Make the certificates of a site
+    /// Make and revoke the certificates of a site
     #[command(subcommand)]
     Tls(TlsCommand),
     /// Create, list and delete users

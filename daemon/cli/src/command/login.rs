@@ -14,6 +14,7 @@ use config::value::{boolean, one_of, path};
 use kafka_lite::sasl::{Credentials, Mechanism};
 use runtime::http::basic_authorization;
 
+use super::admin_client::is_https;
 use crate::client::login::Login;
 
 const PASSWORD_VARIABLE: &str = "SLUICE_PASSWORD";
@@ -99,6 +100,14 @@ fn value<'a>(matches: &'a ArgMatches, flag: &str) -> Option<&'a str> {
     Some(text.as_str()).filter(|text| !text.is_empty())
 }
 
+/// The text of a flag that the command itself declares.
+fn raw_value<'a>(matches: &'a ArgMatches, flag: &str) -> Option<&'a str> {
+    match matches.subcommand() {
+        Some((_, inner)) => raw_value(inner, flag),
+        None => matches.try_get_raw(flag).ok()??.next()?.to_str(),
+    }
+}
+
 fn file(matches: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, String> {
     let parsed = value(matches, flag).map(path).transpose();
     parsed.map_err(|reason| format!("--{flag}: {reason}"))
@@ -134,9 +143,11 @@ pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
     let chosen = value(matches, "tls").map(boolean).transpose();
     let chosen = chosen.map_err(|reason| format!("--tls: {reason}"))?;
     let mut login = Login::default();
-    if chosen.unwrap_or_else(|| files != TlsFiles::default()) {
+    let has_tls = chosen.unwrap_or_else(|| files != TlsFiles::default());
+    if has_tls || raw_value(matches, "admin").is_some_and(is_https) {
         let names = ["--tls-ca", "--tls-certificate", "--tls-key"];
-        login.tls = Some(Arc::new(client_tls(&files, names)?));
+        login.admin_tls = Some(Arc::new(client_tls(&files, names)?));
+        login.tls = login.admin_tls.clone().filter(|_| has_tls);
     }
     let Some(username) = value(matches, "username") else {
         return match value(matches, "password-file") {
@@ -152,7 +163,9 @@ pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
     let mechanism = value(matches, "sasl-mechanism").unwrap_or("SCRAM-SHA-256");
     let mechanism = one_of(mechanism, &known.map(|one| (one.name(), one)));
     let mechanism = mechanism.map_err(|reason| format!("--sasl-mechanism: {reason}"))?;
-    if mechanism == Mechanism::Plain && login.tls.is_none() {
+    // The mechanism is for Kafka listeners only.
+    let is_https_only = login.admin_tls.is_some() && raw_value(matches, "brokers").is_none();
+    if mechanism == Mechanism::Plain && !has_tls && !is_https_only {
         return Err("PLAIN would send the password in clear text; add --tls".to_owned());
     }
     let password = password(matches)?;

@@ -4,7 +4,7 @@ use kafka_lite::limits::{FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST, FRAME_BYTES_MAX_D
 
 use super::Key;
 use super::values::{milliseconds, number, reachable, set, size, unless};
-use crate::value::{ADMIN, KAFKA, is_word, list, listen_address};
+use crate::value::{ADMIN, KAFKA, listen_address, users};
 
 /// In the order of the help.
 pub(super) static KEYS: &[Key] = &[
@@ -48,12 +48,8 @@ pub(super) static KEYS: &[Key] = &[
         value: "USERS|none",
         help: "Users to whom no ACL applies, as in User:ada;User:bob",
         apply: |config, text| {
-            if list(text).next().is_none() {
-                return Err("expected user names, as in User:ada;User:bob, or none".to_owned());
-            }
-            let names = list(text).filter(|_| !is_word(text, "none"));
-            let names = names.map(|name| name.strip_prefix("User:").unwrap_or(name).to_owned());
-            set(&mut config.super_users, Ok(names.collect()))
+            let names = unless("none", text, users).map(Option::unwrap_or_default);
+            set(&mut config.super_users, names)
         },
     },
     Key {

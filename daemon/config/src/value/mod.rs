@@ -9,6 +9,9 @@ mod path;
 mod quantity;
 mod word;
 
+use security::acl::USER_PREFIX;
+use security::principal;
+
 pub use address::{
     ADMIN, KAFKA, MQTT, Protocol, RPC, Url, WEBSOCKET, broker_addresses, listen_address,
     remote_address, url,
@@ -49,13 +52,35 @@ pub fn clean(text: &str) -> &str {
 
 /// The items of `a, b`, `a;b`, one item per line, or `["a", "b"]`. Empty items are dropped.
 pub fn list(text: &str) -> impl Iterator<Item = &str> {
+    split_list(text, &[',', ';', '\n'])
+}
+
+/// The names in `User:a;User:b`, without `User:`.
+///
+/// # Errors
+/// There is none, or one is a distinguished name.
+pub fn users(text: &str) -> Result<Vec<String>, String> {
+    let mut names = Vec::new();
+    for user in split_list(text, &[';', '\n']).flat_map(principal::split_users) {
+        let user = clean(&user);
+        let name = clean(user.strip_prefix(USER_PREFIX).unwrap_or(user));
+        principal::check_user(name).map_err(|reason| printable(&reason))?;
+        names.push(name.to_owned());
+    }
+    match names.is_empty() {
+        true => Err("expected user names, as in User:ada;User:bob, or none".to_owned()),
+        false => Ok(names),
+    }
+}
+
+fn split_list<'a>(text: &'a str, separators: &'static [char]) -> impl Iterator<Item = &'a str> {
     let text = clean(text);
     let array = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
     // `[::1]` is an address, not an array.
     let array = array.filter(|inner| inner.contains(['"', '\'']) || !inner.contains("::"));
-    let items = array.unwrap_or(text).split([',', ';', '\n']);
+    let items = array.unwrap_or(text).split(separators);
     items.map(clean).filter(|item| !item.is_empty())
 }
 

@@ -24,13 +24,14 @@ use rumqttc::{
     Connect, ConnectReturnCode, Packet, PubAck, Publish, QoS, Subscribe, SubscribeFilter,
     SubscribeReasonCode,
 };
+use runtime::stream::refusal::{ClientKeys, explain_to_client};
+use runtime::stream::tls_error;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::certificates;
 use crate::limits::{MQTT_BRIDGE_CONNECT_SECONDS, MQTT_READ_AHEAD_BYTES};
 use crate::refusals;
 
@@ -94,8 +95,7 @@ impl Dialler {
             connect.set_login(username, password);
         }
         let files = &config.tls_files;
-        let tls = config.has_tls.then(|| tls(files)).transpose();
-        let tls = tls.map_err(|reason| certificates::explain_own(reason, files))?;
+        let tls = config.has_tls.then(|| tls(files)).transpose()?;
         Ok(Self {
             connect,
             tls: tls.map(Arc::new),
@@ -137,9 +137,12 @@ impl Dialler {
                 let secured = TlsConnector::from(Arc::clone(tls))
                     .connect(name, watched)
                     .await;
-                Box::new(secured.map_err(|error| {
-                    let explained = certificates::explain_peer(&error, host);
-                    explained.unwrap_or_else(|| format!("TLS: {error}{hint}"))
+                Box::new(secured.map_err(|error| match tls_error(&error) {
+                    Some(cause) => {
+                        let keys = ClientKeys::CONFIGURATION;
+                        format!("TLS: {}", explain_to_client(cause, Some(host), keys))
+                    }
+                    None => format!("TLS: {error}{hint}"),
                 })?)
             }
         };

@@ -9,7 +9,6 @@
 //! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
 //! Reading order     [`start`], [`BridgeTask::run`], [`client`].
 
-mod certificates;
 mod client;
 mod metrics;
 

@@ -13,6 +13,8 @@ use super::proxy::{self, Proxy};
 use super::{HttpError, Request, Response, authority, basic_authorization};
 use crate::limits::TOKEN_RESPONSE_BYTES_MAX;
 use crate::stream::blocking::BlockingStream;
+use crate::stream::refusal::{ClientKeys, explain_to_client};
+use crate::stream::tls_error;
 
 /// Assumed if the server names no lifetime.
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(120);
@@ -43,7 +45,20 @@ impl TokenRequest<'_> {
     /// # Errors
     /// The reason, which may quote the server.
     pub fn send(&self) -> Result<(String, Duration), String> {
-        token_of(&self.post().map_err(|error| error.to_string())?)
+        token_of(&self.post().map_err(|error| self.explain(&error))?)
+    }
+
+    fn explain(&self, error: &HttpError) -> String {
+        let keys = ClientKeys {
+            authorities: "sasl.oauthbearer.ca.location",
+            certificate: "a client certificate",
+        };
+        if let HttpError::Io(error) = error
+            && let Some(cause) = tls_error(error)
+        {
+            return format!("TLS: {}", explain_to_client(cause, Some(self.host), keys));
+        }
+        error.to_string()
     }
 
     fn post(&self) -> Result<Response, HttpError> {

@@ -10,6 +10,7 @@
 //!                      ([`socket::shut_down`]) and they return.
 
 pub mod blocking;
+pub mod refusal;
 mod session;
 #[cfg(test)]
 mod tests;

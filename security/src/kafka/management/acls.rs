@@ -18,6 +18,7 @@ use kafka_lite::error_code::ErrorCode;
 
 use super::{Edits, invalid, outcome};
 use crate::acl::{Acl, AclFields, SPACE};
+use crate::{principal, user};
 
 /// Kafka's own words: scripts look for them.
 const NO_AUTHORIZER: &str = "No Authorizer is configured on the broker";
@@ -113,7 +114,16 @@ pub(super) fn describe(
 
 pub(super) fn create(body: &CreateAclsRequest<'_>, edits: &mut Edits<'_, '_>) -> Response<'static> {
     let results = body.creations.iter().map(|one| {
-        let acl = Acl::from_fields(&creation(one)).map_err(invalid);
+        let acl = Acl::from_fields(&creation(one));
+        let acl = acl.and_then(|acl| {
+            // A user with a password may have any name.
+            let is_known = edits.catalog.entry(user::SPACE, &acl.user).is_some();
+            match principal::check_user(&acl.user) {
+                Err(reason) if !is_known => Err(format!("The user {reason}")),
+                Ok(()) | Err(_) => Ok(acl),
+            }
+        });
+        let acl = acl.map_err(invalid);
         let (error_code, error_message) =
             outcome(acl.and_then(|acl| edits.set(SPACE, &acl.key(), Some(Vec::new()))));
         AclCreationResult {

@@ -6,6 +6,7 @@
 pub mod access;
 mod broker;
 mod bundle;
+mod certificates;
 mod check;
 mod doctor;
 mod in_process;
@@ -28,6 +29,7 @@ pub use self::in_process::Responses;
 use self::manual::Shell;
 pub use self::settings::{ShowArguments, settings_json};
 use self::status::StatusArguments;
+use super::admin_client::admin_host;
 use super::client::CommandError;
 use super::terminal;
 
@@ -67,7 +69,7 @@ struct Target {
     config: Option<PathBuf>,
     /// Address of the broker's admin listener [default: admin.listen of the configuration]
     #[arg(long, value_name = "HOST:PORT", env = "SLUICE_ADMIN")]
-    #[arg(value_parser = |text: &str| remote_address(text, ADMIN))]
+    #[arg(value_parser = admin_host)]
     admin: Option<HostPort>,
 }
 

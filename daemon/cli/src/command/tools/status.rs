@@ -72,6 +72,7 @@ pub(super) fn examine(broker: Result<&Snapshot, &String>) -> Vec<Check> {
     checks.extend([kafka(broker), storage(broker)]);
     checks.extend(local_disk(broker));
     checks.push(memory(broker));
+    checks.extend(super::certificates::examine(broker));
     match broker.get_json("/mqtt") {
         Ok(status) => {
             checks.push(mqtt(broker, &status));

@@ -14,6 +14,7 @@ use kafka_lite::sasl::{Exchange, SaltedPassword, nonce};
 use mirror::Login;
 use runtime::http::proxy;
 use runtime::stream::blocking::BlockingStream;
+use runtime::stream::refusal::{ClientKeys, explain_to_client};
 
 /// Largest response that is read. Doctor may run next to a broker on a very small board.
 const RESPONSE_BYTES_MAX: u32 = 4 << 20;
@@ -177,8 +178,9 @@ fn transport_problem(address: &HostPort, error: &io::Error) -> Problem {
         Some(AlertReceived(_)) => "check ssl.certificate.location and ssl.key.location",
         _ => CHECK_PROTOCOL,
     };
-    let detail = if tls.is_some() {
-        format!("{address}: TLS: {error}")
+    let detail = if let Some(cause) = tls {
+        let reason = explain_to_client(cause, Some(&address.host), ClientKeys::CONFIGURATION);
+        format!("{address}: TLS: {reason}")
     } else if error.kind() == ErrorKind::UnexpectedEof {
         format!("{address} closed the connection")
     } else if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {

@@ -4,10 +4,13 @@
 //!                   2. certificates are valid from 1970 on, because gateways and sensors without a
 //!                      battery start there.
 //!                   3. a key is never readable by other users, not even while it is written.
+//!                   4. a client's certificate that is replaced is kept, so that it can be revoked.
+
+mod revoke;
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -18,10 +21,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
-use security::certificate::common_name;
+use security::certificate::{Certificate, common_name};
 use security::user::check_name;
 use serde_json::json;
 
+use self::revoke::RevokeArguments;
 use super::client::CommandError;
 use super::{complain, show};
 use crate::client::ClientError;
@@ -38,6 +42,12 @@ const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
 /// The group of the packaged service, which has to read the gateway's key.
 const SERVICE_GROUP: &str = "sluice";
 
+/// The folder of the clients' certificates and keys.
+const CLIENTS: &str = "clients";
+
+/// The folder with one file for each client, of the certificates that `--renew` has replaced.
+const REPLACED: &str = "replaced";
+
 const EXAMPLES: &str = "\
 Run it again with further --client names to add certificates. Keep ca.key secret: whoever has it can
 make a certificate for any user.
@@ -52,6 +62,8 @@ pub enum TlsCommand {
     /// Make a site authority and certificates for the gateway and its clients
     #[command(after_help = EXAMPLES)]
     Init(InitArguments),
+    /// Revoke client certificates, so that listeners refuse them and close their connections
+    Revoke(RevokeArguments),
 }
 
 /// Arguments of `sluice tls init`.
@@ -64,6 +76,9 @@ pub struct InitArguments {
     /// are always included
     #[arg(long = "host", value_name = "HOST", value_parser = host)]
     hosts: Vec<String>,
+    /// With --renew, leave out this name, which the gateway's certificate has had
+    #[arg(long = "remove-host", value_name = "HOST", requires = "renew", value_parser = host)]
+    removed_hosts: Vec<String>,
     /// Make a client certificate for this user
     #[arg(long = "client", value_name = "USER", value_parser = client_name)]
     clients: Vec<String>,
@@ -71,7 +86,8 @@ pub struct InitArguments {
     #[arg(long, value_name = "N", default_value_t = 3650,
           value_parser = |text: &str| number(text, 1, AUTHORITY_DAYS))]
     days: u32,
-    /// Replace the certificates of the gateway and of the named clients
+    /// Replace the certificates of the gateway, with the names that it has, and of the named
+    /// clients
     #[arg(long)]
     renew: bool,
     /// Write a configuration with a Kafka and an MQTT listener to this new file
@@ -97,8 +113,11 @@ fn client_name(text: &str) -> Result<String, String> {
 
 impl TlsCommand {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let Self::Init(arguments) = self;
-        Ok(arguments.run().map_err(ClientError::Other)?)
+        let done = match self {
+            Self::Init(arguments) => arguments.run(),
+            Self::Revoke(arguments) => arguments.run(),
+        };
+        Ok(done.map_err(ClientError::Other)?)
     }
 }
 
@@ -109,21 +128,19 @@ impl InitArguments {
             complain("the clock is not set; the certificates' lifetimes count from 2026-01-01");
         }
         let issuer = authority(&directory.join("ca"))?;
-        let (gateway, machine) = (directory.join("gateway"), config::machine_name());
-        let first = self.hosts.first().unwrap_or(&machine);
-        let mut hosts = self.hosts.clone();
-        hosts.extend([machine.as_str(), "localhost", "127.0.0.1", "::1"].map(str::to_owned));
-        let mut parameters = parameters(first, hosts, self.days)?;
+        let gateway = directory.join("gateway");
+        let hosts = self.gateway_hosts(&file_of(&gateway, "pem"))?;
+        let first = hosts.first().map_or("localhost", String::as_str);
+        let mut parameters = parameters(first, hosts.clone(), self.days)?;
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         if self.issue(&gateway, parameters, &issuer)? {
             share_with_service(&file_of(&gateway, "key"));
+            show(format_args!("         for {}\n", hosts.join(", ")));
         } else if !self.hosts.is_empty() {
             complain("the gateway's certificate was kept; to apply --host, add --renew");
         }
         for client in &self.clients {
-            let mut parameters = self::parameters(client, Vec::new(), self.days)?;
-            parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-            self.issue(&directory.join("clients").join(client), parameters, &issuer)?;
+            self.issue_client(&directory, client, &issuer)?;
         }
         match &self.listeners {
             Some(file) if file.exists() => show(format_args!("kept     {}\n", file.display())),
@@ -132,6 +149,64 @@ impl InitArguments {
                 show("Restart the broker to open the listeners.\n");
             }
             None => {}
+        }
+        Ok(())
+    }
+
+    /// The names of `--host`, those that the certificate has, and those of this machine.
+    fn gateway_hosts(&self, file: &Path) -> Result<Vec<String>, String> {
+        let mut earlier = Vec::new();
+        match certificates("the certificate", file) {
+            Ok(chain) => {
+                let parsed = chain.iter().filter_map(|one| Certificate::parse(one));
+                earlier.extend(parsed.flat_map(|one| one.hosts()));
+            }
+            Err(reason) if self.renew && file.exists() => {
+                complain(format_args!(
+                    "{reason}; its host names are lost, so repeat --host"
+                ));
+            }
+            Err(_) => {}
+        }
+        let has = |all: &[String], host: &str| all.iter().any(|one| one.eq_ignore_ascii_case(host));
+        if let Some(host) = self.removed_hosts.iter().find(|host| !has(&earlier, host)) {
+            return Err(format!(
+                "--remove-host: {} has no name {host}",
+                file.display()
+            ));
+        }
+        earlier.retain(|host| !has(&self.removed_hosts, host));
+        let own = [&config::machine_name(), "localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        let mut hosts = Vec::new();
+        for host in self.hosts.iter().cloned().chain(earlier).chain(own) {
+            if !has(&hosts, &host) {
+                hosts.push(host);
+            }
+        }
+        Ok(hosts)
+    }
+
+    fn issue_client(
+        &self,
+        directory: &Path,
+        client: &str,
+        issuer: &Issuer<'_, KeyPair>,
+    ) -> Result<(), String> {
+        let stem = directory.join(CLIENTS).join(client);
+        let file = file_of(&stem, "pem");
+        if self.renew && certificates("", &file).is_ok() {
+            append(
+                &file,
+                &file_of(&directory.join(REPLACED).join(client), "pem"),
+            )?;
+        }
+        let mut parameters = parameters(client, Vec::new(), self.days)?;
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let is_kept = !self.issue(&stem, parameters, issuer)?;
+        if is_kept && revoke::is_revoked(&file, &directory.join("ca.pem")) {
+            complain(format_args!(
+                "the certificate of {client} is revoked; for a new one, add --renew"
+            ));
         }
         Ok(())
     }
@@ -184,6 +259,11 @@ fn authority(stem: &Path) -> Result<Issuer<'static, KeyPair>, String> {
         write(&key_file, &key.serialize_pem(), 0o600)?;
         write(&file, &certificate.pem(), 0o644)?;
     }
+    read_authority(stem)
+}
+
+fn read_authority(stem: &Path) -> Result<Issuer<'static, KeyPair>, String> {
+    let (file, key_file) = (file_of(stem, "pem"), file_of(stem, "key"));
     let chain = certificates("the authority", &file)?;
     let certificate: &[u8] = chain.first().map_or(&[], |one| one.as_ref());
     let key = private_key("the authority's key", &key_file)?;
@@ -195,7 +275,7 @@ fn authority(stem: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     let name = common_name(certificate).filter(|name| name.starts_with(AUTHORITY_PREFIX));
     let foreign = || {
         format!(
-            "{} and its ca.key were not made by this command",
+            "{} and its ca.key were not made by `sluice tls init`; use that authority's own tools",
             file.display()
         )
     };
@@ -232,7 +312,17 @@ fn file_of(stem: &Path, extension: &str) -> PathBuf {
     name.into()
 }
 
-/// Replaces a file in one step, so that a running broker never reads half of it.
+/// Adds the text of `source` to a file.
+fn append(source: &Path, file: &Path) -> Result<(), String> {
+    let read = |file: &Path| {
+        fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))
+    };
+    let earlier = file.exists().then(|| read(file)).transpose()?;
+    write(file, &(earlier.unwrap_or_default() + &read(source)?), 0o644)
+}
+
+/// Replaces a file in one step, so that a running broker never reads half of it. The owner stays,
+/// and the group keeps its rights, so that the broker can still read it.
 fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     let (directory, temporary) = (file.parent().unwrap_or(file), file_of(file, "new"));
     let directory = Path::new(".").join(directory);
@@ -244,6 +334,14 @@ fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
             .create_new(true)
             .mode(mode)
             .open(&temporary)?;
+        let mut mode = mode;
+        if let Ok(old) = fs::metadata(file)
+            && std::os::unix::fs::fchown(&opened, Some(old.uid()), Some(old.gid())).is_ok()
+        {
+            mode |= old.mode() & 0o040;
+        }
+        // Whatever the umask. A file system without modes refuses it.
+        drop(opened.set_permissions(Permissions::from_mode(mode)));
         opened.write_all(text.as_bytes())?;
         opened.sync_all()?;
         fs::rename(&temporary, file)?;

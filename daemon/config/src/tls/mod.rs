@@ -1,0 +1,10 @@
+//! The contents of TLS files.
+//!
+//! [`identity`] reads a certificate with its key, [`revocation`] the lists of a listener, and
+//! [`server`] puts both together. [`file_set`] says which files belong together and when their
+//! certificates expire.
+
+pub mod file_set;
+pub(crate) mod identity;
+pub mod revocation;
+pub mod server;

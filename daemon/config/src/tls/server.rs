@@ -1,0 +1,131 @@
+//! The TLS configuration of a listener.
+//!
+//! Invariants        1. sessions are not resumed, so every connection is checked against the files
+//!                      that are in force.
+
+use std::iter::once;
+use std::path::Path;
+use std::sync::Arc;
+
+use runtime::stream::refusal::server_extension;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme,
+};
+use security::crl::{CertificateId, Revocations};
+
+use super::{identity, revocation};
+use crate::listener::ListenerConfig;
+use crate::security::{authorities, certificates};
+
+/// What the TLS files of a listener say.
+#[derive(Clone, Debug)]
+pub struct ServerTls {
+    /// For new connections.
+    pub config: Arc<ServerConfig>,
+    /// The client certificates that it refuses.
+    pub revocations: Arc<Revocations>,
+}
+
+/// Refuses what is revoked, in addition to what `inner` refuses.
+///
+/// The lists of rustls are not used: it verifies a whole list at every handshake, and takes
+/// neither version 1 nor a second list of an authority.
+#[derive(Debug)]
+struct Unrevoked {
+    inner: Arc<dyn ClientCertVerifier>,
+    revocations: Arc<Revocations>,
+}
+
+/// Errors: one line that begins with the key.
+pub(crate) fn load(
+    listener: &ListenerConfig,
+    certificate: &Path,
+    key: &Path,
+) -> Result<ServerTls, String> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut revocations = Arc::default();
+    let mut verifier = WebPkiClientVerifier::no_client_auth();
+    if let Some(file) = &listener.client_authorities {
+        let roots = Arc::new(authorities("tls.client.ca", file)?);
+        let inner = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let inner = inner.build();
+        let inner = inner.map_err(|error| format!("tls.client.ca {}: {error}", file.display()))?;
+        if let Some(lists) = listener.revocation_file() {
+            revocations = Arc::new(load_revocations(lists, file)?);
+        }
+        let revocations = Arc::clone(&revocations);
+        verifier = Arc::new(Unrevoked { inner, revocations });
+    }
+    let (certificate, key) = (("tls.certificate", certificate), ("tls.key", key));
+    let identity = identity::load(certificate, key, &server_extension(None))?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| format!("tls.certificate: {error}"))?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity);
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    let config = Arc::new(config);
+    Ok(ServerTls {
+        config,
+        revocations,
+    })
+}
+
+fn load_revocations(file: &Path, authorities: &Path) -> Result<Revocations, String> {
+    let refused = |reason: String| format!("tls.client.crl {}: {reason}", file.display());
+    let trusted = certificates("tls.client.ca", authorities)?;
+    let trusted = identity::parse_all(&trusted)
+        .map_err(|reason| format!("tls.client.ca {}: {reason}", authorities.display()))?;
+    let lists = revocation::read(file).map_err(refused)?;
+    let lists = revocation::verify(&lists, &trusted).map_err(refused)?;
+    Ok(Revocations::new(&lists, &trusted))
+}
+
+impl ClientCertVerifier for Unrevoked {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.inner.verify_client_cert(leaf, intermediates, now)?;
+        let others = intermediates.iter().map(|one| &**one);
+        let chain = CertificateId::of_chain(once(&**leaf).chain(others));
+        match self.revocations.contains_any(&chain) {
+            true => Err(CertificateError::Revoked.into()),
+            false => Ok(verified),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.inner.verify_tls12_signature(message, leaf, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.inner.verify_tls13_signature(message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
