@@ -294,7 +294,7 @@ pub(crate) async fn read_framed<D: Disk, T: Framed>(
         return Ok(None);
     };
     let file = path.to_owned();
-    if let Some(found) = newer_version(&bytes, magic) {
+    if let Some(found) = newer_version(&bytes, magic).filter(|_| !planted!(NewerFormatIsCorrupt)) {
         return Err(CheckpointError::Newer { file, found });
     }
     let value = decode_framed(&bytes, magic).map_err(|(position, expected)| {

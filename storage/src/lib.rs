@@ -5,6 +5,22 @@
 //! Reading order     [`disk`], then the journal, then the partition log.
 #![forbid(unsafe_code)]
 
+/// Whether a test has planted the named bug.
+#[cfg(test)]
+macro_rules! planted {
+    ($bug:ident) => {
+        $crate::planted::is_planted($crate::planted::Bug::$bug)
+    };
+}
+
+/// Whether a test has planted the named bug: never, outside this crate's tests.
+#[cfg(not(test))]
+macro_rules! planted {
+    ($bug:ident) => {
+        false
+    };
+}
+
 pub mod aligned_buffer;
 pub mod buffer_pool;
 pub mod cache;
@@ -26,6 +42,8 @@ pub mod notify;
 mod options;
 pub mod partition;
 mod permits;
+#[cfg(test)]
+mod planted;
 mod read_points;
 pub mod retention;
 pub mod room;

@@ -237,7 +237,12 @@ async fn fill(store: SegmentStore<SimDisk>) -> (Rc<Log>, State) {
 impl SegmentSwitch for Log {
     type Turn = ();
 
-    async fn begin(&self, _: &[ClosedSegment], _: i64) -> Result<Option<()>, SegmentError> {
+    async fn begin(
+        &self,
+        _: &[ClosedSegment],
+        _: ClosedSegment,
+        _: i64,
+    ) -> Result<Option<()>, SegmentError> {
         Ok(Some(()))
     }
 

@@ -18,6 +18,7 @@ mod filter;
 mod key_map;
 mod pace;
 mod plan;
+mod record;
 mod round;
 mod stream;
 mod swap;
@@ -25,6 +26,7 @@ mod writer;
 
 pub use pace::Pace;
 pub use plan::{CompactionFacts, CompactionPlan, CompactionRules, plan_compaction};
+pub(crate) use record::SwitchRecord;
 pub use round::{AbortedTransaction, CompactionFigures, CompactionJob, compact_log};
 pub(crate) use swap::remove_unfinished;
 pub use swap::{SegmentSwitch, recover_interrupted};

@@ -32,11 +32,12 @@ pub trait SegmentSwitch {
     type Turn;
 
     /// Waits for the turn and makes durable that closed segments which begin below `end_offset` are
-    /// about to be replaced, so that a recovery asks the files. `None` when the sources are no
-    /// longer in the list (retention): the round ends.
+    /// about to be replaced, first `sources` by `output`. `None` when the sources are no longer in
+    /// the list (retention): the round ends.
     fn begin(
         &self,
         sources: &[ClosedSegment],
+        output: ClosedSegment,
         end_offset: i64,
     ) -> impl Future<Output = Result<Option<Self::Turn>, SegmentError>>;
 
@@ -85,7 +86,14 @@ pub(crate) async fn switch<D: Disk, C: Clock>(
     let (Some(first), Some(last)) = (sources.first(), sources.last()) else {
         return Ok(true);
     };
-    let Some(list) = owner.begin(sources, end_offset).await? else {
+    let base = first.base_offset;
+    let output = ClosedSegment {
+        base_offset: base,
+        next_offset: last.next_offset,
+        max_timestamp: cleaned.index.max_timestamp(),
+        size_bytes: cleaned.size_bytes,
+    };
+    let Some(list) = owner.begin(sources, output, end_offset).await? else {
         return Ok(false);
     };
     let disk = store.disk();
@@ -93,7 +101,6 @@ pub(crate) async fn switch<D: Disk, C: Clock>(
         clock: pace.clock(),
         tries_left: SWITCH_TRIES_MAX,
     };
-    let base = first.base_offset;
     let [cleaned_path, swap_path, log_path] = [FileKind::Cleaned, FileKind::Swap, FileKind::Log]
         .map(|kind| file_path(directory, base, kind));
     let renamed = disk.rename(&cleaned_path, &swap_path).await;
@@ -111,12 +118,6 @@ pub(crate) async fn switch<D: Disk, C: Clock>(
     steps.complete(remove).await?;
     let rename = async || disk.rename(&swap_path, &log_path).await;
     steps.complete(rename).await?;
-    let output = ClosedSegment {
-        base_offset: base,
-        next_offset: last.next_offset,
-        max_timestamp: cleaned.index.max_timestamp(),
-        size_bytes: cleaned.size_bytes,
-    };
     owner.finish(list, sources, output);
     drop(turn);
     let before: u64 = sources

@@ -114,6 +114,7 @@ fn suspicion(options: &Options, head: &FoundHead, has_remnants: bool) -> Option<
     let mut found = None;
     let fault = match head {
         FoundHead::Corrupt => Some("corrupt"),
+        FoundHead::Missing if planted!(MissingHeadIgnored) => None,
         FoundHead::Missing => (options.keeps_head && options.expects_head).then_some("missing"),
         FoundHead::Valid(_) => None,
     };
@@ -388,7 +389,7 @@ fn build_log<D: Disk, C: Clock>(
     }
     // A damaged log keeps those after its end as well, for the day when its files are back.
     state.lasting_side = damage.is_some().then(|| state.side.clone());
-    state.switch_end = replayed.compacted_end.filter(|_| damage.is_some());
+    state.switch_end = found.unrecorded_end.filter(|_| damage.is_some());
     cut_side_entries(&mut state);
     follow_last_term(&mut state);
     let batches = state.buffer.iter();

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
 
 use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint, ReplicaState};
+use crate::compaction::SwitchRecord;
 use crate::journal::format::{CommitHeader, FoundCommit, JournalEntry, decode_entry};
 use crate::log_key::LogKey;
 use crate::partition::append_buffer::{BufferedBatch, SharedBlock};
@@ -62,6 +63,8 @@ pub(crate) struct ReplayedLog {
     cut_after_producers: Option<i64>,
     /// Closed segments that begin below may have been compacted since the checkpoint.
     pub(crate) compacted_end: Option<i64>,
+    /// The latest switch of a compaction, if the journal has its record.
+    pub(crate) switch: Option<SwitchRecord>,
     /// The newest commit that cuts the log; 0 for none.
     pub(crate) last_cut_commit: u64,
     /// The segments may have batches that the journal does not have.
@@ -191,6 +194,7 @@ impl ReplayedLog {
             new_cut: None,
             cut_after_producers: None,
             compacted_end,
+            switch: None,
             last_cut_commit: 0,
             announced_offset: None,
             may_have_large_batches: mentioned,
@@ -317,8 +321,10 @@ impl ReplayedLog {
                 self.marked_end_offset = self.marked_end_offset.max(end_offset);
                 self.seen_end = self.seen_end.max(end_offset);
             }
-            JournalEntry::Compacted { end_offset } => {
+            JournalEntry::Compacted { end_offset, switch } => {
                 self.mentioned = true;
+                self.switch =
+                    SwitchRecord::decode(switch).filter(|_| !planted!(CompactedFilesTrusted));
                 // A replica checks the files against a checkpoint that knows the result.
                 if is_new || self.checkpoint.replica.is_none() {
                     self.compacted_end = self.compacted_end.max(Some(end_offset));
@@ -356,6 +362,8 @@ impl ReplayedLog {
         }
         self.candidates
             .retain(|_, candidate| candidate.header.last_offset() < end_offset);
+        self.switch
+            .take_if(|switch| end_offset < switch.end_offset());
         let lowest = |before: Option<i64>| Some(before.unwrap_or(i64::MAX).min(end_offset));
         self.open_cut = lowest(self.open_cut);
         self.cut_after_producers = self.cut_after_producers.map(|cut| cut.min(end_offset));

@@ -9,6 +9,7 @@
 //!                   start or after a recorded cut.
 //! Source            docs/formats/journal.md "Recovery".
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use crate::compaction::recover_interrupted;
@@ -42,6 +43,8 @@ pub(crate) struct FoundSegments<D: Disk> {
     /// The scan stopped at bytes that are no valid batch of this log: a torn write, or corruption.
     pub(crate) has_remnants: bool,
     pub(crate) damage: Option<Corrupt>,
+    /// Of the closed segments that begin below, only the files know the sizes.
+    pub(crate) unrecorded_end: Option<i64>,
     /// The producers of the checkpoint and of the batches that were scanned.
     pub(crate) producers: ProducerReplay,
 }
@@ -154,6 +157,7 @@ impl<'a, D: Disk> Tails<'a, D> {
                 was_cut: false,
                 has_remnants: false,
                 damage: None,
+                unrecorded_end: replayed.compacted_end,
                 producers,
             },
         }
@@ -199,6 +203,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             }
         }
         files.sort_unstable();
+        let recorded = self.take_recorded(&files);
         self.check_known_files(&files);
         let start = self.replayed.checkpoint.log_start_offset;
         for place in 0..files.len() {
@@ -217,7 +222,12 @@ impl<'a, D: Disk> Tails<'a, D> {
             // decided.
             let below_start = next_base.is_some_and(|next| next <= start);
             let behind_cut = self.replayed.open_cut.is_some_and(|cut| base_offset >= cut);
-            if below_start || behind_cut {
+            // A source of which an interrupted switch has kept no record.
+            let is_replaced = recorded.contains(&base_offset);
+            if is_replaced && self.found.damage.is_some() {
+                continue;
+            }
+            if below_start || behind_cut || is_replaced {
                 self.store.forget(&self.directory, base_offset);
                 remove_log_files(self.store.disk(), &self.directory, base_offset).await?;
                 continue;
@@ -234,6 +244,23 @@ impl<'a, D: Disk> Tails<'a, D> {
         }
         self.found.was_cut |= self.replayed.open_cut.is_some();
         Ok(())
+    }
+
+    /// Lists the segments that the journal's latest switch has recorded, and returns their offsets.
+    fn take_recorded(&mut self, files: &[(i64, u64)]) -> Range<i64> {
+        let Some((switch, end)) = self.replayed.switch.as_ref().zip(self.compacted_end) else {
+            return 0..0;
+        };
+        let recorded = switch.expected(files, self.replayed.checkpoint.log_start_offset);
+        let recorded_end = switch.end_offset();
+        let start = recorded.first().map_or(recorded_end, |one| one.base_offset);
+        for segment in &recorded {
+            self.store.adopt_closed(segment);
+        }
+        self.found.end_offset = self.found.end_offset.max(recorded_end);
+        self.found.unrecorded_end = Some(end).filter(|end| *end > recorded_end);
+        self.found.segments.closed.splice(..0, recorded);
+        start..recorded_end
     }
 
     /// A closed segment as compaction left it: its batches have gaps, and it ends where the next

@@ -211,8 +211,9 @@ pub(crate) enum JournalEntry<'a> {
     LogStart { offset: i64 },
     /// The segments hold everything below `end_offset`, durably, outside the journal.
     Mark { end_offset: i64 },
-    /// Compaction replaces closed segments that begin below `end_offset`: only files tell which.
-    Compacted { end_offset: i64 },
+    /// Compaction replaces closed segments that begin below `end_offset`. `switch` is a
+    /// `SwitchRecord`; if it is empty, only the files tell which.
+    Compacted { end_offset: i64, switch: &'a [u8] },
     /// A named value of a later room.
     Cursor { key: &'a [u8], value: &'a [u8] },
     /// The slot stands for this log from here on. It belongs to shard `home` when there are as
@@ -250,8 +251,8 @@ impl JournalEntry<'_> {
                 Self::TruncateDone { .. }
                 | Self::LogStart { .. }
                 | Self::Mark { .. }
-                | Self::Compacted { .. }
                 | Self::DenseStart { .. } => 8,
+                Self::Compacted { switch, .. } => 8 + switch.len(),
                 Self::Cursor { key, value } => 4 + key.len() + value.len(),
                 Self::Created { home, name, .. } => 20 + home.map_or(0, |_| 4) + name.len(),
                 Self::Producers { snapshot } => snapshot.len(),
@@ -322,8 +323,10 @@ impl JournalEntry<'_> {
                 buffer.extend_from_slice(&index.to_le_bytes());
             }
             Self::LogStart { offset } => buffer.extend_from_slice(&offset.to_le_bytes()),
-            Self::Mark { end_offset } | Self::Compacted { end_offset } => {
+            Self::Mark { end_offset } => buffer.extend_from_slice(&end_offset.to_le_bytes()),
+            Self::Compacted { end_offset, switch } => {
                 buffer.extend_from_slice(&end_offset.to_le_bytes());
+                buffer.extend_from_slice(switch);
             }
             Self::Cursor { key, value } => {
                 let key_bytes = u32::try_from(key.len()).unwrap_or(u32::MAX);
@@ -389,6 +392,7 @@ fn decode_entry_body(kind: u8, mut inner: Reader<'_>) -> Option<JournalEntry<'_>
         10 => JournalEntry::Deleted,
         11 => JournalEntry::Compacted {
             end_offset: inner.i64()?,
+            switch: inner.rest(),
         },
         12 => decode_created(inner, true)?,
         13 => JournalEntry::DenseStart {
@@ -538,7 +542,10 @@ mod tests {
             JournalEntry::TruncateDone { from_index: 9 },
             JournalEntry::LogStart { offset: 4 },
             JournalEntry::Mark { end_offset: 6 },
-            JournalEntry::Compacted { end_offset: 66 },
+            JournalEntry::Compacted {
+                end_offset: 66,
+                switch: &[7; 56],
+            },
             JournalEntry::Cursor {
                 key: b"k",
                 value: b"value",

@@ -12,7 +12,7 @@ use kafka_lite::producer::ProducerTable;
 
 use crate::compaction::{
     AbortedTransaction, CompactionFigures, CompactionJob, CompactionPlan, CompactionRules, Pace,
-    SegmentSwitch, compact_log, remove_unfinished,
+    SegmentSwitch, SwitchRecord, compact_log, remove_unfinished,
 };
 use crate::disk::{Clock, Disk, DiskError};
 use crate::errors::{AppendError, ChangeError};
@@ -88,7 +88,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             return Ok(stopped);
         }
         if self.is_repairable() && self.segments().closed != closed {
-            // Until then recovery believes the files, in which lost records pass for compacted.
+            // Recovery believes the files after a switch whose record was too large to journal.
             let _turn = self.shared.write_back_gate.enter().await;
             if let Err(error) = self.shared.checkpoint(false).await {
                 tracing::debug!(%error, "failed to checkpoint after a compaction");
@@ -173,6 +173,7 @@ impl<D: Disk, C: Clock> SegmentSwitch for Turns<'_, D, C> {
     async fn begin(
         &self,
         sources: &[ClosedSegment],
+        output: ClosedSegment,
         end_offset: i64,
     ) -> Result<Option<Self::Turn>, SegmentError> {
         let checkpoints = self.log.shared.write_back_gate.enter().await;
@@ -187,7 +188,16 @@ impl<D: Disk, C: Clock> SegmentSwitch for Turns<'_, D, C> {
             return Ok(None);
         }
         let journal = &self.log.shared.journal;
-        let entry = JournalEntry::Compacted { end_offset };
+        let mut before = self.log.segments().closed;
+        before.retain(|segment| segment.base_offset < end_offset);
+        let mut switch = SwitchRecord { output, before }.encode();
+        if switch.len() > (self.log.shared.options.commit_bytes >> 2) as usize {
+            switch.clear();
+        }
+        let entry = JournalEntry::Compacted {
+            end_offset,
+            switch: &switch,
+        };
         let number = match journal.add(self.log.log.slot, &entry, None, true) {
             Ok(number) => number,
             Err(_) => journal.open_number(),

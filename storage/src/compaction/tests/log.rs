@@ -39,7 +39,12 @@ pub(super) struct List(pub(super) RefCell<Vec<ClosedSegment>>);
 impl SegmentSwitch for List {
     type Turn = ();
 
-    async fn begin(&self, sources: &[ClosedSegment], _: i64) -> Result<Option<()>, SegmentError> {
+    async fn begin(
+        &self,
+        sources: &[ClosedSegment],
+        _: ClosedSegment,
+        _: i64,
+    ) -> Result<Option<()>, SegmentError> {
         let list = self.0.borrow();
         Ok(sources
             .iter()

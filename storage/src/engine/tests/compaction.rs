@@ -9,11 +9,12 @@ use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView};
 
 use crate::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
-use crate::disk::DiskError;
+use crate::disk::{Disk, DiskError};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, key, new_log};
+use crate::planted::{Bug, assert_found};
 use crate::retention::WallClock;
-use crate::testing::MemoryDisk;
+use crate::testing::{MemoryDisk, block_on};
 use crate::{ChangeError, CompactionRequest, LogConfig, Options};
 
 /// What each key was last set to.
@@ -166,6 +167,72 @@ fn a_crash_at_any_operation_of_a_compaction_loses_nothing() {
         compact(&mut harness, &log).unwrap();
         assert_eq!(state_of(&mut harness, &log), state, "operation {stop}");
     }
+}
+
+/// The disk after a power cut at this operation of a compaction; `None` if that has fewer.
+fn interrupted(stop: u64) -> Option<(MemoryDisk, State)> {
+    let disk = MemoryDisk::new();
+    let (mut harness, log, mut state) = filled(&disk);
+    let mut once = 100..;
+    // Keys that are written once, so that every segment holds a record that must stay.
+    for seed in 0..16 {
+        let first = once.nth(1).unwrap();
+        append(&log, keyed(first, seed, 10));
+        state.extend([first, first + 1].map(|key| (key, vec![seed; 10])));
+        fill(&mut harness, &log, &mut state, 1);
+    }
+    disk.stop_after(Some(stop));
+    compact(&mut harness, &log).err()?;
+    disk.lose_power();
+    Some((disk, state))
+}
+
+#[test]
+fn a_segment_that_is_lost_after_a_crash_in_a_compaction_halts_the_log_at_every_start() {
+    let (mut halts, mut files_before) = (0, None);
+    for stop in 0.. {
+        let Some((disk, _)) = interrupted(stop) else {
+            break;
+        };
+        let mut paths = disk.paths();
+        paths.retain(|path| path.contains(".log") && !path.contains(".cleaned"));
+        let journal = disk.content("journal/shard-000/ring-0000.journal");
+        let files = (paths.clone(), journal);
+        if files_before.replace(files.clone()) == Some(files) {
+            continue;
+        }
+        // The end of the active segment is the business of the journal head.
+        paths.pop();
+        for (path, is_removed) in paths.iter().flat_map(|path| [(path, true), (path, false)]) {
+            let (disk, state) = interrupted(stop).unwrap();
+            match is_removed {
+                true => block_on(disk.remove(path)).unwrap(),
+                false => disk.set_content(path, &[]),
+            }
+            for _ in 0..2 {
+                let mut harness = Harness::open(&disk, small_ring());
+                let log = harness.engine.log(key(1)).unwrap();
+                let is_halted = log.failure().is_some();
+                halts += usize::from(is_halted);
+                // A single node opens the segments of an unchanged log only when it reads them.
+                let is_unreadable = log.segments().closed.iter().any(|one| {
+                    let read = log.read(one.base_offset, one.next_offset, 1, true);
+                    harness.run(read).is_err()
+                });
+                let is_safe = is_halted || is_unreadable || state_of(&mut harness, &log) == state;
+                assert!(is_safe, "[unnoticed loss] {path} after operation {stop}");
+                let engine = harness.engine.clone();
+                harness.run(engine.shutdown()).unwrap();
+            }
+        }
+    }
+    assert!(halts > 50, "{halts}");
+}
+
+#[test]
+fn a_recovery_that_trusts_compacted_files_is_found() {
+    let test = a_segment_that_is_lost_after_a_crash_in_a_compaction_halts_the_log_at_every_start;
+    assert_found(Bug::CompactedFilesTrusted, "[unnoticed loss]", test);
 }
 
 #[test]

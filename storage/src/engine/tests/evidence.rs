@@ -2,6 +2,7 @@
 
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, turn_ring};
+use crate::planted::{Bug, assert_found};
 use crate::testing::{MemoryDisk, block_on};
 use crate::{AppendError, OpenError, Options, Suspicion, prepare_shards};
 
@@ -246,7 +247,10 @@ fn a_newer_format_is_refused_and_is_no_corruption() {
         let before = disk.paths().into_iter().map(|path| disk.content(&path));
         let before: Vec<_> = before.collect();
         let error = Harness::try_open(disk, member()).err().unwrap();
-        assert!(matches!(error, OpenError::NewerFormat { .. }), "{error}");
+        assert!(
+            matches!(error, OpenError::NewerFormat { .. }),
+            "[newer format] {error}"
+        );
         assert!(error.is_final() && !error.is_corruption());
         let after = disk.paths().into_iter().map(|path| disk.content(&path));
         assert!(after.eq(before));
@@ -263,4 +267,30 @@ fn a_newer_format_is_refused_and_is_no_corruption() {
     harness.run(engine.shutdown()).unwrap();
     edit(&disk, CHECKPOINT, |bytes| bytes[8] = 3);
     assert_refused(&disk);
+}
+
+#[test]
+fn a_newer_format_that_counts_as_corrupt_is_found() {
+    let test = a_newer_format_is_refused_and_is_no_corruption;
+    assert_found(Bug::NewerFormatIsCorrupt, "[newer format]", test);
+}
+
+#[test]
+fn a_missing_head_does_not_hide_an_older_journal() {
+    let (disk, earlier) = killed(&[10, 10]);
+    disk.set_content(RING, &earlier(RING));
+    remove(&disk, HEAD);
+    let options = Options {
+        expects_head: true,
+        ..member()
+    };
+    let (_harness, log) = reopened(&disk, options);
+    let end = log.log_end_offset();
+    assert!(log.suspicion().is_some(), "[unnoticed loss] ends at {end}");
+}
+
+#[test]
+fn a_missing_head_that_is_ignored_is_found() {
+    let test = a_missing_head_does_not_hide_an_older_journal;
+    assert_found(Bug::MissingHeadIgnored, "[unnoticed loss]", test);
 }

@@ -1,0 +1,32 @@
+//! Bugs that this crate's tests of recovery must find: the proof that their checks can fail.
+
+use std::cell::Cell;
+use std::panic::catch_unwind;
+
+/// A mistake that recovery could plausibly contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// After a compaction, recovery takes whatever files it finds for the compacted log.
+    CompactedFilesTrusted,
+    /// A missing journal head counts as the first start of this release.
+    MissingHeadIgnored,
+    /// A checkpoint of a later release counts as corrupt.
+    NewerFormatIsCorrupt,
+}
+
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+pub(crate) fn is_planted(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}
+
+/// Asserts that `bug` makes `test` fail the check whose message starts with `check`.
+pub(crate) fn assert_found(bug: Bug, check: &str, test: fn()) {
+    PLANTED.set(Some(bug));
+    let result = catch_unwind(test);
+    PLANTED.set(None);
+    let message = result.unwrap_err().downcast::<String>().unwrap();
+    assert!(message.starts_with(check), "{bug:?}: {message}");
+}
