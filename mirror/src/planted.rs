@@ -26,6 +26,8 @@ pub enum Bug {
     SkipsBacklogSearch,
     /// The backlog of a deleted topic is not counted.
     DeletedBacklogNotCounted,
+    /// A wildcard matches the topic of a schema registry.
+    WildcardMatchesSchemas,
     /// The downlink continues at its offset without checking the record before it.
     DownlinkTrustsOffset,
     /// The downlink keeps a cursor that is ahead of the local log.

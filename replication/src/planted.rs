@@ -88,6 +88,32 @@ pub enum Bug {
     JournalHeadIgnored,
     /// A directory that is known to be an older copy takes part like any other.
     OlderCopyTrusted,
+    /// A node with a pinned protocol version counts as unable to report its logs.
+    PinnedNodeNotAsked,
+    /// A corrupt replica reports its failure only to the members that its old log names.
+    FailureReportedToOldMembers,
+    /// A restored primary leads although its standby has more.
+    PrimaryIgnoresStandby,
+    /// Every copy of a single node's image founds a cluster.
+    EveryCopyFounds,
+    /// A wiped node founds a cluster although a member has contacted it.
+    WipedNodeFounds,
+    /// A directory with fewer starts than its member gets links.
+    OlderCopyAccepted,
+    /// A copy gets links while the member runs.
+    CopyDisplacesMember,
+    /// A copy at another address gets links while the member is down.
+    CopyTakesOver,
+    /// A removed node that returns empty is refused because it names its old id.
+    RemovedIdRefused,
+    /// A node expires records by its own clock.
+    OwnClockExpires,
+    /// A primary that has not heard its standby trusts its own clock.
+    PrimaryTrustsOwnClock,
+    /// A wrong clock is outvoted, but not named.
+    WrongClockNotNamed,
+    /// A client may use the producer id of a transform's watermark.
+    ClientMovesWatermark,
     /// A witness drops records that a data node still lacks.
     WitnessDropsCommitted,
     /// A witness passes its own log start on to the data nodes.

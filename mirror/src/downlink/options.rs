@@ -177,7 +177,7 @@ impl DownlinkTopics {
 /// with `.*` can only be meant as a regular expression: there `.*` stands for any characters.
 #[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
-    if name == SCHEMAS_TOPIC {
+    if name == SCHEMAS_TOPIC && !planted!(WildcardMatchesSchemas) {
         return pattern == name;
     }
     match pattern.starts_with(".*") {

@@ -10,6 +10,7 @@ use std::panic::catch_unwind;
 
 use kafka_lite::api::ApiKey;
 use mirror::PartitionMapping;
+use mirror::downlink::TopicPatterns;
 use mirror::planted::{Bug, plant};
 
 use crate::centre::Faults;
@@ -370,12 +371,29 @@ fn the_backlog_of_a_deleted_topic_is_counted() {
     (0..2).for_each(deleted_backlog);
 }
 
+/// Both directions select topics with these patterns.
+fn selection(_seed: u64) {
+    for pattern in ["*", ".*", "_*", "*schemas", ".*schem.*"] {
+        let patterns = TopicPatterns::new(vec![pattern.to_owned()]);
+        assert!(
+            !patterns.matches("_schemas"),
+            "[registry] {pattern} selects _schemas"
+        );
+    }
+}
+
+#[test]
+fn no_wildcard_selects_the_topic_of_a_schema_registry() {
+    selection(0);
+}
+
 #[test]
 fn planted_bugs_are_found() {
     let backlog: fn(u64) = |seed| _ = restored_backlog(seed, true);
     // Each with its check, and a seed from which the search is short.
     for (bug, run, check, first) in [
         (Bug::SkipsBacklogSearch, backlog, "[duplicate]", 0),
+        (Bug::WildcardMatchesSchemas, selection, "[registry]", 0),
         (Bug::KeepsProducerId, any_past, "[sequence]", 0),
         (Bug::FollowsIntoLaterEpochs, any_past, "[loss]", 0),
         (Bug::IgnoresEpochEnd, any_past, "[loss]", 0),

@@ -56,6 +56,9 @@ pub enum Refusal {
     /// The batch does not follow its producer's last one.
     #[error("{0}")]
     Producer(ProducerFault),
+    /// A client's batch would move a transform's watermark.
+    #[error("the producer id is reserved")]
+    ReservedProducerId,
     /// The log has failed.
     #[error(transparent)]
     Log(AppendError),

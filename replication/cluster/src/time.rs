@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
+use replication::planted;
 
 use crate::liveness::SILENCE_MAX;
 
@@ -138,7 +139,8 @@ impl ClusterTime {
         let mut counted = BTreeSet::<i32>::new();
         counted.extend(nodes.voters.iter().chain(nodes.up).chain(origins.keys()));
         // A sole voter never trusts itself alone: its standby would repeat the deletions.
-        if now.monotonic < FIRST_BEAT_WAIT || nodes.voters.len() == 1 {
+        let is_sole_voter = nodes.voters.len() == 1 && !planted!(PrimaryTrustsOwnClock);
+        if now.monotonic < FIRST_BEAT_WAIT || is_sole_voter {
             counted.extend(nodes.members);
         }
         let majority = counted.len().div_euclid(2) + 1;
@@ -152,6 +154,11 @@ impl ClusterTime {
         let agreed = median_range(&votes, majority)
             .filter(|_| !nodes.voters.is_empty())
             .map(|(low, high)| previous.unwrap_or(own_ms).clamp(low, high));
+        let agreed = if planted!(OwnClockExpires) {
+            Some(own_ms)
+        } else {
+            agreed
+        };
         self.agreed_origin_ms = agreed.or(previous);
 
         let latest = votes.last().copied().unwrap_or(own_ms);
@@ -178,7 +185,7 @@ impl Agreement {
             }
             let skew_ms = origin_ms.saturating_sub(self.origin_ms);
             self.skews_ms.insert(*node, skew_ms);
-            if skew_ms.unsigned_abs() > SKEW_MAX_MS {
+            if skew_ms.unsigned_abs() > SKEW_MAX_MS && !planted!(WrongClockNotNamed) {
                 self.skewed.push(*node);
             }
             if !self.is_agreed {

@@ -127,7 +127,12 @@ impl Hosted {
         log.wait_room(batch.bytes.len())
             .await
             .map_err(Refusal::Log)?;
-        let (base_offset, index) = self.append(world, &batch, Conditions { term, copies: 1 })?;
+        let conditions = Conditions {
+            term,
+            copies: 1,
+            is_client: false,
+        };
+        let (base_offset, index) = self.append(world, &batch, conditions)?;
         let outcome = self.outcome(index).await;
         if outcome == Outcome::Committed {
             let model = world.models[self.partition].borrow();

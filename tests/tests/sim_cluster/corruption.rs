@@ -383,7 +383,7 @@ fn planted_bugs_of_the_repair_are_found() {
     IS_ENABLED.set(true);
     let bugs = [
         (Bug::RepairEndsAtCommit, "[loss]", 20),
-        (Bug::VotesWithLostEntries, "[loss]", 3),
+        (Bug::VotesWithLostEntries, "[loss]", 26),
     ];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
     IS_ENABLED.set(false);

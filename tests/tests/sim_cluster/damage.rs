@@ -7,7 +7,7 @@
 //! a committed entry.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ const STRIKES: usize = 5;
 /// The other faults may keep the single node's partition from growing until the healing.
 const GROWTH_DEADLINE: Duration = ms(15_000);
 
-type Files = BTreeMap<String, Vec<u8>>;
+pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -64,8 +64,12 @@ pub(crate) struct Damage {
     due: RefCell<Option<(usize, Option<Vec<u8>>)>>,
     /// By node: the file that was damaged last, as it was before.
     originals: RefCell<BTreeMap<usize, (String, Vec<u8>)>>,
+    /// The image that the next damaged disk gets, in place of any other damage.
+    chosen_image: RefCell<Option<Files>>,
     /// The node that has got an older image, and has not stored that yet.
     restored: Cell<Option<usize>>,
+    /// The nodes that have lost their head together with another file.
+    headless: RefCell<BTreeSet<usize>>,
     strikes_left: Cell<usize>,
 }
 
@@ -86,10 +90,22 @@ async fn take_images(world: Rc<World>) {
                 if images.len() == IMAGES_MAX {
                     images.swap_remove(world.between(0, IMAGES_MAX - 1));
                 }
-                images.push(files_of(&node.disk().flushed_copy(&Executor::new(0))));
+                images.push(image_of(&world, number));
             }
         }
     }
+}
+
+/// What the disk of a node has flushed, for [`restore`].
+pub(crate) fn image_of(world: &World, node: usize) -> Files {
+    files_of(&world.nodes[node].disk().flushed_copy(&Executor::new(0)))
+}
+
+/// Kills a node, which then starts on `image`.
+pub(crate) fn restore(world: &World, node: usize, image: Files) {
+    world.damage.chosen_image.replace(Some(image));
+    world.damage.due.replace(Some((node, None)));
+    world.nodes[node].crash(Ending::Kill, ms(1));
 }
 
 /// One node, and a second one if the two are a minority of every partition.
@@ -209,12 +225,21 @@ pub(crate) fn before_start(world: &World, node: usize) -> Options {
             // The kernel has written it back, whatever other fault has come since.
             disk.plant(HEAD, head);
         }
-        if world.happens(15) {
-            restore_image(world, node, &disk);
+        if let Some(image) = damage.chosen_image.take() {
+            restore_image(world, node, &disk, &image);
+        } else if world.happens(15) {
+            if let Some(images) = damage.images.borrow().get(&node) {
+                restore_image(world, node, &disk, world.choose(images));
+            }
         } else {
             let mut kind = *world.choose(&KINDS);
             while !(0..10).any(|_| damage_file(world, (node, &disk), kind, head.is_some())) {
                 kind = *world.choose(&KINDS);
+            }
+            if kind.0 == Kind::Older && disk.contents(HEAD).is_some() && world.happens(50) {
+                world.report("missing heads", node);
+                disk.unlink(HEAD);
+                damage.headless.borrow_mut().insert(node);
             }
         }
     }
@@ -222,19 +247,16 @@ pub(crate) fn before_start(world: &World, node: usize) -> Options {
     Options {
         suspicion: is_restored.then(|| "an older image".to_owned()),
         keeps_head: !is_planted(Bug::JournalHeadIgnored),
+        expects_head: damage.headless.borrow().contains(&node),
         ..world.scenario.storage_options()
     }
 }
 
 /// The daemon recognises an older image until the node has reached a majority.
-fn restore_image(world: &World, node: usize, disk: &SimDisk) {
-    let images = world.damage.images.borrow();
-    let Some(images) = images.get(&node) else {
-        return;
-    };
+fn restore_image(world: &World, node: usize, disk: &SimDisk, image: &Files) {
     world.report("older images", node);
     disk.paths().iter().for_each(|path| disk.unlink(path));
-    for (path, bytes) in world.choose(images) {
+    for (path, bytes) in image {
         disk.plant(path, bytes);
     }
     world.damage.restored.set(Some(node));
@@ -376,8 +398,9 @@ fn a_minority_that_returns_with_less_loses_nothing() {
 fn planted_bugs_of_suspect_replicas_are_found() {
     let bugs = [
         (Bug::JournalHeadIgnored, "[unnoticed loss]", 57),
-        (Bug::OlderCopyTrusted, "[unnoticed loss]", 0),
-        (Bug::SuspectReplicaVotes, "[loss]", 15),
+        (Bug::PinnedNodeNotAsked, "[loss]", 2),
+        (Bug::OlderCopyTrusted, "[unnoticed loss]", 1),
+        (Bug::SuspectReplicaVotes, "[loss]", 17),
         (Bug::SurveyOfMajority, "[loss]", 7),
         (Bug::SuspicionEndsEarly, "[loss]", 1),
     ];

@@ -24,6 +24,7 @@ use crate::world::{Counters, World};
 mod append;
 mod audit;
 mod calls;
+mod clocks;
 mod coordinator;
 mod corruption;
 mod damage;
@@ -31,6 +32,7 @@ mod faults;
 mod fence;
 mod full_disk;
 mod housekeeping;
+mod identity;
 mod mirroring;
 mod model;
 mod moves;
@@ -112,7 +114,8 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
     play(&world, story::run(world.clone()))
 }
 
-fn play(world: &Rc<World>, story: impl Future<Output = ()> + 'static) -> Run {
+/// Runs a simulation, and returns the place and the message of its panic.
+fn failure_of(simulation: impl FnOnce()) -> Option<String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = panic::take_hook();
@@ -124,10 +127,23 @@ fn play(world: &Rc<World>, story: impl Future<Output = ()> + 'static) -> Run {
         }));
     });
     PANIC.set(Some(String::new()));
-    let result = panic::catch_unwind(AssertUnwindSafe(|| world.run(story)));
-    let message = PANIC.take();
+    let result = panic::catch_unwind(AssertUnwindSafe(simulation));
+    result.err().and(PANIC.take())
+}
+
+/// Runs a course that needs no [`World`].
+fn play_alone(simulation: impl FnOnce()) -> Run {
+    Run {
+        failure: failure_of(simulation),
+        counters: Counters::new(),
+        fingerprint: 0,
+        trace: Vec::new(),
+    }
+}
+
+fn play(world: &Rc<World>, story: impl Future<Output = ()> + 'static) -> Run {
     let run = Run {
-        failure: result.err().and(message),
+        failure: failure_of(|| world.run(story)),
         counters: world.counters.take(),
         fingerprint: world.fingerprint(),
         trace: world.trace.as_ref().map(RefCell::take).unwrap_or_default(),

@@ -9,6 +9,7 @@ use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, Liveness};
 use cluster::message::GroupMessage;
 use cluster::{GroupFrame, GroupHeader};
 use replication::Message;
+use replication::planted::{Bug, is_planted};
 use storage::disk::Clock;
 use storage::notify::{Changes, unless};
 
@@ -208,6 +209,7 @@ impl Peer {
         match change {
             Change::Up => {
                 groups.set_peer_draining(node, false);
+                groups.set_peer_reports(node, !is_planted(Bug::PinnedNodeNotAsked));
                 groups.handle_peer_up(node);
                 self.came_up.notify();
             }

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use cluster::{Conditions, Outcome};
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer};
+use kafka_lite::producer::Watermark;
+use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
 use storage::notify::{Changes, unless};
 
 use crate::append::Batch;
@@ -183,7 +184,12 @@ async fn produce(
 /// Returns whether the batch now waits for its commit.
 fn append(world: &World, hosted: &Hosted, request: &Rc<Request>, batch: Rc<Batch>) -> bool {
     let copies = *world.choose(&[1, 1, 1, 1, 1, 2, 2, 3]);
-    let conditions = Conditions { term: None, copies };
+    let conditions = Conditions {
+        term: None,
+        copies,
+        is_client: true,
+    };
+    check_reserved_id(hosted, &batch, conditions);
     let Ok((base_offset, last_index)) = hosted.append(world, &batch, conditions) else {
         return false;
     };
@@ -212,4 +218,15 @@ fn append(world: &World, hosted: &Hosted, request: &Rc<Request>, batch: Rc<Batch
         request.answer(is_acknowledged);
     });
     true
+}
+
+/// The same batch under a transform's producer id would move that transform's watermark.
+fn check_reserved_id(hosted: &Hosted, batch: &Batch, conditions: Conditions) {
+    let mut header = BatchHeader::decode(&batch.bytes).unwrap();
+    header.producer_id = Watermark::producer_id(header.producer_id.cast_unsigned());
+    let admitted = hosted.replica.admit(&header, conditions);
+    assert!(
+        admitted.is_err(),
+        "[watermark] {hosted:?} admits {header:?} from a client"
+    );
 }

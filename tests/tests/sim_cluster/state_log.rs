@@ -122,6 +122,7 @@ impl Appends {
         let conditions = Conditions {
             term: Some(term),
             copies: 1,
+            is_client: false,
         };
         self.hosted.append(&self.world, &batch, conditions)
     }

@@ -9,9 +9,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use cluster::{Admission, Conditions};
+use cluster::{Admission, Conditions, Refusal};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
     check_produced, recompress,
@@ -181,15 +180,10 @@ impl Partition {
         let rules = self.rules(request);
         let summary =
             check_produced(&request.batch, &rules).map_err(|fault| self.refuse_batch(&fault))?;
-        // A client's batch under such an id would move a transform's watermark.
-        if request.author != Author::Broker && Watermark::is_producer(summary.header.producer_id) {
-            return Err(self.refuse_batch(&ProduceFault::Header {
-                reason: "producer ids from 2^62 are reserved; get an id with InitProducerId",
-            }));
-        }
         let conditions = Conditions {
             term: request.term,
             copies: self.copies(request),
+            is_client: request.author != Author::Broker,
         };
         match self.replica.admit(&summary.header, conditions) {
             Ok(Admission::New) => {
@@ -211,6 +205,9 @@ impl Partition {
                 };
                 Ok(Checked::Duplicate(appended, last_index))
             }
+            Err(Refusal::ReservedProducerId) => Err(self.refuse_batch(&ProduceFault::Header {
+                reason: "producer ids from 2^62 are reserved; get an id with InitProducerId",
+            })),
             Err(refusal) => Err(AppendFault::of_refusal(&refusal)),
         }
     }

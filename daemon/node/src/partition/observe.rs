@@ -64,6 +64,9 @@ impl AppendFault {
                 Self::with_message(ErrorCode::NotEnoughReplicas, refusal.to_string())
             }
             Refusal::Producer(fault) => Self::with_message(fault.error_code(), fault.to_string()),
+            Refusal::ReservedProducerId => {
+                Self::with_message(ErrorCode::InvalidRecord, refusal.to_string())
+            }
             Refusal::Log(error) => Self::of_log(error),
         }
     }

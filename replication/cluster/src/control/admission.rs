@@ -7,6 +7,7 @@ use kafka_lite::catalog::{
 };
 use kafka_lite::limits::CLUSTER_REPLICATION_FACTOR;
 use kafka_lite::topic_config::ConfigMap;
+use replication::planted;
 use thiserror::Error;
 
 use super::visit::{Claim, JoinRequest};
@@ -231,7 +232,8 @@ fn choose_id(
     let wanted = request.registration.node_id;
     let first = match request.is_id_required && catalog.is_node_id_used(wanted) {
         false => wanted.max(0),
-        true if is_replacement || catalog.is_removed(wanted) => GENERATED_ID_MIN,
+        true if is_replacement => GENERATED_ID_MIN,
+        true if catalog.is_removed(wanted) && !planted!(RemovedIdRefused) => GENERATED_ID_MIN,
         true => return Err(MembershipRefusal::IdUsed(wanted)),
     };
     let unused = (first..=i32::MAX).find(|node_id| !catalog.is_node_id_used(*node_id));

@@ -4,6 +4,8 @@
 //! and converts only after a round in which it saw no other, so at most one converts among those
 //! that reach each other. Among those that do not, only the first seed does.
 
+use replication::planted;
+
 use super::founding::{Absence, Seed};
 use super::visit::{Candidate, VisitResponse};
 
@@ -27,6 +29,7 @@ pub fn conversion_step(own: &Candidate, seeds: &[Seed], callers: &[Seed]) -> Con
     let mut awaited = Vec::new();
     for (index, seed) in seeds.iter().chain(callers).enumerate() {
         let is_awaited = match &seed.response {
+            Ok(VisitResponse::Single(_)) if planted!(EveryCopyFounds) => false,
             Ok(VisitResponse::Refused(reason)) => return ConversionStep::Refuse(reason.clone()),
             Ok(VisitResponse::Member { cluster_id }) => return refuse(own, seed, cluster_id),
             Ok(VisitResponse::Single(other)) if other < own => {

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
+use replication::planted;
 use serde::{Deserialize, Serialize};
 
 use super::admission::{MembershipRefusal, check_claim};
@@ -127,6 +128,7 @@ pub fn judge(catalog: &CatalogSnapshot, claimant: &Claimant, seen: Observations<
     let Claimant { card, credentials } = claimant;
     let went_back = match check_claim(catalog, &claimant.claim()) {
         Ok(()) => None,
+        Err(MembershipRefusal::WentBack { .. }) if planted!(OlderCopyAccepted) => None,
         Err(refusal @ MembershipRefusal::WentBack { .. }) => Some(refusal),
         Err(refusal) => return reject(&refusal, RejectionAction::Exit),
     };
@@ -136,7 +138,7 @@ pub fn judge(catalog: &CatalogSnapshot, claimant: &Claimant, seen: Observations<
     };
     // The claimant has counted a start, perhaps at a new address, that this catalog lacks.
     let is_catalog_behind = credentials.starts > Some(state.starts);
-    if let Some(rival) = seen.rival {
+    if let Some(rival) = seen.rival.filter(|_| !planted!(CopyDisplacesMember)) {
         return match is_at(rival, registered) && !is_catalog_behind {
             true => Verdict::Reject(duplicate_of(rival)),
             false => Verdict::Wait,
@@ -147,7 +149,7 @@ pub fn judge(catalog: &CatalogSnapshot, claimant: &Claimant, seen: Observations<
         Some(refusal) if is_at_home => reject(&refusal, RejectionAction::Rebuild),
         Some(refusal) => reject(&refusal, RejectionAction::Exit),
         None if is_at_home || seen.has_moved => Verdict::Accept,
-        None if credentials.is_copy && !is_catalog_behind => {
+        None if credentials.is_copy && !is_catalog_behind && !planted!(CopyTakesOver) => {
             let (node, host, port) = (card.node, &registered.rpc_host, registered.rpc_port);
             Verdict::Reject(Rejection {
                 reason: format!(

@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use replication::planted;
+
 use super::visit::VisitResponse;
 
 /// Identifies a process with an empty directory; see [`VisitResponse::Empty`].
@@ -89,6 +91,11 @@ pub enum NextStep {
 /// Decides for the empty directory `own`. `callers` are members that have contacted this node and
 /// are no seeds.
 pub fn next_step(own: Token, seeds: &[Seed], callers: &[Seed]) -> NextStep {
+    let callers = if planted!(WipedNodeFounds) {
+        &[]
+    } else {
+        callers
+    };
     if let Some(step) = join_members(seeds, 0).or_else(|| join_members(callers, seeds.len())) {
         return step;
     }

@@ -151,6 +151,7 @@ impl<H: Host> Replica<H> {
     pub fn set_members(&self, wanted: Members) {
         if *self.wanted.borrow() != wanted {
             self.wanted.replace(wanted);
+            self.update_repairable();
             // Later, when the catalog version is the one that asks for them.
             self.spawn(|this| async move { this.maintain() });
         }

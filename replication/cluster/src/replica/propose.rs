@@ -22,6 +22,8 @@ pub struct Conditions {
     /// Replicas that must be in sync (`min.insync.replicas`). As in Kafka, a partition that has
     /// fewer replicas requires all that it has.
     pub copies: usize,
+    /// The batch is a client's, which must not use the producer ids of watermarks.
+    pub is_client: bool,
 }
 
 /// What to do with a batch that was admitted.
@@ -57,6 +59,10 @@ impl<H: Host> Replica<H> {
         header: &BatchHeader,
         conditions: Conditions,
     ) -> Result<Admission, Refusal> {
+        let is_reserved = Watermark::is_producer(header.producer_id);
+        if conditions.is_client && is_reserved && !planted!(ClientMovesWatermark) {
+            return Err(Refusal::ReservedProducerId);
+        }
         // Before duplicates are recognized: a follower's copy of the batch may yet be truncated.
         let leadership = self.check_leadership(conditions.term)?;
         if conditions.copies > 1 {

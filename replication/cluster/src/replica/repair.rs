@@ -47,12 +47,16 @@ impl<H: Host> Replica<H> {
         self.is_stopped() && !self.is_closed.get()
     }
 
-    /// Only a voter's log is sure to be complete, so a learner cannot repair a sole voter.
+    /// Only a voter's log is sure to be complete, so a learner cannot repair a sole voter. But
+    /// a suspect founder may have lost the entry that gave the others their votes.
     pub(super) fn update_repairable(&self) {
         let raft = self.raft.borrow();
         let is_sole_voter = raft.voters().set.is_sole_voter(raft.node());
+        let wanted = self.wanted.borrow();
+        let may_have_voters =
+            raft.is_suspect() && wanted.voters.iter().any(|node| *node != raft.node());
         self.log
-            .set_repairable(!is_sole_voter || raft.is_abstaining());
+            .set_repairable(!is_sole_voter || raft.is_abstaining() || may_have_voters);
     }
 
     /// Responds to anything but a part of a copy.

@@ -157,6 +157,7 @@ impl<H: Host> Replica<H> {
     fn loss_shown_by_standby(&self, report: &LogReport, cause: Suspicion) -> Option<EntryId> {
         let ((last, commit), raft) = (report.standby?, self.raft.borrow());
         let is_shown = cause == Suspicion::Directory || commit > raft.log().last().index;
+        let is_shown = is_shown && !planted!(PrimaryIgnoresStandby);
         (is_shown && raft.voters().set.is_sole_voter(raft.node())).then_some(last)
     }
 
@@ -193,11 +194,12 @@ impl<H: Host> Replica<H> {
         let mut nodes = [set.voters(), set.outgoing()].concat();
         if set.is_sole_voter(raft.node()) {
             // A founder may have lost the very entry that gave the others their votes.
-            nodes = self.wanted_with_standby().voters;
+            let wanted = self.wanted_with_standby();
+            nodes = wanted.voters;
             if nodes.is_empty() {
                 nodes = set.learners().to_vec();
             }
-            let learners = set.learners().iter();
+            let learners = set.learners().iter().chain(&wanted.learners);
             nodes.extend(learners.filter(|node| self.shared.is_standby(**node)));
         }
         nodes.retain(|node| *node != raft.node());

@@ -186,7 +186,13 @@ impl<H: Host> Replica<H> {
 
     /// Tells the other members that this replica has failed. They may sleep, and its node is up.
     pub(super) fn announce_failure(&self) {
-        let members = self.raft.borrow().voters().set.members();
+        let mut members = self.raft.borrow().voters().set.members();
+        if !planted!(FailureReportedToOldMembers) {
+            // The log may be from before the leader was a member.
+            members.extend(&self.wanted.borrow().voters);
+            members.sort_unstable();
+            members.dedup();
+        }
         let own = self.shared.settings.node;
         for node in members.into_iter().filter(|node| *node != own) {
             self.send_control(node, GroupMessage::Failed);

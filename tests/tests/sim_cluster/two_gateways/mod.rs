@@ -4,6 +4,7 @@
 //! Variables         `SITE_SEEDS=first..end` chooses the seeds; `CLUSTER_TRACE` as in `main`.
 
 mod recovery;
+mod restore;
 mod upgrade;
 pub(crate) mod witness;
 
