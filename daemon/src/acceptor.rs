@@ -12,12 +12,15 @@ use std::net::{IpAddr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
+use access::limits::{CATCH_UP_GRACE, NOT_CAUGHT_UP};
 use access::ticket::{self, ConnectionTicket};
 use access::{Listener, admission, entrance};
 use kafka_server::connection;
 use monoio::net::TcpStream;
 use mqtt_server::Framing;
+use node::controller::secured_listeners_wait;
 use node::shard::{Protocol, Shard};
 use runtime::sys::socket;
 use tracing::warn;
@@ -84,8 +87,16 @@ async fn accept_all(
 ) {
     let descriptor = socket.as_raw_fd();
     let mut is_told = false;
+    let waits = || secured_listeners_wait(&shard).filter(|_| listener.config.authenticates());
+    let start = Instant::now();
+    while waits().is_some() && start.elapsed() < CATCH_UP_GRACE && !shard.is_stopping() {
+        monoio::time::sleep(ACCEPT_PAUSE).await;
+    }
     while !shard.is_stopping() {
         match socket.accept().await {
+            Ok((_closed, peer)) if waits().is_some() => {
+                NOT_CAUGHT_UP.reached(format_args!("client {peer} on {}", listener.config.name));
+            }
             Ok((stream, peer)) => {
                 is_told = false;
                 place(&shard, stream, peer.ip(), protocol, Arc::clone(&listener)).await;

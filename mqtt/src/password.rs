@@ -273,6 +273,13 @@ impl Verifier {
         is_right
     }
 
+    /// The users whose entry `newer` has removed or changed.
+    pub fn changed_in<'a>(&'a self, newer: &'a Passwords) -> impl Iterator<Item = &'a str> {
+        let entries = self.passwords.entries.iter();
+        let changed = entries.filter(|(user, entry)| newer.entries.get(*user) != Some(entry));
+        changed.map(|(user, _)| user.as_str())
+    }
+
     fn digest(&self, user: &str, password: &[u8]) -> [u8; 32] {
         let mut digest = Sha256::new();
         digest.update(self.key);

@@ -37,7 +37,7 @@ pub struct Resource<'a> {
 pub enum Access {
     /// A super user, or a client of a listener without authentication.
     Everything,
-    /// The password of the login has been changed or deleted.
+    /// The login has been revoked.
     Nothing,
     /// The rules decide.
     ByRules {
@@ -240,6 +240,40 @@ impl Access {
         }
     }
 
+    /// Whether the user may publish or receive anything, from any address.
+    #[must_use]
+    pub fn has_mqtt_rights(&self) -> bool {
+        let Self::ByRules { index, user, .. } = self else {
+            return matches!(self, Self::Everything);
+        };
+        let rules = index.rules(user, (ResourceType::Topic, PatternType::Literal));
+        let rules_for = |operation: Operation, permission: Permission| {
+            let all = rules.into_iter().flatten();
+            all.filter(move |acl| acl.permission == permission)
+                .filter(move |acl| [Operation::All, operation].contains(&acl.operation))
+                .filter_map(|acl| Some((&*acl.host, acl.mqtt_filter()?)))
+        };
+        [Operation::Read, Operation::Write]
+            .into_iter()
+            .any(|operation| {
+                rules_for(operation, Permission::Allow).any(|(_, allowed)| {
+                    !rules_for(operation, Permission::Deny)
+                        .any(|(host, denied)| host == WILDCARD && contains(denied, allowed))
+                })
+            })
+    }
+
+    /// Whether these are the rights of the same client under the same rules as `earlier`.
+    #[must_use]
+    pub fn is_unchanged(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::ByRules { index, .. }, Self::ByRules { index: other, .. }) => {
+                Arc::ptr_eq(index, other)
+            }
+            _ => matches!((self, earlier), (Self::Everything, Self::Everything)),
+        }
+    }
+
     fn decide_mqtt(
         &self,
         operation: Operation,
@@ -398,6 +432,19 @@ pub(crate) mod tests {
         assert!(!writes(&[
             "allow ada write topic mqtt:#",
             "allow ada read topic a"
+        ]));
+    }
+
+    #[test]
+    fn mqtt_rights_need_a_permission_that_no_denial_covers() {
+        let has = |rules: &[&str]| ada(rules).has_mqtt_rights();
+        let own = "allow * write topic mqtt:a/%u/#";
+        assert!(has(&[own]) && has(&[own, "deny ada read topic mqtt:#"]));
+        assert!(has(&[own, "deny ada all topic mqtt:# 10.0.0.7"]));
+        assert!(!has(&[own, "deny ada all topic mqtt:#"]));
+        assert!(!has(&[
+            "allow ada all topic *",
+            "allow bob all topic mqtt:#"
         ]));
     }
 

@@ -13,6 +13,16 @@ pub const RESOURCE_NAME_BYTES_MAX: usize = 517;
 /// PBKDF2 iterations of a credential, as in Kafka. Others are refused.
 pub const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
 
+/// Memory of an imported argon2id hash in KiB; Mosquitto's take 47,104. A larger one is refused.
+pub const ARGON2_KIB_MAX: u32 = 64 * 1024;
+
+/// Passes of an imported argon2id hash; Mosquitto's have 1. More are refused.
+pub const ARGON2_PASSES_MAX: u32 = 10;
+
+/// Users whose last disconnect or deletion the catalog keeps, about 100 bytes each. The oldest is
+/// dropped: its connections and sessions have long ended.
+pub const DISCONNECTS_MAX: usize = 1024;
+
 /// Bytes of a salt; clients use 16 to 64. A longer one is refused.
 pub const SALT_BYTES_MAX: usize = 128;
 

@@ -1,8 +1,10 @@
-//! Users and their SCRAM credentials, which also verify plain passwords.
+//! Users and their credentials: those of SCRAM, which also verify plain passwords, or an imported
+//! hash.
 //!
 //! Invariants        1. only keys derived from the salted password are stored.
 //!                   2. a name without a credential gets a decoy that looks like a real one, is the
 //!                      same on every node and after a restart, and matches no password.
+//!                   3. the first credential of a user is the newest, and verifies plain passwords.
 //! Source            RFC 5802 §3, KIP-554.
 
 use std::fmt;
@@ -13,6 +15,7 @@ use kafka_lite::catalog::CatalogSnapshot;
 use sha2::{Digest, Sha256, Sha512};
 use subtle::ConstantTimeEq;
 
+use crate::imported::ImportedHash;
 use crate::limits::{ITERATIONS, NAME_BYTES_MAX, SALT_BYTES_DEFAULT};
 
 /// The space of the catalog in which each key is a user.
@@ -21,8 +24,23 @@ pub const SPACE: &str = "users";
 /// The space and key of the random bytes from which decoys are derived.
 pub const DECOY_ENTRY: (&str, &str) = ("security", "decoy-key");
 
-/// First byte of a stored user.
+/// First byte of a stored user with SCRAM credentials.
 const FORMAT: u8 = 1;
+
+/// Mechanism, iterations and the length of the salt.
+const HEAD_BYTES: usize = 6;
+
+/// First byte of a stored user with an imported hash.
+pub(crate) const IMPORTED_FORMAT: u8 = 2;
+
+/// Our own mechanism in AlterUserScramCredentials: the salted password is the text of a hash.
+pub const IMPORTED_CODE: i8 = 64;
+
+/// Our own mechanism in AlterUserScramCredentials: its deletion disconnects the user.
+pub const DISCONNECT_CODE: i8 = 65;
+
+/// Kafka's UNKNOWN mechanism, as which an imported hash is described.
+pub const UNKNOWN_CODE: i8 = 0;
 
 /// The hash function of a SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +61,28 @@ pub struct Credential {
     pub(crate) salt: Vec<u8>,
     pub(crate) stored_key: Vec<u8>,
     pub(crate) server_key: Vec<u8>,
+}
+
+/// What a plain password is compared with.
+#[derive(Clone)]
+pub struct PasswordCheck {
+    reference: Reference,
+    /// The reference is another user's, and only serves to take as long.
+    is_decoy: bool,
+}
+
+#[derive(Clone)]
+enum Reference {
+    Scram(Credential),
+    Imported(ImportedHash),
+}
+
+/// How many of `total_max` connections or sessions one user may have if no limit is configured:
+/// nine tenths of what the other users leave, so that no user can take them all.
+#[must_use]
+pub fn default_share(total_max: u64, of_others: u64) -> u64 {
+    let left = total_max.saturating_sub(of_others);
+    (left - left.div_ceil(10)).max(1)
 }
 
 /// Checks a user name or the client id of a quota.
@@ -204,6 +244,50 @@ impl Credential {
     }
 }
 
+impl PasswordCheck {
+    /// The check for a name. That of an unknown one takes as long as the first user's, unless that
+    /// is expensive.
+    #[must_use]
+    pub fn find(catalog: &CatalogSnapshot, name: &str) -> Self {
+        let own = catalog.entry(SPACE, name);
+        let stored = own.or_else(|| catalog.entries(SPACE).next().map(|(_, first)| first));
+        let hash = stored.and_then(imported);
+        let reference = match hash.filter(|hash| own.is_some() || !hash.is_expensive()) {
+            Some(hash) => Reference::Imported(hash),
+            None => Reference::Scram(Credential::find(catalog, name, None)),
+        };
+        Self {
+            reference,
+            is_decoy: own.is_none(),
+        }
+    }
+
+    /// Whether it may take megabytes, or longer than any SCRAM credential.
+    #[must_use]
+    pub fn is_expensive(&self) -> bool {
+        matches!(&self.reference, Reference::Imported(hash) if hash.is_expensive())
+    }
+
+    /// Whether this is the password. It must not run on a shard.
+    #[must_use]
+    pub fn verify(&self, password: &[u8]) -> bool {
+        let is_match = match &self.reference {
+            Reference::Scram(credential) => credential.verify(password),
+            Reference::Imported(hash) => hash.verify(password),
+        };
+        std::hint::black_box(is_match) && !self.is_decoy
+    }
+
+    /// A keyed digest by which a password that matched an imported hash is recognised again.
+    #[must_use]
+    pub fn fingerprint(&self, key: &[u8], password: &[u8]) -> Option<Vec<u8>> {
+        match &self.reference {
+            Reference::Imported(hash) if !self.is_decoy => Some(hash.fingerprint(key, password)),
+            Reference::Imported(_) | Reference::Scram(_) => None,
+        }
+    }
+}
+
 impl fmt::Debug for Credential {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(self.hash.mechanism())
@@ -227,36 +311,56 @@ pub(crate) fn encode(credentials: &[Credential]) -> Vec<u8> {
     bytes
 }
 
-/// Whether the stored value of a user still has one of the credentials of an earlier value.
-#[must_use]
-pub fn keeps_credential(earlier: &[u8], stored: &[u8]) -> bool {
-    earlier == stored
-        || decode(earlier)
-            .iter()
-            .any(|one| decode(stored).contains(one))
+/// The imported hash of a stored user.
+pub(crate) fn imported(stored: &[u8]) -> Option<ImportedHash> {
+    let text = std::str::from_utf8(stored.strip_prefix(&[IMPORTED_FORMAT])?).ok()?;
+    ImportedHash::parse(text).ok()
 }
 
-/// The credentials of a stored user, as far as this release can read them.
-pub(crate) fn decode(stored: &[u8]) -> Vec<Credential> {
+/// The stored form of the credential that verifies a mechanism, or with `None` a plain password.
+pub(crate) fn stored_credential<'a>(
+    catalog: &'a CatalogSnapshot,
+    name: &str,
+    hash: Option<Hash>,
+) -> Option<&'a [u8]> {
+    let stored = catalog.entry(SPACE, name)?;
+    if stored.first() == Some(&IMPORTED_FORMAT) {
+        return hash.is_none().then_some(stored);
+    }
+    let found = split(stored).find(|(one, _)| hash.is_none_or(|hash| *one == hash));
+    found.map(|(_, bytes)| bytes)
+}
+
+/// The stored form of each SCRAM credential, as far as this release can read them.
+fn split(stored: &[u8]) -> impl Iterator<Item = (Hash, &[u8])> {
     let mut rest = stored.strip_prefix(&[FORMAT]).unwrap_or_default();
-    let next = || {
-        let hash = Hash::from_code(rest.split_off_first()?.cast_signed())?;
-        let iterations = u32::from_be_bytes(rest.split_off(..4)?.try_into().ok()?);
-        let salt_bytes = usize::from(*rest.split_off_first()?);
+    std::iter::from_fn(move || {
+        let &[code, _, _, _, _, salt_bytes] = rest.first_chunk::<HEAD_BYTES>()?;
+        let hash = Hash::from_code(code.cast_signed())?;
+        let bytes = HEAD_BYTES + usize::from(salt_bytes) + 2 * hash.size_bytes();
+        Some((hash, rest.split_off(..bytes)?))
+    })
+}
+
+/// The SCRAM credentials of a stored user.
+pub(crate) fn decode(stored: &[u8]) -> Vec<Credential> {
+    let read = |(hash, bytes): (Hash, &[u8])| {
+        let (&[_, iterations @ .., salt_bytes], mut rest) =
+            bytes.split_first_chunk::<HEAD_BYTES>()?;
         Some(Credential {
             hash,
-            iterations,
-            salt: rest.split_off(..salt_bytes)?.to_vec(),
+            iterations: u32::from_be_bytes(iterations),
+            salt: rest.split_off(..usize::from(salt_bytes))?.to_vec(),
             stored_key: rest.split_off(..hash.size_bytes())?.to_vec(),
-            server_key: rest.split_off(..hash.size_bytes())?.to_vec(),
+            server_key: rest.to_vec(),
         })
     };
-    std::iter::from_fn(next).collect()
+    split(stored).filter_map(read).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Credential, Hash, decode, encode};
+    use super::{Credential, Hash, decode, default_share, encode};
 
     fn credential(hash: Hash) -> Credential {
         Credential::new(
@@ -278,6 +382,12 @@ mod tests {
             both.iter()
                 .all(|one| one.verify(b"pencil") && !one.verify(b"pen"))
         );
+    }
+
+    #[test]
+    fn a_user_leaves_a_tenth_of_what_it_finds() {
+        let shares = [0, 900, 990, 999, 2000].map(|others| default_share(1000, others));
+        assert_eq!(shares, [900, 90, 9, 1, 1]);
     }
 
     #[test]

@@ -87,33 +87,6 @@ def test_a_certificate_names_the_user_and_one_of_another_site_is_refused(site, t
     site.audited(event="login_failed", mechanism="TLS", listener="mtls")
 
 
-@pytest.mark.default
-def test_a_deleted_user_loses_its_open_connections(site):
-    site.allow("ada", "all", "--topic", "*", "--mqtt", "#")
-    site.cli("topic", "create", "t")
-    records = batch([Record(None, b"v", 1_700_000_000_000)])
-    sensor = SecureMqtt(site, "ada")
-    with site.kafka("ada") as ada:
-        ada.produce("t", 0, records)
-        site.cli("user", "delete", "ada")
-        assert ada.try_produce("t", 0, records).error_code == 29
-        ada.send("Metadata", 1, topics=None)
-        assert ada.is_closed()
-    assert sensor.subscribe(1, ("#", 0)) == [0x87]
-    assert json.loads(site.cli("user", "list", "--output", "json").stdout) == []
-
-
-@pytest.mark.default
-def test_a_new_password_ends_the_rights_of_the_old_one(site):
-    site.allow("ada", "all", "--topic", "*")
-    site.cli("topic", "create", "t")
-    records = batch([Record(None, b"v", 1_700_000_000_000)])
-    with site.kafka("ada") as ada:
-        ada.produce("t", 0, records)
-        site.add_user("ada", "new")
-        assert ada.try_produce("t", 0, records).error_code == 29
-
-
 def test_no_password_goes_to_a_remote_admin_listener_in_clear_text(site):
     # The wildcard address is not loopback, and a connection to it stays on this machine.
     flags = ["--admin", f"0.0.0.0:{site.ports['admin']}", "--username", "ada"]

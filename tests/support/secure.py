@@ -13,12 +13,23 @@ from mqtt5_client import Client5, connect5_packet, take_properties
 from mqtt_client import CONNACK, Client, packet, string
 
 from . import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
+from .cluster import Cluster, Node
 from .kafka import Connection
 
 PASSWORD = "correct horse"
 AUDIT = "__sluice_audit"
 SASL_HANDSHAKE, SASL_AUTHENTICATE = 17, 36
 HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
+
+# Of the password `secret`: two from mosquitto_passwd, one from libargon2.
+MOSQUITTO_HASHES = {
+    "sha512": "$6$0SeYCBiWbexRpVkw$"
+    "m0CXtT0Yc+lirxRQ2CNjwKb7B9DJlaKpwlL4CkV1uYa17E2qwmUtxtywHTtxyAIKEpDE/TJO6xi3T5zayRy8VA==",
+    "pbkdf2": "$7$101$DM9mUY9MxETFbE9L$"
+    "u5mhdW3rLHD4MuOPtK6ZDFxFfPzuFLuxrUvg3IdFV8U6dwLbJ3oZ4vhEkOO8dq6q0PL2nUn4JD63SeeFdvwxcg==",
+    "argon2id": "$argon2id$v=19$m=64,t=2,p=2$c2FsdCBvZiB0ZXN0$"
+    "m+u24oEWJDunc38FApIWOGLgWkXq2XQDf/B97zCSUnA",
+}
 
 # Name: protocol, authentication, TLS.
 LISTENERS = {
@@ -48,8 +59,9 @@ def secret_file(path, text):
 class Site(Broker):
     """`root` is a super user. The users `root` and `ada` have client certificates."""
 
-    def __init__(self, directory, settings=None, tables=""):
-        super().__init__(directory, {"super.users": "User:root", **(settings or {})}, tables)
+    def __init__(self, directory, settings=None, tables="", **options):
+        settings = {"super.users": "User:root", **(settings or {})}
+        super().__init__(directory, settings, tables, **options)
         self.tls = directory / "tls"
         run_sluice("tls", "init", self.tls, "--client", "root", "--client", "ada")
         self.authority = self.tls / "ca.pem"
@@ -118,6 +130,17 @@ class Site(Broker):
             return next((one for one in self.audit() if fields.items() <= one.items()), None)
 
         return wait_until(find, f"an audit record with {fields}")
+
+
+class SecureNode(Node, Site):
+    """A member with the listeners of a `Site`, and an authority of its own."""
+
+
+class SecureCluster(Cluster):
+    """A cluster of such members."""
+
+    def make_node(self, directory, index, settings, host):
+        return SecureNode(directory, index, settings, host)
 
 
 class SecureConnection(Connection):

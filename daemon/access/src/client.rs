@@ -12,7 +12,7 @@ use runtime::stream::tls_error;
 use security::access::Access;
 use security::acl::Operation;
 use security::audit::{Event, Kind, shorten};
-use security::user;
+use security::revocation::Grant;
 
 use super::limits::{ACCESS_DENIED, LOGIN_FAILED, TLS_HANDSHAKE};
 use super::{AccessService, Listener, audit};
@@ -28,8 +28,8 @@ pub struct Client {
     /// From where.
     pub peer: SocketAddr,
     user: OnceLock<Arc<str>>,
-    /// The stored credentials of its user when its login began.
-    pub(super) credentials: OnceLock<Vec<u8>>,
+    /// What its login depends on.
+    pub(super) grant: OnceLock<Grant>,
 }
 
 /// Leaves the credentials out.
@@ -47,7 +47,7 @@ impl Client {
             listener,
             peer,
             user,
-            credentials: OnceLock::new(),
+            grant: OnceLock::new(),
         }
     }
 
@@ -57,7 +57,7 @@ impl Client {
             listener,
             peer,
             user: OnceLock::from(Arc::<str>::from(user)),
-            credentials: OnceLock::new(),
+            grant: OnceLock::new(),
         }
     }
 
@@ -76,14 +76,19 @@ impl Client {
         self.user.get().map_or(ANONYMOUS, |user| user)
     }
 
-    /// Whether the password that it logged in with has been changed or deleted since.
+    /// Whether its login has ended: the password was changed or deleted, or the user disconnected.
     pub fn is_revoked(&self, shard: &Shard) -> bool {
-        let Some(name) = self.user().filter(|_| self.listener.takes_passwords()) else {
-            return false;
-        };
-        let catalog = shard.catalog();
-        let both = self.credentials.get().zip(catalog.entry(user::SPACE, name));
-        !both.is_some_and(|(earlier, stored)| user::keeps_credential(earlier, stored))
+        match (self.user(), self.grant.get()) {
+            (Some(name), Some(grant)) => grant.is_revoked(&shard.catalog(), name),
+            (Some(_), None) => self.listener.takes_passwords(),
+            (None, _) => false,
+        }
+    }
+
+    /// Whether its user has been disconnected or deleted since the login, which ends sessions too.
+    pub fn is_disconnected(&self, shard: &Shard) -> bool {
+        let login = self.user().zip(self.grant.get());
+        login.is_some_and(|(name, grant)| grant.is_disconnected(&shard.catalog(), name))
     }
 
     /// Its rights now. The result must not be kept.

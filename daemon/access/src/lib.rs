@@ -12,26 +12,26 @@ mod client;
 pub mod entrance;
 pub mod limits;
 pub mod listener;
+mod password;
 mod session;
 pub mod ticket;
+mod users;
 
-use std::cell::{OnceCell, RefCell};
-use std::rc::Rc;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::{Rc, Weak};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kafka_lite::catalog::CatalogSnapshot;
 use node::admission::Admission;
 use node::shard::Shard;
 use node::shard::service::Service;
-use runtime::io::helper_thread::Helper;
 use runtime::notify::Notify;
 use security::access::AclIndex;
-use security::acl;
-use security::user::Credential;
-use tracing::error;
+use security::{acl, revocation, user};
 
 pub use self::client::Client;
 pub use self::listener::Listener;
+use self::password::Hashers;
 pub use self::session::Session;
 
 /// An index of the ACLs, with the version of the catalog at which they last changed.
@@ -44,8 +44,10 @@ static NEWEST_INDEX: Mutex<VersionedIndex> = Mutex::new(None);
 pub struct AccessService {
     index: RefCell<VersionedIndex>,
     admission: Arc<Admission>,
-    /// The thread that hashes passwords.
-    hasher: OnceCell<Helper>,
+    hashers: Hashers,
+    shard: OnceCell<Weak<Shard>>,
+    /// The version of the catalog at which users or disconnects last changed.
+    users_changed_at: Cell<u64>,
     /// Wakes the writer of the audit topic, on shard 0.
     audit_pending: Notify,
 }
@@ -56,7 +58,9 @@ impl AccessService {
         Rc::new(Self {
             index: RefCell::default(),
             admission: admission::of_shard(shard.shard_count()),
-            hasher: OnceCell::new(),
+            hashers: Hashers::default(),
+            shard: OnceCell::new(),
+            users_changed_at: Cell::new(0),
             audit_pending: Notify::default(),
         })
     }
@@ -79,28 +83,35 @@ impl AccessService {
 }
 
 impl Service for AccessService {
+    fn handle_catalog_changed(&self) {
+        let Some(shard) = self.shard.get().and_then(Weak::upgrade) else {
+            return;
+        };
+        let changed_at = |space| shard.catalog().entries_changed_at(space);
+        let version = changed_at(user::SPACE).max(changed_at(revocation::SPACE));
+        if self.users_changed_at.replace(version) != version {
+            close_revoked_connections(&shard);
+        }
+    }
+
     fn start(&self, shard: &Rc<Shard>) {
+        self.shard.get_or_init(|| Rc::downgrade(shard));
         // As the MQTT home, a node serves the logins of other nodes' listeners.
         if shard.config().listeners.is_empty() && !shard.is_clustered() {
             return;
         }
         limits::register();
-        match shard.new_helper("password", 1) {
-            Ok(helper) => drop(self.hasher.set(helper)),
-            Err(error) => error!(%error, "failed to start the password thread; logins will fail"),
-        }
+        self.hashers.start(shard);
         if shard.id() == 0 && (shard.config().has_authentication() || shard.is_clustered()) {
             drop(monoio::spawn(audit::write_records(Rc::clone(shard))));
         }
     }
 }
 
-/// Whether this is the user's password. It takes as long for an unknown user.
-pub async fn verify_password(shard: &Shard, user: &str, password: Vec<u8>) -> bool {
-    let credential = Credential::find(&shard.catalog(), user, None);
-    match shard.service::<AccessService>().hasher.get() {
-        Some(hasher) => hasher.run(move || credential.verify(&password)).await,
-        None => false,
+/// Closes every connection of this shard whose [`Client::is_revoked`].
+pub fn close_revoked_connections(shard: &Rc<Shard>) {
+    for service in shard.services() {
+        service.handle_rights_changed(shard);
     }
 }
 

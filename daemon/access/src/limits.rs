@@ -34,6 +34,14 @@ pub(crate) const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// the index each time.
 pub(crate) const REMEMBERED_TOPICS_MAX: usize = 16;
 
+/// Passwords that are remembered as matching an expensive hash, about 100 bytes each: more than the
+/// catalog has users. Beyond that, another one is forgotten.
+pub(crate) const REMEMBERED_PASSWORDS_MAX: usize = 16 * 1024;
+
+/// Time after a start for which clients of a secured listener wait in its backlog while the node
+/// catches up with the controller. After it they are closed, so that they try another node.
+pub const CATCH_UP_GRACE: Duration = Duration::from_secs(3);
+
 /// Bytes of audit records in one batch. The rest follows in the next.
 pub(crate) const AUDIT_BATCH_BYTES_MAX: usize = 256 * 1024;
 
@@ -66,6 +74,23 @@ pub(super) static ACCESS_DENIED: Limit = Limit::new(
     "denying an operation",
     "if it is legitimate, allow it with `sluice acl create`",
 );
+pub(super) static CONNECTIONS_PER_USER: Limit = Limit::new(
+    "connections_per_user",
+    "closing a connection: its user has too many",
+    "raise max.connections.per.user, or run `sluice user disconnect`",
+);
+/// A client of a secured listener came before the node had the current users and ACLs.
+pub static NOT_CAUGHT_UP: Limit = Limit::new(
+    "not_caught_up",
+    "closing a connection: this node has not caught up with the controller since its start",
+    "start the other nodes, or recover this one through admin.listen",
+);
+/// A client of a secured listener asked a node without a quorum for an administrative change.
+pub static CHANGE_WITHOUT_QUORUM: Limit = Limit::new(
+    "change_without_quorum",
+    "refusing an administrative change: this node cannot confirm users and ACLs with a majority",
+    "use another node; to recover or promote this one, use admin.listen",
+);
 pub(super) static AUDIT_APPEND: Limit = Limit::new(
     "audit_append",
     "failed to store audit records; they wait in memory",
@@ -84,6 +109,9 @@ pub(super) fn register() {
         &LOGIN_QUEUE,
         &TLS_HANDSHAKE,
         &ACCESS_DENIED,
+        &CONNECTIONS_PER_USER,
+        &NOT_CAUGHT_UP,
+        &CHANGE_WITHOUT_QUORUM,
         &AUDIT_APPEND,
         &QUOTA,
     ];

@@ -9,15 +9,17 @@ use std::time::Duration;
 use kafka_lite::catalog::{CatalogSnapshot, Topic, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use node::admission::Applicant;
-use node::shard::Shard;
+use node::shard::{Protocol, Shard};
 use security::access::Resource;
 use security::acl::Operation;
 use security::quota::{self, Direction, Quota, Usage};
-use security::user;
+use security::revocation::Grant;
+use security::user::{Hash, PasswordCheck};
 use storage::disk::Clock;
 
-use super::limits::{LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED_TOPICS_MAX};
-use super::{AccessService, Client, lock};
+use super::limits::{CONNECTIONS_PER_USER, LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED_TOPICS_MAX};
+use super::users::UserTicket;
+use super::{AccessService, Client, lock, password};
 
 /// The connections of one client are spread over the shards, so this belongs to the process.
 static USAGE: LazyLock<Mutex<Usage>> = LazyLock::new(Mutex::default);
@@ -28,8 +30,10 @@ pub struct Session {
     client: Client,
     /// Held from the accept until the login has succeeded, or has failed and been delayed.
     pub(super) applicant: RefCell<Option<Arc<Applicant>>>,
-    /// The catalog when the login began: a password that is changed during it must not count.
+    /// The catalog that has the credential against which the login is checked.
     login_catalog: RefCell<Option<Arc<CatalogSnapshot>>>,
+    /// Counts the connection against the limit of its user.
+    user_ticket: RefCell<Option<UserTicket>>,
     /// A version of the catalog, and what was allowed under it.
     allowed: RefCell<(u64, Vec<(TopicId, Operation)>)>,
     /// The quota for each direction that has been used.
@@ -60,6 +64,7 @@ impl Session {
             client,
             applicant: RefCell::default(),
             login_catalog: RefCell::default(),
+            user_ticket: RefCell::default(),
             allowed: RefCell::default(),
             quotas: RefCell::default(),
         }
@@ -73,7 +78,6 @@ impl Session {
         if !applicant.wait_for_slot(LOGIN_QUEUE_TIMEOUT).await {
             return false;
         }
-        self.login_catalog.replace(Some(shard.catalog()));
         true
     }
 
@@ -83,17 +87,65 @@ impl Session {
         self.login_catalog.take();
     }
 
+    /// Names the catalog from which the credential of this login was taken.
+    pub fn use_catalog(&self, catalog: Arc<CatalogSnapshot>) {
+        self.login_catalog.replace(Some(catalog));
+    }
+
+    /// Whether this is the user's password. It takes as long for an unknown user.
+    pub async fn verify_password(&self, shard: &Rc<Shard>, user: &str, password: Vec<u8>) -> bool {
+        let check = PasswordCheck::find(&shard.catalog(), user);
+        self.use_catalog(shard.catalog());
+        password::verify(shard, check, password).await
+    }
+
+    /// Counts the connection against the limit of its user, if it has one; false above that.
+    pub fn count_connection(&self, shard: &Shard, protocol: Protocol) -> bool {
+        self.count_within(shard, protocol, |limit| limit)
+    }
+
+    /// As [`Session::count_connection`] for an MQTT client with a certificate, before its CONNECT.
+    /// It may exceed the limit a little, since it may be about to replace another connection.
+    pub fn count_before_connect(&self, shard: &Shard) -> bool {
+        if self.user().is_some() {
+            // A relayed client has logged in on another node.
+            let grant = || Grant::of_certificate(&shard.catalog());
+            self.client.grant.get_or_init(grant);
+        }
+        self.count_within(shard, Protocol::Mqtt, |limit| limit + limit.div_ceil(20))
+    }
+
+    fn count_within(&self, shard: &Shard, protocol: Protocol, widen: fn(u64) -> u64) -> bool {
+        let Some(user) = self.user() else { return true };
+        let ticket = self.user_ticket.take();
+        let ticket = ticket.unwrap_or_else(|| UserTicket::issue(user, protocol));
+        let (count, limit) = ticket.count_and_limit(shard.process());
+        if count > widen(limit) {
+            let peer = self.peer;
+            CONNECTIONS_PER_USER.reached(format_args!("user {user:?} at {peer}, limit {limit}"));
+            return false;
+        }
+        self.user_ticket.replace(Some(ticket));
+        true
+    }
+
+    /// The connection no longer counts against the limit of its user.
+    pub fn release_connection(&self) {
+        self.user_ticket.take();
+    }
+
     /// The client has proved to be this user.
     pub fn accept(&self, shard: &Rc<Shard>, user: &str, mechanism: &str) {
-        let mut catalogs = self
-            .login_catalog
-            .take()
+        let catalog = self.login_catalog.take().unwrap_or_else(|| shard.catalog());
+        let hash = Hash::ALL
             .into_iter()
-            .chain([shard.catalog()]);
-        let stored = catalogs.find_map(|one| one.entry(user::SPACE, user).map(<[u8]>::to_vec));
+            .find(|one| one.mechanism() == mechanism);
         self.client
-            .credentials
-            .get_or_init(|| stored.unwrap_or_default());
+            .grant
+            .get_or_init(|| match self.listener.takes_passwords() {
+                true => Grant::of_password(&catalog, user, hash),
+                false => Grant::of_certificate(&catalog),
+            });
         self.client.handle_login(shard, user, mechanism);
         self.end_login();
     }
@@ -118,7 +170,7 @@ impl Session {
         const MECHANISM: &str = "password";
         // HMAC pads its key with zeros, so trailing ones would not change the hash.
         let is_padded = password.ends_with(&[0]);
-        let verified = super::verify_password(shard, user, password);
+        let verified = self.verify_password(shard, user, password);
         let Some(is_verified) = self.unless_evicted(verified).await else {
             return false;
         };

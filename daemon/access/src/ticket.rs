@@ -51,7 +51,7 @@ pub fn register_limits(process: &Process, protocol: Protocol) {
 }
 
 /// The limit on all connections of a protocol, with its value.
-fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
+pub(super) fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
     match protocol {
         Protocol::Kafka => (&MAX_CONNECTIONS, process.connections_max),
         Protocol::Mqtt | Protocol::MqttWebSocket => {

@@ -6,18 +6,24 @@
 //!
 //! Invariants        1. only `/healthz` and `/readyz` need no login.
 //!                   2. on a listener without authentication no read waits for a shard.
+//!                   3. with authentication, a change is authorized by the rules that a majority
+//!                      has confirmed, and fails if they change before its body has arrived.
 
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use access::entrance::{MTLS, NO_COMMON_NAME};
+use access::limits::CHANGE_WITHOUT_QUORUM;
 use access::{Client, Listener, Session};
+use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use futures_util::{StreamExt, stream};
+use node::controller;
 use node::shard::Shard;
 use node::shard::control::Control;
 use security::access::{Access, Resource};
@@ -29,6 +35,9 @@ use super::listener::Peer;
 
 /// The routes for probes, which cannot log in and learn only whether the broker is well.
 const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
+
+const NO_QUORUM: &str = "this node cannot reach a majority of the cluster, so its secured \
+    listeners take no changes; to recover or promote it, use admin.listen on its machine\n";
 
 /// The state of the layer of one listener.
 pub(super) struct Guard {
@@ -86,6 +95,36 @@ impl Guard {
         peer.admit().await;
         Some(known)
     }
+
+    /// Why the listener serves nobody yet.
+    async fn waiting_reason(&self) -> Option<String> {
+        if !self.listener.config.authenticates() {
+            return None;
+        }
+        let asked = self
+            .control
+            .ask(0, |shard| controller::secured_listeners_wait(shard));
+        match asked.await {
+            Ok(reason) => reason.map(|reason| format!("{reason}\n")),
+            Err(no_answer) => Some(format!("{no_answer}\n")),
+        }
+    }
+
+    /// The rights of a client once this node has all committed changes; `None` if it is cut off.
+    async fn confirm_rights(&self, client: Client) -> Option<Access> {
+        let confirmed = self.control.call(0, move |shard, answer| {
+            let shard = Rc::clone(shard);
+            drop(monoio::spawn(async move {
+                let caught_up = controller::catch_up(&shard).await;
+                if caught_up.is_err() {
+                    CHANGE_WITHOUT_QUORUM.reached(format_args!("client {}", client.peer));
+                }
+                // The asker may have given up.
+                drop(answer.send(caught_up.ok().map(|()| client.access(&shard))));
+            }));
+        });
+        confirmed.await.ok()?
+    }
 }
 
 async fn check(shard: &Rc<Shard>, session: Session, proof: Proof) -> Option<(Client, Access)> {
@@ -132,6 +171,9 @@ pub(super) async fn guard(
     if is_read && PUBLIC_PATHS.contains(&path.as_str()) {
         return next.run(request).await;
     }
+    if let Some(line) = guard.waiting_reason().await {
+        return (StatusCode::SERVICE_UNAVAILABLE, line).into_response();
+    }
     let client = Client::new(Arc::clone(&guard.listener), peer.address);
     let proof = match guard.listener.takes_passwords() {
         true => password_of(request.headers()),
@@ -150,13 +192,20 @@ pub(super) async fn guard(
         let line = "this listener needs a valid user name and password, or a client certificate\n";
         return (StatusCode::UNAUTHORIZED, challenge, line).into_response();
     };
-    let caller = Caller {
+    let mut caller = Caller {
         client,
         access,
         control: Arc::clone(&guard.control),
         request: format!("{} {path}", request.method()),
         detail: Arc::default(),
     };
+    if !is_read && caller.client.is_restricted() {
+        let Some(access) = guard.confirm_rights(caller.client.clone()).await else {
+            return (StatusCode::SERVICE_UNAVAILABLE, NO_QUORUM).into_response();
+        };
+        caller.access = access;
+        request = request.map(|body| caller.clone().check_at_end(body));
+    }
     let operation = match is_read {
         true if path == "/config" => Operation::DescribeConfigs,
         true => Operation::Describe,
@@ -204,6 +253,18 @@ impl Caller {
             client.report_denial(shard, request, operation, resource);
         });
         Err((StatusCode::FORBIDDEN, line))
+    }
+
+    /// A body that ends with an error if the rights have changed while it arrived.
+    fn check_at_end(self, body: Body) -> Body {
+        let end = stream::once(async move {
+            let client = self.client;
+            match self.control.ask(0, move |shard| client.access(shard)).await {
+                Ok(access) if access.is_unchanged(&self.access) => Ok(Bytes::new()),
+                Ok(_) | Err(_) => Err(axum::Error::new("users or ACLs have changed; try again")),
+            }
+        });
+        Body::from_stream(body.into_data_stream().chain(end))
     }
 
     fn report(&self, report: impl FnOnce(&Rc<Shard>, &Client, &str) + Send + 'static) {

@@ -125,6 +125,8 @@ pub struct Config {
     pub mqtt_packet_max_bytes: u32,
     /// `mqtt.connections.max`; `None` chooses by memory.
     pub mqtt_connections_max: Option<u64>,
+    /// `mqtt.sessions.per.user.max`; `None` is a share of the limit on all sessions.
+    pub mqtt_sessions_per_user_max: Option<u64>,
     /// `admin.listen`; `None` is off.
     pub admin_listen: Option<HostPort>,
     /// `socket.request.max.bytes`
@@ -133,6 +135,8 @@ pub struct Config {
     pub max_connections: Option<u64>,
     /// `max.connections.per.ip`; 0 is no limit.
     pub max_connections_per_ip: u32,
+    /// `max.connections.per.user`; `None` is a share of the limit on all connections.
+    pub max_connections_per_user: Option<u64>,
     /// `connections.max.idle.ms`; 0 is never.
     pub connections_max_idle_ms: u64,
     /// `storage.direct.io`

@@ -90,6 +90,7 @@ impl KafkaService {
         if shard.is_stopping() {
             connection.close("broker is shutting down");
         }
+        connection.close_if_revoked(shard);
     }
 
     fn remove_connection(&self, shard: &Shard, connection: &Connection) {
@@ -105,6 +106,12 @@ impl Service for KafkaService {
         self.read_ahead.register(shard);
         drop(monoio::spawn(end_stalled_connections(Rc::clone(shard))));
         drop(monoio::spawn(expire_produces(Rc::clone(shard))));
+    }
+
+    fn handle_rights_changed(&self, shard: &Rc<Shard>) {
+        for connection in self.connections() {
+            connection.close_if_revoked(shard);
+        }
     }
 }
 

@@ -138,3 +138,6 @@ pub(crate) const ADMIN_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 const _: () = assert!(READ_BUFFER_IDLE_BYTES <= access::limits::READ_BUFFER_BYTES);
 const _: () = assert!(ANSWER_LOOKS_MAX_CROWDED < ANSWER_LOOKS_MAX);
+
+/// Time for the response to a client that has revoked its own login. Then it is closed.
+pub(crate) const REVOKED_RESPONSE_TIME: Duration = Duration::from_secs(1);

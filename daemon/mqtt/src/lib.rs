@@ -44,6 +44,7 @@ mod sys;
 mod timers;
 mod topics;
 mod turn;
+mod users;
 mod wills;
 
 use std::cell::{Cell, RefCell};
@@ -94,6 +95,7 @@ pub struct MqttService {
     /// Origins whose pages may connect over WebSocket; `None` is any.
     origins: Option<Arc<[String]>>,
     login: Login,
+    users: users::Users,
     connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
     registry: RefCell<Registry<Holder, CallAnswer<()>>>,
     /// Topics that are known to take records.
@@ -130,6 +132,7 @@ impl MqttService {
             },
             origins: config.mqtt_websocket_origins.clone(),
             login: Login::new(config),
+            users: users::Users::default(),
             connections: RefCell::default(),
             registry: RefCell::default(),
             ready_topics: RefCell::default(),
@@ -282,6 +285,10 @@ impl Service for MqttService {
         }
     }
 
+    fn handle_rights_changed(&self, shard: &Rc<Shard>) {
+        users::handle_rights_changed(shard);
+    }
+
     fn handle_topic_created(&self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
         deliver::handle_topic_created(shard, topic);
         shares::handle_topic_created(shard, topic);
@@ -294,6 +301,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
         monoio::time::sleep(MQTT_EXPIRY_INTERVAL).await;
         retained::expire(&shard);
         sessions::expire(&shard).await;
+        users::sweep(&shard).await;
     }
 }
 

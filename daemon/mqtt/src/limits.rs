@@ -80,6 +80,9 @@ pub(crate) const MQTT_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Further clients wait their turn, and nothing is hashed for those who leave before it.
 pub(crate) const MQTT_LOGINS_AT_ONCE: u64 = 2;
 
+/// How often `mqtt.password.file` is checked for changes while clients are connected.
+pub(crate) const MQTT_PASSWORD_FILE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Topics that a shard remembers to take records of MQTT clients, 16 bytes each. Beyond it all are
 /// forgotten, and each costs one question to the controller again.
 pub(crate) const MQTT_READY_TOPICS_MAX: usize = 10_000;

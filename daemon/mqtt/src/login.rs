@@ -6,8 +6,10 @@
 //!                      nor its disk waits for it. 2. a changed file holds from the next CONNECT
 //!                      on; one that cannot be read leaves the earlier entries in force.
 //!                   3. nothing is hashed for a client that has left before its turn.
+//!                   4. a connection is closed when the entry that it logged in with is gone.
 
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,7 +26,8 @@ use security::audit::Kind;
 use tracing::{info, warn};
 
 use super::connection::MqttConnection;
-use crate::limits::MQTT_LOGINS_AT_ONCE;
+use crate::MqttService;
+use crate::limits::{MQTT_LOGINS_AT_ONCE, MQTT_PASSWORD_FILE_INTERVAL};
 
 /// The check of one shard.
 #[derive(Debug)]
@@ -42,6 +45,8 @@ pub(super) struct Login {
 struct Loaded {
     stamp: Option<Stamp>,
     verifier: Verifier,
+    /// Users whose entries have changed, and whose connections are still to be closed.
+    revoked: BTreeSet<String>,
 }
 
 impl Login {
@@ -52,6 +57,7 @@ impl Login {
             loaded: Arc::new(Mutex::new(Loaded {
                 stamp: None,
                 verifier: Verifier::new(Passwords::default(), random_key()),
+                revoked: BTreeSet::new(),
             })),
             helper: OnceCell::new(),
             turns: MemoryBudget::new("logins", MQTT_LOGINS_AT_ONCE),
@@ -71,6 +77,7 @@ impl Login {
         }
         // A file that breaks before the first login must not lock everybody out.
         self.reload();
+        drop(monoio::spawn(watch_file(Rc::clone(shard))));
     }
 
     /// Reads the file on the hashing thread, ahead of all later logins.
@@ -120,9 +127,12 @@ impl Login {
         let verified = helper.run(move || {
             let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
             loaded.refresh(&file);
-            loaded.verifier.verify(&user, &password)
+            let is_right = loaded.verifier.verify(&user, &password);
+            (is_right, std::mem::take(&mut loaded.revoked))
         });
-        let (kind, outcome) = match verified.await {
+        let (is_right, revoked) = verified.await;
+        close_connections(shard, &revoked);
+        let (kind, outcome) = match is_right {
             true => (Kind::Login, Ok(())),
             false => (Kind::LoginFailed, Err(ReasonCode::BadUserNameOrPassword)),
         };
@@ -165,6 +175,8 @@ impl Loaded {
                     info!(users = entries.count(), "reloaded the MQTT password file");
                 }
                 self.stamp = Some(stamp);
+                let changed = self.verifier.changed_in(&entries);
+                self.revoked.extend(changed.map(str::to_owned));
                 self.verifier = Verifier::new(entries, random_key());
             }
             Err(reason) => {
@@ -175,6 +187,41 @@ impl Loaded {
                     "failed to reload the MQTT password file; keeping the previous passwords"
                 );
             }
+        }
+    }
+}
+
+/// Applies a changed password file to the open connections, also when nobody connects.
+async fn watch_file(shard: Rc<Shard>) {
+    let service = shard.service::<MqttService>();
+    let login = &service.login;
+    let (Some(file), Some(helper)) = (&login.file, login.helper.get()) else {
+        return;
+    };
+    loop {
+        monoio::time::sleep(MQTT_PASSWORD_FILE_INTERVAL / shard.config().timeout_divisor()).await;
+        if service.is_empty() {
+            continue;
+        }
+        let (loaded, file) = (Arc::clone(&login.loaded), file.clone());
+        let revoked = helper.run(move || {
+            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            loaded.refresh(&file);
+            std::mem::take(&mut loaded.revoked)
+        });
+        close_connections(&shard, &revoked.await);
+    }
+}
+
+/// Closes the connections that have logged in as one of these users of the password file.
+fn close_connections(shard: &Rc<Shard>, users: &BTreeSet<String>) {
+    if users.is_empty() {
+        return;
+    }
+    for connection in shard.service::<MqttService>().connections() {
+        let is_of_file = !connection.session.listener.is_table();
+        if is_of_file && connection.user().is_some_and(|user| users.contains(&*user)) {
+            connection.end(shard, ReasonCode::NotAuthorized);
         }
     }
 }

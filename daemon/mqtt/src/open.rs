@@ -21,7 +21,7 @@ use super::connection::MqttConnection;
 use super::limits::MQTT_TAKEOVER_PAUSE;
 use super::registry::{self, owner_of};
 use super::sessions;
-use super::{member, refusals, wills};
+use super::{member, refusals, users, wills};
 use crate::MqttService;
 
 /// A session that was opened.
@@ -54,6 +54,9 @@ async fn abandon(
     let mut session = opened.session;
     if connect.session_expiry_seconds > 0 {
         session.ended_at_ms = Some(shard.wall_clock_ms());
+        if connection.session.is_disconnected(shard) {
+            session.expiry_seconds = 0;
+        }
         // If it cannot be stored, the session has no end until its client comes again.
         let _saved: bool = save_session(shard, &opened.client_id, session).await;
     }
@@ -97,6 +100,7 @@ async fn open(
     if will.is_some_and(|topic| !connection.may_publish(shard, "CONNECT will", &client_id, topic)) {
         return Err(ReasonCode::NotAuthorized);
     }
+    users::check_client(shard, connection, &client_id, connect).await?;
     if let Some(user) = connection.session.user().filter(|_| !is_assigned)
         && registry::is_foreign(shard, &client_id, user).await
     {
@@ -107,7 +111,11 @@ async fn open(
         return Err(ReasonCode::NotAuthorized);
     }
     acquire(shard, connection, &client_id).await?;
-    let resumed = match resume(shard, connection, &client_id, connect).await {
+    let resumed = match users::check_limits(shard, connection, &client_id, connect).await {
+        Ok(_opening) => resume(shard, connection, &client_id, connect).await,
+        Err(reason) => Err(reason),
+    };
+    let resumed = match resumed {
         Ok(resumed) => resumed,
         Err(reason) => {
             release(shard, connection, client_id);
@@ -227,6 +235,9 @@ async fn save(
     if let Some(deliveries) = connection.deliveries_if_any() {
         deliveries.snapshot(&mut session);
     }
+    if connection.session.is_disconnected(shard) {
+        session.expiry_seconds = 0;
+    }
     save_session(shard, &connection.client_id(), session).await
 }
 
@@ -265,6 +276,7 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
 }
 
 fn release(shard: &Rc<Shard>, connection: &MqttConnection, client_id: Arc<str>) {
+    connection.session.release_connection();
     let holder = connection.holder(shard);
     let owner = owner_of(shard, &client_id);
     shard.send(owner, move |there| {

@@ -37,6 +37,9 @@ pub async fn serve(
     id: ConnectionId,
     framing: Framing,
 ) {
+    if !session.count_before_connect(&shard) || session.is_revoked(&shard) {
+        return;
+    }
     let descriptor = stream.descriptor();
     let (half, write_half) = stream.split();
     let service = Rc::clone(shard.service::<MqttService>());

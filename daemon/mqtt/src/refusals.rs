@@ -63,6 +63,9 @@ limits! {
         "raise mqtt.topics.max or memory";
     SESSIONS = "mqtt_sessions", "refusing an MQTT client: too many persistent sessions",
         "use clean sessions or a session expiry, or raise shards";
+    SESSIONS_PER_USER = "mqtt_sessions_per_user",
+        "refusing an MQTT client: its user has too many persistent sessions",
+        "raise mqtt.sessions.per.user.max, or run `sluice user disconnect`";
     SUBSCRIPTIONS = "mqtt_subscriptions", "refusing an MQTT subscription: too many",
         "use wildcard filters, or raise shards";
     SHARED_SUBSCRIPTIONS = "mqtt_shared_subscriptions", "too many shared subscriptions",

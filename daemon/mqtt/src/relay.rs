@@ -30,6 +30,7 @@ use super::limits::{
     MQTT_RELAY_CHECK_INTERVAL,
 };
 use super::reader::{self, Framing};
+use super::users::Relayed;
 use super::{MqttService, home, refusals};
 
 /// What the home receives about a client. Layout: docs/formats/cluster-links.md.
@@ -77,6 +78,7 @@ pub async fn serve(
     match Box::pin(find_home(&shard, &session, client)).await {
         Some(Found::Here) => Box::pin(reader::serve(shard, stream, session, id, framing)).await,
         Some(Found::There(tunnel)) => {
+            let _revocable = Relayed::new(&shard, id, &session, stream.descriptor());
             // This frees its login slot.
             drop(session);
             Box::pin(relay(stream, *tunnel)).await;

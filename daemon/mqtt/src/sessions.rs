@@ -26,6 +26,7 @@ use node::shard::{Shard, ShardId};
 use node::state::StateLog;
 use runtime::notify::Step;
 use runtime::promise::{Promise, promise};
+use security::revocation::is_disconnected;
 use tracing::{info, warn};
 
 use super::fetch::{CORRUPT_STATE, Unreadable, scan};
@@ -215,11 +216,19 @@ pub(super) async fn open(
     let opened = store
         .borrow_mut()
         .open((client_id, user), clean_start, expiry_seconds, now_ms);
-    let (resumed, change) = opened.map_err(|TooManySessions| {
+    let (mut resumed, mut change) = opened.map_err(|TooManySessions| {
         let detail = format!("client {client_id:?}: a shard holds at most {SESSIONS_MAX}");
         refusals::SESSIONS.reached(detail);
         ErrorCode::PolicyViolation
     })?;
+    // Without the present version, a new session would count as older than its user's disconnect.
+    let (session, catalog) = (&mut resumed.session, shard.catalog());
+    let is_outdated = |user| is_disconnected(&catalog, user, session.catalog_version);
+    if expiry_seconds > 0 && session.subscriptions.is_empty() && user.is_some_and(is_outdated) {
+        session.catalog_version = catalog.version();
+        let saved = store.borrow_mut().save(client_id, session.clone());
+        change.records.extend(saved.records);
+    }
     commit(shard, change).await?;
     Ok(resumed)
 }

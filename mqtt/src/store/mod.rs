@@ -113,6 +113,18 @@ impl SessionStore {
         })
     }
 
+    /// All sessions, with their client identifiers.
+    pub fn sessions(&self) -> impl Iterator<Item = (&Arc<str>, &Session)> {
+        let clients = self.clients.iter();
+        clients.filter_map(|(client_id, client)| Some((client_id, client.session.as_ref()?)))
+    }
+
+    /// The session of a client, even if it has expired.
+    #[must_use]
+    pub fn session(&self, client_id: &str) -> Option<&Session> {
+        self.clients.get(client_id)?.session.as_ref()
+    }
+
     /// Whether sessions may add subscriptions: see [`SESSION_BYTES_MAX`].
     #[must_use]
     pub fn accepts_subscriptions(&self) -> bool {

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use kafka_lite::api::alter_user_scram_credentials::AlterUserScramCredentialsRequest;
-use kafka_lite::api::{Request, Response};
+use kafka_lite::api::{ApiKey, Request, Response};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 
 use super::management::{acls, quotas};
 use crate::audit::shorten;
-use crate::user::Hash;
+use crate::user::{DISCONNECT_CODE, Hash, IMPORTED_CODE};
 
 /// The result of a change whose client left before the response. It may have been made.
 pub const UNKNOWN: &str = "UNKNOWN";
@@ -52,6 +52,28 @@ const fn config_kind(resource_type: i8) -> &'static str {
         32 => "Group",
         _ => "Broker",
     }
+}
+
+/// Whether an API exists to make administrative changes.
+#[must_use]
+pub const fn is_administrative(key: ApiKey) -> bool {
+    matches!(
+        key,
+        ApiKey::CreateTopics
+            | ApiKey::CreatePartitions
+            | ApiKey::DeleteTopics
+            | ApiKey::DeleteRecords
+            | ApiKey::AlterConfigs
+            | ApiKey::IncrementalAlterConfigs
+            | ApiKey::DeleteGroups
+            | ApiKey::OffsetDelete
+            | ApiKey::ElectLeaders
+            | ApiKey::AlterPartitionReassignments
+            | ApiKey::CreateAcls
+            | ApiKey::DeleteAcls
+            | ApiKey::AlterUserScramCredentials
+            | ApiKey::AlterClientQuotas
+    )
 }
 
 /// What a request would change. `creates_topics` is `auto.create.topics.enable`.
@@ -218,7 +240,11 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
 }
 
 fn of_credentials(body: &AlterUserScramCredentialsRequest<'_>) -> Vec<Change> {
-    let name = |code| Hash::from_code(code).map_or("unknown", Hash::mechanism);
+    let name = |code| match code {
+        IMPORTED_CODE => "imported hash",
+        DISCONNECT_CODE => "connections and sessions",
+        _ => Hash::from_code(code).map_or("unknown", Hash::mechanism),
+    };
     let deleted = body
         .deletions
         .iter()

@@ -66,7 +66,7 @@ pub enum ClientCommand {
     /// Make and revoke the certificates of a site
     #[command(subcommand)]
     Tls(TlsCommand),
-    /// Create, list and delete users
+    /// Create, list, delete, disconnect and import users
     #[command(subcommand)]
     User(UserCommand),
     /// Create, list, delete and import access rules

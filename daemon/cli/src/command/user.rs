@@ -1,7 +1,12 @@
 //! `sluice user`: the users of Kafka, MQTT and admin listeners.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
+use config::limits::PASSWORD_FILE_BYTES_MAX;
 use config::security::random_bytes;
+use config::text_file;
 use config::value::number;
 use kafka_lite::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ScramCredentialDeletion,
@@ -10,17 +15,22 @@ use kafka_lite::api::alter_user_scram_credentials::{
 use kafka_lite::api::describe_user_scram_credentials::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, UserName,
 };
+use kafka_lite::error_code::ErrorCode;
+use security::imported;
 use security::limits::ITERATIONS;
-use security::user::Hash;
+use security::user::{DISCONNECT_CODE, Hash, IMPORTED_CODE, UNKNOWN_CODE};
 use serde_json::json;
 
-use super::client::{CommandError, TableOptions};
+use super::client::{CommandError, TableOptions, finish};
 use super::output::Table;
-use super::secret;
+use super::{complain, secret};
 use crate::client::error::check;
 use crate::client::{ClientError, Cluster};
 
 const COLUMNS: &[&str; 2] = &["USER", "STATUS"];
+
+/// Users in one request of an import, which stays below 100 KiB.
+const USERS_PER_REQUEST: usize = 128;
 
 const CREATE_EXAMPLES: &str = "\
 The password is read from the terminal, or is the first line of standard input.
@@ -37,6 +47,20 @@ const DELETE_EXAMPLES: &str = "\
 Examples:
   sluice user delete boiler";
 
+const DISCONNECT_EXAMPLES: &str = "\
+The user can log in again. To prevent that, first change its password or revoke its certificate.
+
+Examples:
+  sluice user disconnect boiler";
+
+const IMPORT_EXAMPLES: &str = "\
+It takes the hash forms $6$, $7$ and argon2id, and replaces the passwords of users that exist.
+Imported passwords work for MQTT, admin listeners and Kafka's PLAIN, but not for SCRAM.
+
+Examples:
+  sluice user import /etc/mosquitto/passwd --dry-run
+  sluice user import /etc/mosquitto/passwd";
+
 /// The commands of `sluice user`.
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
@@ -46,9 +70,15 @@ pub enum UserCommand {
     /// List users
     #[command(alias = "ls", after_help = LIST_EXAMPLES)]
     List(TableOptions),
-    /// Delete users; their open connections lose all rights, and their ACLs stay
+    /// Delete users with their connections and MQTT sessions; their ACLs stay
     #[command(after_help = DELETE_EXAMPLES)]
-    Delete(DeleteArguments),
+    Delete(NamesArguments),
+    /// Close the connections of users on all nodes, and delete their MQTT sessions
+    #[command(after_help = DISCONNECT_EXAMPLES)]
+    Disconnect(NamesArguments),
+    /// Create the users of a Mosquitto password file, with their passwords
+    #[command(after_help = IMPORT_EXAMPLES)]
+    Import(ImportArguments),
 }
 
 /// Arguments of `sluice user create`.
@@ -64,9 +94,22 @@ pub struct CreateArguments {
     options: TableOptions,
 }
 
-/// Arguments of `sluice user delete`.
+/// Arguments of `sluice user import`.
 #[derive(Debug, Args)]
-pub struct DeleteArguments {
+pub struct ImportArguments {
+    /// The file
+    #[arg(value_parser = super::path_parser())]
+    file: PathBuf,
+    /// Only show which users are new and which exist
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    options: TableOptions,
+}
+
+/// Arguments of `sluice user delete` and `disconnect`.
+#[derive(Debug, Args)]
+pub struct NamesArguments {
     /// The user names
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
@@ -80,6 +123,10 @@ impl UserCommand {
             Self::Create(arguments) => arguments.run(),
             Self::List(options) => list(options),
             Self::Delete(one) => one.options.for_each(&one.names, COLUMNS, "deleted", delete),
+            Self::Disconnect(NamesArguments { names, options }) => {
+                options.for_each(names, COLUMNS, "disconnected", disconnect)
+            }
+            Self::Import(arguments) => arguments.run(),
         }
     }
 }
@@ -92,43 +139,117 @@ impl CreateArguments {
             return Err(CommandError::Usage("the password is empty".to_owned()));
         }
         let names = std::slice::from_ref(&self.name);
-        // Kafka takes one mechanism of a user per request.
-        self.options
-            .for_each(names, COLUMNS, "created", |cluster, name| {
-                Hash::ALL.into_iter().try_for_each(|hash| {
-                    let salt = random_bytes().map_err(ClientError::Other)?;
-                    let salted = hash.salt_password(password.as_bytes(), &salt, self.iterations);
-                    let upsertions = vec![ScramCredentialUpsertion {
-                        name: name.into(),
-                        mechanism: hash.code(),
-                        iterations: self.iterations.cast_signed(),
-                        salt: salt.to_vec().into(),
-                        salted_password: salted.into(),
-                    }];
-                    let deletions = Vec::new();
-                    alter(
-                        cluster,
-                        &AlterUserScramCredentialsRequest {
-                            deletions,
-                            upsertions,
-                        },
-                    )
-                })
-            })
+        let create = |cluster: &mut Cluster, name: &str| {
+            let mut request = AlterUserScramCredentialsRequest::default();
+            for hash in Hash::ALL {
+                let salt = random_bytes().map_err(ClientError::Other)?;
+                let salted = hash.salt_password(password.as_bytes(), &salt, self.iterations);
+                request.upsertions.push(ScramCredentialUpsertion {
+                    name: name.into(),
+                    mechanism: hash.code(),
+                    iterations: self.iterations.cast_signed(),
+                    salt: salt.to_vec().into(),
+                    salted_password: salted.into(),
+                });
+            }
+            alter_user(cluster, request)
+        };
+        self.options.for_each(names, COLUMNS, "created", create)
     }
+}
+
+impl ImportArguments {
+    fn run(&self) -> Result<(), CommandError> {
+        let refused = |reason| CommandError::Usage(format!("{}: {reason}", self.file.display()));
+        let text = text_file::open(&self.file)
+            .and_then(|file| text_file::read(file, PASSWORD_FILE_BYTES_MAX));
+        let text = text.map_err(refused)?;
+        let users = imported::parse_file(&text).map_err(refused)?;
+        if users.is_empty() {
+            return Err(refused("the file has no users".to_owned()));
+        }
+        let mut cluster = self.options.connect()?;
+        let existing = describe(&mut cluster, None)?.into_iter();
+        let existing: BTreeSet<String> = existing.map(|(name, _)| name).collect();
+        let (mut table, mut errors) = (Table::new(COLUMNS), Vec::new());
+        for part in users.chunks(USERS_PER_REQUEST) {
+            let failures = match self.dry_run {
+                true => Vec::new(),
+                false => alter(&mut cluster, &import_request(part))?,
+            };
+            for (name, _) in part {
+                let status = match (self.dry_run, existing.contains(*name)) {
+                    _ if failures.iter().any(|one| one.user == *name) => "failed",
+                    (true, true) => "exists",
+                    (true, false) => "new",
+                    (false, true) => "replaced",
+                    (false, false) => "imported",
+                };
+                table.push(vec![json!(name), json!(status)]);
+            }
+            errors.extend(failures.into_iter().map(|one| one.error));
+        }
+        self.options.output().table(&table)?;
+        finish(errors)
+    }
+}
+
+fn import_request<'a>(users: &[(&'a str, &'a str)]) -> AlterUserScramCredentialsRequest<'a> {
+    let upsertions = users.iter().map(|&(name, hash)| ScramCredentialUpsertion {
+        name: name.into(),
+        mechanism: IMPORTED_CODE,
+        salted_password: hash.as_bytes().into(),
+        ..ScramCredentialUpsertion::default()
+    });
+    AlterUserScramCredentialsRequest {
+        deletions: Vec::new(),
+        upsertions: upsertions.collect(),
+    }
+}
+
+/// A user whose change the broker has refused.
+struct Failure {
+    user: String,
+    code: ErrorCode,
+    error: ClientError,
 }
 
 fn alter(
     cluster: &mut Cluster,
     request: &AlterUserScramCredentialsRequest<'_>,
-) -> Result<(), ClientError> {
+) -> Result<Vec<Failure>, ClientError> {
     let answer = cluster.any()?.call(request)?;
     let response: AlterUserScramCredentialsResponse<'_> = answer.read()?;
-    response.results.iter().try_for_each(|one| {
-        check(one.error_code, one.error_message.as_deref(), || {
-            format!("user {}", one.user)
-        })
-    })
+    let failures = response.results.iter().filter_map(|one| {
+        let (user, code) = (one.user.to_string(), one.error_code);
+        let message = match code == ErrorCode::UnsupportedSaslMechanism {
+            true => Some("the broker does not support this; upgrade it"),
+            false => one.error_message.as_deref(),
+        };
+        let error = check(code, message, || format!("user {user}")).err()?;
+        Some(Failure { user, code, error })
+    });
+    Ok(failures.collect())
+}
+
+/// Changes all mechanisms of one user at once, or one by one on Kafka, which demands that.
+fn alter_user(
+    cluster: &mut Cluster,
+    mut request: AlterUserScramCredentialsRequest<'_>,
+) -> Result<(), ClientError> {
+    let Some(failure) = alter(cluster, &request)?.pop() else {
+        return Ok(());
+    };
+    let last = AlterUserScramCredentialsRequest {
+        deletions: request.deletions.pop().into_iter().collect(),
+        upsertions: request.upsertions.pop().into_iter().collect(),
+    };
+    let was_single = request.deletions.is_empty() && request.upsertions.is_empty();
+    if was_single || failure.code != ErrorCode::DuplicateResource {
+        return Err(failure.error);
+    }
+    alter_user(cluster, request)?;
+    alter_user(cluster, last)
 }
 
 /// One user or all, each with the numbers of its mechanisms.
@@ -160,30 +281,43 @@ fn describe(
 fn list(options: &TableOptions) -> Result<(), CommandError> {
     let mut table = Table::new(&["USER", "MECHANISMS"]);
     for (name, codes) in describe(&mut options.connect()?, None)? {
-        let known = codes.into_iter().filter_map(Hash::from_code);
-        let mechanisms: Vec<&str> = known.map(Hash::mechanism).collect();
+        let mechanism = |code| Hash::from_code(code).map_or("imported", Hash::mechanism);
+        let mechanisms: Vec<&str> = codes.into_iter().map(mechanism).collect();
         table.push(vec![json!(name), json!(mechanisms)]);
     }
     Ok(options.output().table(&table)?)
 }
 
 fn delete(cluster: &mut Cluster, name: &str) -> Result<(), ClientError> {
-    let found = describe(cluster, Some(name))?;
-    found
-        .into_iter()
-        .flat_map(|(_, codes)| codes)
-        .try_for_each(|mechanism| {
-            let deletions = vec![ScramCredentialDeletion {
-                name: name.into(),
-                mechanism,
-            }];
-            let upsertions = Vec::new();
-            alter(
-                cluster,
-                &AlterUserScramCredentialsRequest {
-                    deletions,
-                    upsertions,
-                },
-            )
-        })
+    let found = describe(cluster, Some(name))?.into_iter();
+    let codes = found.flat_map(|(_, codes)| codes).map(|code| match code {
+        UNKNOWN_CODE => IMPORTED_CODE,
+        _ => code,
+    });
+    alter_user(cluster, deletion(name, codes))
+}
+
+fn disconnect(cluster: &mut Cluster, name: &str) -> Result<(), ClientError> {
+    let has_password = describe(cluster, Some(name)).is_ok();
+    alter_user(cluster, deletion(name, [DISCONNECT_CODE]))?;
+    if !has_password {
+        complain(format_args!(
+            "user {name:?} has no password, so this concerns only certificates with that name"
+        ));
+    }
+    Ok(())
+}
+
+fn deletion(
+    name: &str,
+    codes: impl IntoIterator<Item = i8>,
+) -> AlterUserScramCredentialsRequest<'_> {
+    let deletions = codes.into_iter().map(|mechanism| ScramCredentialDeletion {
+        name: name.into(),
+        mechanism,
+    });
+    AlterUserScramCredentialsRequest {
+        deletions: deletions.collect(),
+        upsertions: Vec::new(),
+    }
 }

@@ -30,9 +30,10 @@ pub const COMMON: [&str; 8] = [
 ];
 
 /// Second names of keys that strict TOML does not allow beside the key that they extend.
-pub const ALIASES: [(&str, &str); 2] = [
+pub const ALIASES: [(&str, &str); 3] = [
     ("lock.memory", "memory.lock"),
     ("connections.per.ip.max", "max.connections.per.ip"),
+    ("connections.per.user.max", "max.connections.per.user"),
 ];
 
 /// One key.

@@ -187,4 +187,15 @@ pub(super) static KEYS: &[Key] = &[
             set(&mut config.mqtt_connections_max, parsed)
         },
     },
+    Key {
+        name: "mqtt.sessions.per.user.max",
+        flag: None,
+        default: "auto",
+        value: "N",
+        help: "Persistent sessions of one user; auto is nine tenths of what other users leave",
+        apply: |config, text| {
+            let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
+            set(&mut config.mqtt_sessions_per_user_max, parsed)
+        },
+    },
 ];

@@ -93,6 +93,18 @@ pub(super) static KEYS: &[Key] = &[
         },
     },
     Key {
+        name: "max.connections.per.user",
+        flag: None,
+        default: "auto",
+        value: "N",
+        help: "Maximum number of Kafka connections of one user, and of MQTT ones; auto is nine \
+               tenths of what other users leave",
+        apply: |config, text| {
+            let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
+            set(&mut config.max_connections_per_user, parsed)
+        },
+    },
+    Key {
         name: "connections.max.idle.ms",
         flag: None,
         default: "600000",

@@ -19,7 +19,7 @@ pub(super) async fn log_in(shard: &Rc<Shard>, stream: &mut Stream, session: &Ses
     let timeout = LOGIN_TIMEOUT / shard.config().timeout_divisor();
     let nonce = uuid::Uuid::new_v4().simple().to_string();
     let mut login = Login::new(session.listener.config.has_tls(), nonce);
-    let exchanged = session.unless_evicted(exchange(shard, stream, &mut login));
+    let exchanged = session.unless_evicted(exchange(shard, stream, session, &mut login));
     let outcome = monoio::time::timeout(timeout, exchanged).await;
     let outcome = outcome.map(Option::flatten);
     let outcome = outcome.unwrap_or_else(|_| Some(Step::violation("timeout during the login")));
@@ -49,7 +49,12 @@ pub(super) async fn log_in(shard: &Rc<Shard>, stream: &mut Stream, session: &Ses
 }
 
 /// Runs until the client is accepted or rejected; `None` if it leaves.
-async fn exchange(shard: &Shard, stream: &mut Stream, login: &mut Login) -> Option<Step> {
+async fn exchange(
+    shard: &Rc<Shard>,
+    stream: &mut Stream,
+    session: &Session,
+    login: &mut Login,
+) -> Option<Step> {
     loop {
         let prefix = stream
             .reader
@@ -65,9 +70,13 @@ async fn exchange(shard: &Shard, stream: &mut Stream, login: &mut Login) -> Opti
         let frame = stream.reader.read_exact(vec![0; length], drop).await.ok()?;
         let step = login.handle_frame(&shard.catalog(), &frame);
         match step {
-            Step::Continue(response) => stream.writer.write_all(response.into()).await.ok()?,
+            Step::Continue(response) => {
+                // The last of these is the SCRAM challenge.
+                session.use_catalog(shard.catalog());
+                stream.writer.write_all(response.into()).await.ok()?;
+            }
             Step::Verify { user, password } => {
-                let is_right = access::verify_password(shard, &user, password).await;
+                let is_right = session.verify_password(shard, &user, password).await;
                 return Some(login.handle_verified(user, is_right));
             }
             Step::Accept(..) | Step::Reject { .. } => return Some(step),

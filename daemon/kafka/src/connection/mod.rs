@@ -15,6 +15,7 @@ mod admission;
 mod crowding;
 mod login;
 mod reader;
+mod rights;
 mod stall;
 mod writer;
 

@@ -21,10 +21,11 @@ use kafka_lite::api::ApiKey;
 use kafka_lite::frame::{FrameError, FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::{RequestHeader, Support};
 use monoio::buf::IoBufMut;
-use node::shard::{ConnectionId, Shard};
+use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::frame_pool;
 use runtime::memory_budget::Reservation;
 use runtime::stream::{self, Stream};
+use security::kafka::changes::is_administrative;
 
 use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
 use super::{Connection, login, writer};
@@ -49,6 +50,9 @@ pub async fn serve(shard: Rc<Shard>, mut stream: Stream, session: Session, id: C
     if session.listener.takes_passwords()
         && !Box::pin(login::log_in(&shard, &mut stream, &session)).await
     {
+        return;
+    }
+    if !session.count_connection(&shard, Protocol::Kafka) {
         return;
     }
     let connection = Connection::of_session(id, session, stream.descriptor());
@@ -346,6 +350,12 @@ impl<'a> Reader<'a> {
         let connection = Rc::clone(self.connection);
         let request = RequestContext::new(connection, frame.clone(), key, &header, body.len());
         let long_list = self.wait_for_long_list(&request).await?;
+        if is_administrative(key)
+            && self.connection.session.is_restricted()
+            && !Box::pin(self.connection.confirm_rights(self.shard, key)).await
+        {
+            return Err(End::Close("the rights could not be confirmed"));
+        }
         let sequence = self.connection.enqueue(key, memory, long_list);
         handlers::admit(self.shard, &request, Reply::new(&request, sequence));
         if self.connection.is_closed() {

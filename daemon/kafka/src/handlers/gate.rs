@@ -54,7 +54,7 @@ fn check(shard: &Rc<Shard>, request: &RequestContext, mut reply: Reply) {
     let session = request.connection.session();
     let access = session.access(shard);
     if matches!(access, Access::Nothing) {
-        return reply.close("the password has been changed or deleted");
+        return reply.close("the login has been revoked");
     }
     let mut body = match request.decode_any(shard) {
         Ok(body) => body,

@@ -46,13 +46,19 @@ pub(super) fn alter(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     let random = [uuid::Uuid::new_v4(), uuid::Uuid::new_v4()]
         .map(uuid::Uuid::into_bytes)
         .concat();
+    let (is_clustered, memory_bytes) = (shard.is_clustered(), shard.process().memory_bytes);
     let changed = controller::change(shard, move |catalog, context| {
+        let node = management::Node {
+            random: &random,
+            is_clustered,
+            memory_bytes,
+        };
         let layers = catalog
             .view()
             .layers(context.node_id, &context.static_configs);
         let mut planner = context.planner(catalog, layers);
         let request = Request::decode(key, version, &body).ok();
-        let plan = |one: &Request<'_>| management::plan(one, catalog.view(), &mut planner, &random);
+        let plan = |one: &Request<'_>| management::plan(one, catalog.view(), &mut planner, node);
         let (commands, response) = request.as_ref().and_then(plan).unzip();
         (
             commands.unwrap_or_default(),

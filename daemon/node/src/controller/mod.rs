@@ -91,6 +91,8 @@ pub(crate) struct Controller {
     is_storing: Cell<bool>,
     /// This node is becoming a cluster of its own.
     is_recovering: Cell<bool>,
+    /// Since its start, this member has had all changes that were committed before it.
+    has_caught_up: Cell<bool>,
     /// The newest block of producer ids in the log that names this node.
     last_block: Cell<Option<Range<i64>>>,
     producer_ids: RefCell<ProducerIds>,
@@ -166,6 +168,17 @@ pub fn catch_up(shard: &Rc<Shard>) -> impl Future<Output = Result<(), ErrorCode>
             None => Ok(()),
         }
     }
+}
+
+/// Why the secured listeners are closed, if they are: until a member has caught up once, its users
+/// and ACLs are those of its last run. Only shard 0 knows.
+pub fn secured_listeners_wait(shard: &Shard) -> Option<&'static str> {
+    let waits = shard
+        .controller()
+        .is_some_and(|one| !one.has_caught_up.get());
+    (waits && shard.config().has_authentication()).then_some(
+        "the secured listeners are closed: waiting for the controller's current users and ACLs",
+    )
 }
 
 /// The sentence for a client whose change failed for lack of a quorum.
@@ -268,6 +281,7 @@ impl Controller {
             progress: Cell::new(progress),
             is_storing: Cell::new(false),
             is_recovering: Cell::new(progress.is_some_and(|one| one.is_recovering)),
+            has_caught_up: Cell::new(!shard.is_clustered()),
             last_block: Cell::new(None),
             producer_ids: RefCell::new(ProducerIds::new()),
             deleted: RefCell::default(),

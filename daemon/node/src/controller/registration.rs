@@ -68,6 +68,7 @@ impl Controller {
         if let Some(rejection) = peers::judge_self(&shard, &self.snapshot()) {
             return peers::stop_rejected(&shard, rejection);
         }
+        self.has_caught_up.set(true);
         self.renew_lost_progress(&shard, self.log.applied());
         self.set_members(&shard);
         crate::suspects::confirm_logs(&shard);

@@ -109,7 +109,11 @@ pub(crate) fn trouble(shard: &Shard) -> Option<String> {
     let stalled = || watch.stalled_shard(shard.clock().now());
     let line =
         |id| format!("shard {id} makes no progress, so the other nodes count this one as down");
-    missing_quorum(shard).or_else(|| stalled().map(line))
+    let cause = missing_quorum(shard).or_else(|| stalled().map(line));
+    match (crate::controller::secured_listeners_wait(shard), cause) {
+        (Some(waiting), Some(cause)) => Some(format!("{waiting}; {cause}")),
+        (waiting, cause) => cause.or(waiting.map(str::to_owned)),
+    }
 }
 
 fn missing_quorum(shard: &Shard) -> Option<String> {

@@ -69,6 +69,9 @@ pub trait Service: 'static {
     /// The shard has applied a change of the catalog.
     fn handle_catalog_changed(&self) {}
 
+    /// Logins may have been revoked: a front end closes their connections.
+    fn handle_rights_changed(&self, _shard: &Rc<Shard>) {}
+
     /// Whether clients' batches for this partition go to [`Self::handle_ingest`]. It is asked for
     /// every batch.
     fn transforms_ingest(&self, _shard: &Rc<Shard>, _partition: &Partition) -> bool {

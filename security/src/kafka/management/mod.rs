@@ -17,6 +17,17 @@ use kafka_lite::primitive::Text;
 /// Why one item of a request is refused.
 type Fault = (ErrorCode, String);
 
+/// What a plan needs to know of the node that makes it.
+#[derive(Clone, Copy)]
+pub struct Node<'a> {
+    /// Used once in the life of a cluster, as the key of the decoy credentials.
+    pub random: &'a [u8],
+    /// Whether it is a member of a cluster.
+    pub is_clustered: bool,
+    /// Its memory limit.
+    pub memory_bytes: u64,
+}
+
 /// The commands of one request.
 struct Edits<'a, 'b> {
     catalog: &'a CatalogSnapshot,
@@ -25,6 +36,12 @@ struct Edits<'a, 'b> {
 }
 
 impl Edits<'_, '_> {
+    /// Whether the request has changed an entry of this space so far.
+    fn has_changed(&self, name: &str) -> bool {
+        let mut latest = self.commands.iter().rev();
+        latest.any(|one| matches!(one, Command::SetEntry { space, .. } if space == name))
+    }
+
     /// Sets or removes an entry, unless it is as wanted already.
     fn set(&mut self, space: &str, key: &str, value: Option<Vec<u8>>) -> Result<(), Fault> {
         if self.catalog.entry(space, key) != value.as_deref() {
@@ -36,8 +53,7 @@ impl Edits<'_, '_> {
     }
 }
 
-/// Answers a request and plans its changes; `None` for a request of another API. `random` is used
-/// once in the life of a cluster, as the key of the decoy credentials.
+/// Answers a request and plans its changes; `None` for a request of another API.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "only these APIs are routed here"
@@ -46,7 +62,7 @@ pub fn plan(
     request: &Request<'_>,
     catalog: &CatalogSnapshot,
     planner: &mut Planner<'_>,
-    random: &[u8],
+    node: Node<'_>,
 ) -> Option<(Vec<Command>, Response<'static>)> {
     let commands = Vec::new();
     let mut edits = Edits {
@@ -57,7 +73,7 @@ pub fn plan(
     let response = match request {
         Request::CreateAcls(body) => acls::create(body, &mut edits),
         Request::DeleteAcls(body) => acls::delete(body, &mut edits),
-        Request::AlterUserScramCredentials(body) => users::alter(body, &mut edits, random),
+        Request::AlterUserScramCredentials(body) => users::alter(body, &mut edits, node),
         Request::AlterClientQuotas(body) => quotas::alter(body, &mut edits),
         _ => return None,
     };

@@ -1,6 +1,8 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials.
 //!
 //! Invariants        1. the changes that one request makes to one user succeed or fail together.
+//!                   2. replacing a credential changes the password, so it removes those that the
+//!                      request does not set. Adding a mechanism keeps the other.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +18,18 @@ use kafka_lite::api::describe_user_scram_credentials::{
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
 
-use super::{Edits, Fault, outcome};
+use super::{Edits, Fault, Node, outcome};
 use crate::acl::WILDCARD;
-use crate::limits::{ITERATIONS, SALT_BYTES_MAX};
-use crate::user::{Credential, DECOY_ENTRY, Hash, SPACE, check_name, decode, encode};
+use crate::imported::ImportedHash;
+use crate::limits::{DISCONNECTS_MAX, ITERATIONS, SALT_BYTES_MAX};
+use crate::revocation;
+use crate::user::{
+    Credential, DECOY_ENTRY, DISCONNECT_CODE, Hash, IMPORTED_CODE, IMPORTED_FORMAT, SPACE,
+    UNKNOWN_CODE, check_name, decode, encode, imported,
+};
+
+/// The protocol version from which all members know imported hashes and disconnects.
+const EXTENSIONS_VERSION: u16 = 3;
 
 /// The number of a mechanism with its new credential, or with `None` to delete it.
 type Edit<'a, 'b> = (i8, Option<&'a ScramCredentialUpsertion<'b>>);
@@ -48,23 +58,31 @@ pub(super) fn describe(
                 "The user does not exist".into(),
             )),
         });
-        let infos = decode(stored.unwrap_or_default())
-            .into_iter()
-            .map(|one| CredentialInfo {
-                mechanism: one.hash.code(),
-                iterations: one.iterations.cast_signed(),
-            });
         DescribeUserScramCredentialsResult {
             user: name.to_owned().into(),
             error_code,
             error_message,
-            credential_infos: infos.collect(),
+            credential_infos: infos(stored.unwrap_or_default()),
         }
     });
     Response::DescribeUserScramCredentials(DescribeUserScramCredentialsResponse {
         results: results.collect(),
         ..DescribeUserScramCredentialsResponse::default()
     })
+}
+
+fn infos(stored: &[u8]) -> Vec<CredentialInfo> {
+    let scram = decode(stored).into_iter();
+    let scram = scram.map(|one| (one.hash.code(), one.iterations.cast_signed()));
+    let mut all: Vec<_> = scram
+        .chain(imported(stored).map(|_| (UNKNOWN_CODE, 0)))
+        .collect();
+    all.sort_unstable();
+    let info = |(mechanism, iterations)| CredentialInfo {
+        mechanism,
+        iterations,
+    };
+    all.into_iter().map(info).collect()
 }
 
 fn by_user<'a, 'b>(
@@ -96,17 +114,19 @@ fn respond(results: Vec<AlterUserScramCredentialsResult<'static>>) -> Response<'
 pub(super) fn alter(
     body: &AlterUserScramCredentialsRequest<'_>,
     edits: &mut Edits<'_, '_>,
-    random: &[u8],
+    node: Node<'_>,
 ) -> Response<'static> {
     let (space, key) = DECOY_ENTRY;
-    let decoy_key = edits.catalog.entry(space, key).unwrap_or(random).to_vec();
+    let decoy_key = edits
+        .catalog
+        .entry(space, key)
+        .unwrap_or(node.random)
+        .to_vec();
     if let Err((code, _)) = edits.set(space, key, Some(decoy_key)) {
         return refuse_changes(body, code);
     }
     let results = by_user(body).into_iter().map(|(name, changes)| {
-        let stored = edited(edits.catalog, name, &changes);
-        let (error_code, error_message) =
-            outcome(stored.and_then(|new| edits.set(SPACE, name, new)));
+        let (error_code, error_message) = outcome(alter_user(edits, node, name, &changes));
         AlterUserScramCredentialsResult {
             user: name.to_owned().into(),
             error_code,
@@ -116,17 +136,71 @@ pub(super) fn alter(
     respond(results.collect())
 }
 
-/// The new entry of a user; `None` if no credential is left.
-fn edited(
-    catalog: &CatalogSnapshot,
+fn alter_user(
+    edits: &mut Edits<'_, '_>,
+    node: Node<'_>,
     name: &str,
     changes: &[Edit<'_, '_>],
-) -> Result<Option<Vec<u8>>, Fault> {
+) -> Result<(), Fault> {
     check_name(name).map_err(|reason| unacceptable(format!("The user name {reason}")))?;
     if name == WILDCARD {
         return Err(unacceptable("The user name * stands for all users in ACLs"));
     }
-    let mut credentials = decode(catalog.entry(SPACE, name).unwrap_or_default());
+    let has_extensions =
+        !node.is_clustered || edits.catalog.protocol_version() >= EXTENSIONS_VERSION;
+    let stored = edits.catalog.entry(SPACE, name).unwrap_or_default();
+    let new = match changes {
+        [(DISCONNECT_CODE, None) | (IMPORTED_CODE, Some(_))] if !has_extensions => {
+            let message = "This needs protocol version 3; upgrade all nodes of the cluster first";
+            return Err((ErrorCode::UnsupportedVersion, message.to_owned()));
+        }
+        [(DISCONNECT_CODE, None)] => return disconnect(edits, name),
+        [(IMPORTED_CODE, Some(new))] => Some(import(&new.salted_password, node)?),
+        [(IMPORTED_CODE, None)] if stored.first() == Some(&IMPORTED_FORMAT) => None,
+        _ => edited(stored, changes)?,
+    };
+    let is_deleted = new.is_none();
+    edits.set(SPACE, name, new)?;
+    if is_deleted && has_extensions {
+        // A full catalog must not prevent a deletion, which closes the connections in any case.
+        let _full: Result<(), Fault> = disconnect(edits, name);
+    }
+    Ok(())
+}
+
+/// Ends the logins and sessions that the user has now.
+fn disconnect(edits: &mut Edits<'_, '_>, name: &str) -> Result<(), Fault> {
+    let (catalog, space) = (edits.catalog, revocation::SPACE);
+    // Removals come first: a later one could undo another disconnect of this request.
+    let is_first = !edits.has_changed(space);
+    let excess = (catalog.entries(space).count() + 1).saturating_sub(DISCONNECTS_MAX);
+    if is_first && excess > 0 {
+        let mut earlier: Vec<_> = catalog.entries(space).collect();
+        earlier.sort_unstable_by_key(|(_, stored)| revocation::decode(stored));
+        for (oldest, _) in earlier.into_iter().take(excess) {
+            edits.set(space, oldest, None)?;
+        }
+    }
+    edits.set(space, name, Some(catalog.version().to_be_bytes().to_vec()))
+}
+
+/// The entry of a user with this hash.
+fn import(text: &[u8], node: Node<'_>) -> Result<Vec<u8>, Fault> {
+    let hash = ImportedHash::parse(&String::from_utf8_lossy(text));
+    let needed = hash.map_err(unacceptable)?.memory_bytes();
+    if 5 * needed > 3 * node.memory_bytes {
+        return Err(unacceptable(format!(
+            "The argon2id hash takes {} MiB, more than 60% of the broker's `memory`",
+            needed >> 20
+        )));
+    }
+    Ok([&[IMPORTED_FORMAT], text].concat())
+}
+
+/// The new entry of a user with SCRAM credentials; `None` if no credential is left.
+fn edited(stored: &[u8], changes: &[Edit<'_, '_>]) -> Result<Option<Vec<u8>>, Fault> {
+    let (mut credentials, mut added) = (decode(stored), Vec::new());
+    let mut is_new_password = false;
     let mut changed = Vec::new();
     for (code, upsertion) in changes {
         let unknown = || {
@@ -141,15 +215,20 @@ fn edited(
             return Err((ErrorCode::DuplicateResource, message.to_owned()));
         }
         changed.push(hash);
-        if upsertion.is_none() && credentials.iter().all(|one| one.hash != hash) {
+        let exists = credentials.iter().any(|one| one.hash == hash);
+        if upsertion.is_none() && !exists {
             let message = "Attempt to delete a user credential that does not exist";
             return Err((ErrorCode::ResourceNotFound, message.to_owned()));
         }
+        is_new_password |= upsertion.is_some() && exists;
         credentials.retain(|one| one.hash != hash);
-        credentials.extend(upsertion.map(|new| credential(hash, new)).transpose()?);
+        added.extend(upsertion.map(|new| credential(hash, new)).transpose()?);
     }
-    credentials.sort_by_key(|one| one.hash);
-    Ok((!credentials.is_empty()).then(|| encode(&credentials)))
+    added.sort_by_key(|one| one.hash);
+    if !is_new_password {
+        added.append(&mut credentials);
+    }
+    Ok((!added.is_empty()).then(|| encode(&added)))
 }
 
 fn credential(hash: Hash, new: &ScramCredentialUpsertion<'_>) -> Result<Credential, Fault> {

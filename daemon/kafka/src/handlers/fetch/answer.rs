@@ -11,6 +11,7 @@ use kafka_lite::fetch_session::{FetchPartition, PartitionAnswer, TopicKey};
 use kafka_lite::primitive::{RecordData, Uuid};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
+use security::acl::Operation;
 use security::quota::Direction;
 
 use super::Fetch;
@@ -28,13 +29,29 @@ pub(super) fn refuse(reply: Reply, error_code: ErrorCode) {
     });
 }
 
+/// Drops the records of topics that the client has lost the right to while the fetch waited.
+fn authorize_again(fetch: &Fetch, connection: &Connection, reads: &mut [PartitionRead]) {
+    let (session, catalog) = (connection.session(), fetch.shard.catalog());
+    if !session.is_restricted() || catalog.version() == fetch.catalog_version {
+        return;
+    }
+    for (order, read) in fetch.orders.iter().zip(reads) {
+        let Ok(order) = order else { continue };
+        let topic = catalog.topic_by_id(&order.topic_id.0).map(|topic| &**topic);
+        if let Err(code) = session.check_topic(&fetch.shard, Operation::Read, topic, None) {
+            *read = PartitionRead::error(code);
+        }
+    }
+}
+
 /// Answers with what was read, as the session has it.
 pub(super) fn send(
     fetch: &Fetch,
-    reads: Vec<PartitionRead>,
+    mut reads: Vec<PartitionRead>,
     reservation: Option<Reservation>,
     reply: Reply,
 ) {
+    authorize_again(fetch, reply.connection(), &mut reads);
     let answers: Vec<PartitionAnswer> = reads.iter().map(partition_answer).collect();
     let now_ms = fetch.shard.wall_clock_ms();
     let chosen = fetch

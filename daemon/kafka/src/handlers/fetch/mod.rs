@@ -59,6 +59,8 @@ struct Fetch {
     min_bytes: usize,
     deadline: Duration,
     wants_committed: bool,
+    /// The version of the catalog under which the orders were authorized.
+    catalog_version: u64,
     _session_memory: Reservation,
 }
 
@@ -105,6 +107,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         min_bytes: byte_count(body.min_bytes),
         deadline: shared_deadline(shard.clock().now(), wait.min(FETCH_WAIT_MAX)),
         wants_committed: isolation == Isolation::ReadCommitted,
+        catalog_version: shard.catalog().version(),
         shard: Rc::clone(shard),
         _session_memory: session_memory,
     };
