@@ -21,6 +21,32 @@ impl Random {
     }
 }
 
+/// Levels that sort on both sides of `/`, and that are prefixes of each other.
+const LEVELS: [&str; 6] = ["a", "a!", "ab", "b", "", "$s"];
+
+pub(crate) fn random_topic(random: &mut Random) -> String {
+    let levels = (0..=random.below(3)).map(|_| LEVELS[random.below(LEVELS.len())]);
+    let topic = levels.collect::<Vec<_>>().join("/");
+    if topic.is_empty() {
+        "a".to_owned()
+    } else {
+        topic
+    }
+}
+
+pub(crate) fn random_filter(random: &mut Random) -> String {
+    let topic = random_topic(random);
+    let mut levels: Vec<&str> = topic.split('/').collect();
+    for level in levels.iter_mut().filter(|_| random.one_in(3)) {
+        *level = "+";
+    }
+    if random.one_in(3) {
+        levels.pop();
+        levels.push("#");
+    }
+    levels.join("/")
+}
+
 pub(crate) fn partition(index: usize) -> PartitionName {
     PartitionName {
         topic_id: [1; 16],

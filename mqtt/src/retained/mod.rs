@@ -20,6 +20,7 @@
 
 mod backlog;
 mod entry;
+mod search;
 #[cfg(test)]
 mod tests;
 
@@ -288,19 +289,17 @@ impl Retained {
         entry.map(Entry::located)
     }
 
-    /// Scans only topics that begin like the filter, since a client may have thousands of filters.
     fn find(&self, filter: &str, from: &str, end: i64) -> Option<&Entry> {
-        let Some((prefix, _)) = filter.split_once(['+', '#']) else {
+        if !filter.contains(['+', '#']) {
             let entry = self.entries.get(filter.as_bytes());
             return entry.filter(|entry| from <= filter && entry.offset() < end);
+        }
+        let seek = |first: &str| {
+            let bounds = (Bound::Included(first.as_bytes()), Bound::Unbounded);
+            let entries = self.entries.range::<[u8], _>(bounds);
+            entries.map(|entry| (entry.topic(), entry))
         };
-        // `a/#` also matches `a`.
-        let prefix = prefix.trim_end_matches('/');
-        let first = Bound::Included(prefix.max(from).as_bytes());
-        let entries = self.entries.range::<[u8], _>((first, Bound::Unbounded));
-        entries
-            .take_while(|entry| entry.topic().starts_with(prefix))
-            .find(|entry| matches(filter, entry.topic()) && entry.offset() < end)
+        search::find(filter, from, seek, |entry| entry.offset() < end)
     }
 
     fn apply(&mut self, topic: &str, message: Option<&StoredMessage>, offset: i64) {
