@@ -10,7 +10,8 @@
 //!                   2. nothing is allocated by a length that was not checked against a limit.
 //! Source            MQTT 3.1.1 and MQTT 5.0 (OASIS); numbers in brackets are its statements.
 //! Reading order     [`framing`], [`packet`], [`connection`], then [`filter`], [`mapping`],
-//!                   [`record`]; [`store`], [`outbound`] and [`retained`] for state that lasts.
+//!                   [`record`]; [`store`], [`outbound`] and [`retained`] for state that lasts;
+//!                   [`routing`] for which subscriber gets which record.
 #![forbid(unsafe_code)]
 
 pub mod bridge;
@@ -28,6 +29,7 @@ pub mod password;
 pub mod reason;
 pub mod record;
 pub mod retained;
+pub mod routing;
 pub mod session;
 pub mod share;
 #[cfg(test)]

@@ -38,6 +38,24 @@ pub const SESSION_BYTES_MAX: usize = 6 * 1024 * 1024;
 /// Beyond it a new subscription also gets some older messages.
 pub const BEGINS_MAX: usize = 2_000;
 
+/// Subscriptions of one client that are compared with its messages one by one. More get an index,
+/// which takes about as much memory again.
+pub const UNINDEXED_SUBSCRIPTIONS_MAX: usize = 100;
+
+/// Ranges of matched offsets that are kept for a subscriber and partition, 16 bytes each. Beyond it
+/// the log is matched again for the subscriber when it has taken these.
+pub const MATCHED_RANGES_MAX: usize = 32;
+
+/// Other records between two matches that still share a range: one read covers them anyway.
+pub const MATCHED_GAP_MAX: i64 = 4;
+
+/// Three matches within so many records are read together. Sparser ones are read one by one.
+pub const MATCHED_DENSE_RECORDS: i64 = 128;
+
+/// Records that are read for offline sessions alone, to take them to the end of a partition. Those
+/// that are further back wait until a client returns.
+pub const OFFLINE_CATCH_UP_RECORDS_MAX: i64 = 32 * 1024;
+
 /// Bytes of a topic name or filter. Longer: the connection closes (publish) or the filter is
 /// refused.
 pub const TOPIC_BYTES_MAX: usize = 512;

@@ -128,6 +128,12 @@ impl Outbound {
         window
     }
 
+    /// Whether messages of an earlier connection are still to be sent again.
+    #[must_use]
+    pub fn has_resends(&self) -> bool {
+        !self.again.is_empty()
+    }
+
     /// Whether another message may be sent.
     #[must_use]
     pub fn has_room(&self) -> bool {

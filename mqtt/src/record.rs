@@ -198,6 +198,12 @@ impl StoredMessage {
     /// Bytes of memory that it takes, roughly.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.client_id.as_deref().map_or(0, str::len) + self.content_bytes()
+    }
+
+    /// Bytes of its topic, payload and properties: roughly what a subscriber is sent.
+    #[must_use]
+    pub fn content_bytes(&self) -> usize {
         let properties = self.message.properties.as_deref().map_or(0, |all| {
             let pairs = all.user_properties.iter();
             let strings = pairs.flat_map(|(name, value)| [name, value]);
@@ -205,8 +211,7 @@ impl StoredMessage {
             let strings: usize = strings.map(|text| size_of_val(text) + text.len()).sum();
             size_of_val(all) + strings + all.correlation_data.as_ref().map_or(0, Bytes::len)
         });
-        let names = self.message.topic.len() + self.client_id.as_deref().map_or(0, str::len);
-        size_of::<Self>() + names + self.message.payload.len() + properties
+        self.message.topic.len() + self.message.payload.len() + properties
     }
 
     /// Seconds of message expiry that are left at `now_ms`; `Err` when it is over.

@@ -5,9 +5,12 @@
 //!
 //! Source: MQTT 5.0 §3.3.4, §3.8.4.
 
+use std::cell::OnceCell;
+
 use crate::filter::matches;
-use crate::limits::BEGINS_MAX;
+use crate::limits::{BEGINS_MAX, UNINDEXED_SUBSCRIPTIONS_MAX};
 use crate::message::Qos;
+use crate::routing::FilterIndex;
 use crate::session::{Begin, PartitionName, Session, Subscription, subscriptions_before};
 
 /// How a message is delivered under all subscriptions that match it.
@@ -29,6 +32,8 @@ pub struct Subscriptions {
     /// nothing and are not stored: the next connection would read those from the beginning.
     active: usize,
     begins: Vec<Begin>,
+    /// Positions in a long `list`; built when a message needs it.
+    index: OnceCell<Box<FilterIndex<usize>>>,
 }
 
 impl Subscriptions {
@@ -39,6 +44,7 @@ impl Subscriptions {
             list: session.subscriptions.clone(),
             active: session.subscriptions.len(),
             begins: session.begins.clone(),
+            index: OnceCell::new(),
         }
     }
 
@@ -60,6 +66,9 @@ impl Subscriptions {
         if let Some(earlier) = known.find(|one| one.filter == subscription.filter) {
             *earlier = subscription;
         } else if self.list.len() < count_max {
+            if let Some(index) = self.index.get_mut() {
+                index.insert(&subscription.filter.as_str().into(), self.list.len());
+            }
             self.list.push(subscription);
         } else {
             return false;
@@ -73,6 +82,7 @@ impl Subscriptions {
             return false;
         };
         self.list.remove(index);
+        self.index.take();
         let without = |count: usize| count - usize::from(index < count);
         self.active = without(self.active);
         for begin in &mut self.begins {
@@ -114,15 +124,33 @@ impl Subscriptions {
     ) -> Option<Match> {
         let count = subscriptions_before(&self.begins, name, offset).min(self.active);
         let mut found: Option<Match> = None;
-        for one in self.list.iter().take(count) {
+        let mut add = |one: &Subscription| {
             if !one.is_shared() && matches(&one.filter, topic) && !(one.no_local && is_own) {
                 let found = found.get_or_insert_default();
                 found.qos = found.qos.max(one.quality());
                 found.keeps_retain |= one.retain_as_published;
                 found.identifiers.extend(one.identifier);
             }
+        };
+        if self.list.len() <= UNINDEXED_SUBSCRIPTIONS_MAX {
+            self.list.iter().take(count).for_each(add);
+        } else {
+            self.index().visit(topic, &mut |positions| {
+                let begun = positions.iter().filter(|position| **position < count);
+                begun.filter_map(|at| self.list.get(*at)).for_each(&mut add);
+            });
         }
         found
+    }
+
+    fn index(&self) -> &FilterIndex<usize> {
+        self.index.get_or_init(|| {
+            let mut index = FilterIndex::default();
+            for (position, one) in self.list.iter().enumerate() {
+                index.insert(&one.filter.as_str().into(), position);
+            }
+            Box::new(index)
+        })
     }
 
     /// Writes the subscriptions into a session whose cursors are set.
@@ -136,5 +164,40 @@ impl Subscriptions {
             cursors.any(|cursor| cursor.name == begin.name && cursor.offset < begin.offset)
         });
         session.begins.clone_from(&self.begins);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Subscription, Subscriptions, UNINDEXED_SUBSCRIPTIONS_MAX, matches};
+    use crate::simulation::{Random, partition, random_filter, random_topic};
+
+    #[test]
+    fn a_long_list_matches_like_a_short_one() {
+        let (mut random, mut subscriptions) = (Random(1), Subscriptions::default());
+        for identifier in 0..1000 {
+            let subscription = Subscription {
+                filter: random_filter(&mut random),
+                qos: 1,
+                no_local: false,
+                retain_as_published: false,
+                identifier: Some(identifier),
+            };
+            assert!(subscriptions.put(subscription, usize::MAX));
+            if random.one_in(5) {
+                subscriptions.remove(&random_filter(&mut random));
+            }
+            subscriptions.activate();
+            let topic = random_topic(&mut random);
+            let all = subscriptions.all().iter();
+            let matching = all.filter(|one| matches(&one.filter, &topic));
+            let mut expected: Vec<u32> = matching.filter_map(|one| one.identifier).collect();
+            let found = subscriptions.matching(&topic, false, (partition(0), 0));
+            let mut found = found.unwrap_or_default().identifiers;
+            found.sort_unstable();
+            expected.sort_unstable();
+            assert_eq!(found, expected, "{topic}");
+        }
+        assert!(subscriptions.all().len() > UNINDEXED_SUBSCRIPTIONS_MAX);
     }
 }

@@ -10,8 +10,8 @@
 //!                      the one before is closed.
 //! Source            docs/decisions/2026-11-24-mqtt.md, docs/mqtt.md.
 //! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
-//!                   [`wills`], [`subscribe`], [`deliver`], [`shares`], [`bridged`]; for a cluster
-//!                   [`home`], [`relay`], [`leader_reads`].
+//!                   [`wills`], [`subscribe`], [`router`], [`deliver`], [`shares`], [`bridged`];
+//!                   for a cluster [`home`], [`relay`], [`leader_reads`].
 
 mod access;
 pub mod bridge;
@@ -35,6 +35,7 @@ pub(crate) mod refusals;
 mod registry;
 pub mod relay;
 mod retained;
+mod router;
 mod sender;
 mod sessions;
 pub mod shares;
@@ -67,7 +68,7 @@ use runtime::memory_budget::MemoryBudget;
 use storage::disk::Clock as _;
 
 use self::connection::MqttConnection;
-use self::deliver::Deliveries;
+use self::deliver::{Deliveries, Unsaved};
 use self::home::Home;
 use self::leader_reads::Watches;
 use self::login::Login;
@@ -75,6 +76,7 @@ use self::messages::SharedReads;
 use self::metrics::MqttMetrics;
 use self::registry::Holder;
 use self::retained::RetainedIndex;
+use self::router::Router;
 use self::sessions::Sessions;
 use self::shares::Shares;
 use self::timers::Timers;
@@ -103,6 +105,8 @@ pub struct MqttService {
     sessions: Sessions,
     retained: RetainedIndex,
     shares: Shares,
+    router: Rc<Router>,
+    unsaved: Unsaved,
     reads: SharedReads,
     remote_waits: RemoteWaits,
     /// Number of the next wait for a partition of another shard.
@@ -139,6 +143,8 @@ impl MqttService {
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
             shares: Shares::default(),
+            router: Rc::default(),
+            unsaved: Unsaved::default(),
             reads: SharedReads::default(),
             remote_waits: RemoteWaits::default(),
             next_wait: Cell::new(0),
@@ -302,6 +308,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
         retained::expire(&shard);
         sessions::expire(&shard).await;
         users::sweep(&shard).await;
+        router::offline::sweep(&shard);
     }
 }
 

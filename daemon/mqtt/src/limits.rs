@@ -31,9 +31,40 @@ pub(crate) const MQTT_UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
 /// Longest time that a read for an MQTT subscriber waits for something new before it asks again.
 pub(crate) const MQTT_FETCH_WAIT: Duration = Duration::from_secs(60);
 
-/// Time in ms between two savings of the cursors of a session while messages flow. A crash in
-/// between sends what was acknowledged meanwhile again.
-pub(crate) const MQTT_CURSOR_SAVE_MS: u64 = 1_000;
+/// Time from a change of a session's cursors until they are stored. A crash in between sends what
+/// was acknowledged meanwhile again.
+pub(crate) const MQTT_CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Records of a partition after which the cursors of connected sessions are stored although nothing
+/// matched. It bounds what is read for them after a crash.
+pub(crate) const MQTT_CHECKPOINT_RECORDS: i64 = 1 << 20;
+
+/// Bytes that are read at once for all subscribers of a partition.
+pub(crate) const MQTT_FEED_BYTES: usize = 256 * 1024;
+
+/// Bytes that are read for a lagging subscriber whose next messages are far apart.
+pub(crate) const MQTT_SPARSE_READ_BYTES: usize = 1024;
+
+/// Records routed plus messages sent before sockets and disk get a turn: some milliseconds.
+pub(crate) const MQTT_FEED_WORK_PER_TURN: usize = 4096;
+
+/// Committed records of a partition that may wait to be routed. Beyond it publishers are paused.
+pub(crate) const MQTT_FEED_LAG_RECORDS_MAX: i64 = 1024;
+
+/// Longest such pause, so that a slow disk or a flood from Kafka producers does not stop them.
+pub(crate) const MQTT_PUBLISHER_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Pause after a read that found nothing, as at a new leader whose high watermark is still lower.
+pub(crate) const MQTT_EMPTY_READ_PAUSE: Duration = Duration::from_millis(1);
+
+/// Memory in bytes of an offline session in the router, and of each filter, beside the text.
+pub(crate) const MQTT_OFFLINE_ENTRY_BYTES: u64 = 200;
+
+/// Memory in bytes of each partition of an offline session in the router, with all its ranges.
+pub(crate) const MQTT_OFFLINE_PARTITION_BYTES: u64 = 800;
+
+/// Bytes of messages to one subscriber that are collected for one write.
+pub(crate) const MQTT_COALESCED_BYTES_MAX: usize = 16 * 1024;
 
 /// Subscriptions that each MQTT client may have, some 100 bytes each. Further ones are shared.
 pub(crate) const MQTT_SUBSCRIPTIONS_MAX: usize = 100;

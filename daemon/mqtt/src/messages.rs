@@ -1,7 +1,7 @@
 //! Messages of a partition for those who are served from the log.
 //!
-//! What it is        one read of committed batches, made into messages once for all subscribers
-//!                   that stand at the same offset: thousands of them wake up for one record.
+//! What it is        one read of committed batches, decoded once for the router and for the
+//!                   subscribers that need it shortly after.
 //! What it is not    the choice of who gets what.
 //! Invariants        1. memory comes from `mqtt_reads` before anything is read, and stays
 //!                      reserved as long as the messages are kept for others. 2. at most
@@ -10,12 +10,14 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use mqtt::record::StoredMessage;
+use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
@@ -28,8 +30,8 @@ use super::sessions::name_of;
 use super::{home, refusals};
 use crate::MqttService;
 use crate::limits::{
-    MQTT_DECODED_BYTES_MAX, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
-    MQTT_STREAMED_PAYLOAD_BYTES,
+    MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
+    MQTT_SPARSE_READ_BYTES, MQTT_STREAMED_PAYLOAD_BYTES,
 };
 
 /// A message as it is held for subscribers.
@@ -68,21 +70,37 @@ struct SharedRead {
 }
 
 /// The messages of one read.
-struct Messages {
-    /// Each with the bytes that it takes, roughly.
-    messages: Vec<(Read, usize)>,
+pub(super) struct Messages {
+    /// In the order of their offsets.
+    messages: Vec<Read>,
     /// The payloads of those with a tail, by offset.
     payloads: Vec<(i64, Bytes)>,
-    /// Offset behind the last record that was looked at.
-    behind: i64,
+    start: i64,
+    /// The offset after the last record that was decoded.
+    pub(super) end: i64,
+    pub(super) high_watermark: i64,
     _memory: Reservation,
+}
+
+impl Messages {
+    /// Whether the read covers an offset.
+    pub(super) fn holds(&self, offset: i64) -> bool {
+        (self.start..self.end).contains(&offset)
+    }
+
+    /// The messages at these offsets.
+    pub(super) fn range(&self, offsets: Range<i64>) -> &[Read] {
+        let index = |bound| self.messages.partition_point(|(offset, _)| *offset < bound);
+        let found = self.messages.get(index(offsets.start)..index(offsets.end));
+        found.unwrap_or_default()
+    }
 }
 
 /// Messages that are wanted.
 pub(super) struct Wanted {
     pub(super) messages: Vec<Read>,
-    /// Everything before this offset was looked at.
-    pub(super) behind: i64,
+    /// There are no others below this offset.
+    pub(super) end: i64,
     /// Up to this offset (exclusive) messages were made, and are kept for a short while.
     pub(super) decoded_end: i64,
 }
@@ -129,40 +147,48 @@ impl SharedReads {
     }
 }
 
-/// The messages of a partition at `from` and behind it that `is_wanted` says, as many as one source
-/// may hold, when it is its turn to deliver them.
+/// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
 pub(super) async fn read(
     shard: &Rc<Shard>,
     place: Location,
-    from: i64,
+    pending: &Pending,
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
 ) -> Result<Wanted, Unreadable> {
-    let all = read_all(shard, place, from, MQTT_FETCH_BYTES).await?;
+    let bytes_max = match pending.is_dense {
+        true => MQTT_FETCH_BYTES,
+        false => MQTT_SPARSE_READ_BYTES,
+    };
+    let from = pending.offsets.start;
+    let all = read_all(shard, place, from, bytes_max).await?;
     let mut wanted = Wanted {
         messages: Vec::new(),
-        behind: all.behind,
-        decoded_end: all.behind,
+        end: all.end.min(pending.offsets.end),
+        decoded_end: all.end,
     };
-    let mut bytes = 0;
-    for ((offset, stored), record_bytes) in &all.messages {
-        if *offset < from || !is_wanted(*offset, &stored.stored) {
+    let (mut bytes, mut examined) = (0, 1);
+    for (offset, message) in all.range(from..wanted.end) {
+        examined += 1;
+        if !is_wanted(*offset, &message.stored) {
             continue;
         }
-        if !wanted.messages.is_empty() && bytes + record_bytes > MQTT_HELD_BYTES_MAX {
+        bytes += message.stored.size_bytes();
+        if !wanted.messages.is_empty() && bytes > MQTT_HELD_BYTES_MAX {
             // What a slow client waits for is in the log.
-            wanted.behind = *offset;
+            wanted.end = *offset;
             break;
         }
-        bytes += record_bytes;
-        wanted.messages.push((*offset, Rc::clone(stored)));
+        wanted.messages.push((*offset, Rc::clone(message)));
     }
     drop(all);
-    let looked_at = wanted.behind.abs_diff(from);
-    shard.budgets().deliveries.admit(shard, looked_at).await;
+    if wanted.end <= from {
+        monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await;
+    }
+    shard.budgets().deliveries.admit(shard, examined).await;
     Ok(wanted)
 }
 
-async fn read_all(
+/// All messages of about `bytes_max` from an offset on, or a cached read that holds the offset.
+pub(super) async fn read_all(
     shard: &Rc<Shard>,
     place: Location,
     from: i64,
@@ -182,7 +208,7 @@ async fn read_all(
     service.reads.add(&read);
     let found = fetch_all(shard, place, from, bytes_max).await;
     // What is empty or unreadable now may be different when the next one comes.
-    let is_kept = found.as_ref().is_ok_and(|found| found.behind > from);
+    let is_kept = found.as_ref().is_ok_and(|found| found.end > from);
     if !is_kept {
         service.reads.remove(&read);
     }
@@ -203,7 +229,7 @@ impl SharedRead {
 
     fn holds(&self, offset: i64) -> bool {
         let found = self.found.get().and_then(|found| found.as_ref().ok());
-        found.is_some_and(|found| self.from <= offset && offset < found.behind)
+        found.is_some_and(|found| found.holds(offset))
     }
 
     async fn wait(&self) -> Result<Rc<Messages>, Unreadable> {
@@ -234,8 +260,10 @@ async fn fetch_all(
         .and_then(|topic| Some((&topic.name, service.outgoing.rule(&topic.name)?)));
     let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
     let mut payloads = Vec::new();
+    // The first batch comes whole, and a small read should not decode all of a large one.
+    let decoded_bytes_max = MQTT_DECODED_BYTES_MAX.min(bytes_max * 32);
     let behind = for_each_record(fetched.pieces, from, |record| {
-        if decoded_bytes >= MQTT_DECODED_BYTES_MAX {
+        if decoded_bytes >= decoded_bytes_max {
             rest.get_or_insert(record.offset);
             return;
         }
@@ -264,14 +292,15 @@ async fn fetch_all(
         if tail.is_some() {
             payloads.push((offset, std::mem::take(&mut stored.message.payload)));
         }
-        let held_bytes = stored.size_bytes();
-        messages.push(((offset, Rc::new(Deliverable { stored, tail })), held_bytes));
+        messages.push((offset, Rc::new(Deliverable { stored, tail })));
     });
     service.reads.count.set(service.reads.count.get() + 1);
     Ok(Rc::new(Messages {
         messages,
         payloads,
-        behind: rest.unwrap_or(behind).max(fetched.log_start_offset),
+        start: from,
+        end: rest.unwrap_or(behind).max(fetched.log_start_offset),
+        high_watermark: fetched.high_watermark,
         _memory: memory,
     }))
 }
@@ -283,8 +312,7 @@ pub(super) async fn read_one(
     offset: i64,
 ) -> Result<Option<Rc<Deliverable>>, Unreadable> {
     let found = read_all(shard, place, offset, MQTT_RETAINED_BATCH_BYTES).await?;
-    let mut messages = found.messages.iter().map(|(read, _)| read);
-    let found = messages.find(|(at, _)| *at == offset);
+    let found = found.range(offset..offset + 1).first();
     Ok(found.map(|(_, message)| Rc::clone(message)))
 }
 

@@ -225,7 +225,7 @@ static GROUPS: Family = Family {
 };
 static READS: Family = Family {
     name: "sluice_mqtt_subscriber_reads_total",
-    help: "Reads of a partition for MQTT subscribers; those at the same offset share one.",
+    help: "Reads of a partition for MQTT subscribers; all that are up to date share one.",
     kind: Kind::Counter,
 };
 static DROPPED: Family = Family {

@@ -16,7 +16,7 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 
 use super::connection::MqttConnection;
-use super::deliver::{Deliveries, send, wait_for_room};
+use super::deliver::{Deliveries, schedule_save, send, wait_for_room};
 use super::limits::MQTT_RETAINED_AT_ONCE;
 use super::messages::Deliverable;
 use super::retained;
@@ -51,6 +51,11 @@ impl Owed {
             end,
         });
         self.backlog.borrow_mut().set(filter, missing);
+    }
+
+    /// False if [`Owed::has`] is known to be false without asking the index.
+    pub(super) fn may_have(&self, topic: &str) -> bool {
+        self.is_looking_up.get() || self.backlog.borrow().end_for(topic).is_some()
     }
 
     /// Whether the retained message of a topic is still to be sent.
@@ -88,6 +93,7 @@ pub(super) fn start(
     drop(monoio::spawn(async move {
         send_all(&shard, &connection, &deliveries).await;
         deliveries.owed.is_sending.set(false);
+        schedule_save(&shard, &deliveries);
         // Later messages of the same topics may wait for it.
         deliveries.give_room();
     }));

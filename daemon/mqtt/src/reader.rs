@@ -16,6 +16,7 @@ use runtime::stream::{Reader, Stream};
 
 use super::connection::MqttConnection;
 use super::open;
+use super::router::offline;
 use super::sender::Sender;
 use crate::MqttService;
 use crate::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
@@ -63,10 +64,14 @@ async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     connection.finish_held().await;
     connection.handle_lost(shard);
     open::finish(shard, connection).await;
+    if connection.expiry_seconds.get() > 0 && !shard.is_stopping() {
+        offline::handle_disconnected(shard, connection.client_id());
+    }
     connection.finish_sending().await;
 }
 
 async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: Reader) -> Reader {
+    let service = shard.service::<MqttService>();
     let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
     while !connection.is_closed() {
         shard.watch_memory();
@@ -79,8 +84,12 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         (result, buffer) = half.read(buffer).await;
         let Ok(count @ 1..) = result else { break };
         shard.metrics().count_received(count);
+        let publishes = service.metrics.received.get().publishes;
         if !connection.handle_bytes(shard, &buffer) {
             break;
+        }
+        if service.router.is_lagging() && service.metrics.received.get().publishes > publishes {
+            Box::pin(service.router.wait_for_feeds()).await;
         }
         let is_full = buffer.capacity() == count;
         buffer.clear();

@@ -19,6 +19,7 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
+use super::router::offline::{self, Known};
 use super::{home, member, open, owed, refusals, retained, sessions, sys};
 use crate::MqttService;
 
@@ -67,6 +68,10 @@ pub(super) async fn subscribe(
         } else {
             let wants_retained = wants_retained(&deliveries, request);
             let reason = take(connection, (request, subscribe.identifier), count_max);
+            if !reason.is_error() && !deliveries.has_ended() {
+                let registration = deliveries.register(shard, connection);
+                registration.subscribe(&request.filter);
+            }
             if wants_retained && !reason.is_error() {
                 retained_filters.push(Arc::clone(&request.filter));
             }
@@ -74,7 +79,7 @@ pub(super) async fn subscribe(
         };
         reasons.push(reason);
     }
-    deliver::open_sources(shard, connection, &deliveries).await;
+    deliver::open_sources(shard, connection, &deliveries, Known::new()).await;
     if deliveries.has_ended() || connection.sequence.is_aborted() {
         return;
     }
@@ -198,7 +203,8 @@ pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
         return;
     }
     let deliveries = connection.deliveries();
-    deliver::open_sources(shard, connection, &deliveries).await;
+    let known = offline::take(shard, connection.client_id(), session).await;
+    deliver::open_sources(shard, connection, &deliveries, known).await;
     sys::start(shard, connection, &deliveries, &[]);
     // Behind that, as for new filters: what is published in between comes as retained.
     for (filter, from) in &session.retained {

@@ -1,22 +1,26 @@
 //! Messages to a subscriber, read from the log.
 //!
-//! What it is        one task per subscriber and partition that may hold its messages: it reads
-//!                   what is committed, from the subscriber's cursor on, and sends what a filter
-//!                   matches. A subscriber that is slow reads later; nothing queues up for it.
+//! What it is        the state of a subscriber: its subscriptions, its send window and the
+//!                   partitions for which it is in the [`super::router`]. A subscriber that is slow
+//!                   reads later; no message queues up for it.
 //! Invariants        1. a message of a partition is sent after all earlier ones. 2. messages
 //!                      that are not acknowledged fit the window of the client. 3. the cursor that
 //!                      is kept never passes a message that was not acknowledged.
-//! Reading order     [`super::subscribe`], [`sources`], [`deliver`], [`super::owed`].
+//! Reading order     [`super::subscribe`], [`sources`], [`pending`], [`super::owed`].
 
 mod outbox;
+mod pending;
+mod quota;
+mod saving;
 mod sources;
 
 pub(super) use self::outbox::{release, send};
+pub(super) use self::saving::{Unsaved, schedule_save};
 pub(super) use self::sources::{handle_topic_created, has_room_for, open_sources};
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
@@ -26,18 +30,17 @@ use mqtt::session::{Cursor, PartitionName, Session, Subscription};
 use mqtt::subscriptions::{Match, Subscriptions};
 use node::append::Location;
 use node::shard::Shard;
-use runtime::memory_budget::MemoryBudget;
+use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
 
 use self::outbox::Outbox;
 use super::connection::MqttConnection;
 use super::member::Memberships;
-use super::messages::Deliverable;
 use super::owed::Owed;
+use super::refusals;
+use super::router::{Registration, Subscriber};
 use super::sessions::name_of;
 use super::sys::SysFeed;
-use super::{now_ms, open, refusals};
-use crate::limits::MQTT_CURSOR_SAVE_MS;
 
 /// What a connection with subscriptions keeps.
 pub(super) struct Deliveries {
@@ -46,9 +49,14 @@ pub(super) struct Deliveries {
     outbox: Outbox,
     pub(super) sys: OnceCell<Rc<SysFeed>>,
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
-    /// Of the one source that reads and sends.
+    registration: OnceCell<Registration>,
+    /// Set with `registration`.
+    connection: OnceCell<Weak<MqttConnection>>,
+    /// Of the one source that reads the log and sends.
     turn: Rc<MemoryBudget>,
-    /// Where the session goes on, until its partitions are read.
+    /// That source waits here for the window.
+    room: Notify,
+    /// Where the session goes on in partitions that are not read yet, or not any more.
     cursors: RefCell<Vec<Cursor>>,
     /// What was made behind this version of the catalog, while the client was away, has no cursor
     /// and is read from its beginning; `u64::MAX` when that is done.
@@ -57,18 +65,19 @@ pub(super) struct Deliveries {
     pub(super) memberships: Memberships,
     ended: Cell<bool>,
     end: Notify,
-    saved_ms: Cell<u64>,
+    is_unsaved: Cell<bool>,
+    is_throttled: Cell<bool>,
 }
 
 /// A partition that is read for the subscriber.
 struct Source {
     place: Location,
-    /// First offset not looked at.
-    next: Cell<i64>,
-    /// Messages before it were published while the client was away: QoS 0 is not sent.
-    live_from: i64,
-    /// It waits here for the window.
-    room: Notify,
+    /// Messages before it were published while the client was away: QoS 0 is not sent. `None` if
+    /// the partition was unreadable when it returned.
+    live_from: Option<i64>,
+    /// A task reads its pending records from the log.
+    is_reading: Cell<bool>,
+    _memory: Reservation,
 }
 
 impl Deliveries {
@@ -80,7 +89,10 @@ impl Deliveries {
             outbox: Outbox::default(),
             sys: OnceCell::new(),
             sources: RefCell::default(),
+            registration: OnceCell::new(),
+            connection: OnceCell::new(),
             turn: MemoryBudget::new("turn", 1),
+            room: Notify::default(),
             cursors: RefCell::new(session.cursors.clone()),
             made_behind: Cell::new(if is_new {
                 u64::MAX
@@ -91,7 +103,23 @@ impl Deliveries {
             memberships: Memberships::default(),
             ended: Cell::new(false),
             end: Notify::default(),
-            saved_ms: Cell::new(0),
+            is_unsaved: Cell::new(false),
+            is_throttled: Cell::new(false),
+        })
+    }
+
+    /// Its entry in the router, made with its present filters. Not after [`Deliveries::end`].
+    pub(super) fn register(&self, shard: &Shard, connection: &Rc<MqttConnection>) -> &Registration {
+        assert!(!self.ended.get(), "nothing would remove the entry");
+        self.connection.get_or_init(|| Rc::downgrade(connection));
+        self.registration.get_or_init(|| {
+            let subscriber: Rc<dyn Subscriber> = Rc::<MqttConnection>::clone(connection);
+            let registration = Registration::new(shard, Some(subscriber));
+            let subscriptions = self.subscriptions.borrow();
+            for one in subscriptions.all().iter().filter(|one| !one.is_shared()) {
+                registration.subscribe(&one.filter.as_str().into());
+            }
+            registration
         })
     }
 
@@ -109,6 +137,7 @@ impl Deliveries {
                 .backlog
                 .borrow_mut()
                 .handle_acknowledged(packet_id);
+            schedule_save(shard, self);
             self.give_room();
         }
     }
@@ -132,6 +161,9 @@ impl Deliveries {
     /// Removes the subscription to a filter; false when there is none.
     pub(super) fn drop_subscription(&self, filter: &str) -> bool {
         self.owed.backlog.borrow_mut().handle_unsubscribed(filter);
+        if let Some(registration) = self.registration.get() {
+            registration.unsubscribe(filter);
+        }
         self.subscriptions.borrow_mut().remove(filter)
     }
 
@@ -148,7 +180,8 @@ impl Deliveries {
     }
 
     fn has_window(&self, needs_window: bool) -> bool {
-        self.outbox.has_capacity() && (!needs_window || self.outbound.borrow().has_room())
+        let is_free = self.outbox.has_capacity() && !self.is_throttled.get();
+        is_free && (!needs_window || self.outbound.borrow().has_room())
     }
 
     /// Sets the QoS of a delivery. Above 0 it enters the window, and its identifier is returned.
@@ -168,9 +201,7 @@ impl Deliveries {
     /// There may be room, or what was waited for is sent.
     pub(super) fn give_room(&self) {
         self.owed.room.notify();
-        for source in self.sources.borrow().values() {
-            source.room.notify();
-        }
+        self.room.notify();
         self.memberships.give_room();
         if let Some(feed) = self.sys.get() {
             feed.room.notify();
@@ -180,6 +211,11 @@ impl Deliveries {
     /// The connection has ended: nothing more is sent.
     pub(super) fn end(&self) {
         self.ended.set(true);
+        self.cursors.replace(self.current_cursors());
+        self.sources.take();
+        if let Some(registration) = self.registration.get() {
+            registration.end();
+        }
         self.end.notify();
         if let Some(feed) = self.sys.get() {
             feed.changed.notify();
@@ -189,25 +225,31 @@ impl Deliveries {
 
     /// What is kept of the subscriber.
     pub(super) fn snapshot(&self, session: &mut Session) {
-        let outbound = self.outbound.borrow();
-        let sources = self.sources.borrow();
-        let cursor = |(name, source): (&PartitionName, &Rc<Source>)| Cursor {
-            name: *name,
-            offset: source.oldest(&outbound),
-        };
-        let cursors = self.cursors.borrow();
-        let not_read = cursors
-            .iter()
-            .filter(|one| !sources.contains_key(&one.name));
-        session.cursors = sources
-            .iter()
-            .map(cursor)
-            .chain(not_read.copied())
-            .collect();
+        session.cursors = self.current_cursors();
         self.subscriptions.borrow_mut().snapshot(session);
         session.catalog_version = session.catalog_version.min(self.made_behind.get());
         session.retained = self.owed.backlog.borrow().snapshot();
-        session.set_window(outbound.window());
+        session.set_window(self.outbound.borrow().window());
+    }
+
+    fn current_cursors(&self) -> Vec<Cursor> {
+        let (sources, cursors) = (self.sources.borrow(), self.cursors.borrow());
+        let cursor = |&name: &PartitionName| {
+            let offset = self.oldest(name)?;
+            Some(Cursor { name, offset })
+        };
+        let not_read = cursors
+            .iter()
+            .filter(|one| !sources.contains_key(&one.name));
+        let read = sources.keys().filter_map(cursor);
+        read.chain(not_read.copied()).collect()
+    }
+
+    /// The first offset that the client may not have, in a partition that is read.
+    fn oldest(&self, name: PartitionName) -> Option<i64> {
+        let next = self.registration.get()?.cursor(name)?;
+        let unacknowledged = self.outbound.borrow().oldest(name);
+        Some(unacknowledged.map_or(next, |offset| offset.min(next)))
     }
 
     /// Where the session goes on in a partition that is not read yet.
@@ -229,10 +271,10 @@ impl Deliveries {
 
     /// New filters begin at the end of a partition, of which older messages may still wait.
     fn begin_opening(&self, source: &Source, end: i64) {
-        let (name, oldest) = (
-            name_of(source.place),
-            source.oldest(&self.outbound.borrow()),
-        );
+        let name = name_of(source.place);
+        let Some(oldest) = self.oldest(name) else {
+            return;
+        };
         if !self.subscriptions.borrow_mut().begin_at(name, oldest, end) {
             refusals::SUBSCRIPTION_START.reached(format_args!("{} messages", end - oldest));
         }
@@ -241,60 +283,6 @@ impl Deliveries {
     async fn wait_for_end(&self) {
         self.end.until(|| self.ended.get()).await;
     }
-}
-
-impl Source {
-    /// The first offset that the client may not have.
-    fn oldest(&self, outbound: &Outbound) -> i64 {
-        let unacknowledged = outbound.oldest(name_of(self.place));
-        unacknowledged.unwrap_or(i64::MAX).min(self.next.get())
-    }
-}
-
-async fn deliver(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    deliveries: &Rc<Deliveries>,
-    source: &Source,
-    (offset, message): (i64, Rc<Deliverable>),
-) {
-    let (stored, name) = (&message.stored, name_of(source.place));
-    let is_own = stored.client_id.as_deref() == Some(&*connection.client_id());
-    let Some(found) = deliveries.matching(&stored.message.topic, is_own, (name, offset)) else {
-        return;
-    };
-    let Ok(expiry_seconds) = stored.expiry_left(shard.expiry_clock_ms()) else {
-        return;
-    };
-    let qos = found.qos.min(stored.message.qos);
-    let needs_window = qos != Qos::AtMostOnce;
-    if !needs_window && offset < source.live_from {
-        return;
-    }
-    let topic = &stored.message.topic;
-    while !deliveries.ended.get() && deliveries.owed.has(shard, topic).await {
-        source.room.wait().await;
-    }
-    wait_for_room(connection, deliveries, (&source.room, needs_window)).await;
-    if deliveries.ended.get() || deliveries.outbound.borrow().was_delivered(name, offset) {
-        return;
-    }
-    if connection.session.is_revoked(shard) {
-        // The message stays in the session until its user is back with the new password.
-        deliveries.end();
-        return connection.end(shard, ReasonCode::NotAuthorized);
-    }
-    if !connection.may_receive(shard, topic) {
-        return;
-    }
-    let mut delivery = Delivery {
-        retain: found.keeps_retain && stored.message.retain,
-        identifiers: found.identifiers,
-        expiry_seconds,
-        ..Delivery::default()
-    };
-    deliveries.begin(&mut delivery, qos, (name, offset));
-    send(shard, connection, deliveries, message, delivery);
 }
 
 /// PUBREC: the client has a message with QoS 2.
@@ -317,6 +305,7 @@ pub(super) fn handle_pubrec(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, 
         .backlog
         .borrow_mut()
         .handle_acknowledged(packet_id);
+    schedule_save(shard, &deliveries);
     release(shard, connection, &deliveries, &[packet_id]);
 }
 
@@ -344,22 +333,4 @@ pub(super) async fn wait_for_room(
             room.wait().await;
         }
     }
-}
-
-/// Keeps the cursors of a session that outlives its connection, not more often than it is worth.
-fn save_now_and_then(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    deliveries: &Rc<Deliveries>,
-) {
-    let now_ms = now_ms(shard);
-    if now_ms < deliveries.saved_ms.get() + MQTT_CURSOR_SAVE_MS {
-        return;
-    }
-    deliveries.saved_ms.set(now_ms);
-    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-    drop(monoio::spawn(async move {
-        // The next one tries again.
-        let _saved: bool = open::save_now(&shard, &connection).await;
-    }));
 }

@@ -11,9 +11,9 @@ use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
 
-use super::Deliveries;
+use super::{Deliveries, quota};
 use crate::connection::MqttConnection;
-use crate::limits::MQTT_HELD_BYTES_MAX;
+use crate::limits::{MQTT_COALESCED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
 use crate::messages::Deliverable;
 use crate::{MqttService, refusals, sessions};
 
@@ -24,6 +24,8 @@ pub(super) struct Outbox {
     /// Bytes of the messages that are not written yet.
     bytes: Cell<usize>,
     is_draining: Cell<bool>,
+    /// Inside [`coalesce`], the bytes that are encoded and not written.
+    coalesced_bytes: Cell<Option<usize>>,
 }
 
 enum Packet {
@@ -62,12 +64,29 @@ pub(crate) fn send(
     message: Rc<Deliverable>,
     delivery: Delivery,
 ) {
+    let tail_bytes = message.tail.map_or(0, |tail| tail.bytes);
+    let bytes = message.stored.content_bytes() + tail_bytes;
+    quota::charge(shard, connection, deliveries, bytes);
     submit(
         shard,
         connection,
         deliveries,
         Packet::Publish(message, delivery),
     );
+}
+
+/// Joins the small messages that `send_many` sends into few writes.
+pub(super) fn coalesce<T>(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    deliveries: &Deliveries,
+    send_many: impl FnOnce() -> T,
+) -> T {
+    deliveries.outbox.coalesced_bytes.set(Some(0));
+    let result = send_many();
+    deliveries.outbox.coalesced_bytes.set(None);
+    connection.flush(shard);
+    result
 }
 
 /// Sends PUBREL for these identifiers.
@@ -125,6 +144,13 @@ async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &
         }
         for packet in packets {
             connection.sender.written().await;
+            if let Packet::Publish(message, _) = &packet
+                && !connection.may_receive(shard, &message.stored.message.topic)
+            {
+                // The right was removed during the commit. The message is in the stored window,
+                // which the next connection settles.
+                return connection.end(shard, ReasonCode::NotAuthorized);
+            }
             outbox.bytes.set(outbox.bytes.get() - packet.size_bytes());
             write(shard, connection, deliveries, &packet);
         }
@@ -161,5 +187,13 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
     }
     let metrics = &shard.service::<MqttService>().metrics;
     metrics.count_delivered(content.payload.len() + tail_bytes);
+    let coalesced = &deliveries.outbox.coalesced_bytes;
+    let bytes = coalesced
+        .get()
+        .map(|sum| sum + message.stored.content_bytes());
+    if message.tail.is_none() && bytes.is_some_and(|bytes| bytes < MQTT_COALESCED_BYTES_MAX) {
+        return coalesced.set(bytes);
+    }
+    coalesced.set(bytes.map(|_| 0));
     connection.flush_with(shard, message.tail);
 }

@@ -13,10 +13,10 @@ use node::shard::Shard;
 use tracing::warn;
 
 use super::super::registry::owner_of;
-use super::super::{now_ms, sessions};
+use super::super::sessions;
 use super::{Group, Member};
 use crate::MqttService;
-use crate::limits::MQTT_CURSOR_SAVE_MS;
+use crate::limits::MQTT_CURSOR_SAVE_INTERVAL;
 
 /// Takes a group that was kept.
 pub(crate) fn receive(shard: &Rc<Shard>, name: &str, value: Option<&[u8]>) {
@@ -143,6 +143,9 @@ fn end(shard: &Rc<Shard>, group: &Rc<Group>) {
     }
     drop(groups);
     group.ended.set(true);
+    if let Some(registration) = group.registration.get() {
+        registration.end();
+    }
     group.end.notify();
     group.wake();
     let questions = std::mem::take(&mut *group.questions.borrow_mut());
@@ -164,10 +167,11 @@ pub(super) async fn save(shard: &Rc<Shard>, group: &Rc<Group>) -> bool {
         for name in names {
             if catalog.topic_by_id(&name.topic_id).is_none() {
                 rules.handle_closed(name);
+            } else if let Some(next) = group.registration.get().and_then(|one| one.cursor(name)) {
+                rules.handle_passed(name, next);
             }
         }
     }
-    group.saved_ms.set(now_ms(shard));
     group.is_kept.set(true);
     let kept = KeptGroup {
         cursors: group.rules.borrow().cursors(),
@@ -181,18 +185,17 @@ pub(super) async fn save(shard: &Rc<Shard>, group: &Rc<Group>) -> bool {
     written.is_ok()
 }
 
-/// Keeps the cursors of a group, not more often than it is worth.
-pub(super) fn save_now_and_then(shard: &Rc<Shard>, group: &Rc<Group>) {
-    let is_due = now_ms(shard) >= group.saved_ms.get() + MQTT_CURSOR_SAVE_MS;
-    if !group.is_kept.get() || !is_due {
+/// Stores the cursors of a group a second after they have moved.
+pub(super) fn schedule_save(shard: &Rc<Shard>, group: &Rc<Group>) {
+    if !group.is_kept.get() || group.is_unsaved.replace(true) {
         return;
     }
-    group.saved_ms.set(now_ms(shard));
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
     drop(monoio::spawn(async move {
-        if group.is_kept.get() {
-            // The next one tries again.
-            let _saved: bool = save(&shard, &group).await;
+        monoio::time::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+        group.is_unsaved.set(false);
+        if group.is_kept.get() && !save(&shard, &group).await {
+            schedule_save(&shard, &group);
         }
     }));
 }

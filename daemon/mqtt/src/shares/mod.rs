@@ -15,7 +15,7 @@
 mod kept;
 mod reading;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -35,6 +35,7 @@ use runtime::notify::Notify;
 use self::reading::Source;
 use super::messages::Deliverable;
 use super::registry::Holder;
+use super::router::Registration;
 use super::sessions;
 use super::{home, refusals};
 use crate::limits::MQTT_GROUPS_MAX;
@@ -58,6 +59,7 @@ struct Group {
     members: RefCell<BTreeMap<Arc<str>, Member>>,
     questions: RefCell<BTreeMap<Holder, CallAnswer<Option<Given>>>>,
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
+    registration: OnceCell<Registration>,
     /// What was made behind this version of the catalog, while the broker did not know the group,
     /// has no cursor and is read from its beginning; `u64::MAX` when that is done.
     made_behind: Cell<u64>,
@@ -70,7 +72,8 @@ struct Group {
     is_kept: Cell<bool>,
     /// It was committed there.
     is_stored: Cell<bool>,
-    saved_ms: Cell<u64>,
+    /// Its cursors have moved, and a task will store them.
+    is_unsaved: Cell<bool>,
 }
 
 /// A client of a group.
@@ -170,6 +173,7 @@ impl Group {
             members: RefCell::default(),
             questions: RefCell::default(),
             sources: RefCell::default(),
+            registration: OnceCell::new(),
             made_behind: Cell::new(kept.catalog_version),
             ended: Cell::new(false),
             end: Notify::default(),
@@ -177,7 +181,7 @@ impl Group {
             returned_room: Notify::default(),
             is_kept: Cell::new(is_kept),
             is_stored: Cell::new(is_kept),
-            saved_ms: Cell::new(0),
+            is_unsaved: Cell::new(false),
         })
     }
 
@@ -312,7 +316,7 @@ pub(super) fn acknowledge(
         .borrow_mut()
         .handle_acknowledged(holder, name, offset);
     if is_news {
-        kept::save_now_and_then(shard, &group);
+        kept::schedule_save(shard, &group);
     }
 }
 

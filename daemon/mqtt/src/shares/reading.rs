@@ -1,4 +1,5 @@
-//! What a group reads: one task per partition, and one for messages that came back.
+//! What a group reads: a task for each partition in which the router has matched records for it,
+//! and one for messages that came back.
 //!
 //! Invariants        1. nothing is read before a member asks. 2. while messages that came back wait
 //!                   to be given away, nothing newer is.
@@ -11,13 +12,15 @@ use kafka_lite::catalog::Topic;
 use mqtt::filter::matches;
 use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
+use mqtt::routing::Progress;
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
 
-use super::super::fetch::{start_offset, wait_for_more, wait_until_retry};
-use super::super::messages::{self, Deliverable};
+use super::super::fetch::{start_offset, wait_until_retry};
+use super::super::messages::{self, Deliverable, Messages};
+use super::super::router::{Registration, Subscriber};
 use super::super::sessions::name_of;
 use super::{Group, kept};
 
@@ -28,6 +31,8 @@ pub(super) struct Source {
     live_from: Cell<i64>,
     /// Its task waits here for a member that asks.
     pub(super) room: Notify,
+    /// That task runs.
+    is_reading: Cell<bool>,
 }
 
 /// Reads the partitions that may hold messages of the group: from its cursors where it has some,
@@ -82,29 +87,64 @@ fn add_source(
         place,
         live_from: Cell::new(live_from),
         room: Notify::default(),
+        is_reading: Cell::new(false),
     });
-    sources.insert(name, Rc::clone(&source));
+    sources.insert(name, source);
     drop(sources);
-    let (shard, group) = (Rc::clone(shard), Rc::clone(group));
-    drop(monoio::spawn(async move {
-        run_source(&shard, &group, &source, next).await;
-        group.sources.borrow_mut().remove(&name);
-    }));
+    let registration = group.registration.get_or_init(|| {
+        let subscriber: Rc<dyn Subscriber> = Rc::<Group>::clone(group);
+        let registration = Registration::new(shard, Some(subscriber));
+        registration.subscribe(&group.filter);
+        registration
+    });
+    registration.attach(shard, place, Progress::at(next));
 }
 
-/// Gives away the messages of one partition until the group or the partition ends.
-async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>, first: i64) {
+impl Subscriber for Group {
+    fn handle_matched(
+        self: Rc<Self>,
+        shard: &Rc<Shard>,
+        name: PartitionName,
+        _read: Option<&Messages>,
+    ) -> usize {
+        let source = self.sources.borrow().get(&name).cloned();
+        if let Some(source) = source.filter(|source| !source.is_reading.replace(true)) {
+            let shard = Rc::clone(shard);
+            drop(monoio::spawn(async move {
+                run_source(&shard, &self, &source).await;
+                source.is_reading.set(false);
+                let registration = self.registration.get();
+                if registration.is_none_or(|one| one.cursor(name).is_none()) {
+                    self.handle_deleted(name);
+                }
+            }));
+        }
+        0
+    }
+
+    fn handle_deleted(&self, name: PartitionName) {
+        // A task that waits for a member is woken through this list.
+        let mut sources = self.sources.borrow_mut();
+        sources.retain(|other, source| *other != name || source.is_reading.get());
+    }
+
+    fn handle_checkpoint(self: Rc<Self>, shard: &Rc<Shard>) {
+        kept::schedule_save(shard, &self);
+    }
+}
+
+/// Gives away the pending messages of one partition.
+async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
     let name = name_of(source.place);
-    let mut next = first;
-    loop {
-        if !wait_for_more(shard, source.place, next, group.wait_for_end()).await {
-            return;
-        }
-        if !wait_for_question(group, &source.room, false).await {
-            return;
-        }
+    let Some(registration) = group.registration.get() else {
+        return;
+    };
+    while registration.pending(name).is_some()
+        && wait_for_question(group, &source.room, false).await
+        && let Some(pending) = registration.pending(name)
+    {
         let is_wanted = |_, stored: &StoredMessage| matches(&group.filter, &stored.message.topic);
-        let Ok(read) = messages::read(shard, source.place, next, is_wanted).await else {
+        let Ok(read) = messages::read(shard, source.place, &pending, is_wanted).await else {
             match group.wait_until_retry(shard, source.place).await {
                 true => continue,
                 false => return,
@@ -115,9 +155,8 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>, f
                 return;
             }
         }
-        next = read.behind;
-        group.rules.borrow_mut().handle_passed(name, next);
-        kept::save_now_and_then(shard, group);
+        registration.consume(shard, name, read.end);
+        kept::schedule_save(shard, group);
     }
 }
 

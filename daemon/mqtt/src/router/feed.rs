@@ -1,0 +1,200 @@
+//! The reads of one partition for all subscribers of a shard.
+//!
+//! One task follows the end of the log. A second one runs while subscribers catch up, so that they
+//! do not delay the others. Neither ever waits for a client.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use mqtt::session::PartitionName;
+use node::append::Location;
+use node::shard::Shard;
+use runtime::notify::Step;
+
+use super::{Router, router};
+use crate::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
+use crate::limits::{
+    MQTT_CHECKPOINT_RECORDS, MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_FEED_LAG_RECORDS_MAX,
+    MQTT_FEED_WORK_PER_TURN, MQTT_LEADER_POLL_INTERVAL,
+};
+use crate::messages;
+use crate::sessions::name_of;
+
+pub(super) struct Feed {
+    place: Location,
+    pub(super) first_head: Cell<Option<i64>>,
+    is_catching_up: Cell<bool>,
+    /// It counts in [`Router::lagging_count`].
+    is_lagging: Cell<bool>,
+    stopped: Step,
+}
+
+impl Feed {
+    fn set_lagging(&self, router: &Router, is_lagging: bool) {
+        if self.is_lagging.replace(is_lagging) == is_lagging {
+            return;
+        }
+        let count = router.lagging_count.get();
+        let count = if is_lagging { count + 1 } else { count - 1 };
+        router.lagging_count.set(count);
+        if count == 0 {
+            router.caught_up.notify();
+        }
+    }
+}
+
+pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
+    let feed = Rc::new(Feed {
+        place,
+        first_head: Cell::new(None),
+        is_catching_up: Cell::new(false),
+        is_lagging: Cell::new(false),
+        stopped: Step::default(),
+    });
+    let (shard, own) = (Rc::clone(shard), Rc::clone(&feed));
+    drop(monoio::spawn(async move {
+        // Boxed, so that its state takes no memory while the feed waits.
+        Box::pin(find_head(&shard, &own)).await;
+        follow(&shard, &own).await;
+        own.set_lagging(router(&shard), false);
+    }));
+    feed
+}
+
+pub(super) fn stop(router: &Router, name: PartitionName) {
+    let feed = router.feeds.borrow_mut().remove(&name);
+    if let Some(feed) = feed {
+        feed.stopped.take();
+    }
+}
+
+async fn find_head(shard: &Rc<Shard>, feed: &Rc<Feed>) {
+    let place = feed.place;
+    while !feed.stopped.is_taken() {
+        let exists = || shard.catalog().topic_by_id(&place.topic_id.0).is_some();
+        match end_offset(shard, place).await {
+            Ok(_) if feed.stopped.is_taken() => {}
+            Ok(end) => {
+                feed.first_head.set(Some(end));
+                let core = &router(shard).core;
+                core.borrow_mut().handle_end(name_of(place), end);
+                return catch_up(shard, feed);
+            }
+            // The call itself has waited for a leader.
+            Err(Unreadable) if shard.is_clustered() && !shard.is_stopping() && exists() => {
+                monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+            }
+            Err(Unreadable) => pause(shard, feed).await,
+        }
+    }
+}
+
+/// Routes new records until the feed is stopped.
+async fn follow(shard: &Rc<Shard>, feed: &Feed) {
+    let (router, name) = (router(shard), name_of(feed.place));
+    let head = || {
+        let head = router.core.borrow().head(name);
+        head.filter(|_| !feed.stopped.is_taken())
+    };
+    while let Some(from) = head() {
+        let has_more = feed.is_lagging.get()
+            || wait_for_more(shard, feed.place, from, feed.stopped.taken()).await;
+        // A catch-up read may have passed the head.
+        if has_more && head() == Some(from) {
+            let is_lagging = Box::pin(advance(shard, feed, from)).await;
+            feed.set_lagging(router, is_lagging);
+        }
+    }
+}
+
+/// Reads for the subscribers below the head, if there are any.
+pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
+    if feed.is_catching_up.replace(true) {
+        return;
+    }
+    let (shard, feed) = (Rc::clone(shard), Rc::clone(feed));
+    drop(monoio::spawn(async move {
+        let core = &router(&shard).core;
+        let next = || core.borrow_mut().next_catch_up(name_of(feed.place));
+        while !feed.stopped.is_taken()
+            && let Some(from) = next()
+        {
+            Box::pin(advance(&shard, &feed, from)).await;
+        }
+        feed.is_catching_up.set(false);
+    }));
+}
+
+/// Reads once and calls the subscribers that match. Returns whether there were any, and the log
+/// has much more.
+async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64) -> bool {
+    let (router, name) = (router(shard), name_of(feed.place));
+    let Ok(read) = messages::read_all(shard, feed.place, from, MQTT_FEED_BYTES).await else {
+        feed.set_lagging(router, false);
+        pause(shard, feed).await;
+        return false;
+    };
+    let (end, high_watermark) = (read.end, read.high_watermark);
+    if end <= from {
+        drop(read);
+        monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await;
+        return false;
+    }
+    let records = read.range(from..end);
+    let topics = records
+        .iter()
+        .map(|(offset, message)| (*offset, &*message.stored.message.topic));
+    let head = router.core.borrow().head(name);
+    let notified = router.core.borrow_mut().route(name, from..end, topics);
+    if head.is_some_and(|head| passes_checkpoint(head, end)) {
+        let all = router.core.borrow().subscribers_of(name);
+        for subscriber in all.into_iter().filter_map(|id| router.subscriber(id)) {
+            subscriber.handle_checkpoint(shard);
+        }
+    }
+    let is_lagging = !notified.is_empty() && high_watermark - end > MQTT_FEED_LAG_RECORDS_MAX;
+    router.work.set(router.work.get() + records.len());
+    // Only the cache keeps a read while the feed yields, which bounds the memory of all feeds.
+    let cached = Rc::downgrade(&read);
+    let mut read = Some(read);
+    for subscriber in notified.into_iter().filter_map(|id| router.subscriber(id)) {
+        let handled = subscriber.handle_matched(shard, name, read.as_deref());
+        router.work.set(router.work.get() + handled);
+        if router.work.get() >= MQTT_FEED_WORK_PER_TURN {
+            drop(read);
+            yield_turn(shard).await;
+            read = cached.upgrade();
+        }
+    }
+    drop(read);
+    if router.work.get() >= MQTT_FEED_WORK_PER_TURN {
+        yield_turn(shard).await;
+    }
+    is_lagging
+}
+
+fn passes_checkpoint(head: i64, end: i64) -> bool {
+    head.div_euclid(MQTT_CHECKPOINT_RECORDS) < end.div_euclid(MQTT_CHECKPOINT_RECORDS)
+}
+
+async fn yield_turn(shard: &Shard) {
+    router(shard).work.set(0);
+    shard.yield_now().await;
+}
+
+/// Waits before an unreadable partition is tried again, or stops the feed if it was deleted.
+async fn pause(shard: &Rc<Shard>, feed: &Feed) {
+    let exists = monoio::select! {
+        exists = wait_until_retry(shard, feed.place) => exists,
+        () = feed.stopped.taken() => true,
+    };
+    if exists || feed.stopped.is_taken() {
+        return;
+    }
+    let (router, name) = (router(shard), name_of(feed.place));
+    let ids = router.core.borrow_mut().handle_deleted(name);
+    stop(router, name);
+    for subscriber in ids.into_iter().filter_map(|id| router.subscriber(id)) {
+        subscriber.handle_deleted(name);
+    }
+}

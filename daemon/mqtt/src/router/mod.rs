@@ -1,0 +1,170 @@
+//! Routing on one shard: the reads and notifications around [`mqtt::routing::Router`].
+//!
+//! A subscriber holds a [`Registration`]. Each partition that has any is read by one [`feed`],
+//! which calls the subscribers that a record matches.
+//!
+//! Invariants:
+//! 1. A partition has a feed exactly while the core has subscribers for it.
+//! 2. The core is not borrowed while a [`Subscriber`] is called.
+
+mod feed;
+pub(super) mod offline;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mqtt::routing::{Pending, Progress, SubscriberId};
+use mqtt::session::PartitionName;
+use node::append::Location;
+use node::shard::Shard;
+use runtime::notify::Notify;
+
+use self::feed::Feed;
+use self::offline::OfflineSessions;
+use crate::MqttService;
+use crate::limits::MQTT_PUBLISHER_PAUSE_MAX;
+use crate::messages::Messages;
+use crate::sessions::name_of;
+
+/// A connection or a shared subscription.
+pub(super) trait Subscriber {
+    /// It has pending records, or has caught up. `read` is the read that matched, if it is still
+    /// cached. Returns the number of messages that were handled at once.
+    fn handle_matched(
+        self: Rc<Self>,
+        shard: &Rc<Shard>,
+        name: PartitionName,
+        read: Option<&Messages>,
+    ) -> usize;
+
+    /// A partition that it reads was deleted.
+    fn handle_deleted(&self, name: PartitionName);
+
+    /// Its cursor has moved far since it may last have been stored.
+    fn handle_checkpoint(self: Rc<Self>, shard: &Rc<Shard>);
+}
+
+/// The subscribers of one shard.
+#[derive(Default)]
+pub(super) struct Router {
+    core: RefCell<mqtt::routing::Router>,
+    online: RefCell<BTreeMap<SubscriberId, Rc<dyn Subscriber>>>,
+    offline: OfflineSessions,
+    feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
+    /// Feeds that deliver more slowly than records arrive.
+    lagging_count: Cell<usize>,
+    caught_up: Notify,
+    /// Records routed and messages sent since a feed last yielded.
+    work: Cell<usize>,
+}
+
+fn router(shard: &Shard) -> &Rc<Router> {
+    &shard.service::<MqttService>().router
+}
+
+impl Router {
+    /// Whether publishers should call [`Router::wait_for_feeds`].
+    pub(super) fn is_lagging(&self) -> bool {
+        self.lagging_count.get() > 0
+    }
+
+    /// Backpressure for a publisher. It depends on the broker's own reads and never on a client.
+    pub(super) async fn wait_for_feeds(&self) {
+        let caught_up = self.caught_up.until(|| !self.is_lagging());
+        let _late: Result<(), _> = monoio::time::timeout(MQTT_PUBLISHER_PAUSE_MAX, caught_up).await;
+    }
+
+    fn subscriber(&self, id: SubscriberId) -> Option<Rc<dyn Subscriber>> {
+        self.online.borrow().get(&id).cloned()
+    }
+
+    fn catch_up(&self, shard: &Rc<Shard>, name: PartitionName) {
+        let known = self.feeds.borrow().get(&name).cloned();
+        if let Some(known) = known {
+            feed::catch_up(shard, &known);
+        }
+    }
+}
+
+/// A subscriber's entry in the router. The router keeps the subscriber alive until
+/// [`Registration::end`], after which the other methods do nothing.
+pub(super) struct Registration {
+    router: Rc<Router>,
+    id: SubscriberId,
+}
+
+impl Registration {
+    /// Adds a subscriber; `None` for an offline session.
+    pub(super) fn new(shard: &Shard, subscriber: Option<Rc<dyn Subscriber>>) -> Self {
+        let router = Rc::clone(router(shard));
+        let id = router.core.borrow_mut().add(subscriber.is_some());
+        let entry = subscriber.map(|subscriber| (id, subscriber));
+        router.online.borrow_mut().extend(entry);
+        Self { router, id }
+    }
+
+    pub(super) fn subscribe(&self, filter: &Arc<str>) {
+        self.router.core.borrow_mut().subscribe(self.id, filter);
+    }
+
+    pub(super) fn unsubscribe(&self, filter: &str) {
+        self.router.core.borrow_mut().unsubscribe(self.id, filter);
+    }
+
+    /// Reads a partition from here on.
+    pub(super) fn attach(&self, shard: &Rc<Shard>, place: Location, progress: Progress) {
+        let (router, name) = (&self.router, name_of(place));
+        if router.core.borrow_mut().attach(self.id, name, progress) {
+            let mut feeds = router.feeds.borrow_mut();
+            feeds
+                .entry(name)
+                .or_insert_with(|| feed::start(shard, place));
+            drop(feeds);
+            router.catch_up(shard, name);
+        }
+    }
+
+    /// See [`mqtt::routing::Router::pending`].
+    pub(super) fn pending(&self, name: PartitionName) -> Option<Pending> {
+        self.router.core.borrow().pending(self.id, name)
+    }
+
+    /// See [`mqtt::routing::Router::cursor`].
+    pub(super) fn cursor(&self, name: PartitionName) -> Option<i64> {
+        self.router.core.borrow().cursor(self.id, name)
+    }
+
+    /// The pending records below `end` are sent or skipped.
+    pub(super) fn consume(&self, shard: &Rc<Shard>, name: PartitionName, end: i64) {
+        let needs_catch_up = self.router.core.borrow_mut().consume(self.id, name, end);
+        if needs_catch_up {
+            self.router.catch_up(shard, name);
+        }
+    }
+
+    /// The end of a partition as far as this shard has seen it.
+    pub(super) fn head(&self, name: PartitionName) -> Option<i64> {
+        self.router.core.borrow().head(name)
+    }
+
+    /// The end of a partition when this shard first could read it.
+    pub(super) fn first_head(&self, name: PartitionName) -> Option<i64> {
+        self.router.feeds.borrow().get(&name)?.first_head.get()
+    }
+
+    /// Removes the subscriber, and returns its progress in each partition.
+    pub(super) fn end(&self) -> Vec<(PartitionName, Progress)> {
+        let router = &self.router;
+        let progress = router.core.borrow_mut().remove(self.id);
+        for (name, _) in &progress {
+            if !router.core.borrow().is_read(*name) {
+                feed::stop(router, *name);
+            }
+        }
+        let subscriber = router.online.borrow_mut().remove(&self.id);
+        drop(subscriber);
+        progress
+    }
+}

@@ -1,0 +1,195 @@
+//! Offline sessions in the router of their owner shard, so that a client that returns knows which
+//! records are its own without reading the log.
+//!
+//! This is a cache. An entry says which records match its filters from a cursor on, and that stays
+//! true whatever becomes of the session. It is checked against the session when it is taken. A
+//! session without an entry catches up from its cursors.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use config::plan::MQTT_SOURCE_BYTES;
+use kafka_lite::catalog::Topic;
+use mqtt::routing::Progress;
+use mqtt::session::{Cursor, PartitionName, Session};
+use node::append::Location;
+use node::shard::Shard;
+
+use super::{Registration, router};
+use crate::limits::{MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_PARTITION_BYTES};
+use crate::registry::owner_of;
+use crate::sessions::name_of;
+use crate::{MqttService, home, messages};
+
+/// What is known of a session's records, by partition.
+pub(crate) type Known = BTreeMap<PartitionName, Progress>;
+
+#[derive(Default)]
+pub(super) struct OfflineSessions {
+    entries: RefCell<BTreeMap<Arc<str>, Entry>>,
+    used_bytes: Cell<u64>,
+    /// All offline sessions of the store were added since the last [`sweep`].
+    is_complete: Cell<bool>,
+}
+
+struct Entry {
+    registration: Registration,
+    /// Where matching began in each partition.
+    starts: Vec<Cursor>,
+    bytes: u64,
+}
+
+impl OfflineSessions {
+    /// Counts memory against half of the shard's plan for MQTT; false if it does not fit.
+    fn reserve(&self, shard: &Shard, bytes: u64) -> bool {
+        let used_bytes = self.used_bytes.get() + bytes;
+        let fits = used_bytes <= shard.budgets().plan.mqtt_bytes >> 1;
+        if fits {
+            self.used_bytes.set(used_bytes);
+        }
+        fits
+    }
+
+    fn remove(&self, client_id: &str) -> Option<(Vec<Cursor>, Known)> {
+        let entry = self.entries.borrow_mut().remove(client_id)?;
+        self.used_bytes.set(self.used_bytes.get() - entry.bytes);
+        Some((entry.starts, entry.registration.end().into_iter().collect()))
+    }
+}
+
+impl Entry {
+    fn attach(&mut self, shard: &Rc<Shard>, place: Location, offset: i64) {
+        let (router, name) = (router(shard), name_of(place));
+        let needs_feed = !router.core.borrow().is_read(name);
+        let bytes = MQTT_OFFLINE_PARTITION_BYTES + u64::from(needs_feed) * MQTT_SOURCE_BYTES;
+        if self.registration.cursor(name).is_none() && router.offline.reserve(shard, bytes) {
+            self.bytes += bytes;
+            self.starts.push(Cursor { name, offset });
+            self.registration.attach(shard, place, Progress::at(offset));
+        }
+    }
+
+    fn filters(&self) -> Vec<Arc<str>> {
+        let Registration { router, id } = &self.registration;
+        router.core.borrow().filters(*id).to_vec()
+    }
+
+    fn attach_new_topic(&mut self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
+        let filters = self.filters();
+        for (place, _) in messages::places(shard, topic, filters.iter().map(|one| &**one)) {
+            self.attach(shard, place, 0);
+        }
+    }
+}
+
+fn own_filters(session: &Session) -> impl Iterator<Item = &str> {
+    let own = session.subscriptions.iter().filter(|one| !one.is_shared());
+    own.map(|one| one.filter.as_str())
+}
+
+fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
+    let (offline, catalog) = (&router(shard).offline, shard.catalog());
+    let length = |text: &str| u64::try_from(text.len()).unwrap_or(0) + MQTT_OFFLINE_ENTRY_BYTES;
+    let filter_bytes: u64 = own_filters(session).map(length).sum();
+    let bytes = filter_bytes + length(client_id);
+    if session.ended_at_ms.is_none() || filter_bytes == 0 || !offline.reserve(shard, bytes) {
+        return;
+    }
+    let mut entry = Entry {
+        registration: Registration::new(shard, None),
+        starts: Vec::new(),
+        bytes,
+    };
+    for filter in own_filters(session) {
+        entry.registration.subscribe(&filter.into());
+    }
+    for Cursor { name, offset } in &session.cursors {
+        let topic = catalog.topic_by_id(&name.topic_id);
+        if let Some(place) = topic.and_then(|topic| home::locate(shard, topic, name.partition)) {
+            entry.attach(shard, place, *offset);
+        }
+    }
+    for topic in catalog.topics() {
+        if topic.partitions_made_at > session.catalog_version {
+            entry.attach_new_topic(shard, topic);
+        }
+    }
+    let mut entries = offline.entries.borrow_mut();
+    entries.insert(Arc::clone(client_id), entry);
+}
+
+/// The connection of a persistent session has ended, and the session is saved.
+pub(crate) fn handle_disconnected(shard: &Rc<Shard>, client_id: Arc<str>) {
+    shard.send(owner_of(shard, &client_id), move |there| {
+        router(there).offline.remove(&client_id);
+        let store = there.service::<MqttService>().sessions.store.borrow();
+        if let Some(session) = store.session(&client_id) {
+            add(there, &client_id, session);
+        }
+    });
+}
+
+/// A topic was created, or has more partitions.
+pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
+    for entry in router(shard).offline.entries.borrow_mut().values_mut() {
+        entry.attach_new_topic(shard, topic);
+    }
+}
+
+/// Takes what is known for a session that resumes.
+pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, session: &Session) -> Known {
+    let owner = owner_of(shard, &client_id);
+    let taken = shard.call(owner, move |there| {
+        let offline = &router(there).offline;
+        let filters = offline.entries.borrow().get(&client_id).map(Entry::filters);
+        if filters.is_none() {
+            add_all(there);
+        }
+        filters.zip(offline.remove(&client_id))
+    });
+    let Some((filters, (starts, mut known))) = taken.await else {
+        return Known::new();
+    };
+    if !filters.iter().map(|one| &**one).eq(own_filters(session)) {
+        return Known::new();
+    }
+    let cursors = session.cursors.iter();
+    let cursors: BTreeMap<_, _> = cursors.map(|one| (one.name, one.offset)).collect();
+    for start in starts {
+        if start.offset > cursors.get(&start.name).copied().unwrap_or(0) {
+            known.remove(&start.name);
+        }
+    }
+    known
+}
+
+/// Adds the sessions that were loaded from the log, so that the first client that returns after a
+/// restart or a failover catches up for the others too.
+fn add_all(shard: &Rc<Shard>) {
+    let offline = &router(shard).offline;
+    if offline.is_complete.replace(true) {
+        return;
+    }
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    for (client_id, session) in store.sessions() {
+        if !offline.entries.borrow().contains_key(client_id) {
+            add(shard, client_id, session);
+        }
+    }
+}
+
+/// Removes the entries of sessions that have ended, or whose home is another node now.
+pub(crate) fn sweep(shard: &Shard) {
+    let offline = &router(shard).offline;
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let entries = offline.entries.borrow();
+    let ended = entries.keys().filter(|one| store.session(one).is_none());
+    let ended: Vec<Arc<str>> = ended.cloned().collect();
+    drop(entries);
+    for client_id in ended {
+        offline.remove(&client_id);
+    }
+    offline.is_complete.set(false);
+}

@@ -1,0 +1,257 @@
+//! Which records of the log are for which subscriber, on one shard.
+//!
+//! The caller reads each partition once, at its [`Router::head`], and reports the topics of the
+//! records. An index of all filters finds their subscribers, and each of these gets the offset, not
+//! the message: the log stays the only queue. The others are not touched, since their position is
+//! that of a scan which they share.
+//!
+//! A subscriber that returns, or that lags by more than [`MATCHED_RANGES_MAX`] ranges of offsets,
+//! is in a scan below the head. The caller reads for those at [`Router::next_catch_up`]. Scans that
+//! meet are merged, and the last one merges with the live one.
+//!
+//! Invariants:
+//! 1. Every record between a subscriber's cursor and its scan that one of its filters matched is in
+//!    one of its ranges. A range may hold other records too, so the caller matches again.
+//! 2. The work for a record does not depend on the subscribers that it does not match.
+//!
+//! [`MATCHED_RANGES_MAX`]: crate::limits::MATCHED_RANGES_MAX
+
+mod index;
+mod partition;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+pub(crate) use self::index::FilterIndex;
+use self::partition::Partition;
+use crate::limits::MATCHED_DENSE_RECORDS;
+use crate::session::PartitionName;
+
+/// A client, a shared subscription or an offline session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SubscriberId(u64);
+
+/// How far a partition is matched for a subscriber. It holds for any router, given these filters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// Ascending, and below `scanned`.
+    matched: VecDeque<Range<i64>>,
+    scanned: i64,
+}
+
+impl Progress {
+    /// Nothing is known from this offset on.
+    #[must_use]
+    pub fn at(cursor: i64) -> Self {
+        Self {
+            matched: VecDeque::new(),
+            scanned: cursor,
+        }
+    }
+
+    /// The same without the records below `cursor`.
+    #[must_use]
+    pub fn skip_to(mut self, cursor: i64) -> Self {
+        remove_below(&mut self.matched, cursor);
+        self.scanned = self.scanned.max(cursor);
+        self
+    }
+}
+
+fn remove_below(ranges: &mut VecDeque<Range<i64>>, end: i64) {
+    while ranges.front().is_some_and(|range| range.end <= end) {
+        ranges.pop_front();
+    }
+    match ranges.front_mut() {
+        Some(first) => first.start = first.start.max(end),
+        None => ranges.shrink_to(4),
+    }
+}
+
+/// The records that wait for a subscriber in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pending {
+    /// From the first of them to the end of the last.
+    pub offsets: Range<i64>,
+    /// Others follow the first one closely, so a large read pays off.
+    pub is_dense: bool,
+}
+
+/// The subscribers of one shard.
+#[derive(Debug, Default)]
+pub struct Router {
+    index: FilterIndex<SubscriberId>,
+    subscribers: BTreeMap<SubscriberId, Subscriber>,
+    /// None is without subscribers.
+    partitions: BTreeMap<PartitionName, Partition>,
+    last_id: u64,
+    steps: u64,
+}
+
+#[derive(Debug)]
+struct Subscriber {
+    filters: Vec<Arc<str>>,
+    partitions: Vec<PartitionName>,
+    is_online: bool,
+}
+
+impl Router {
+    /// Adds a subscriber. One that is not online is never notified, and causes no long catch-up.
+    pub fn add(&mut self, is_online: bool) -> SubscriberId {
+        self.last_id += 1;
+        let subscriber = Subscriber {
+            filters: Vec::new(),
+            partitions: Vec::new(),
+            is_online,
+        };
+        let id = SubscriberId(self.last_id);
+        self.subscribers.insert(id, subscriber);
+        id
+    }
+
+    /// Removes a subscriber, and returns its progress in each partition.
+    pub fn remove(&mut self, id: SubscriberId) -> Vec<(PartitionName, Progress)> {
+        let Some(subscriber) = self.subscribers.remove(&id) else {
+            return Vec::new();
+        };
+        for filter in &subscriber.filters {
+            self.index.remove(filter, id);
+        }
+        let detach = |name| {
+            let partition = self.partitions.get_mut(&name)?;
+            let progress = partition.detach(id)?;
+            if partition.is_empty() {
+                self.partitions.remove(&name);
+            }
+            Some((name, progress))
+        };
+        let names = subscriber.partitions.into_iter();
+        names.filter_map(detach).collect()
+    }
+
+    /// Adds a filter, without `$share/GROUP/`. It applies to records that are not matched yet.
+    pub fn subscribe(&mut self, id: SubscriberId, filter: &Arc<str>) {
+        if let Some(subscriber) = self.subscribers.get_mut(&id) {
+            subscriber.filters.extend(self.index.insert(filter, id));
+        }
+    }
+
+    /// Removes a filter.
+    pub fn unsubscribe(&mut self, id: SubscriberId, filter: &str) {
+        if let Some(subscriber) = self.subscribers.get_mut(&id) {
+            self.index.remove(filter, id);
+            subscriber.filters.retain(|other| **other != *filter);
+        }
+    }
+
+    /// The filters of a subscriber, in the order in which they were added.
+    #[must_use]
+    pub fn filters(&self, id: SubscriberId) -> &[Arc<str>] {
+        self.subscribers.get(&id).map_or(&[], |one| &one.filters)
+    }
+
+    /// The subscriber reads a partition from here on; false if it was removed or reads it already.
+    pub fn attach(&mut self, id: SubscriberId, name: PartitionName, progress: Progress) -> bool {
+        let is_new = self.cursor(id, name).is_none();
+        let Some(subscriber) = self.subscribers.get_mut(&id).filter(|_| is_new) else {
+            return false;
+        };
+        subscriber.partitions.push(name);
+        let partition = self.partitions.entry(name).or_default();
+        partition.attach(id, subscriber.is_online, progress);
+        true
+    }
+
+    /// Whether any subscriber reads a partition.
+    #[must_use]
+    pub fn is_read(&self, name: PartitionName) -> bool {
+        self.partitions.contains_key(&name)
+    }
+
+    /// The subscribers of a partition.
+    #[must_use]
+    pub fn subscribers_of(&self, name: PartitionName) -> Vec<SubscriberId> {
+        let partition = self.partitions.get(&name).into_iter();
+        partition.flat_map(Partition::subscribers).collect()
+    }
+
+    /// A partition was deleted. Returns its subscribers.
+    pub fn handle_deleted(&mut self, name: PartitionName) -> Vec<SubscriberId> {
+        let ids = self.subscribers_of(name);
+        self.partitions.remove(&name);
+        for id in &ids {
+            if let Some(subscriber) = self.subscribers.get_mut(id) {
+                subscriber.partitions.retain(|other| *other != name);
+            }
+        }
+        ids
+    }
+
+    /// The end of a partition is known: live reading begins there, unless it has begun.
+    pub fn handle_end(&mut self, name: PartitionName, end: i64) {
+        if let Some(partition) = self.partitions.get_mut(&name) {
+            partition.head.get_or_insert(end);
+        }
+    }
+
+    /// Where to read new records.
+    #[must_use]
+    pub fn head(&self, name: PartitionName) -> Option<i64> {
+        self.partitions.get(&name)?.head
+    }
+
+    /// Where to read next for subscribers below the head; `None` if none needs it.
+    pub fn next_catch_up(&mut self, name: PartitionName) -> Option<i64> {
+        self.partitions.get_mut(&name)?.next_catch_up()
+    }
+
+    /// Takes the offsets and topics of all messages in `span`, in ascending order. Reads may
+    /// overlap and finish in any order. Returns the online subscribers that have new
+    /// [`Router::pending`] records or have reached the head.
+    pub fn route<'a>(
+        &mut self,
+        name: PartitionName,
+        span: Range<i64>,
+        records: impl Iterator<Item = (i64, &'a str)>,
+    ) -> Vec<SubscriberId> {
+        let Some(partition) = self.partitions.get_mut(&name).filter(|_| !span.is_empty()) else {
+            return Vec::new();
+        };
+        let (notified, steps) = partition.route(&self.index, span, records);
+        self.steps += steps;
+        notified
+    }
+
+    /// Lookups in the index and subscribers touched by [`Router::route`], in total.
+    #[must_use]
+    pub fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    /// What waits for a subscriber; `None` if nothing does.
+    #[must_use]
+    pub fn pending(&self, id: SubscriberId, name: PartitionName) -> Option<Pending> {
+        let matched = self.partitions.get(&name)?.matched(id)?;
+        let (first, last) = (matched.front()?, matched.back()?);
+        let is_near = |third: &Range<i64>| third.start - first.start <= MATCHED_DENSE_RECORDS;
+        Some(Pending {
+            offsets: first.start..last.end,
+            is_dense: first.end - first.start > 2 || matched.get(2).is_some_and(is_near),
+        })
+    }
+
+    /// The subscriber is done with its pending records below `end`. True if it needs a catch-up.
+    pub fn consume(&mut self, id: SubscriberId, name: PartitionName, end: i64) -> bool {
+        let partition = self.partitions.get_mut(&name);
+        partition.is_some_and(|partition| partition.consume(id, end))
+    }
+
+    /// The first offset that may hold a record which the subscriber has not consumed.
+    #[must_use]
+    pub fn cursor(&self, id: SubscriberId, name: PartitionName) -> Option<i64> {
+        self.partitions.get(&name)?.cursor(id)
+    }
+}
