@@ -283,7 +283,9 @@ impl Partition {
         match self.replica.append(bytes) {
             Ok(entry) => {
                 self.last_append_ms.set(append.request.now_ms);
+                // A retained message is written a second time, to an internal topic.
                 if append.request.author != Author::Broker
+                    && !kafka_lite::catalog::is_internal(self.topic())
                     && let Some(shard) = self.shard.upgrade()
                 {
                     shard.intake.count(&summary.header);
