@@ -19,6 +19,11 @@ use crate::time::Now;
 /// Binary logarithm of the parts of the month's bytes of which a crash may forget one.
 const USAGE_STEP_SHIFT: u32 = 8;
 
+/// Without a cap the count is only shown. It is stored when it has grown by a 64th, and by at least
+/// this many bytes, which takes under a thousand writes in a month.
+const UNCAPPED_STEP_MIN: u64 = 4096;
+const UNCAPPED_STEP_SHIFT: u32 = 6;
+
 /// Binary logarithm of the parts of the month's bytes of which one is the rest. A batch has at most
 /// half of it.
 const REST_SHIFT: u32 = 5;
@@ -138,8 +143,7 @@ impl Schedule {
         // Without a clock, the others' month may be this one.
         let is_current = share.others.month >= month || share.others.month.is_none();
         let others = if is_current { share.others.bytes } else { 0 };
-        // Without a cap nothing is stored.
-        self.others_bytes = month_bytes.map_or(0, |_| others);
+        self.others_bytes = others;
         self.allowance = month_bytes.map(|most| {
             let left = (most - (most >> REST_SHIFT)).saturating_sub(own.saturating_add(others));
             let bytes = own + left.div_euclid(share.other_writers + 1);
@@ -180,14 +184,16 @@ impl Schedule {
         self.undated = 0;
     }
 
-    /// What is to be written down now, if the month has a bound.
+    /// What is to be written down now.
     pub(crate) fn poll_write(&mut self, now: &Now) -> Option<Usage> {
-        let most = self.month_bytes_max?;
-        let step = most >> USAGE_STEP_SHIFT;
         let is_new_month = self.usage.month != self.written.month;
         let new_bytes = self.usage.bytes.saturating_sub(self.written.bytes);
         let is_due = now.monotonic >= self.written_at + USAGE_DELAY;
-        let must_write = is_new_month || new_bytes > step || (is_due && new_bytes > 0);
+        let is_urgent = match self.month_bytes_max {
+            Some(most) => is_new_month || new_bytes > most >> USAGE_STEP_SHIFT,
+            None => new_bytes > (self.usage.bytes >> UNCAPPED_STEP_SHIFT).max(UNCAPPED_STEP_MIN),
+        };
+        let must_write = is_urgent || (is_due && (is_new_month || new_bytes > 0));
         if !must_write {
             return None;
         }
@@ -198,8 +204,7 @@ impl Schedule {
 
     /// When a count that was not written down is due.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
-        let waits = self.month_bytes_max.is_some() && self.usage != self.written;
-        waits.then(|| self.written_at + USAGE_DELAY)
+        (self.usage != self.written).then(|| self.written_at + USAGE_DELAY)
     }
 
     /// The write failed: it is due again after the usual time.
