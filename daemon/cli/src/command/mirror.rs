@@ -216,12 +216,12 @@ impl TableArguments {
             report = report.field("NODES-MISSING", nodes.clone());
         }
         report = report
-            .table("MIRRORS", mirrors)
-            .table("PARTITIONS", partitions);
+            .table("MIRRORS", mirrors.fitted(1))
+            .table("PARTITIONS", partitions.fitted(3));
         if !downlinks.is_empty() {
             report = report
-                .table("DOWNLINKS", downlinks)
-                .table("DOWNLINK-PARTITIONS", downlink_partitions);
+                .table("DOWNLINKS", downlinks.fitted(1))
+                .table("DOWNLINK-PARTITIONS", downlink_partitions.fitted(3));
         }
         Ok(Output::new(self.output).report(&report)?)
     }

@@ -13,6 +13,7 @@ pub mod cluster_moves;
 pub mod consume;
 pub mod demo;
 mod escape;
+mod fit;
 pub mod fleet;
 pub mod group;
 mod habit;

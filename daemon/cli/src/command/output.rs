@@ -26,6 +26,8 @@ pub(super) enum Format {
 pub(super) struct Table {
     columns: &'static [&'static str],
     rows: Vec<Vec<Value>>,
+    /// If the text is to fit a terminal: how many columns identify a row.
+    keys: Option<usize>,
 }
 
 /// One thing with fields of its own and tables.
@@ -44,7 +46,17 @@ pub(super) struct Output {
 impl Table {
     pub(super) const fn new(columns: &'static [&'static str]) -> Self {
         let rows = Vec::new();
-        Self { columns, rows }
+        Self {
+            columns,
+            rows,
+            keys: None,
+        }
+    }
+
+    /// As text it is split into parts of 100 columns, which repeat the first `keys` columns.
+    pub(super) const fn fitted(mut self, keys: usize) -> Self {
+        self.keys = Some(keys);
+        self
     }
 
     /// Whether it has no rows.
@@ -70,7 +82,16 @@ impl Table {
         let heading = self.columns.iter().map(|column| (*column).to_owned());
         let mut lines: Vec<Vec<String>> = vec![heading.collect()];
         lines.extend(self.rows.iter().map(|row| row.iter().map(cell).collect()));
-        write_aligned(&lines, out)
+        let Some(keys) = self.keys else {
+            return write_aligned(&lines, out);
+        };
+        for (index, part) in super::fit::split(&lines, keys).iter().enumerate() {
+            if index > 0 {
+                writeln!(out)?;
+            }
+            write_aligned(part, out)?;
+        }
+        Ok(())
     }
 }
 
