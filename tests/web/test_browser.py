@@ -65,6 +65,8 @@ def test_markup_in_names_stays_text_and_every_page_fits_a_phone(broker, page):
                 expect(page.locator("main")).to_contain_text(text)
             assert page.locator("#planted, main script").count() == 0, path
             assert page.evaluate("document.documentElement.scrollWidth") <= 360, path
+            is_scrolled = "tables => tables.some(one => one.scrollWidth > one.clientWidth)"
+            assert not page.locator(".table").evaluate_all(is_scrolled), path
 
 
 def test_the_keyboard_keeps_its_place_and_a_lost_gateway_is_shown(broker, page):

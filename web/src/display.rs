@@ -42,7 +42,7 @@ pub(crate) fn shortened(text: &str) -> String {
 }
 
 /// Escapes the characters that are invisible or reverse the direction of the text around them.
-fn visible(text: &str) -> String {
+pub(crate) fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for sign in text.chars() {
         let is_directional = matches!(sign, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');

@@ -1,6 +1,7 @@
 //! The HTML of each page, from the facts that the daemon has gathered.
 //!
-//! Invariants        1. only the SVG of a plot is inserted without escaping.
+//! Invariants        1. only the SVG of a plot and markup that is escaped already are inserted
+//!                      without escaping.
 //!                   2. names travel in query parameters, never in paths or element ids.
 //!                   3. the script replaces only elements with `data-live`, so a form that is being
 //!                      filled in stays outside of them.
@@ -15,10 +16,10 @@ pub mod records;
 pub mod topics;
 pub mod transforms;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde_json::Value;
 
-use crate::display::shortened;
+use crate::display::{shortened, visible};
 use crate::query::{Query, link};
 use crate::units;
 use crate::verdict::Finding;
@@ -159,7 +160,7 @@ impl Context {
     }
 }
 
-/// A table that scrolls sideways on a narrow screen. A title that starts with `#` is of numbers.
+/// A table whose rows become cards on a narrow screen. A title that starts with `#` is of numbers.
 fn table(titles: &[&str], rows: &Markup) -> Markup {
     html! {
         div.table tabindex="0" {
@@ -171,10 +172,22 @@ fn table(titles: &[&str], rows: &Markup) -> Markup {
                         }
                     }
                 } }
-                tbody { (rows) }
+                tbody { (labelled(titles, rows)) }
             }
         }
     }
+}
+
+/// Gives each cell the title of its column, which a narrow screen shows beside it. Text is escaped,
+/// so `<td` only occurs as a tag. Every row has a cell for each title.
+fn labelled(titles: &[&str], rows: &Markup) -> Markup {
+    let mut pieces = rows.0.split("<td");
+    let mut labelled = pieces.next().unwrap_or_default().to_owned();
+    for (piece, title) in pieces.zip(titles.iter().cycle()) {
+        let title = html! { (title.trim_start_matches('#')) }.into_string();
+        labelled.extend(["<td data-title=\"", &title, "\"", piece]);
+    }
+    PreEscaped(labelled)
 }
 
 /// A cell with a number, or a dash if it is unknown.
@@ -217,7 +230,7 @@ fn findings(findings: &[Finding]) -> Markup {
                     (badge(one.status.word()))
                     b { (one.name) }
                     span {
-                        (shortened(&one.detail))
+                        (visible(&one.detail))
                         @if let Some(advice) = &one.advice { small { "→ " (advice) } }
                     }
                 }
