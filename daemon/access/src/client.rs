@@ -169,6 +169,9 @@ impl Client {
     ) {
         let (resource, operation) = (resource.to_string(), operation.name());
         let (user, peer) = (self.name(), self.peer);
+        if self.listener.config.protocol != config::listener::ListenerProtocol::Admin {
+            super::limits::CLIENT_DENIED.count();
+        }
         ACCESS_DENIED.reached(format_args!(
             "user {user:?} at {peer}: {operation} on {resource:?}"
         ));

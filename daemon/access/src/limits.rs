@@ -91,6 +91,11 @@ pub static CHANGE_WITHOUT_QUORUM: Limit = Limit::new(
     "refusing an administrative change: this node cannot confirm users and ACLs with a majority",
     "use another node; to recover or promote this one, use admin.listen",
 );
+pub(super) static CLIENT_DENIED: Limit = Limit::new(
+    "client_denied",
+    "no ACL allows an operation of a Kafka or MQTT client",
+    "the broker's log names the user; if it is legitimate, allow it with `sluice acl create`",
+);
 pub(super) static AUDIT_APPEND: Limit = Limit::new(
     "audit_append",
     "failed to store audit records; they wait in memory",
@@ -112,6 +117,7 @@ pub(super) fn register() {
         &CONNECTIONS_PER_USER,
         &NOT_CAUGHT_UP,
         &CHANGE_WITHOUT_QUORUM,
+        &CLIENT_DENIED,
         &AUDIT_APPEND,
         &QUOTA,
     ];

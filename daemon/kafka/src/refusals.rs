@@ -23,6 +23,11 @@ pub(super) static INVALID_REQUEST: Limit = Limit::new(
     "closing connection: failed to decode request",
     "check the client's port and security.protocol",
 );
+pub(super) static PRODUCE: Limit = Limit::new(
+    "produce_refused",
+    "a batch of a Kafka producer was refused or timed out",
+    "the broker's log names the topic and the error",
+);
 pub(super) static SLOW_REQUEST: Limit = Limit::new(
     "slow_request",
     "closing connection: timeout reading a request while others wait for memory",
@@ -88,6 +93,7 @@ pub(super) fn register() {
         &REQUEST_ELEMENTS,
         &UNSUPPORTED_VERSION,
         &INVALID_REQUEST,
+        &PRODUCE,
         &SLOW_REQUEST,
         &UNREAD_RESPONSES,
         &PENDING_GROUP_REQUEST,

@@ -20,6 +20,7 @@ use crate::connection::Connection;
 use crate::handlers::Reply;
 use crate::handlers::cluster_view::{broker, leader_hint};
 use crate::limits::PRODUCE_ANSWER_KEPT_PARTITIONS;
+use crate::refusals;
 
 /// Serves one request after the other.
 #[derive(Debug, Default)]
@@ -89,6 +90,7 @@ impl Outcomes {
             return;
         };
         let mut response = self.response.take();
+        report_refusal(&response, self.wants_answer.get());
         response.throttle_time_ms = reply.connection().throttle_time_ms();
         if self.wants_answer.get() {
             if let Some(shard) = self.shard.take().upgrade() {
@@ -136,6 +138,31 @@ fn add_leader_hints(shard: &Shard, client: &Connection, response: &mut ProduceRe
             port: broker.port,
             rack: broker.rack.map(Into::into),
         }));
+}
+
+/// Counts a response with an error, unless producers meet that error in normal operation, such as
+/// after a change of the leader, or a limit of its own counts it.
+fn report_refusal(response: &ProduceResponse<'_>, wants_answer: bool) {
+    for topic in &response.responses {
+        let refused = topic.partition_responses.iter().find(|one| {
+            let is_normal = matches!(
+                one.error_code,
+                ErrorCode::None
+                    | ErrorCode::NotLeaderOrFollower
+                    | ErrorCode::OutOfOrderSequenceNumber
+                    | ErrorCode::UnknownProducerId
+                    | ErrorCode::MessageTooLarge
+            );
+            !is_normal && (wants_answer || one.error_code != ErrorCode::RequestTimedOut)
+        });
+        if let Some(one) = refused {
+            let (name, index, error) = (&topic.name, one.index, one.error_code);
+            let message = one.error_message.as_deref().unwrap_or_default();
+            return refusals::PRODUCE.reached(format_args!(
+                "topic {name:?}, partition {index}: {error:?} {message}"
+            ));
+        }
+    }
 }
 
 /// What is still on its way to a slow disk was not refused.
