@@ -124,7 +124,7 @@ def test_a_leader_whose_clock_jumps_ahead_deletes_nothing_and_is_named(make_site
     other = cluster.others(leader)[0]
     for command in (["cluster", "health"], ["status"]):
         result = other.cli(*command, "--output", "json", check=False)
-        assert (result.returncode, named in result.stdout) == (1, True)
+        assert (result.returncode, named in result.stdout.replace(")", "")) == (1, True)
     skews = {
         labels["node"]: round(value / DAY_SECONDS)
         for name, labels, value in other.metrics().samples

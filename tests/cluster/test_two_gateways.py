@@ -172,12 +172,32 @@ def test_a_restored_primary_does_not_lead_without_what_its_standby_has(make_clus
     second.spawn()
 
     def advice():
-        return "promote the standby" in first.cli("status", check=False).stdout
+        return "promote the standby" in first.cli("status", "--output", "json", check=False).stdout
 
     wait_until(advice, "the advice")
     kill(first, second)
     second.cli("cluster", "promote", "--force")
     assert values(cluster, "t") == [b"early", b"late"]
+
+
+def test_a_primary_with_a_corrupt_journal_advises_a_promotion(make_cluster):
+    cluster = pair(make_cluster)
+    first, second = cluster.nodes
+    cluster.create_topic("t", configs={"min.insync.replicas": 2})
+    send(cluster, "t", b"on both")
+    kill(first, second)
+    for file in (first.data_dir / "journal").rglob("*"):
+        if file.is_file():
+            file.write_bytes(b"corrupt")
+    first.spawn()
+
+    def advises(node):
+        return "promote the standby" in node.cli("status", "--output", "json", check=False).stdout
+
+    wait_until(lambda: advises(first) and advises(second), "the advice")
+    first.kill()
+    second.cli("cluster", "promote", "--force")
+    assert values(cluster, "t") == [b"on both"]
 
 
 def test_a_primary_with_a_torn_write_goes_on_without_its_standby(make_cluster):

@@ -2,6 +2,7 @@
 
 import json
 import os
+import secrets
 import shutil
 import socket
 import subprocess
@@ -154,6 +155,20 @@ def test_status_fits_a_screen_and_its_exit_code_follows_the_mirror(tmp_path):
             )
     code, checks = report("status", gateway)
     assert (code, [*checks]) == (1, ["broker"])
+
+
+def test_status_warns_of_a_disk_that_fills(tmp_path, loop_disk):
+    broker = Broker(tmp_path / "broker", {"data.dir": str(loop_disk(256).mount)})
+
+    def warning():
+        broker.cli("produce", "readings", stdin=secrets.token_hex(20_000) + "\n")
+        return report("status", broker)[1].get("disk")
+
+    try:
+        broker.start(variables={"SLUICE_TEST_TIMEOUT_DIVISOR": "10"})
+        assert "the disk will be full in" in wait_until(warning, "the warning")["detail"]
+    finally:
+        broker.kill()
 
 
 def test_status_says_that_all_is_well(tmp_path, loop_disk):

@@ -123,7 +123,7 @@ def test_a_mirror_is_watched_paused_and_its_dead_letters_are_retried(tmp_path):
 
             act(gateway, "pause-mirror?name=hq")
             produce(gateway, "raw", ["a", "b"])
-            shows(gateway, "/", "Needs attention: mirror hq: paused, lag 2 records")
+            shows(gateway, "/", "mirror hq is paused; lag 2 records")
             assert "Not yet at the centre 2 " in get(gateway, "/").text
             assert "of 50 MB" in get(gateway, "/").text
             act(gateway, "resume-mirror?name=hq")
@@ -147,9 +147,9 @@ def test_a_used_cap_and_lost_records_need_attention(tmp_path):
             wait_until(lambda: "<circle" in get(gateway, "/").body, "the first sample")
             for _ in range(200):
                 produce(gateway, "raw", ["x" * 10_000])
-            shows(gateway, "/", "Needs attention: mirror hq: stopped")
+            shows(gateway, "/", "mirror hq has stopped at its monthly cap")
             gateway.cli("topic", "trim", "raw", "--offset", 190)
-            shows(gateway, "/", "records were lost in the last day")
+            shows(gateway, "/", "records that the centre does not have")
             assert re.search(r"; \d+ lost", get(gateway, "/").text)
 
 
@@ -167,7 +167,7 @@ def test_a_transform_is_paused_and_its_log_is_shown(broker):
     shows(broker, "/ui/logs?name=probe", "<b>bold</b>")
     act(broker, "pause-transform?name=probe")
     assert listed(broker)["probe"]["state"] == "paused"
-    shows(broker, "/", "Needs attention: transform probe: paused")
+    shows(broker, "/", "transform probe is paused")
     act(broker, "resume-transform?name=probe")
     shows(broker, "/ui/transforms", "probe running")
 

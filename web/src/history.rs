@@ -12,7 +12,7 @@ use crate::limits::{DAY_POINT_SECONDS, DAY_POINTS, HOUR_POINTS, WARM_UP_SECONDS}
 const _: () = assert!((HOUR_POINTS + DAY_POINTS + 2) * size_of::<Point>() <= 100_000);
 
 /// The state of the links of all mirrors, in rising order of trouble.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Link {
     /// There is no mirror.
     #[default]
@@ -79,6 +79,16 @@ pub struct Intake {
     pub has_losses: bool,
 }
 
+/// What one interval of a node adds to the plots of all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Share {
+    /// Seconds from its start to the node's last sample.
+    age: f64,
+    records_per_second: f64,
+    lag_records: u64,
+    link: Link,
+}
+
 /// The two rings.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -139,6 +149,23 @@ impl Point {
     }
 }
 
+impl Share {
+    /// The sum of the nodes' shares `age` seconds before their last samples: the records per
+    /// second, the lag and the worst link.
+    pub(crate) fn total(nodes: &[Vec<Self>], age: f64) -> (f64, u64, Link) {
+        let shares = nodes
+            .iter()
+            .filter_map(|all| all.get(all.partition_point(|one| one.age > age).checked_sub(1)?));
+        shares.fold((0.0, 0, Link::Absent), |(rate, lag, link), one| {
+            (
+                rate + one.records_per_second,
+                lag + one.lag_records,
+                link.max(one.link),
+            )
+        })
+    }
+}
+
 impl History {
     /// Takes a sample. The first one only sets the base of the counters.
     pub fn handle_sample(&mut self, now: Duration, totals: Counters, gauges: Gauges) {
@@ -185,6 +212,19 @@ impl History {
         ring.iter().filter(|one| one.end > start).copied().collect()
     }
 
+    /// This node's part of the plots of all nodes, the oldest first.
+    #[must_use]
+    pub fn shares(&self, is_day: bool) -> Vec<Share> {
+        let now = self.last.map_or(0.0, |(end, _)| end);
+        let share = |one: &Point| Share {
+            age: now - one.end + one.seconds,
+            records_per_second: one.rate(one.counters.records),
+            lag_records: one.gauges.lag_records,
+            link: one.gauges.link,
+        };
+        self.points(is_day).iter().map(share).collect()
+    }
+
     /// The last day as one point.
     #[must_use]
     pub fn total(&self) -> Option<Point> {
@@ -226,7 +266,7 @@ fn push(ring: &mut VecDeque<Point>, point: Point, capacity: usize) {
 mod tests {
     use std::time::Duration;
 
-    use super::{Counters, DAY_POINTS, Gauges, HOUR_POINTS, History, Link};
+    use super::{Counters, DAY_POINTS, Gauges, HOUR_POINTS, History, Link, Share};
 
     fn run(step: u64, seconds: u64, outage_at: u64) -> History {
         let mut history = History::default();
@@ -285,6 +325,16 @@ mod tests {
         assert_eq!(
             rates.map(|rate| rate.map(|(bytes, _)| bytes)),
             [None, Some(7.0), Some(7.0)]
+        );
+    }
+
+    #[test]
+    fn the_shares_of_nodes_add_up_where_they_overlap() {
+        let nodes = [run(10, 600, 0), run(60, 120, 60)].map(|one| one.shares(false));
+        let totals = [5.0, 100.0, 300.0].map(|age| Share::total(&nodes, age));
+        assert_eq!(
+            totals,
+            [(6.0, 0, Link::Up), (6.0, 0, Link::Down), (3.0, 0, Link::Up)]
         );
     }
 

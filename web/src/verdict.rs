@@ -2,13 +2,10 @@
 //!
 //! The findings are those of `sluice status`, so that the page and the command agree.
 
-use serde::Deserialize;
-use serde_json::Value;
-
-use crate::units;
+use serde::{Deserialize, Serialize};
 
 /// How bad a finding is, in rising order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
     /// It could not be checked.
@@ -22,7 +19,7 @@ pub enum Status {
 }
 
 /// One check of `sluice status` or `sluice doctor`, as in their JSON.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// What was checked.
     pub name: String,
@@ -59,63 +56,15 @@ impl Status {
 }
 
 impl Finding {
-    /// A warning from 90 % of a mirror's monthly cap on. The mirror stops a little below the cap
-    /// and then waits, which `sluice status` takes for normal, as it is outside a time window.
+    /// A warning; `detail` is a sentence in lower case.
     #[must_use]
-    pub fn of_month(mirror: &Value, cap_bytes: u64) -> Option<Self> {
-        let (used, cap) = (mirror.get("month_bytes")?.as_f64()?, cap_bytes as f64);
-        let state = match mirror.get("link")?.as_str()? {
-            "waiting" => "stopped",
-            _ => "near its cap",
-        };
-        let name = format!("mirror {}", mirror.get("name")?.as_str()?);
-        let share = format!(
-            "{} of the month's {}",
-            units::bytes(used),
-            units::bytes(cap)
-        );
-        (used >= 0.9 * cap).then(|| Self {
-            name,
-            status: Status::Warning,
-            detail: format!("{state}, {share} are used"),
-            advice: Some("raise month.bytes.max, or records wait for the next month".to_owned()),
-        })
-    }
-
-    /// The warning for a day in which records were lost on their way to the centre.
-    #[must_use]
-    pub fn of_losses() -> Self {
+    pub fn warning(name: &str, detail: String, advice: &str) -> Self {
         Self {
-            name: "mirrors".to_owned(),
+            name: name.to_owned(),
             status: Status::Warning,
-            detail: "records were lost in the last day and are missing at the centre".to_owned(),
-            advice: Some("see Mirrors; to outlast an outage, raise storage.bytes.max".to_owned()),
+            detail,
+            advice: Some(advice.to_owned()),
         }
-    }
-
-    /// A warning for each transform in the JSON of `GET /transforms` that is paused or stalled.
-    #[must_use]
-    pub fn of_transforms(status: &Value) -> Vec<Self> {
-        let finding = |transform: &Value| {
-            let text = |name: &str| transform.get(name).and_then(Value::as_str);
-            let (detail, advice) = match text("state")? {
-                "paused" => ("paused", "resume it under Transforms"),
-                "stalled" => (text("fault")?, "read its logs under Transforms"),
-                _ => return None,
-            };
-            Some(Self {
-                name: format!("transform {}", text("name")?),
-                status: Status::Warning,
-                detail: detail.to_owned(),
-                advice: Some(advice.to_owned()),
-            })
-        };
-        let transforms = status.get("transforms").and_then(Value::as_array);
-        transforms
-            .into_iter()
-            .flatten()
-            .filter_map(finding)
-            .collect()
     }
 
     /// Whether it is a warning or a failure.
@@ -124,21 +73,17 @@ impl Finding {
         self.status > Status::Ok
     }
 
+    /// The advice, with the page's own means in place of commands.
     fn remedy(&self) -> &str {
-        match (self.advice.as_deref(), self.name.split(' ').next()) {
-            (Some("sluice mirror resume"), _) => "resume it under Mirrors",
-            (Some("sluice cluster health"), _) => "see Cluster, and start the nodes that are down",
-            (Some(advice), _) => advice,
-            (None, Some("mirror"))
-                if self.detail.starts_with("up") || self.detail.starts_with("idle") =>
-            {
-                "fix the cause at the centre, then retry any dead letters under Mirrors"
+        match self.advice.as_deref() {
+            Some("sluice mirror resume") => "resume it under Mirrors",
+            Some("sluice cluster health") => "see Cluster, and start the nodes that are down",
+            Some(one) if one.starts_with("sluice transform resume") => "resume it under Transforms",
+            Some(one) if one.starts_with("sluice transform logs") => {
+                "read its logs under Transforms"
             }
-            (None, Some("mirror" | "downlink")) => {
-                "check the uplink and the centre; Doctor tests both"
-            }
-            (None, Some("bridge")) => "check that broker and the bridge's login",
-            (None, Some(_) | None) => "Doctor looks for the cause",
+            Some(advice) => advice,
+            None => "Doctor looks for the cause",
         }
     }
 }
@@ -148,15 +93,12 @@ pub(crate) fn sentence(findings: &[Finding], records_per_second: f64) -> (Status
     // The last of equal ones is the maximum, and the first should be.
     let worst = findings.iter().rev().max_by_key(|one| one.status);
     if let Some(worst) = worst.filter(|one| one.needs_attention()) {
-        let (name, detail, remedy) = (&worst.name, &worst.detail, worst.remedy());
+        let (detail, remedy) = (&worst.detail, worst.remedy());
         let opening = match worst.status == Status::Failed {
             true => "Not well",
             false => "Needs attention",
         };
-        return (
-            worst.status,
-            format!("{opening}: {name}: {detail} – {remedy}."),
-        );
+        return (worst.status, format!("{opening}: {detail} – {remedy}."));
     }
     let arrival = match records_per_second > 0.0 {
         true => "records are arriving",
@@ -166,12 +108,16 @@ pub(crate) fn sentence(findings: &[Finding], records_per_second: f64) -> (Status
 }
 
 impl Disk {
+    /// `storage.bytes.max`, if it is reached before the disk is full.
+    pub(crate) fn limit_bytes(&self) -> Option<u64> {
+        let reachable = self.segment_bytes.saturating_add(self.usable_bytes);
+        self.bytes_max.filter(|limit| *limit <= reachable)
+    }
+
     /// Bytes that can still arrive before unmirrored records are deleted or refused. Below
     /// `storage.bytes.max`, records that the centre has are deleted first.
     pub(crate) fn remaining_bytes(&self) -> u64 {
-        let reachable = self.segment_bytes.saturating_add(self.usable_bytes);
-        let limit = self.bytes_max.filter(|limit| *limit <= reachable);
-        limit.map_or(self.usable_bytes, |limit| {
+        self.limit_bytes().map_or(self.usable_bytes, |limit| {
             limit.saturating_sub(self.lag_bytes)
         })
     }
@@ -190,7 +136,7 @@ mod tests {
         Finding {
             name: name.to_owned(),
             status,
-            detail: "down".to_owned(),
+            detail: format!("{name} is down"),
             advice: None,
         }
     }
@@ -208,10 +154,7 @@ mod tests {
         findings.extend(["mirror hq", "mirror b"].map(|name| finding(name, Status::Warning)));
         let (status, text) = sentence(&findings, 1.0);
         assert_eq!(status, Status::Warning);
-        assert!(
-            text.contains("mirror hq: down – check the uplink"),
-            "{text}"
-        );
+        assert!(text.contains("mirror hq is down – Doctor looks"), "{text}");
         findings.push(finding("storage", Status::Failed));
         assert!(sentence(&findings, 1.0).1.starts_with("Not well: storage"));
     }

@@ -100,13 +100,13 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
     socket.set_nonblocking(true)?;
     let guard = access::Guard::new(Arc::clone(&listener), Arc::clone(&admin.control));
     let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
-    page::start_sampling(admin);
     let served = Some((listener, Arc::clone(&admin.control)));
     let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);
     let routes = Router::new()
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
         .route("/metrics", get(metrics))
+        .route("/status", get(page::status))
         .route("/config", get(process_info::configuration))
         .route("/cluster", get(cluster::status))
         .merge(moves::routes())

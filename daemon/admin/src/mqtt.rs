@@ -57,10 +57,12 @@ pub(super) async fn report(admin: &Admin) -> Result<Value, NoAnswer> {
 }
 
 /// Lets the other nodes of a cluster ask for this one's status, and for its part of the page.
+/// Starts the history and the verdict, which the fleet record needs without a listener too.
 ///
 /// # Errors
 /// A shard did not respond.
-pub async fn serve_mqtt_status(admin: &Admin) -> Result<(), NoAnswer> {
+pub async fn serve_mqtt_status(admin: &Arc<Admin>) -> Result<(), NoAnswer> {
+    super::page::start(admin);
     for id in admin.control.shards() {
         let bridges = admin.bridges.clone();
         let registered = admin.control.ask(id, move |shard| {

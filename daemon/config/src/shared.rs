@@ -1,7 +1,28 @@
 //! What the nodes of a cluster have in common: the site's name, and settings that must be equal.
 
+use kafka_lite::topic_config::broker_config;
+
 use crate::downlink::settle_directions;
+use crate::transform::read_module;
 use crate::{Config, mqtt_bridge};
+
+/// Prefixes of the broker configs that decide which records a topic accepts, in which form it
+/// stores them, and for how long.
+const TOPIC_DEFAULTS: [&str; 13] = [
+    "auto.create.topics.enable",
+    "compression.type",
+    "default.replication.factor",
+    "log.cleaner.delete.retention.ms",
+    "log.cleanup.policy",
+    "log.message.timestamp.",
+    "log.retention.bytes",
+    "log.retention.hours",
+    "log.retention.m",
+    "message.max.bytes",
+    "min.insync.replicas",
+    "num.partitions",
+    "offsets.retention.minutes",
+];
 
 impl Config {
     /// Uses the cluster's site name where this machine's name would be the default.
@@ -20,9 +41,10 @@ impl Config {
     }
 
     /// Checksums of the mirror and of the MQTT settings that decide where records go, what is kept
-    /// and whether clients log in. Credentials, files and tuning may differ between nodes.
+    /// and whether clients log in; of the declared transforms, whose modules it reads; and of the
+    /// defaults of topics. Credentials, paths and tuning may differ between nodes.
     /// A change of what they cover needs a new `SPACE` in the node's `shared_settings`.
-    pub fn shared_checksums(&self) -> [u32; 2] {
+    pub fn shared_checksums(&self) -> [u32; 4] {
         let mirrors = self.mirrors.iter().map(|one| {
             let routing = (&one.name, &one.site, &one.topics, &one.target, one.mapping);
             let limits = (one.rate_bytes_per_second, one.month_bytes_max, &one.windows);
@@ -53,7 +75,28 @@ impl Config {
             sorted(bridges),
             login,
         );
-        [sorted(mirrors), format!("{mqtt:?}")].map(|text| crc32c::crc32c(text.as_bytes()))
+        let (transforms, defaults) = (self.shared_transforms(), self.shared_topic_defaults());
+        let parts = [sorted(mirrors), format!("{mqtt:?}"), transforms, defaults];
+        parts.map(|text| crc32c::crc32c(text.as_bytes()))
+    }
+
+    fn shared_transforms(&self) -> String {
+        sorted(self.transforms.iter().map(|one| {
+            // A built-in transform has no file.
+            let module = read_module(&one.file)
+                .ok()
+                .map(|bytes| crc32c::crc32c(&bytes));
+            format!("{:?}{module:?}", one.definition)
+        }))
+    }
+
+    fn shared_topic_defaults(&self) -> String {
+        let changed = self.broker_configs.iter().filter(|(name, value)| {
+            let default = broker_config(name).and_then(|definition| definition.default);
+            TOPIC_DEFAULTS.iter().any(|prefix| name.starts_with(prefix))
+                && default != Some(value.as_str())
+        });
+        sorted(changed.map(|(name, value)| format!("{name}={value};")))
     }
 }
 

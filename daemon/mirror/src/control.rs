@@ -78,7 +78,7 @@ pub async fn status(shard: &Rc<Shard>) -> Value {
             None => missing.push(node),
         }
     }
-    json!({ "mirrors": report::of_cluster(nodes), "nodes_missing": missing })
+    json!({ "mirrors": report::of_cluster(shard, nodes), "nodes_missing": missing })
 }
 
 /// Pauses or resumes a mirror; returns whether that is durable.

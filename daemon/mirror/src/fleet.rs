@@ -9,10 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use config::mirror::MirrorConfig;
-use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::StatusRecord;
 use node::shard::Shard;
-use node::{health, peers};
+use node::verdict::{self, Scope};
 use runtime::metrics::{Sample, Value as Measured};
 use serde_json::{Value, json};
 use storage::disk::Clock;
@@ -33,8 +32,8 @@ const DAY_SECONDS: u64 = 86_400;
 
 const WRITTEN_METRIC: &str = "sluice_disk_written_bytes_total";
 
-/// Age of the oldest unmirrored record that is worth a warning, unless windows hold it back.
-const LAG_WARNING_SECONDS: u64 = 3600;
+/// Time for the checks of `sluice status`, which may wait for other nodes.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes until then, such as the allocation of the journal, do not count as wear. It includes the
 /// second check.
@@ -47,19 +46,15 @@ const PROBLEM_CHARS_MAX: usize = 100;
 pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration) {
     let (config, started_at) = (runner.config(), shard.clock().now());
     let (mut due_at, mut sent_health) = (started_at, None);
-    let (mut startup_bytes, mut undelivered_max, mut warn_until) = (0, 0, started_at);
+    let mut startup_bytes = 0;
     monoio::time::sleep(START_DELAY).await;
     loop {
         let (mut facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
         if now <= started_at + STARTUP_TIME {
             startup_bytes = facts.total(WRITTEN_METRIC);
         }
-        let undelivered = facts.of_mirror("missing_records") + facts.of_mirror("dead_letters");
-        if undelivered > undelivered_max {
-            (undelivered_max, warn_until) = (undelivered, now + Duration::from_secs(DAY_SECONDS));
-        }
-        (facts.startup_bytes, facts.has_recent_loss) = (startup_bytes, now < warn_until);
-        let (health, _) = facts.health(config);
+        facts.startup_bytes = startup_bytes;
+        let health = facts.health;
         if now >= due_at || sent_health != Some(health) {
             (due_at, sent_health) = (now + interval, Some(health));
             let value = facts.describe(config, interval, now.saturating_sub(started_at));
@@ -79,39 +74,32 @@ struct Facts {
     /// Its part of the mirror, as in `GET /mirrors`.
     mirror: Value,
     samples: Vec<Sample>,
-    /// Why it takes no records.
-    trouble: Option<String>,
-    cluster_problem: Option<String>,
+    /// `ok`, `warning` or `error`.
+    health: &'static str,
+    /// The first of the worst findings.
+    problem: Option<String>,
     /// Free and all bytes of the data directory's file system.
     space: Option<(u64, u64)>,
-    is_clock_set: bool,
     /// Bytes written within [`STARTUP_TIME`].
     startup_bytes: u64,
-    /// Records were lost or became dead letters within a day.
-    has_recent_loss: bool,
 }
 
 impl Facts {
     async fn collect(shard: &Rc<Shard>, config: &MirrorConfig) -> Self {
-        let (mut samples, mut trouble) = (Vec::new(), None);
+        let (health, problem) = health(verdict::ask(Scope::Site, VERDICT_TIMEOUT).await);
+        let mut samples = Vec::new();
         for target in 0..shard.shard_count() {
-            let asked = shard.call(target, |there| (there.samples(), health::trouble(there)));
-            let (of_shard, its_trouble) = asked.await;
-            samples.extend(of_shard);
-            trouble = trouble.or(its_trouble);
+            samples.extend(shard.call(target, |there| there.samples()).await);
         }
         let is_own = |one: &Value| one.get("name") == Some(&json!(config.name));
         let mirror = report::of_node(shard).await.into_iter().find(is_own);
-        let cluster = shard.is_clustered().then(|| peers::status::report(shard));
         Self {
             mirror: mirror.unwrap_or_default(),
             samples,
-            trouble,
-            cluster_problem: cluster.and_then(|one| one.health.problems.into_iter().next()),
+            health,
+            problem,
             space: shard.disk().space().await.ok(),
-            is_clock_set: shard.wall_clock_ms() >= WALL_CLOCK_PLAUSIBLE_MS,
             startup_bytes: 0,
-            has_recent_loss: false,
         }
     }
 
@@ -128,61 +116,14 @@ impl Facts {
         numbers.sum()
     }
 
-    /// `ok`, or `warning` or `error` with the worst problem.
-    fn health(&self, config: &MirrorConfig) -> (&'static str, Option<String>) {
-        let say = |is_so: bool, text: &str| is_so.then(|| text.to_owned());
-        let is_stopped = self.total("sluice_partitions_stopped") > 0;
-        let stopped = say(is_stopped, "partitions are stopped");
-        let is_unloaded = self.total("sluice_state_partitions_unavailable") > 0;
-        let unloaded = say(is_unloaded, "an internal topic failed to load");
-        if let Some(problem) = self.trouble.clone().or(stopped).or(unloaded) {
-            return ("error", Some(problem));
-        }
-        let fault = self.mirror.get("link_fault").and_then(Value::as_str);
-        let age_max = LAG_WARNING_SECONDS + closed_seconds(config);
-        let is_late = self.of_mirror("oldest_unmirrored_age_seconds") > age_max;
-        // The second covers all nodes of a cluster.
-        let month_bytes = self
-            .of_mirror("month_bytes")
-            .max(self.of_mirror("stored_month_bytes"));
-        let is_near = |cap: u64| month_bytes > cap - cap.div_euclid(10);
-        let is_stalled = self.total("sluice_transform_stalled") > 0;
-        let loss = self.has_recent_loss.then(|| {
-            let (lost, dead) = (
-                self.of_mirror("missing_records"),
-                self.of_mirror("dead_letters"),
-            );
-            format!("{lost} records were lost and {dead} became dead letters")
-        });
-        let warnings = [
-            self.cluster_problem.clone(),
-            fault
-                .filter(|_| self.of_mirror("lag_records") > 0)
-                .map(str::to_owned),
-            loss,
-            say(is_stalled, "a transform is stalled"),
-            say(is_late, "the mirror is more than an hour behind"),
-            say(
-                config.month_bytes_max.is_some_and(is_near),
-                "90 % of the monthly cap are used",
-            ),
-            say(!self.is_clock_set, "the clock is not set"),
-        ];
-        match warnings.into_iter().flatten().next() {
-            Some(problem) => ("warning", Some(problem)),
-            None => ("ok", None),
-        }
-    }
-
     /// The value of the record. Fields that are unknown are left out.
     fn describe(&self, config: &MirrorConfig, interval: Duration, uptime: Duration) -> Value {
-        let (health, problem) = self.health(config);
-        let shorten = |text: String| text.chars().take(PROBLEM_CHARS_MAX).collect::<String>();
+        let shorten = |text: &str| text.chars().take(PROBLEM_CHARS_MAX).collect::<String>();
         let mut value = json!({
             "v": 1,
             "version": env!("CARGO_PKG_VERSION"),
-            "health": health,
-            "problem": problem.map(shorten),
+            "health": self.health,
+            "problem": self.problem.as_deref().map(shorten),
             "ttl": SILENT_INTERVALS * interval.as_secs() + closed_seconds(config),
             "uptime": uptime.as_secs(),
             "lag": self.of_mirror("lag_records"),
@@ -201,8 +142,33 @@ impl Facts {
     }
 }
 
+/// The health and the problem of a record, from the JSON of `sluice status`.
+fn health(report: Option<String>) -> (&'static str, Option<String>) {
+    let Some(report) = report.and_then(|text| serde_json::from_str::<Value>(&text).ok()) else {
+        return (
+            "error",
+            Some("the broker did not finish its checks".to_owned()),
+        );
+    };
+    let worst = report.get("status");
+    let health = match worst.and_then(Value::as_str) {
+        Some("ok") => return ("ok", None),
+        Some("warning") => "warning",
+        _ => "error",
+    };
+    let checks = report.get("checks").and_then(Value::as_array);
+    let first = checks
+        .into_iter()
+        .flatten()
+        .find(|one| one.get("status") == worst);
+    (
+        health,
+        first.and_then(|one| Some(one.get("detail")?.as_str()?.to_owned())),
+    )
+}
+
 /// How long the windows may keep a healthy mirror from sending.
-fn closed_seconds(config: &MirrorConfig) -> u64 {
+pub fn closed_seconds(config: &MirrorConfig) -> u64 {
     match config.windows.is_empty() {
         true => 0,
         false => DAY_SECONDS,

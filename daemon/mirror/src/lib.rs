@@ -47,6 +47,7 @@ use tracing::{error, warn};
 
 use self::connection::Host;
 use self::downlink::DownlinkRunner;
+pub use self::fleet::closed_seconds;
 use self::limits::{MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY};
 use self::lookup::Lookups;
 use self::runner::Runner;
@@ -65,6 +66,8 @@ pub(crate) struct MirrorReport {
     pub(crate) kept_bytes: u64,
     /// Bytes stored of records that the centre does not have.
     pub(crate) lag_bytes: u64,
+    /// Dead letters that were queued to be sent again since the start.
+    pub(crate) retried_letters: u64,
 }
 
 /// The mirrors of a shard.
@@ -75,6 +78,8 @@ pub struct MirrorService {
     /// The catalog or the leaderships of this shard have changed.
     changed: Notify,
     state: MirrorState,
+    /// What the nodes last reported of their months.
+    months: report::Months,
 }
 
 impl Service for MirrorService {

@@ -45,6 +45,7 @@ fn collect(collector: &mut Collector, report: &MirrorReport, now_ms: i64) {
         (&MISSING, status.missing_records()),
         (&GAPS, sum(status, |lane| lane.gaps)),
         (&DEAD_LETTERS, sum(status, |lane| lane.dead_letters)),
+        (&RETRIED, report.retried_letters),
         (&DUPLICATES, sum(status, |lane| lane.possible_duplicates)),
         (&LAG, lag_records(status)),
         (&LAG_BYTES, report.lag_bytes),
@@ -157,6 +158,7 @@ families! {
     MISSING Counter "sluice_mirror_missing_records_total" "Records deleted before they were mirrored, or lost by the centre after acknowledgement.";
     GAPS Counter "sluice_mirror_gaps_total" "Gaps announced to the centre.";
     DEAD_LETTERS Counter "sluice_mirror_dead_letters_total" "Records written to a dead-letter topic because they could not be delivered.";
+    RETRIED Counter "sluice_mirror_dead_letters_retried_total" "Dead letters that were queued to be sent again.";
     DUPLICATES Counter "sluice_mirror_possible_duplicate_batches_total" "Batches that may be duplicated at the centre.";
     LAG Gauge "sluice_mirror_lag_records" "Records that the centre does not have yet.";
     LAG_BYTES Gauge "sluice_mirror_lag_bytes" "Stored bytes of records that the centre does not have yet.";

@@ -1,5 +1,6 @@
 //! What the mirrors of a node, and of all nodes of a cluster, say of themselves, as JSON.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -16,6 +17,13 @@ const LINK_STATES: [&str; 6] = ["down", "connecting", "waiting", "paused", "up",
 
 /// In the report of a cluster's node: the month's bytes of all nodes, as far as they are stored.
 const STORED_MONTH_BYTES: &str = "stored_month_bytes";
+
+const DAY_MS: i64 = 86_400_000;
+
+/// The month's bytes that each node last reported for each mirror, and the day of that report.
+/// The stored count of a node that stops lacks up to its last minute.
+#[derive(Default)]
+pub(super) struct Months(RefCell<BTreeMap<(i32, String), (i64, u64)>>);
 
 /// What one shard says of a mirror.
 type Part = (MirrorReport, i64);
@@ -60,7 +68,39 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
 }
 
 /// One object for each mirror, from those of the nodes. Each lane names its node.
-pub fn of_cluster(nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
+pub fn of_cluster(shard: &Shard, mut nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
+    let day = shard.wall_clock_ms().div_euclid(DAY_MS);
+    shard
+        .service::<MirrorService>()
+        .months
+        .complete(day, &mut nodes);
+    merge_nodes(nodes)
+}
+
+impl Months {
+    /// Notes the reports, and adds those of today for the nodes that are absent.
+    fn complete(&self, day: i64, nodes: &mut Vec<(i32, Vec<Value>)>) {
+        let mut known = self.0.borrow_mut();
+        // A month begins with a day.
+        known.retain(|_, (noted, _)| *noted == day);
+        for (node, mirror) in nodes
+            .iter()
+            .flat_map(|one| one.1.iter().map(|mirror| (one.0, mirror)))
+        {
+            let name = mirror.get("name").and_then(Value::as_str);
+            if let Some((name, bytes)) = name.zip(mirror.get("month_bytes").and_then(Value::as_u64))
+            {
+                known.insert((node, name.to_owned()), (day, bytes));
+            }
+        }
+        let present = Vec::from_iter(nodes.iter().map(|(node, _)| *node));
+        for ((node, name), (_, bytes)) in known.iter().filter(|one| !present.contains(&one.0.0)) {
+            nodes.push((*node, vec![json!({"name": name, "month_bytes": bytes})]));
+        }
+    }
+}
+
+fn merge_nodes(nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
     let mut by_name: BTreeMap<String, Value> = BTreeMap::new();
     for (node, mirrors) in nodes {
         for mut mirror in mirrors {
@@ -231,7 +271,7 @@ fn lane_json(lane: &LaneStatus) -> Value {
 mod tests {
     use serde_json::json;
 
-    use super::of_cluster;
+    use super::merge_nodes;
 
     #[test]
     fn the_reports_of_nodes_become_one() {
@@ -251,6 +291,6 @@ mod tests {
             "name": "m", "link": "down", "link_fault": "timeout", "lag_records": 5,
             "oldest_unmirrored_age_seconds": 9, "lanes": lanes,
         });
-        assert_eq!(of_cluster(nodes), [expected]);
+        assert_eq!(merge_nodes(nodes), [expected]);
     }
 }

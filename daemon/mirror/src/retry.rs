@@ -93,6 +93,9 @@ impl MirrorService {
             }
             retries.end.set(retries.end.get().max(Some(end)));
             retries.raised.notify();
+            runner
+                .retried_letters
+                .update(|before| before + count.unsigned_abs());
             retried.queued.push((letters.to_owned(), count));
         }
         Ok(retried)

@@ -48,6 +48,7 @@ pub(crate) struct Runner {
     pub(super) sources: Sources,
     /// By the id of each dead-letter topic that this shard leads and has claimed.
     pub(super) retries: RefCell<BTreeMap<Uuid, Rc<Retries>>>,
+    pub(super) retried_letters: Cell<u64>,
     is_draining: Cell<bool>,
     /// At the last input: whether the wall clock was set, and its distance to the monotonic one.
     clock: Cell<Option<(bool, i64)>>,
@@ -75,6 +76,7 @@ impl Runner {
             lookups: Rc::clone(lookups),
             sources: Sources::default(),
             retries: RefCell::default(),
+            retried_letters: Cell::new(0),
             is_draining: Cell::new(false),
             clock: Cell::default(),
             has_told_mappings: Cell::new(false),
@@ -120,14 +122,14 @@ impl Runner {
             status: mirror.status(),
             kept_bytes: u64::try_from(mirror.kept_bytes()).unwrap_or(u64::MAX),
             lag_bytes: self.lag_bytes(&mirror),
+            retried_letters: self.retried_letters.get(),
         }
     }
 
     fn lag_bytes(&self, mirror: &Mirror) -> u64 {
         self.sources.sum(|Source { key, partition, .. }| {
             let from = mirror.waits_from(*key)?;
-            let end = partition.high_watermark();
-            Some(partition.log().segments().bytes_from(from, end))
+            Some(partition.log().bytes_from(from))
         })
     }
 

@@ -28,5 +28,6 @@ mod shared_settings;
 pub mod state;
 mod storage_metrics;
 mod suspects;
+pub mod verdict;
 
 pub use leader_call::call_leader;

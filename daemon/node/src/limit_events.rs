@@ -104,6 +104,12 @@ pub fn collect(collector: &mut Collector) {
     }
 }
 
+/// The effect and the remedy of the limit with this name.
+pub fn describe(name: &str) -> Option<(&'static str, &'static str)> {
+    let limit = registered().into_iter().find(|one| one.name == name)?;
+    Some((limit.effect, limit.remedy))
+}
+
 fn registered() -> Vec<&'static Limit> {
     lock(&REGISTERED).clone()
 }

@@ -9,6 +9,7 @@
 )]
 
 mod metrics;
+mod verdict;
 
 use std::fs;
 use std::path::{Path, PathBuf};

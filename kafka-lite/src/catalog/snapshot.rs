@@ -257,6 +257,13 @@ impl CatalogSnapshot {
         self.removed_nodes.contains(&node_id)
     }
 
+    /// Returns how many nodes the cluster has and has ever had.
+    #[must_use]
+    pub fn nodes_ever_count(&self) -> usize {
+        let present = self.nodes.keys().filter(|node| !self.is_removed(**node));
+        present.count() + self.removed_nodes.len()
+    }
+
     /// Returns whether a node has or ever had this id.
     #[must_use]
     pub fn is_node_id_used(&self, node_id: i32) -> bool {

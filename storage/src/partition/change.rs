@@ -7,6 +7,7 @@
 //! Source            Raft §5.3 (conflicts), Kafka DeleteRecords, DeleteTopics;
 //!                   docs/formats/journal.md.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use crate::disk::{Clock, Disk, DiskError};
@@ -30,24 +31,11 @@ pub struct SegmentFacts {
     pub buffered_max_timestamp: Option<i64>,
 }
 
-impl SegmentFacts {
-    /// Bytes that are stored from `offset` (inclusive) on, of a log that ends at `end_offset`
-    /// (exclusive). Inside a segment by the share of its offsets.
-    pub fn bytes_from(&self, offset: i64, end_offset: i64) -> u64 {
-        let segments = || self.closed.iter().chain(&self.active);
-        let buffer_start = segments().last().map_or(offset, |last| last.next_offset);
-        let parts = segments()
-            .map(|one| (one.base_offset, one.next_offset, u64::from(one.size_bytes)))
-            .chain([(buffer_start, end_offset, self.buffered_bytes)]);
-        let of_part = |(start, end, bytes): (i64, i64, u64)| {
-            let all = u64::try_from(end.saturating_sub(start)).unwrap_or(0);
-            let wanted = u64::try_from(end.saturating_sub(offset.max(start))).unwrap_or(0);
-            let share = u128::from(bytes) * u128::from(wanted);
-            let share = share.checked_div(u128::from(all)).unwrap_or(0);
-            u64::try_from(share).unwrap_or(u64::MAX)
-        };
-        parts.map(of_part).sum()
-    }
+/// The part of `bytes` that lies from `offset` on, if they are spread evenly over `offsets`.
+fn share_from(offset: i64, offsets: Range<i64>, bytes: u32) -> u64 {
+    let count = |from: i64| u128::try_from(offsets.end.saturating_sub(from)).unwrap_or(0);
+    let share = u128::from(bytes) * count(offset.max(offsets.start));
+    u64::try_from(share.checked_div(count(offsets.start)).unwrap_or(0)).unwrap_or(u64::MAX)
 }
 
 impl From<SegmentError> for ChangeError {
@@ -333,6 +321,29 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
     }
 
+    /// Bytes that are stored from `offset` (inclusive) on. It counts whole batches of the append
+    /// buffer, uses the index of the active segment, and the share of offsets in a closed one.
+    pub fn bytes_from(&self, offset: i64) -> u64 {
+        let state = self.log.state.borrow();
+        let buffered = state.buffer.iter().filter(|one| one.last_offset >= offset);
+        let buffered: usize = buffered.map(|one| one.bytes.len()).sum();
+        let closed = state
+            .segments
+            .closed
+            .iter()
+            .map(|one| share_from(offset, one.base_offset..one.next_offset, one.size_bytes));
+        let active = state.segments.active.as_ref().map(|active| {
+            let (offsets, positions) = active.indexed_around(offset);
+            let rest = active.end_position().saturating_sub(positions.end);
+            share_from(
+                offset,
+                offsets,
+                positions.end.saturating_sub(positions.start),
+            ) + u64::from(rest)
+        });
+        closed.chain(active).sum::<u64>() + buffered as u64
+    }
+
     /// Removes all files of the log. The caller has made the deletion durable and holds the gate
     /// and the install gate.
     pub(crate) async fn remove_files(&self) -> Result<(), DiskError> {
@@ -403,41 +414,12 @@ fn ignore_missing(result: Result<(), DiskError>) -> Result<(), DiskError> {
 
 #[cfg(test)]
 mod tests {
-    use super::SegmentFacts;
-    use crate::segment::ClosedSegment;
+    use super::share_from;
 
     #[test]
-    fn bytes_behind_an_offset_are_told_by_segments_and_shares() {
-        let segment = |base_offset, next_offset, size_bytes| ClosedSegment {
-            base_offset,
-            next_offset,
-            max_timestamp: None,
-            size_bytes,
-        };
-        let facts = SegmentFacts {
-            closed: vec![segment(10, 20, 1000), segment(20, 30, 500)],
-            active: Some(segment(30, 40, 200)),
-            buffered_bytes: 90,
-            buffered_max_timestamp: None,
-        };
-        for (offset, expected) in [
-            (0, 1790),
-            (10, 1790),
-            (15, 1290),
-            (20, 790),
-            (29, 340),
-            (40, 90),
-            (42, 70),
-            (49, 0),
-            (60, 0),
-        ] {
-            assert_eq!(facts.bytes_from(offset, 49), expected, "{offset}");
-        }
-        let none = SegmentFacts {
-            closed: Vec::new(),
-            active: None,
-            ..facts
-        };
-        assert_eq!((none.bytes_from(5, 8), none.bytes_from(8, 8)), (90, 0));
+    fn bytes_are_shared_evenly_among_offsets() {
+        let shares = [0, 10, 15, 19, 20, 60].map(|offset| share_from(offset, 10..20, 1000));
+        assert_eq!(shares, [1000, 1000, 500, 100, 0, 0]);
+        assert_eq!(share_from(5, 10..10, 1000), 0);
     }
 }

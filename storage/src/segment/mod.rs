@@ -271,6 +271,23 @@ impl<D: Disk> Segment<D> {
         !self.is_awaited.get() && self.store.pacer().paces_write_back(bytes)
     }
 
+    /// The offsets and the positions between the two index entries around `offset`.
+    pub(crate) fn indexed_around(
+        &self,
+        offset: i64,
+    ) -> (std::ops::Range<i64>, std::ops::Range<u32>) {
+        let (base, index) = (self.base_offset(), self.index.borrow());
+        let entries = index.offsets.entries();
+        let after = entries.partition_point(|one| base + i64::from(one.relative_offset) < offset);
+        let point = |at: usize| {
+            let entry = entries.get(at)?;
+            Some((base + i64::from(entry.relative_offset), entry.position))
+        };
+        let start = after.checked_sub(1).and_then(point).unwrap_or((base, 0));
+        let end = point(after).unwrap_or_else(|| (self.next_offset(), self.end_position()));
+        (start.0..end.0, start.1..end.1)
+    }
+
     /// Bytes appended; the length of the file without its preallocated rest.
     pub fn end_position(&self) -> u32 {
         self.state.borrow().end_position

@@ -17,7 +17,9 @@ pub fn render(context: &Context, report: &Value) -> String {
         @for member in members {
             @let id = member.get("node_id");
             tr {
-                td { "node " (member.number("node_id")) @if id == report.get("node_id") { small { "this one" } } }
+                td { "node " (member.number("node_id"))
+                    small { (member.text("host")) @if id == report.get("node_id") { " (this one)" } }
+                }
                 td { (badge(state(member))) }
                 td { @if id == report.get("controller") { "controller" } @else if member.is("voter") { "voter" }
                     @if !["", "data"].contains(&member.text("role")) { small { (member.text("role")) } }

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{Context, Fields, REFRESH_SECONDS, figure, findings};
-use crate::history::{History, Intake, Link, Point};
+use crate::history::{History, Intake, Link, Point, Share};
 use crate::plot::{Plot, round_up};
 use crate::units::{bytes, duration, rounded, short};
 use crate::verdict::{Disk, Finding, sentence};
@@ -21,6 +21,8 @@ pub struct Overview {
     pub findings: Vec<Finding>,
     /// Of this node.
     pub history: History,
+    /// The part of each node, this one included, in the plots of records, lag and link.
+    pub shares: Vec<Vec<Share>>,
     /// Of all nodes.
     pub intake: Intake,
     /// Of this node.
@@ -53,7 +55,7 @@ pub fn render(context: &Context, overview: &Overview) -> String {
             dl.figures.cards { (figures(overview)) }
         }
         div.heading {
-            h2 { "History" @if let Some(node) = context.node { " of node " (node) } }
+            h2 { "History" }
             nav.tabs aria-label="Period" {
                 a href="/" aria-current=[(!is_day).then_some("page")] { "Last hour" }
                 a href="/?range=day" aria-current=[is_day.then_some("page")] { "Last day" }
@@ -61,6 +63,9 @@ pub fn render(context: &Context, overview: &Overview) -> String {
         }
         div #history data-live {
             div.plots { (period.plots(overview)) }
+            @if context.node.is_some() {
+                p.note { "Records, lag and link are those of all nodes, and the rest of " (context.host) "." }
+            }
             @if is_day {
                 p.note { "Each point has the highest lag and the worst link state of five minutes." }
             }
@@ -161,7 +166,20 @@ impl Period {
             counters.flush_microseconds as f64 / 1000.0 / counters.flushes.max(1) as f64
         };
         let memory = format!("of {}", bytes(overview.memory_bytes as f64));
-        let free = format!("of logs, {} free", bytes(overview.disk.usable_bytes as f64));
+        let free = format!(
+            "of logs, {} left",
+            bytes(overview.disk.remaining_bytes() as f64)
+        );
+        let total =
+            |one: &Point| Share::total(&overview.shares, self.end - one.end + one.seconds / 2.0);
+        // These end with the figures of their cards.
+        let lag: u64 = overview
+            .mirrors
+            .iter()
+            .map(|(one, _)| one.number("lag_records"))
+            .sum();
+        let lag = (lag as f64, crate::units::count(lag));
+        let rate = overview.intake.records_per_second;
         // An interval without a flush has no flush time.
         let points = self
             .points
@@ -171,12 +189,12 @@ impl Period {
             .collect();
         let flushed = Self { points, ..*self };
         html! {
-            (self.line("Records in", "a second", short, |one| one.rate(one.counters.records)))
-            (self.line("Mirror lag", "records", short, |one| one.gauges.lag_records as f64))
-            (self.link(!overview.mirrors.is_empty()))
-            (flushed.line("Flush time", "on average", |ms| format!("{} ms", rounded(ms)), flush))
-            (self.line("Memory", &memory, bytes, |one| one.gauges.memory_bytes as f64))
-            (self.line("Disk", &free, bytes, |one| one.gauges.disk_bytes as f64))
+            (self.line("Records in", "a second", short, |one| total(one).0, Some((rate, short(rate)))))
+            (self.line("Not yet at the centre", "records", short, |one| total(one).1 as f64, Some(lag)))
+            (self.link(!overview.mirrors.is_empty(), |one| total(one).2))
+            (flushed.line("Flush time", "on average", |ms| format!("{} ms", rounded(ms)), flush, None))
+            (self.line("Memory", &memory, bytes, |one| one.gauges.memory_bytes as f64, None))
+            (self.line("Disk", &free, bytes, |one| one.gauges.disk_bytes as f64, None))
         }
     }
 
@@ -197,9 +215,16 @@ impl Period {
         title: &str,
         unit: &str,
         show: fn(f64) -> String,
-        of: fn(&Point) -> f64,
+        of: impl Fn(&Point) -> f64,
+        present: Option<(f64, String)>,
     ) -> Markup {
-        let highest = self.points.iter().map(of).fold(0.0, f64::max);
+        let (present, caption) = present.unzip();
+        let highest = self
+            .points
+            .iter()
+            .map(&of)
+            .chain(present)
+            .fold(0.0, f64::max);
         let top = if highest > 0.0 {
             round_up(highest)
         } else {
@@ -211,7 +236,8 @@ impl Period {
             .map(|one| (one.end - one.seconds, of(one)));
         let values = first
             .into_iter()
-            .chain(self.points.iter().map(|one| (one.end, of(one))));
+            .chain(self.points.iter().map(|one| (one.end, of(one))))
+            .chain(first.and(present).map(|value| (self.end, value)));
         let plot = Plot {
             y_labels: ["0".to_owned(), show(top / 2.0), show(top)],
             lines: vec![
@@ -222,10 +248,8 @@ impl Period {
             is_filled: true,
             ..self.frame()
         };
-        let latest = self
-            .points
-            .last()
-            .map_or_else(|| "–".to_owned(), |one| show(of(one)));
+        let latest = caption.or_else(|| self.points.last().map(|one| show(of(one))));
+        let latest = latest.unwrap_or_else(|| "–".to_owned());
         html! {
             figure {
                 figcaption { (title) span { b { (latest) } " " (unit) } }
@@ -234,18 +258,15 @@ impl Period {
         }
     }
 
-    fn link(&self, has_mirror: bool) -> Markup {
+    fn link(&self, has_mirror: bool, of: impl Fn(&Point) -> Link) -> Markup {
         let mut plot = self.frame();
         let mut down_seconds = 0.0;
-        for run in self
-            .points
-            .chunk_by(|one, next| one.gauges.link == next.gauges.link)
-        {
+        for run in self.points.chunk_by(|one, next| of(one) == of(next)) {
             let Some((first, last)) = run.first().zip(run.last()) else {
                 continue;
             };
             let start = first.end - first.seconds;
-            let colour = match first.gauges.link {
+            let colour = match of(first) {
                 Link::Absent => continue,
                 Link::Up => 0,
                 Link::Held => 1,

@@ -1,26 +1,22 @@
 //! The overview and the doctor, both from the checks of the command line.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use axum::http::StatusCode;
-use cli::command::tools::Responses;
-use runtime::io::mount;
-use runtime::metrics::prometheus;
+use node::verdict::Scope;
 use security::access::Resource;
 use security::acl::Operation;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::task::spawn_blocking;
 use web::history::Intake;
 use web::pages;
 use web::pages::overview::Overview;
-use web::verdict::{Disk, Finding};
+use web::verdict::Finding;
 
 use super::history::history;
 use super::limits::DOCTOR_AGE_MAX;
-use super::questions::Rates;
-use super::{Refusal, Visit, unavailable, views};
+use super::questions::{Rates, Shares};
+use super::{Refusal, Visit, verdict};
 use crate::process_info;
 
 static DOCTOR: Mutex<Doctor> = Mutex::new(Doctor {
@@ -45,54 +41,17 @@ fn findings_of(mut report: Value) -> Vec<Finding> {
     serde_json::from_value(checks).unwrap_or_default()
 }
 
-/// What the commands would get from the admin routes.
-async fn responses(
-    visit: &mut Visit,
-    mirrors: &[(Value, Option<u64>)],
-) -> Result<Responses, Refusal> {
-    let mirrors = Vec::from_iter(mirrors.iter().map(|(status, _)| status));
-    let mut routes = BTreeMap::new();
-    routes.insert("/mirrors", json!({ "mirrors": mirrors }));
-    routes.insert("/config", process_info::description());
-    routes.insert("/cluster", visit.gather(views::find_nodes).await?);
-    routes.insert("/transforms", visit.gather(views::find_transforms).await?);
-    let admin = &visit.admin;
-    routes.insert(
-        "/mqtt",
-        crate::mqtt::report(admin).await.map_err(unavailable)?,
-    );
-    let refusal = admin.control.ask_all(node::health::trouble).await;
-    let metrics = prometheus::render(&admin.samples().await);
-    Ok(Responses {
-        refusal,
-        metrics,
-        routes,
-    })
-}
-
 pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
-    let mirrors = visit.gather(views::find_mirrors).await?;
-    let rates = visit
-        .gather(|asker| async move { asker.ask_all(Rates).await })
+    let facts = verdict::gather(&visit.admin, Scope::Site).await;
+    visit.context.silent_nodes = facts.silent_nodes;
+    let shares = Shares {
+        is_day: visit.context.query.text("range") == "day",
+    };
+    let (rates, shares) = visit
+        .gather(|asker| async move { (asker.ask_all(Rates).await, asker.ask_all(shares).await) })
         .await?;
-    let responses = responses(visit, &mirrors).await?;
-    let transforms = responses.routes.get("/transforms");
-    let mut own_findings = transforms.map(Finding::of_transforms).unwrap_or_default();
-    let number = |status: &Value, name: &str| status.get(name).and_then(Value::as_u64).unwrap_or(0);
-    let caps = mirrors.iter();
-    own_findings.extend(caps.filter_map(|(status, cap)| Finding::of_month(status, (*cap)?)));
-    let has_losses = rates.iter().any(|(_, one)| one.has_losses);
-    own_findings.extend(has_losses.then(Finding::of_losses));
     let process = &visit.admin.process;
-    let (directory, reserve) = (
-        process.config.data_dir.clone(),
-        process.config.storage_reserve_bytes,
-    );
-    let examined = spawn_blocking(move || (responses.status(), mount::space(&directory, reserve)));
-    let (report, space) = examined
-        .await
-        .map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
-    let mut findings = findings_of(report);
+    let mut findings = findings_of(verdict::examine(facts.responses, Scope::Site).await);
     if !visit
         .caller
         .access()
@@ -101,12 +60,11 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         // These quote settings.
         findings.retain(Finding::needs_attention);
     }
-    findings.extend(own_findings);
     let overview = Overview {
         findings,
         history: history().clone(),
         intake: Intake {
-            has_losses,
+            has_losses: rates.iter().any(|(_, one)| one.has_losses),
             records_per_second: rates
                 .iter()
                 .map(|(_, one)| one.records_per_second)
@@ -116,19 +74,9 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
                 .map(|(_, one)| one.bytes_per_second)
                 .fold(0.0, |a, b| a + b),
         },
-        disk: Disk {
-            usable_bytes: space.map_or(0, |space| {
-                space.free_bytes.saturating_sub(space.reserve_bytes())
-            }),
-            segment_bytes: process.disk_use.bytes(),
-            bytes_max: process.config.storage_bytes_max,
-            lag_bytes: mirrors
-                .iter()
-                .map(|(status, _)| number(status, "lag_bytes"))
-                .max()
-                .unwrap_or(0),
-        },
-        mirrors,
+        shares: shares.into_iter().map(|(_, shares)| shares).collect(),
+        disk: facts.disk,
+        mirrors: facts.mirrors,
         memory_bytes: process.memory_bytes + process.config.mqtt_bridge_bytes(),
         uptime_seconds: process_info::uptime().as_secs(),
     };
@@ -164,8 +112,7 @@ pub(super) async fn run_doctor(visit: &mut Visit) -> Result<(), Refusal> {
     if doctor_state().is_running {
         return Ok(());
     }
-    let mirrors = visit.gather(views::find_mirrors).await?;
-    let responses = responses(visit, &mirrors).await?;
+    let responses = verdict::gather(&visit.admin, Scope::Site).await.responses;
     let config = visit.admin.process.config.clone();
     if !std::mem::replace(&mut doctor_state().is_running, true) {
         drop(spawn_blocking(move || {

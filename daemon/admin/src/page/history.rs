@@ -1,6 +1,6 @@
 //! Samples the metrics of this node into the history that the overview plots.
 
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use node::shard::control::NoAnswer;
@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use web::history::{Counters, Gauges, History, Link};
 use web::limits::{IDLE_SAMPLE_INTERVAL, SAMPLE_INTERVAL};
 
-use super::Admin;
+use super::{Admin, watch};
 
 static HISTORY: LazyLock<Mutex<History>> = LazyLock::new(Mutex::default);
 static VISITED: Notify = Notify::const_new();
@@ -25,17 +25,17 @@ pub(super) fn handle_visit() {
     VISITED.notify_one();
 }
 
-/// Starts the sampling with the first admin listener.
-pub(crate) fn start_sampling(admin: &Arc<Admin>) {
-    static STARTED: Once = Once::new();
-    STARTED.call_once(|| drop(tokio::spawn(sample(Arc::clone(admin)))));
-}
-
-async fn sample(admin: Arc<Admin>) {
+/// Takes the samples, for ever.
+pub(super) async fn sample(admin: Arc<Admin>) {
     let (started, divisor) = (Instant::now(), admin.process.config.timeout_divisor());
     loop {
         if let Ok(disk_bytes) = log_bytes(&admin).await {
-            record(started, &admin.samples().await, disk_bytes);
+            let samples = admin.samples().await;
+            // The counters of a silent shard are missing from the totals.
+            if total(&samples, "sluice_shards_silent") == 0 {
+                record(started, &samples, disk_bytes);
+                watch::handle_sample(&admin.process.config, &samples, disk_bytes);
+            }
         }
         sleep(SAMPLE_INTERVAL / divisor).await;
         if history().is_idle() {
@@ -63,10 +63,6 @@ async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
 
 fn record(started: Instant, samples: &[Sample], disk_bytes: u64) {
     let total = |name: &str| total(samples, name);
-    // The counters of a silent shard are missing from the totals.
-    if total("sluice_shards_silent") > 0 {
-        return;
-    }
     let totals = Counters {
         records: total("sluice_produced_records_total"),
         record_bytes: total("sluice_produced_bytes_total"),
@@ -94,7 +90,7 @@ fn record(started: Instant, samples: &[Sample], disk_bytes: u64) {
 }
 
 /// The sum of a counter or gauge over its labels and shards.
-fn total(samples: &[Sample], name: &str) -> u64 {
+pub(super) fn total(samples: &[Sample], name: &str) -> u64 {
     let named = samples.iter().filter(|one| one.family.name == name);
     let number = |sample: &Sample| match sample.value {
         Value::Number(number) => number,

@@ -2,7 +2,7 @@
 //!
 //! Invariants        1. [`protect`] and the guard of [`super::access`] cover every route.
 //!                   2. few pages are built at once, and a client that leaves frees no turn early.
-//! Reading order     [`views`], [`questions`], then [`health`], [`records`] and [`actions`].
+//! Reading order     [`views`], [`questions`], [`verdict`], [`health`], [`records`], [`actions`].
 
 mod actions;
 mod health;
@@ -10,7 +10,9 @@ mod history;
 mod limits;
 mod questions;
 mod records;
+mod verdict;
 mod views;
+mod watch;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -33,10 +35,10 @@ use web::guard::{CONTENT_SECURITY_POLICY, Exposure, OPEN_LISTENER, Source};
 use web::pages::Context;
 use web::query::Query;
 
-pub(super) use self::history::start_sampling;
 use self::limits::{PAGES_MAX, SEARCHES_MAX};
 use self::questions::Asker;
 pub(super) use self::questions::serve;
+pub(super) use self::verdict::status;
 pub(super) use self::views::partition_ends;
 use super::Admin;
 use super::access::Caller;
@@ -156,6 +158,17 @@ fn source(headers: &HeaderMap) -> Source<'_> {
     }
 }
 
+/// Starts the sampling of the metrics, and serves the shards' requests for the verdict.
+pub(super) fn start(admin: &Arc<Admin>) {
+    tokio::spawn(history::sample(Arc::clone(admin)));
+    tokio::spawn(verdict::serve_shards(Arc::clone(admin)));
+}
+
+fn wall_clock_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    i64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(i64::MAX)
+}
+
 /// All routes of the page, without their layers.
 pub(super) fn routes() -> Router<Arc<Admin>> {
     let mut router = Router::new().route("/ui/actions/{action}", post(actions::handle));
@@ -236,15 +249,12 @@ impl Visit {
     fn new(admin: Arc<Admin>, site: &Site, caller: Caller, uri: &Uri) -> Self {
         let config = &admin.process.config;
         let is_open = site.exposure == Exposure::Network;
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
         let context = Context {
             host: config::machine_name(),
             node: i32::try_from(config.node_id)
                 .ok()
                 .filter(|_| config.cluster.is_some()),
-            now_ms: i64::try_from(now.as_millis()).unwrap_or(i64::MAX),
+            now_ms: wall_clock_ms(),
             query: Query::parse(uri.query().unwrap_or_default().as_bytes()),
             may_act: !is_open && caller.access().allows(Operation::Alter, Resource::CLUSTER),
             is_open,

@@ -15,16 +15,17 @@ use kafka_server::group_service::coordinator;
 use node::leader_call::serve_leader;
 use node::peers::{self, Call};
 use node::shard::Shard;
+use node::verdict::{self, Scope};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use web::history::Intake;
+use web::history::{Intake, Share};
 use web::limits::{COMMITS_MAX, ROWS_MAX};
 use web::pages::groups::{Commit, Group};
 use web::pages::mqtt::Retained;
 use web::pages::topics::Extent;
 use web::search::Excerpt;
 
-use super::history::history;
+use super::history::{handle_visit, history};
 use super::limits::{NODE_TIMEOUT, RETAINED_PREVIEW_BYTES};
 use super::records::SearchCall;
 
@@ -32,6 +33,8 @@ use super::records::SearchCall;
 pub(super) trait Question: Serialize + DeserializeOwned + Send + 'static {
     /// The kind of its call.
     const ID: u16;
+    /// A node that offers only an older protocol version is not asked.
+    const VERSION_MIN: u16 = 0;
     type Answer: Serialize + DeserializeOwned;
 
     async fn answer(self, shard: &Rc<Shard>) -> Self::Answer;
@@ -73,6 +76,8 @@ pub(crate) fn serve(shard: &Shard) {
     one::<RetainedTopics>(shard);
     one::<Mirrors>(shard);
     one::<Rates>(shard);
+    one::<NodeChecks>(shard);
+    one::<Shares>(shard);
 }
 
 impl Asker {
@@ -89,7 +94,9 @@ impl Asker {
     }
 
     pub(super) fn add_silent_node(&self, node: i32) {
-        self.silent_nodes.borrow_mut().push(node);
+        if !self.silent_nodes.borrow().contains(&node) {
+            self.silent_nodes.borrow_mut().push(node);
+        }
     }
 
     /// `None` if the node does not respond.
@@ -114,11 +121,24 @@ impl Asker {
 
     /// The answers of all nodes that are up. One that is down leads nothing.
     pub(super) async fn ask_all<Q: Question + Clone>(&self, question: Q) -> Vec<(i32, Q::Answer)> {
+        let mut answers = self.ask_others(question.clone()).await;
+        answers.push((self.shard.node_id(), question.answer(&self.shard).await));
+        answers
+    }
+
+    /// The same without this node.
+    pub(super) async fn ask_others<Q: Question + Clone>(
+        &self,
+        question: Q,
+    ) -> Vec<(i32, Q::Answer)> {
         let (catalog, own) = (self.shard.catalog(), self.shard.node_id());
         let others = catalog.nodes().keys().copied().filter(|node| {
-            *node != own && self.shard.is_clustered() && peers::is_up(&self.shard, *node)
+            *node != own
+                && self.shard.is_clustered()
+                && peers::is_up(&self.shard, *node)
+                && peers::offered_version(&self.shard, *node).unwrap_or(0) >= Q::VERSION_MIN
         });
-        let asked = others.chain([own]).map(|node| {
+        let asked = others.map(|node| {
             let question = question.clone();
             async move { Some((node, self.ask(node, question).await?)) }
         });
@@ -323,5 +343,36 @@ impl Question for Rates {
 
     async fn answer(self, _shard: &Rc<Shard>) -> Intake {
         history().intake()
+    }
+}
+
+/// The checks of a node's own machine, as the JSON of `sluice status`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct NodeChecks;
+
+impl Question for NodeChecks {
+    const ID: u16 = 146;
+    const VERSION_MIN: u16 = 3;
+    type Answer = Option<String>;
+
+    async fn answer(self, _shard: &Rc<Shard>) -> Option<String> {
+        verdict::ask(Scope::Node, NODE_TIMEOUT).await
+    }
+}
+
+/// A node's part of the plots that cover all nodes.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Shares {
+    pub(super) is_day: bool,
+}
+
+impl Question for Shares {
+    const ID: u16 = 147;
+    const VERSION_MIN: u16 = 3;
+    type Answer = Vec<Share>;
+
+    async fn answer(self, _shard: &Rc<Shard>) -> Vec<Share> {
+        handle_visit();
+        history().shares(self.is_day)
     }
 }

@@ -308,7 +308,7 @@ pub(super) async fn find_mirrors(asker: Rc<Asker>) -> Vec<(Value, Option<u64>)> 
         let cap = config.and_then(|config| config.month_bytes_max);
         (status, cap)
     };
-    report::of_cluster(nodes.collect())
+    report::of_cluster(&asker.shard, nodes.collect())
         .into_iter()
         .map(with_cap)
         .collect()

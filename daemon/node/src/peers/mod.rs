@@ -107,7 +107,7 @@ pub(crate) fn nodes_up(shard: &Shard) -> impl Iterator<Item = i32> {
 }
 
 /// The newest protocol version that a node offers; `None` while it is down.
-pub(crate) fn offered_version(shard: &Shard, node: i32) -> Option<u16> {
+pub fn offered_version(shard: &Shard, node: i32) -> Option<u16> {
     if node == shard.node_id() {
         return Some(endpoint::own_versions(shard).max);
     }

@@ -39,6 +39,8 @@ pub struct ClusterReport {
 pub struct Member {
     /// Its id.
     pub node_id: i32,
+    /// The name of its machine; `None` for a node of an older release.
+    pub host: Option<String>,
     /// Its address for Kafka clients.
     pub kafka: String,
     /// Its address for other nodes.
@@ -74,6 +76,8 @@ pub struct Health {
     pub has_quorum: bool,
     /// Members that it does not reach.
     pub nodes_down: Vec<i32>,
+    /// Seeds of the reporting node that have never joined. They are not among the `problems`.
+    pub seeds_missing: Vec<String>,
     /// A majority of the clocks agrees. Nothing expires on the reporting node otherwise.
     pub time_agreed: bool,
     /// Members whose clocks differ from the cluster time.
@@ -159,6 +163,7 @@ pub fn report(shard: &Shard) -> ClusterReport {
     let controller = route::controller(shard);
     let down = members.values().filter(|member| !member.up);
     health.nodes_down = down.map(|member| member.node_id).collect();
+    health.seeds_missing = missing_seeds(shard, &catalog, &members);
     let missing_quorum = missing_quorum(shard);
     health.has_quorum = missing_quorum.is_none();
     let (leaderless, under_replicated) = (health.leaderless, health.under_replicated);
@@ -208,6 +213,19 @@ pub fn report(shard: &Shard) -> ClusterReport {
     }
 }
 
+/// A seed may be another name of a member, or a node that was removed, so the numbers decide.
+fn missing_seeds(
+    shard: &Shard,
+    catalog: &CatalogSnapshot,
+    members: &BTreeMap<i32, Member>,
+) -> Vec<String> {
+    let seeds = shard.config().cluster.as_ref().map(|one| &one.seeds);
+    let seeds = seeds.filter(|seeds| seeds.len() > catalog.nodes_ever_count());
+    let is_missing = |seed: &String| members.values().all(|one| one.rpc.as_ref() != Some(seed));
+    let seeds = seeds.into_iter().flatten().map(ToString::to_string);
+    seeds.filter(is_missing).collect()
+}
+
 /// A node must not be stopped while replicas or votes are on their way.
 fn unfinished_changes(catalog: &CatalogSnapshot) -> impl Iterator<Item = String> {
     let (moves, nodes) = (catalog.moves_count(), catalog.nodes().keys().copied());
@@ -232,6 +250,7 @@ fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
         };
         let member = Member {
             node_id: *id,
+            host: crate::shared_settings::host(shard, catalog, *id),
             kafka: kafka.to_string(),
             rpc: session::registered_address(catalog, *id).map(|rpc| rpc.to_string()),
             rack: node.rack.clone(),

@@ -139,7 +139,7 @@ impl ShardState {
         for service in shard.services() {
             service.start(shard);
         }
-        if shard.is_clustered() && shard.id() == CONTROLLER_SHARD && !shard.config().is_witness {
+        if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
             drop(monoio::spawn(shared_settings::register(Rc::clone(shard))));
         }
         if !shard.config().storage_discard {

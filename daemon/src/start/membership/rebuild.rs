@@ -22,6 +22,10 @@ use crate::start::not_started::NotStarted;
 /// the reason. It is no setting, and a file could not be written on a full disk.
 const FAILURE_VARIABLE: &str = "_SLUICE_RECOVERY_FAILURE";
 
+/// One node of two is no majority, so it cannot rebuild the other.
+const PAIR_ADVICE: &str = ". If this is the first of two gateways, stop it and promote the standby \
+                           with `sluice cluster promote`; then start this one on an empty directory";
+
 /// After recovery has failed on corruption: a member starts again with the same process id, which
 /// is the only way to close the files and rings of its shards. Returns on a single node.
 pub(in crate::start) fn restart_for_rebuild(identity: &Identity, reason: &str) {
@@ -132,9 +136,14 @@ impl Visitor<'_> {
                 }
             }
             self.wait_for(format!(
-                "a healthy cluster to rebuild the corrupt data directory from ({}): {}",
+                "a healthy cluster to rebuild the corrupt data directory from ({}): {}{}",
                 corrupt.reason,
-                reasons.join(", ")
+                reasons.join(", "),
+                if self.contacts().len() == 2 {
+                    PAIR_ADVICE
+                } else {
+                    ""
+                }
             ));
         }
         Ok(None)

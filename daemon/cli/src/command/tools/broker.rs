@@ -48,9 +48,17 @@ impl Snapshot {
             return routes
                 .get(path)
                 .cloned()
-                .ok_or_else(|| format!("{path} is not available"));
+                .ok_or_else(|| format!("the broker did not gather {path} in time"));
         }
         serde_json::from_str(&self.get(path)?).map_err(|error| format!("{path}: {error}"))
+    }
+
+    /// What a broker that examines itself has found in its history and on the other nodes.
+    pub(super) fn conditions(&self) -> &Value {
+        let routes = self.routes.as_ref();
+        routes
+            .and_then(|routes| routes.get("/conditions"))
+            .unwrap_or(&Value::Null)
     }
 
     /// The sum of a metric over all its labels.

@@ -105,7 +105,7 @@ fn collect(target: &Target) -> Vec<(&'static str, String)> {
     let redactor = redactor.unwrap_or_default();
     let settings = settings::collect(target, broker.as_ref().ok()).map_err(hide);
     let settings = settings.map(|(source, all)| json!({ "source": source, "settings": all }));
-    let status = status::to_json(broker.as_ref().ok(), &status::examine(broker.as_ref()));
+    let status = status::to_json(broker.as_ref().ok(), &status::verdict(broker.as_ref()));
     let doctor = check::to_json(&doctor::examine(target, &loaded, &broker));
     let mut documents = vec![
         ("doctor.json", Ok(doctor)),

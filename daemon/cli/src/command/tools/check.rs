@@ -3,6 +3,7 @@
 use config::value::printable;
 use serde_json::{Value, json};
 
+use super::broker::{items, text};
 use super::print;
 use crate::command::client::CommandError;
 
@@ -77,6 +78,28 @@ impl Check {
         self
     }
 
+    /// From an element of `checks` in the JSON. A status that is not known counts as a warning.
+    pub(super) fn from_json(value: &Value) -> Self {
+        let field = |name| text(value, name).unwrap_or("?");
+        let known = [Verdict::Ok, Verdict::Skipped, Verdict::Failed];
+        let verdict = known.into_iter().find(|one| one.word() == field("status"));
+        let name = printable(field("name"));
+        Self {
+            advice: text(value, "advice").map(printable),
+            ..Self::new(verdict.unwrap_or(Verdict::Warning), &name, field("detail"))
+        }
+    }
+
+    pub(super) fn with_detail(mut self, rewrite: impl FnOnce(&str) -> String) -> Self {
+        self.detail = printable(&rewrite(&self.detail));
+        self
+    }
+
+    /// Whether it is a warning or a failure.
+    pub(super) fn needs_attention(&self) -> bool {
+        self.verdict >= Verdict::Warning
+    }
+
     /// The verdict and the name, padded so that the text of all checks lines up.
     pub(super) fn label(&self, name_width: usize) -> String {
         format!("{:<7}  {:<name_width$}  ", self.verdict.word(), self.name)
@@ -108,6 +131,14 @@ pub(super) fn to_json(checks: &[Check]) -> Value {
     json!({ "status": Verdict::of_all(checks).word(), "checks": all })
 }
 
+/// The inverse of [`to_json`].
+pub(super) fn from_json(report: &Value) -> Vec<Check> {
+    items(report, "checks")
+        .iter()
+        .map(Check::from_json)
+        .collect()
+}
+
 /// Prints a result. A reader that has gone (`| head`) must not turn a failure into exit code 0.
 pub(super) fn print_then(
     text: String,
@@ -135,4 +166,14 @@ pub(super) fn size(bytes: u64) -> String {
 pub(super) fn count(number: u64, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{ending}")
+}
+
+/// Such as `14 min`.
+pub(super) fn duration(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds.div_euclid(60)),
+        7200..172_800 => format!("{} h", seconds.div_euclid(3600)),
+        _ => format!("{} days", seconds.div_euclid(86_400)),
+    }
 }

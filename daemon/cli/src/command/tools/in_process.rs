@@ -15,7 +15,7 @@ pub struct Responses {
     pub refusal: Option<String>,
     /// `/metrics`
     pub metrics: String,
-    /// The JSON routes by their path.
+    /// The JSON routes by their path, and `/conditions`, which exists only here.
     pub routes: BTreeMap<&'static str, Value>,
 }
 
@@ -32,7 +32,12 @@ impl Responses {
 
     /// The JSON of `sluice status`. It blocks on the file system.
     pub fn status(self) -> Value {
-        check::to_json(&status::examine(Ok(&self.into_snapshot())))
+        check::to_json(&status::examine(&self.into_snapshot()))
+    }
+
+    /// The part of it that concerns only this machine.
+    pub fn node_status(self) -> Value {
+        check::to_json(&status::examine_node(&self.into_snapshot()))
     }
 
     /// The JSON of `sluice doctor` for the configuration in force. It blocks on the disk and on

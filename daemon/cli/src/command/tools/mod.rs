@@ -9,6 +9,7 @@ mod bundle;
 mod certificates;
 mod check;
 mod doctor;
+mod findings;
 mod in_process;
 mod manual;
 mod settings;

@@ -104,9 +104,13 @@ pub(in super::super) fn free_space(free: u64, total: u64, reserve: u64) -> Check
     const ADVICE: &str = "free some space, and set storage.bytes.max to bound the data";
     let detail = format!("{} of {}", size(free), size(total));
     match free.saturating_sub(reserve) {
-        0 => Check::failed(FREE_SPACE, format!("{detail}: records are refused")).advise(ADVICE),
+        0 => Check::failed(
+            FREE_SPACE,
+            format!("only {detail} are free, so records are refused"),
+        )
+        .advise(ADVICE),
         usable if usable < total.div_euclid(20) => {
-            Check::warning(FREE_SPACE, detail).advise(ADVICE)
+            Check::warning(FREE_SPACE, format!("only {detail} are free")).advise(ADVICE)
         }
         _ => Check::ok(FREE_SPACE, detail),
     }

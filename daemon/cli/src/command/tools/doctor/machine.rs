@@ -99,7 +99,8 @@ fn clock(now_ms: i64, is_synchronized: Option<bool>) -> Check {
         }
         Some(false) => Check::warning("clock", format!("{time}, not synchronized")).advise(ADVICE),
         Some(true) => Check::ok("clock", format!("{time}, synchronized")),
-        None => Check::ok("clock", time),
+        None => Check::skipped("clock", format!("{time}, not known to be synchronized"))
+            .advise("run `sluice doctor` in a shell; the service may not ask the kernel"),
     }
 }
 
@@ -161,5 +162,6 @@ mod tests {
         assert_eq!(clock(5000, Some(true)).verdict, Failed);
         assert_eq!(clock(1_800_000_000_000, Some(false)).verdict, Warning);
         assert_eq!(clock(1_800_000_000_000, Some(true)).verdict, Ok);
+        assert_ne!(clock(1_800_000_000_000, None).verdict, Ok);
     }
 }

@@ -146,7 +146,9 @@ pub(super) fn examine(
 ) -> Vec<Check> {
     let config = loaded.as_ref().ok();
     let mut checks = vec![configuration(loaded), running(broker, config)];
-    checks.extend(broker.as_ref().ok().and_then(status::cluster));
+    if let Ok(broker) = broker {
+        checks.extend(verdict(broker));
+    }
     let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
     checks.extend(machine::examine(config, broker));
     if let Some(config) = config {
@@ -157,6 +159,29 @@ pub(super) fn examine(
         checks.extend(remote::examine(config, broker));
     }
     checks
+}
+
+/// The verdict of `sluice status`, its check of the cluster, and what else needs attention. The
+/// prefix keeps those apart from the doctor's own checks of the same things.
+fn verdict(broker: &Snapshot) -> Vec<Check> {
+    let found = status::verdict(Ok(broker));
+    let summary = match Verdict::of_all(&found) {
+        Verdict::Ok | Verdict::Skipped => Check::ok("status", "all is well"),
+        worst @ (Verdict::Warning | Verdict::Failed) => {
+            Check::new(worst, "status", "not all is well")
+        }
+    };
+    let shown = found
+        .into_iter()
+        .filter_map(|check| match check.name.as_str() {
+            "cluster" => Some(check),
+            "broker" => None,
+            name => check.needs_attention().then(|| Check {
+                name: format!("status {name}"),
+                ..check.clone()
+            }),
+        });
+    std::iter::once(summary).chain(shown).collect()
 }
 
 fn configuration(loaded: &Result<Config, String>) -> Check {
