@@ -81,6 +81,9 @@ def test_a_new_project_passes_its_test_builds_and_runs(tmp_path, language):
         go(project, "test")
         go(project, "build", "-o", file, GOOS="wasip1", GOARCH="wasm")
     samples = (project / "samples.jsonl").read_text().splitlines()
-    assert "email" in samples[0]
-    expected = [{k: v for k, v in json.loads(line).items() if k != "email"} for line in samples]
+    secrets = {"ssn", "email"}
+    assert secrets < json.loads(samples[0]).keys()
+    expected = [{k: v for k, v in json.loads(line).items() if k not in secrets} for line in samples]
+    misspelt = trial(file, [*flags, "--var", "FIELD=ssn"], samples, check=False)
+    assert misspelt.returncode == 1 and "unknown variable FIELD" in misspelt.stderr
     assert list(map(json.loads, trial(file, flags, samples).stdout.splitlines())) == expected
