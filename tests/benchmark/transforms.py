@@ -10,17 +10,28 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from support import Broker, wait_until
 from support.kafka import LATEST, Connection, batch
-from support.transforms import BUILDS, ROOT, cargo, deploy, produce, records_of
+from support.transforms import BUILDS, ROOT, cargo, deploy, deploy_builtin, produce, records_of
 
 RECORD_BYTES = 200
 BATCH_RECORDS = 2000
 FIELDS = {"sensor": "boiler-17", "temperature": 71.5, "ssn": "078-05-1120", "site": "plant-3"}
 PADDING = RECORD_BYTES - len(json.dumps(FIELDS | {"note": ""}))
 VALUE = json.dumps(FIELDS | {"note": "x" * PADDING})
+BUILTIN = "builtin"
+PRODUCERS = 4
+
+
+def deploy_guest(broker: Broker, name: str, guest: str, flags: str) -> None:
+    """Deploys a module, or the built-in redaction."""
+    if guest == BUILTIN:
+        deploy_builtin(broker, name, "redact", f"--var FIELDS=ssn {flags}")
+    else:
+        deploy(broker, name, guest, flags)
 
 
 def records_per_second(broker: Broker, guest: str, records: int) -> float:
@@ -28,9 +39,9 @@ def records_per_second(broker: Broker, guest: str, records: int) -> float:
     name = f"{guest}-{time.monotonic_ns()}"
     broker.cli("topic", "create", f"{name}-gate")
     # Deployed on an empty topic first, so that it can be paused before it gets the backlog.
-    deploy(broker, name, guest, f"-i {name}-gate -o {name}")
+    deploy_guest(broker, name, guest, f"-i {name}-gate -o {name}")
     broker.cli("transform", "pause", name)
-    deploy(broker, name, guest, f"-i backlog -o {name} --from-offset start")
+    deploy_guest(broker, name, guest, f"-i backlog -o {name} --from-offset start")
     with Connection(broker.bootstrap) as connection:
         started = time.perf_counter()
         broker.admin("POST", f"/transforms/{name}/resume")
@@ -40,6 +51,26 @@ def records_per_second(broker: Broker, guest: str, records: int) -> float:
     broker.cli("transform", "delete", name)
     broker.cli("topic", "delete", name, f"{name}-gate")
     return records / seconds
+
+
+def ingest_per_second(broker: Broker, batches: int) -> float:
+    """Acknowledged records through the built-in redaction, from producers with one batch each."""
+    name, full = f"ingest-{time.monotonic_ns()}", batch(records_of([VALUE] * BATCH_RECORDS))
+    broker.cli("topic", "create", name)
+    deploy_guest(broker, name, BUILTIN, f"-i {name} --on ingest")
+
+    def send(producer: int) -> None:
+        with Connection(broker.bootstrap) as connection:
+            for _ in range(producer, batches, PRODUCERS):
+                connection.produce(name, 0, full)
+
+    with ThreadPoolExecutor(PRODUCERS) as producers:
+        started = time.perf_counter()
+        list(producers.map(send, range(PRODUCERS)))
+        seconds = time.perf_counter() - started
+    broker.cli("transform", "delete", name)
+    broker.cli("topic", "delete", name)
+    return batches * BATCH_RECORDS / seconds
 
 
 def native_records_per_second(guest: str) -> float:
@@ -80,6 +111,34 @@ def p99_ratio(broker: Broker, count: int) -> float:
     return loaded / calm
 
 
+def builtin_cells(broker: Broker, batches: int) -> dict[str, Callable[[], float]]:
+    """The cells that need no compiler."""
+
+    def between_topics() -> float:
+        return records_per_second(broker, BUILTIN, batches * BATCH_RECORDS)
+
+    return {
+        "Built-in redaction, records/s": between_topics,
+        "Built-in redaction on ingest, records/s": lambda: ingest_per_second(broker, batches),
+    }
+
+
+def module_cells(broker: Broker, records: int, requests: int) -> dict[str, Callable[[], float]]:
+    """Builds the modules and prepares their topics."""
+    cargo(ROOT / "tests/guests", "build", "--quiet", "--release", "--bin", "native")
+    broker.cli("topic", "create", "plain", "redacted", "loops")
+    produce(broker, "loops", ["loop"] * 1000)
+    deploy(broker, "ingest", "redact", "-i redacted --on ingest")
+    return {
+        "Identity, records/s": lambda: records_per_second(broker, "identity", records),
+        "Identity natively, records/s": lambda: native_records_per_second("identity"),
+        "Redaction, records/s": lambda: records_per_second(broker, "redact", records),
+        "Redaction natively, records/s": lambda: native_records_per_second("redact"),
+        "Added by redaction on ingest, µs": lambda: added_us(broker, requests),
+        "p99 beside a looping module, ratio": lambda: p99_ratio(broker, requests),
+    }
+
+
 def main() -> None:
     """Runs all cells."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -87,25 +146,17 @@ def main() -> None:
     parser.add_argument("--batches", type=int, default=500, help="of 2,000 records, in the backlog")
     parser.add_argument("--requests", type=int, default=3000, help="for each latency")
     parser.add_argument("--work", type=Path, help="directory for the broker's data")
+    parser.add_argument("--builtin-only", action="store_true", help="build and run no module")
     options = parser.parse_args()
-    records = options.batches * BATCH_RECORDS
-    cargo(ROOT / "tests/guests", "build", "--quiet", "--release", "--bin", "native")
     with tempfile.TemporaryDirectory(dir=options.work) as work, Broker(Path(work)) as broker:
-        broker.cli("topic", "create", "backlog", "plain", "redacted", "loops")
-        produce(broker, "loops", ["loop"] * 1000)
-        deploy(broker, "ingest", "redact", "-i redacted --on ingest")
+        broker.cli("topic", "create", "backlog")
         full = batch(records_of([VALUE] * BATCH_RECORDS))
         with Connection(broker.bootstrap) as connection:
             for _ in range(options.batches):
                 connection.produce("backlog", 0, full)
-        cells: dict[str, Callable[[], float]] = {
-            "Identity, records/s": lambda: records_per_second(broker, "identity", records),
-            "Identity natively, records/s": lambda: native_records_per_second("identity"),
-            "Redaction, records/s": lambda: records_per_second(broker, "redact", records),
-            "Redaction natively, records/s": lambda: native_records_per_second("redact"),
-            "Added by redaction on ingest, µs": lambda: added_us(broker, options.requests),
-            "p99 beside a looping module, ratio": lambda: p99_ratio(broker, options.requests),
-        }
+        cells = builtin_cells(broker, options.batches)
+        if not options.builtin_only:
+            cells |= module_cells(broker, options.batches * BATCH_RECORDS, options.requests)
         print("| Figure | Median | Least | Most |\n|---|---|---|---|")
         for title, measure in cells.items():
             values = [measure() for _ in range(options.rounds)]

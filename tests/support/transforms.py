@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
+from typing import Any
 
 from .kafka import Connection, Record, batch
 from .waiting import wait_until
@@ -45,6 +46,12 @@ def deploy(broker, name, guest, flags, check=True):
     """Deploys the module `guest`; `flags` are split at spaces. `broker` may be a cluster."""
     file = guest if isinstance(guest, Path) else module(guest)
     arguments = ["transform", "deploy", "--name", name, "--file", file, *flags.split()]
+    return broker.cli(*arguments, check=check)
+
+
+def deploy_builtin(broker: Any, name: str, builtin: str, flags: str, check: bool = True) -> Any:
+    """Deploys a built-in; `flags` are split at spaces. `broker` may be a cluster."""
+    arguments = ["transform", "deploy", "--name", name, "--builtin", builtin, *flags.split()]
     return broker.cli(*arguments, check=check)
 
 

@@ -220,3 +220,15 @@ def test_a_rejected_message_of_an_mqtt_3_client_is_acknowledged_and_counted(brok
         sensor.expect(PUBACK if qos == 1 else PUBREC, number)
     assert [record.value for record in read(broker, "mqtt")] == [b"good"]
     assert broker.metrics().total("sluice_limit_reached_total", limit="mqtt_rejected") == 2
+
+
+def test_subscribers_get_the_messages_of_a_module_that_drops_the_headers(broker):
+    deploy(broker, "bare", "probe", "-i mqtt --on ingest")
+    sensor = Client(broker.mqtt_port, "sensor")
+    sensor.publish("plant/valve", "bare", 1, 1, retain=True)
+    sensor.expect(PUBACK, 1)
+    [stored] = read(broker, "mqtt")
+    assert len(stored.headers) == 3, "mqtt.client is not restored"
+    panel = Client(broker.mqtt_port, "panel")
+    panel.subscribe(1, ("plant/#", 0))
+    assert panel.message()[1] == b"bare"

@@ -8,11 +8,14 @@ use std::time::Duration;
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use serde::{Deserialize, Serialize};
 
+use crate::builtin::{Builtin, Native};
 use crate::limits::{
-    MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NAME_BYTES_MAX, OUTPUT_TOPICS_MAX,
-    TIMEOUT_DEFAULT, TIMEOUT_MAX, TRANSFORMS_MAX, VARIABLES_BYTES_MAX, VARIABLES_MAX,
+    INSTANCE_BYTES_MAX, MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NAME_BYTES_MAX,
+    OUTPUT_TOPICS_MAX, TIMEOUT_DEFAULT, TIMEOUT_MAX, TRANSFORMS_MAX, VARIABLES_BYTES_MAX,
+    VARIABLES_MAX,
 };
 use crate::log::one_line;
+use crate::memory::MemoryPool;
 use crate::module::ModuleHash;
 
 /// Version of a stored [`Deployment`].
@@ -91,6 +94,9 @@ pub struct Definition {
     pub memory_bytes: usize,
     /// Time that it may compute on one record.
     pub timeout_ms: u64,
+    /// The built-in that runs instead of a module.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub builtin: Option<Builtin>,
 }
 
 impl Default for Definition {
@@ -104,6 +110,7 @@ impl Default for Definition {
             variables: BTreeMap::new(),
             memory_bytes: MEMORY_BYTES_DEFAULT,
             timeout_ms: u64::try_from(TIMEOUT_DEFAULT.as_millis()).unwrap_or(u64::MAX),
+            builtin: None,
         }
     }
 }
@@ -121,6 +128,16 @@ impl Definition {
         match self.on {
             Place::Topic => &self.output_topics,
             Place::Ingest | Place::Mirror => std::slice::from_ref(&self.input_topic),
+        }
+    }
+
+    /// The most memory that it is charged on one shard, without its code.
+    #[must_use]
+    pub fn instance_bytes_max(&self) -> usize {
+        match self.builtin {
+            None => self.memory_bytes.saturating_add(INSTANCE_BYTES_MAX),
+            Some(builtin) if builtin.has_state() => self.memory_bytes,
+            Some(_) => 0,
         }
     }
 
@@ -167,7 +184,18 @@ impl Definition {
                 "the timeout must be between 1ms and {TIMEOUT_MAX:?}"
             ));
         }
-        self.check_variables()
+        self.check_variables()?;
+        self.check_builtin()
+    }
+
+    fn check_builtin(&self) -> Result<(), String> {
+        let Some(builtin) = self.builtin else {
+            return Ok(());
+        };
+        if self.output_topics.len() > 1 {
+            return Err("a built-in transform writes to one output topic".to_owned());
+        }
+        Native::new(builtin, self, &MemoryPool::new(0)).map(drop)
     }
 
     fn check_outputs(&self) -> Result<(), String> {
@@ -299,12 +327,29 @@ pub struct Deployment {
     pub definition: Definition,
 }
 
+/// The JSON of a catalog entry. A release skips an entry whose definition it cannot decode, and
+/// records would pass around that transform. So the built-in stands beside the definition, and a
+/// release that does not know it fails on [`Builtin::placeholder_module`].
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    deployment: Deployment,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    builtin: Option<String>,
+}
+
 impl Deployment {
     /// The value of its catalog entry.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        let mut deployment = self.clone();
+        let builtin = deployment.definition.builtin.take();
+        let stored = Stored {
+            deployment,
+            builtin: builtin.map(|one| one.name().to_owned()),
+        };
         // Maps with text keys and numbers always serialise.
-        let json = serde_json::to_vec(self).unwrap_or_default();
+        let json = serde_json::to_vec(&stored).unwrap_or_default();
         [&[VERSION], json.as_slice()].concat()
     }
 
@@ -313,9 +358,14 @@ impl Deployment {
     /// # Errors
     /// It is corrupt or from a later release.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        match bytes {
-            [VERSION, json @ ..] => serde_json::from_slice(json).map_err(|error| error.to_string()),
-            _ => Err(format!("this release reads only version {VERSION}")),
-        }
+        let [VERSION, json @ ..] = bytes else {
+            return Err(format!("this release reads only version {VERSION}"));
+        };
+        let Stored {
+            mut deployment,
+            builtin,
+        } = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        deployment.definition.builtin = builtin.and_then(|name| Builtin::parse(&name).ok());
+        Ok(deployment)
     }
 }

@@ -165,6 +165,9 @@ pub struct Delivery<'a> {
     inputs_max: usize,
     /// Number of inputs in the last offer, and the offset after them.
     offered: (usize, i64),
+    stops_when_covered: bool,
+    /// The watermark at which it has stopped.
+    stopped_at: Option<i64>,
 }
 
 impl<'a> Delivery<'a> {
@@ -178,7 +181,21 @@ impl<'a> Delivery<'a> {
             next_offset: i64::MIN,
             inputs_max: usize::MAX,
             offered: (0, i64::MIN),
+            stops_when_covered: false,
+            stopped_at: None,
         }
+    }
+
+    /// Offers nothing after [`Admission::Covered`]. That is for a filter whose later decisions
+    /// assume that its earlier outputs are the stored ones, which a replay does not guarantee.
+    pub fn stop_when_covered(&mut self) {
+        self.stops_when_covered = true;
+    }
+
+    /// The watermark from which the input must be transformed again, with an empty state.
+    #[must_use]
+    pub fn stopped_at(&self) -> Option<i64> {
+        self.stopped_at
     }
 
     fn undelivered(&self) -> impl Iterator<Item = Record<'a>> + use<'a> {
@@ -192,6 +209,9 @@ impl<'a> Delivery<'a> {
     /// # Errors
     /// [`BuildError`], which the limits on outputs rule out.
     pub fn poll_offer(&mut self) -> Result<Option<Offer>, BuildError> {
+        if self.stopped_at.is_some() {
+            return Ok(None);
+        }
         let mut records = self.undelivered().peekable();
         let Some(first_offset) = records.peek().map(|first| first.offset) else {
             return Ok(None);
@@ -228,6 +248,7 @@ impl<'a> Delivery<'a> {
     /// The leader reported [`Admission::Covered`].
     pub fn handle_covered(&mut self, watermark: i64) {
         self.next_offset = self.next_offset.max(watermark);
+        self.stopped_at = self.stops_when_covered.then_some(watermark);
     }
 
     /// The topic refused the records of the last offer. Once that was a single input, returns its

@@ -1,4 +1,4 @@
-//! WebAssembly transforms: user code that changes, drops and routes records.
+//! Transforms: WebAssembly modules and built-ins that change, drop and route records.
 //!
 //! What it is        a sandbox on `wasmi` with Redpanda's transform ABI, and the rules around it:
 //!                   retries, dead letters, exactly-once delivery, the stored formats.
@@ -8,9 +8,11 @@
 //!                   record count only once the module has finished that record.
 //! Source            Redpanda's data transform ABI, versions 1 and 2; WASI preview 1.
 //! Reading order     [`Definition`], [`Module`], [`Processor`], [`Pass`], then [`ingest`],
-//!                   [`delivery`] and [`mirror_cache`] for the three places where modules run.
+//!                   [`delivery`] and [`mirror_cache`] for the three places where modules run;
+//!                   [`Builtin`].
 #![forbid(unsafe_code)]
 
+mod builtin;
 mod definition;
 pub mod delivery;
 mod failure;
@@ -27,6 +29,7 @@ mod pass;
 mod processor;
 pub mod state;
 
+pub use builtin::{Builtin, Occurrences};
 pub use definition::{Definition, Deployment, Place, StartOffset, check_name};
 pub use failure::{Failure, FailureKind, Unavailable};
 pub use log::{Log, LogLine};

@@ -55,7 +55,8 @@ pub enum PassError {
 /// A record that was given up.
 #[derive(Clone, Copy, Debug)]
 pub struct Rejection<'a> {
-    /// The input record. For a batch that does not parse, its value is the whole batch.
+    /// The input record. For a batch that does not parse, its value is the whole batch. From
+    /// `redact` and `keep` the value is empty.
     pub record: Record<'a>,
     /// Why.
     pub failure: &'a Failure,
@@ -89,6 +90,11 @@ impl Pass {
         }
     }
 
+    /// Names the input partition. Built-ins keep the keys of partitions apart.
+    pub fn set_partition(&mut self, partition: i32) {
+        self.work.partition = partition;
+    }
+
     /// Runs the module for one turn. Call it again after [`Progress::Yield`] only.
     ///
     /// # Errors
@@ -118,10 +124,12 @@ impl Pass {
             true => processor.run(&mut self.work, turn)?,
             false => Outcome::Drained,
         };
+        let hides_value = processor.hides_rejected_values();
         let failure = match outcome {
             Outcome::Yield => return Ok(Progress::Yield),
             Outcome::Rejected(failure) => {
-                if let Some(record) = self.work.reject() {
+                if let Some(mut record) = self.work.reject() {
+                    record.value = if hides_value { Some(&[]) } else { record.value };
                     self.rejected.push_record(0, &record, record.headers);
                 }
                 failure
@@ -129,7 +137,7 @@ impl Pass {
             Outcome::Drained => match self.work.interruption.take() {
                 None => return Ok(Progress::Done),
                 Some(Interruption::Corrupt(error)) => return Err(error.into()),
-                Some(Interruption::Unreadable(batch)) => self.reject_batch(&batch),
+                Some(Interruption::Unreadable(batch)) => self.reject_batch(&batch, hides_value),
             },
         };
         self.failures.push(failure);
@@ -141,13 +149,13 @@ impl Pass {
         })
     }
 
-    fn reject_batch(&mut self, batch: &Unreadable) -> Failure {
+    fn reject_batch(&mut self, batch: &Unreadable, hides_value: bool) -> Failure {
         let record = Record {
             offset: batch.offset,
             offset_delta: 0,
             timestamp: batch.timestamp,
             key: None,
-            value: Some(&batch.batch),
+            value: Some(if hides_value { &[] } else { &batch.batch[..] }),
             headers: RecordHeaders::default(),
         };
         self.rejected.push_record(0, &record, record.headers);

@@ -6,11 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::definition::{Definition, Place};
+use crate::builtin::{Native, Occurrences};
+use crate::definition::Definition;
 use crate::failure::{Failure, FailureKind, Unavailable};
 use crate::guest::{Context, Environment, Instance, Slice, Work};
 use crate::limits::{ATTEMPTS_MAX, START_TIMEOUT, TURN};
 use crate::log::Log;
+use crate::memory::MemoryPool;
 use crate::module::Module;
 
 /// The clocks for one call.
@@ -60,10 +62,16 @@ pub(crate) enum Outcome {
     Rejected(Failure),
 }
 
-/// Runs a module, and replaces its instance when that fails.
+#[derive(Debug)]
+enum Code {
+    Module(Arc<Module>),
+    Builtin(Box<Native>),
+}
+
+/// Runs a built-in, or a module whose instance it replaces when that fails.
 #[derive(Debug)]
 pub struct Processor {
-    module: Arc<Module>,
+    code: Code,
     memory_bytes: usize,
     timeout: Duration,
     context: Context,
@@ -80,14 +88,28 @@ impl Processor {
     /// A processor without an instance. `seed` is the secret behind the module's random bytes.
     #[must_use]
     pub fn new(module: Arc<Module>, definition: &Definition, seed: [u8; 32]) -> Self {
+        Self::with_code(Code::Module(module), definition, seed)
+    }
+
+    /// A processor for the built-in that the definition names. Its state is charged to `pool`.
+    ///
+    /// # Errors
+    /// The definition names none, or has a variable that the built-in cannot use.
+    pub fn builtin(definition: &Definition, pool: &Arc<MemoryPool>) -> Result<Self, String> {
+        let builtin = definition.builtin.ok_or("no built-in is named")?;
+        let code = Code::Builtin(Box::new(Native::new(builtin, definition, pool)?));
+        Ok(Self::with_code(code, definition, [0; 32]))
+    }
+
+    fn with_code(code: Code, definition: &Definition, seed: [u8; 32]) -> Self {
         let context = Context {
             environment: Environment::new(&definition.name, definition.environment(), seed),
             topics: definition.writable_topics().to_vec(),
-            is_in_place: definition.on != Place::Topic,
+            place: definition.on,
             ..Context::default()
         };
         Self {
-            module,
+            code,
             memory_bytes: definition.memory_bytes,
             timeout: definition.timeout(),
             context,
@@ -113,7 +135,36 @@ impl Processor {
     /// Memory that the instance is charged.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.instance.as_ref().map_or(0, Instance::memory_bytes)
+        match &self.code {
+            Code::Module(_) => self.instance.as_ref().map_or(0, Instance::memory_bytes),
+            Code::Builtin(native) => native.memory_bytes(),
+        }
+    }
+
+    /// Which members of a built-in have occurred.
+    pub fn occurrences(&mut self) -> Occurrences {
+        match &mut self.code {
+            Code::Module(_) => Occurrences::default(),
+            Code::Builtin(native) => native.occurrences(),
+        }
+    }
+
+    /// The new warnings of a built-in, which are also added to the log. `is_at_end` says that no
+    /// record will follow.
+    pub fn take_warnings(&mut self, is_at_end: bool) -> Vec<String> {
+        let Code::Builtin(native) = &mut self.code else {
+            return Vec::new();
+        };
+        let (warnings, context) = (native.take_warnings(is_at_end), &mut self.context);
+        for warning in &warnings {
+            context.log.push(context.wall_ms, true, warning.as_bytes());
+        }
+        warnings
+    }
+
+    /// Whether the value of a rejected record must not be copied.
+    pub(crate) fn hides_rejected_values(&self) -> bool {
+        matches!(&self.code, Code::Builtin(native) if native.builtin.removes_data())
     }
 
     /// A number that changes whenever the module loses its state.
@@ -124,6 +175,9 @@ impl Processor {
 
     /// Frees the instance. The module forgets the records that it has seen.
     pub fn reset(&mut self) {
+        if let Code::Builtin(native) = &mut self.code {
+            native.reset();
+        }
         self.instance = None;
         self.generation += 1;
         self.spent = Duration::ZERO;
@@ -179,6 +233,11 @@ impl Processor {
                 }
                 Slice::Running if now.saturating_sub(began) < TURN => continue,
                 Slice::Running => return Ok(Outcome::Yield),
+                Slice::Rejected(failure) => {
+                    let Context { log, wall_ms, .. } = &mut self.context;
+                    log.push(*wall_ms, true, failure.cause.as_bytes());
+                    return Ok(Outcome::Rejected(failure));
+                }
                 Slice::Failed(failure) => failure,
                 Slice::Starved => {
                     self.reset();
@@ -197,12 +256,16 @@ impl Processor {
     }
 
     fn run_slice(&mut self, work: &mut Work) -> Slice {
+        let module = match &mut self.code {
+            Code::Module(module) => module,
+            Code::Builtin(native) => return native.run(work),
+        };
         if let Some(instance) = &mut self.instance {
             return instance.run(&mut self.context, work);
         }
         self.context.environment.realtime_ms = self.context.wall_ms;
         self.context.log.begin_record();
-        match Instance::new(&self.module, self.memory_bytes) {
+        match Instance::new(module, self.memory_bytes) {
             Ok(instance) => {
                 self.instance = Some(instance);
                 Slice::Running

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use transform::limits::{
-    INSTANCE_BYTES_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, MODULE_BYTES_MAX, TIMEOUT_MAX,
-    TRANSFORMS_MAX,
+    MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, MODULE_BYTES_MAX, TIMEOUT_MAX, TRANSFORMS_MAX,
 };
-use transform::{Definition, MemoryPool, Module, Place, Processor, Progress, Turn};
+use transform::{Builtin, Definition, MemoryPool, Module, Place, Processor, Progress, Turn};
 
 use super::hint::{self, Hint};
 use super::tables::Table;
@@ -16,9 +15,10 @@ use super::value::{clean, list, milliseconds, path, size};
 use super::{Config, text_file};
 
 /// Every key of a transform, besides `var.NAME`.
-const KEYS: [&str; 8] = [
+const KEYS: [&str; 9] = [
     "name",
     "file",
+    "builtin",
     "on",
     "input.topic",
     "output.topics",
@@ -45,7 +45,7 @@ const POOL_PERCENT: u64 = 25;
 /// A transform that the configuration declares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransformConfig {
-    /// `file`
+    /// `file`; empty for a built-in.
     pub file: PathBuf,
     /// The other keys.
     pub definition: Definition,
@@ -73,6 +73,7 @@ impl Table for TransformConfig {
         match key {
             "name" => definition.name = clean(value).to_owned(),
             "file" => self.file = path(value)?,
+            "builtin" => definition.builtin = Some(Builtin::parse(clean(value))?),
             "on" => definition.on = Place::parse(clean(value))?,
             "input.topic" => definition.input_topic = clean(value).to_owned(),
             "mirror" => definition.mirror = Some(clean(value).to_owned()),
@@ -89,11 +90,15 @@ impl Table for TransformConfig {
     fn check(&self) -> Result<(), String> {
         let required = [
             ("name", self.definition.name.is_empty()),
-            ("file", self.file.as_os_str().is_empty()),
             ("input.topic", self.definition.input_topic.is_empty()),
         ];
         if let Some((key, _)) = required.into_iter().find(|(_, is_missing)| *is_missing) {
             return Err(format!("transform.{key} is missing"));
+        }
+        match (self.file.as_os_str().is_empty(), self.definition.builtin) {
+            (true, None) => return Err("transform.file is missing; or set builtin".to_owned()),
+            (false, Some(_)) => return Err("transform: set file or builtin, not both".to_owned()),
+            (true, Some(_)) | (false, None) => {}
         }
         let checked = self.definition.check();
         checked.map_err(|reason| format!("transform: {reason}"))
@@ -221,9 +226,9 @@ pub fn check_memory<'a>(
     let (mut code_bytes, mut limit_bytes) = (0, 0);
     for (definition, module_bytes) in transforms {
         code_bytes += Module::compiled_bytes(module_bytes);
-        limit_bytes = definition.memory_bytes.max(limit_bytes);
+        limit_bytes = definition.instance_bytes_max().max(limit_bytes);
     }
-    if code_bytes + limit_bytes + INSTANCE_BYTES_MAX <= pool.limit_bytes() {
+    if code_bytes + limit_bytes <= pool.limit_bytes() {
         return Ok(());
     }
     let mib = |bytes: usize| format!("{} MiB", bytes.div_ceil(1 << 20));
@@ -231,7 +236,7 @@ pub fn check_memory<'a>(
         "the transforms need {} for their code and {} for an instance, but get {} ({POOL_PERCENT} % \
          of `memory`); raise `memory` or lower the transform's memory limit",
         mib(code_bytes),
-        mib(limit_bytes + INSTANCE_BYTES_MAX),
+        mib(limit_bytes),
         mib(pool.limit_bytes()),
     ))
 }
@@ -243,6 +248,10 @@ pub fn check_memory<'a>(
 pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), String> {
     let mut sizes = Vec::new();
     for TransformConfig { file, definition } in &config.transforms {
+        if definition.builtin.is_some() {
+            sizes.push((definition, 0));
+            continue;
+        }
         let refused = |reason| format!("transform.file: {reason} (transform {})", definition.name);
         let bytes = read_module(file).map_err(refused)?;
         let module = Module::compile(&bytes, &MemoryPool::new(usize::MAX));

@@ -135,6 +135,7 @@ async fn transform(
     while shard.clock().now() < deadline {
         let ingest = Ingest::new(request.batch.clone(), request.api_version, limits);
         let mut ingest = ingest.map_err(|fault| incoming.fault_of(&fault))?;
+        ingest.pass.set_partition(incoming.partition.index());
         let lock = running.lock().await;
         let is_cancelled = || !running.may_run() && shard.clock().now() >= deadline;
         let result = running

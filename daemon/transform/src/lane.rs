@@ -18,7 +18,7 @@ use runtime::memory_budget::Reservation;
 use storage::disk::Clock;
 use transform::delivery::{Delivery, Source, Stream};
 use transform::state::{Checkpoint, StateKey};
-use transform::{Output, Pass, PassOptions};
+use transform::{Builtin, Output, Pass, PassOptions};
 
 use super::limits::{BACKOFF, CHECKPOINT_INTERVAL, READ_BYTES};
 use super::running::{Backoff, Running};
@@ -72,7 +72,9 @@ pub(super) async fn read_pass(
         },
         ..PassOptions::default()
     };
-    Ok(Pass::new(pieces, offset..end, options))
+    let mut pass = Pass::new(pieces, offset..end, options);
+    pass.set_partition(partition.index());
+    Ok(pass)
 }
 
 impl Lane {
@@ -186,10 +188,11 @@ impl Lane {
     async fn step(&self, offset: i64) -> Result<i64, Stopped> {
         let (pass, _memory) = self.retry(async || self.transform(offset).await).await?;
         let delivered = self.deliver(&pass).await;
-        if delivered.is_err() {
+        if !matches!(delivered, Ok(None)) {
             self.running.forget();
         }
-        delivered.map(|()| pass.range().end)
+        let end = pass.range().end;
+        delivered.map(|stopped_at| stopped_at.map_or(end, |watermark| watermark.min(end)))
     }
 
     async fn transform(&self, offset: i64) -> Result<(Pass, Reservation), String> {
@@ -214,7 +217,8 @@ impl Lane {
         Ok((pass, running.uncommitted.reserve(bytes).await))
     }
 
-    async fn deliver(&self, pass: &Pass) -> Result<(), Stopped> {
+    /// Returns the watermark if the delivery has stopped at one.
+    async fn deliver(&self, pass: &Pass) -> Result<Option<i64>, Stopped> {
         let source = source(&self.shard, &self.running, &self.partition);
         let letters = source.dead_letters(pass);
         self.send_letters(source.producer_id(Stream::Rejected), &letters)
@@ -222,10 +226,15 @@ impl Lane {
         let topics = self.running.definition().output_topics.iter().enumerate();
         let used = topics.filter(|(index, _)| pass.output().has_topic(*index));
         let deliveries = used.map(|(index, name)| {
-            let delivery = Delivery::new(pass.output(), index, source.producer_id(Stream::Outputs));
+            let producer_id = source.producer_id(Stream::Outputs);
+            let mut delivery = Delivery::new(pass.output(), index, producer_id);
+            if self.running.definition().builtin == Some(Builtin::Deadband) {
+                delivery.stop_when_covered();
+            }
             self.deliver_to(&source, name, delivery)
         });
-        join_all(deliveries).await.into_iter().collect()
+        let mut results = join_all(deliveries).await.into_iter();
+        results.try_fold(None, |stopped_at, result| Ok(result?.or(stopped_at)))
     }
 
     async fn deliver_to(
@@ -233,14 +242,14 @@ impl Lane {
         source: &Source<'_>,
         name: &str,
         mut delivery: Delivery<'_>,
-    ) -> Result<(), Stopped> {
+    ) -> Result<Option<i64>, Stopped> {
         loop {
             let sent = self.retry(async || {
                 let (topic, partition) = self.target(name).await?;
                 writer::send(&self.shard, (&topic, partition), &mut delivery).await
             });
             let Some(reason) = sent.await? else {
-                return Ok(());
+                return Ok(delivery.stopped_at());
             };
             if let Some(letters) = delivery.handle_refused(source, &reason) {
                 let transform = source.transform;

@@ -135,6 +135,10 @@ impl Service for TransformService {
             if let Some(lane) = self.lanes.borrow().get(&(name.clone(), topic_id, index)) {
                 lane.stop();
             }
+            // The next leader passes other records, so the state is stale if this one returns.
+            if running.definition().input_topic == **partition.topic() {
+                running.forget();
+            }
             let mut cache = running.cache.borrow_mut();
             cache.release((topic_id, index), i64::MAX);
         }

@@ -4,6 +4,7 @@
 //! fails in between leaves records that nothing refers to, and the store deletes them.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use config::transform::{check_memory, check_mirror, start_once};
@@ -26,6 +27,9 @@ use super::running::{Backoff, release_idle_instances};
 use super::{
     DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, status, store, writer,
 };
+
+/// The protocol version from which all nodes have the built-in transforms.
+const BUILTINS_VERSION: u16 = 3;
 
 /// The first line of a request to deploy.
 #[derive(Debug, Deserialize)]
@@ -66,6 +70,7 @@ pub async fn deploy(
     bytes: Bytes,
 ) -> Result<Deployed, Refusal> {
     let definition = request.definition;
+    let bytes = module_to_store(shard, &definition, bytes)?;
     let (name, catalog) = (definition.name.clone(), shard.catalog());
     let compiler = compiler(shard).map_err(Refusal::Unavailable)?;
     let all = deployments(&shard.config().transforms, &catalog);
@@ -89,14 +94,8 @@ pub async fn deploy(
     let hashed = bytes.clone();
     let hash = compiler.helper.run(move || ModuleHash::of(&hashed)).await;
     // Kept to the end, so that the shards find it compiled.
-    let module = compiler.load(shard, hash, async { Ok(bytes.clone()) });
-    let module = module.await.map_err(Refusal::Invalid)?;
-    if compiler.pool.limit_bytes() - compiler.pool.used_bytes() < definition.memory_bytes {
-        release_idle_instances(shard).await;
-    }
-    let trial = (module.clone(), definition.clone());
-    let started = compiler.run_engine(move || start_once(&trial.0, &trial.1));
-    started.await.map_err(Refusal::Invalid)?;
+    let module = try_module(shard, &definition, hash, &bytes).await;
+    let _module = module.map_err(Refusal::Invalid)?;
 
     let continued = replaced.filter(|old| {
         let is_same = |old: &Definition| {
@@ -136,6 +135,50 @@ pub async fn deploy(
         is_replacement: replaced.is_some(),
         notices,
     })
+}
+
+/// The uploaded module, or the placeholder of a built-in.
+fn module_to_store(
+    shard: &Shard,
+    definition: &Definition,
+    uploaded: Bytes,
+) -> Result<Bytes, Refusal> {
+    let Some(builtin) = definition.builtin else {
+        return Ok(uploaded);
+    };
+    if !uploaded.is_empty() {
+        let reason = "a transform has either a module or a built-in, not both";
+        return Err(Refusal::Invalid(reason.to_owned()));
+    }
+    let version = shard.catalog().protocol_version();
+    if shard.is_clustered() && version < BUILTINS_VERSION {
+        return Err(Refusal::Unavailable(format!(
+            "built-in transforms need protocol version {BUILTINS_VERSION}, and the cluster uses \
+             {version}; upgrade and start every node, and remove cluster.protocol.version"
+        )));
+    }
+    Ok(builtin.placeholder_module().into())
+}
+
+/// Compiles a module and starts it once. A built-in has none.
+async fn try_module(
+    shard: &Rc<Shard>,
+    definition: &Definition,
+    hash: ModuleHash,
+    bytes: &Bytes,
+) -> Result<Option<Arc<Module>>, String> {
+    if definition.builtin.is_some() {
+        return Ok(None);
+    }
+    let compiler = compiler(shard)?;
+    let module = compiler.load(shard, hash, async { Ok(bytes.clone()) });
+    let module = module.await?;
+    if compiler.pool.limit_bytes() - compiler.pool.used_bytes() < definition.memory_bytes {
+        release_idle_instances(shard).await;
+    }
+    let trial = (module.clone(), definition.clone());
+    let started = compiler.run_engine(move || start_once(&trial.0, &trial.1));
+    started.await.map(|()| Some(module))
 }
 
 async fn wait_for_replicas(shard: &Rc<Shard>, definition: &Definition) -> Result<(), String> {

@@ -9,7 +9,6 @@ use node::controller;
 use node::shard::Shard;
 use node::shard::share::Share;
 use transform::Definition;
-use transform::limits::INSTANCE_BYTES_MAX;
 
 use super::modules::HOME_SHARD;
 use super::running::Backoff;
@@ -21,7 +20,7 @@ pub(super) fn needed_bytes<'a>(
 ) -> u64 {
     let shards = usize::from(shard.shard_count());
     let each = transforms.map(|(definition, code_bytes)| {
-        let instance_bytes = definition.memory_bytes.saturating_add(INSTANCE_BYTES_MAX);
+        let instance_bytes = definition.instance_bytes_max();
         code_bytes.saturating_add(instance_bytes.saturating_mul(shards))
     });
     let limit_bytes = pool_of(shard.process().memory_bytes).limit_bytes();

@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use config::transform::{pool_of, read_module};
+use config::transform::{new_processor, pool_of, read_module};
 use node::shard::{Shard, ShardId};
 use runtime::io::helper_thread::Helper;
 use runtime::limits::SHARD_STACK_BYTES;
 use runtime::memory_budget::MemoryBudget;
 use transform::state::StateKey;
-use transform::{Deployment, MemoryPool, Module, ModuleHash};
+use transform::{Deployment, MemoryPool, Module, ModuleHash, Processor};
 
 use super::running::release_idle_instances;
 use super::{TransformService, is_declared, run_on, store};
@@ -101,8 +101,23 @@ impl Compiler {
     }
 }
 
-/// The module of a deployment, on any shard.
-pub(super) async fn get(shard: &Rc<Shard>, deployment: &Deployment) -> Result<Arc<Module>, String> {
+/// A processor for a deployment, on any shard, and the memory of its code.
+pub(super) async fn processor(
+    shard: &Rc<Shard>,
+    deployment: &Deployment,
+) -> Result<(Processor, usize), String> {
+    let definition = &deployment.definition;
+    if definition.builtin.is_none() {
+        let module = get(shard, deployment).await?;
+        return Ok((new_processor(&module, definition), module.charged_bytes()));
+    }
+    let pool = shard.call(HOME_SHARD, |home: &Rc<Shard>| {
+        compiler(home).map(|compiler| Arc::clone(&compiler.pool))
+    });
+    Ok((Processor::builtin(definition, &pool.await?)?, 0))
+}
+
+async fn get(shard: &Rc<Shard>, deployment: &Deployment) -> Result<Arc<Module>, String> {
     let deployment = deployment.clone();
     let loaded = run_on(shard, HOME_SHARD, async move |home: Rc<Shard>| {
         let fetch = fetch(&home, &deployment);

@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use config::transform::new_processor;
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use storage::disk::Clock;
@@ -86,10 +85,9 @@ impl Running {
     async fn load(self: Rc<Self>, shard: Rc<Shard>) {
         let mut backoff = Backoff::new();
         while !self.is_retired.get() {
-            match modules::get(&shard, &self.deployment).await {
-                Ok(module) => {
-                    let processor = new_processor(&module, self.definition());
-                    self.code_bytes.set(module.charged_bytes());
+            match modules::processor(&shard, &self.deployment).await {
+                Ok((processor, code_bytes)) => {
+                    self.code_bytes.set(code_bytes);
                     self.processor.replace(Some(processor));
                     self.fault.take();
                     return shard.service::<TransformService>().changed.notify();
@@ -191,6 +189,10 @@ impl Running {
         for rejection in pass.rejections() {
             let (name, cause) = (self.name(), &rejection.failure.cause);
             metrics::REJECTED.reached(format_args!("transform {name}: {cause}"));
+        }
+        let warnings = self.with_processor(|processor| processor.take_warnings(false));
+        for warning in warnings.into_iter().flatten() {
+            warn!(transform = self.name(), "{warning}");
         }
         let fault = match &result {
             Err(PassError::Unavailable(error)) => Some(error.to_string()),

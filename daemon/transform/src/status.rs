@@ -11,7 +11,7 @@ use node::peers::{self, Call};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use transform::{Definition, Deployment, LogLine, Place};
+use transform::{Definition, Deployment, LogLine, Occurrences, Place, Processor};
 
 use super::limits::{CALL_TIMEOUT, STATUS_PARTITIONS_MAX};
 use super::mirrored::missing_mirror;
@@ -55,6 +55,9 @@ pub(super) struct TransformStatus {
     partitions: Vec<PartitionStatus>,
     log_id: u64,
     lines: Vec<LogLine>,
+    /// Sent in the payload of the response, which nodes of protocol version 2 ignore.
+    #[serde(skip)]
+    occurrences: Occurrences,
 }
 
 const COUNTERS: [&str; 7] = [
@@ -78,7 +81,11 @@ struct PartitionStatus {
 /// Serves the calls of other nodes.
 pub fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, call: StatusCall, _| async move {
-        (of_node(&shard, &call).await, Bytes::new())
+        let shards = of_node(&shard, &call).await;
+        let transforms = shards.iter().flat_map(|one| &one.transforms);
+        let occurrences = Vec::from_iter(transforms.map(|one| &one.occurrences));
+        let payload = serde_json::to_vec(&occurrences).unwrap_or_default();
+        (shards, Bytes::from(payload))
     });
 }
 
@@ -124,6 +131,7 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
         partitions,
         log_id: running.log_id,
         lines: Vec::new(),
+        occurrences: (running.with_processor(Processor::occurrences)).unwrap_or_default(),
     }
 }
 
@@ -197,7 +205,14 @@ async fn of_cluster(shard: &Rc<Shard>, call: StatusCall) -> (Vec<ShardStatus>, V
     let nodes = catalog.nodes().keys().copied();
     for node in nodes.filter(|node| *node != shard.node_id() && peers::is_up(shard, *node)) {
         match peers::call(shard, node, call.clone(), Bytes::new(), CALL_TIMEOUT).await {
-            Ok((shards, _)) => all.extend(shards),
+            Ok((mut shards, payload)) => {
+                let sent: Vec<Occurrences> = serde_json::from_slice(&payload).unwrap_or_default();
+                let transforms = shards.iter_mut().flat_map(|one| &mut one.transforms);
+                for (transform, occurrences) in transforms.zip(sent) {
+                    transform.occurrences = occurrences;
+                }
+                all.extend(shards);
+            }
             Err(_) => silent.push(node),
         }
     }
@@ -311,6 +326,9 @@ fn transform_json(deployment: &Deployment, is_paused: bool, shards: &[ShardStatu
         json!({"partition": one.partition, "node": node, "offset": one.offset,
             "lag_records": one.lag_records, "fault": one.fault})
     });
+    let mut occurrences = Occurrences::default();
+    (parts.clone()).for_each(|(_, part)| occurrences.merge(&part.occurrences));
+    let has_stored_module = !is_declared(deployment) && definition.builtin.is_none();
     let mut described = json!({
         "name": definition.name,
         "on": definition.on,
@@ -322,9 +340,11 @@ fn transform_json(deployment: &Deployment, is_paused: bool, shards: &[ShardStatu
         "memory_bytes": definition.memory_bytes,
         "timeout_ms": definition.timeout_ms,
         "declared": is_declared(deployment),
-        "module_sha256": (!is_declared(deployment)).then_some(deployment.module),
+        "builtin": definition.builtin,
+        "module_sha256": has_stored_module.then_some(deployment.module),
         "state": state,
         "fault": fault,
+        "warnings": occurrences.warnings(),
         "lag_records": (partitions.len() > 0).then_some(lag_records),
         "partitions": Vec::from_iter(partitions),
     });

@@ -142,7 +142,7 @@ fn write_record(
     let Some(current) = host.work.current.filter(|one| one.stage == Stage::Read) else {
         return Ok(NO_ACTIVE_TRANSFORM);
     };
-    let target = (topic, host.context.is_in_place);
+    let target = (topic, host.context.place);
     host.work.write(&current, target, payload)?;
     Ok(size_of_payload(payload))
 }

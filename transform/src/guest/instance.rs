@@ -22,6 +22,8 @@ pub(crate) enum Slice {
     Running,
     /// The module waits for a record.
     Waiting,
+    /// A built-in refuses the record. Another attempt would not help.
+    Rejected(Failure),
     Failed(Failure),
     /// The pool has no memory for it.
     Starved,

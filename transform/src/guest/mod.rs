@@ -21,6 +21,7 @@ pub(crate) use self::instance::{Instance, Slice};
 use self::limiter::Limiter;
 pub(crate) use self::wasi::Environment;
 pub(crate) use self::work::{Interruption, Work};
+use crate::definition::Place;
 use crate::failure::{Failure, FailureKind};
 use crate::limits::HOST_CALL_FUEL;
 use crate::log::Log;
@@ -37,8 +38,8 @@ pub(crate) struct Context {
     pub(crate) environment: Environment,
     /// Names that the module may write to.
     pub(crate) topics: Vec<String>,
-    /// Whether a record may have at most one output, which keeps the headers of the broker.
-    pub(crate) is_in_place: bool,
+    /// Except between topics, a record has at most one output, which keeps some of its headers.
+    pub(crate) place: Place,
     pub(crate) log: Log,
     /// Wall clock for log lines, ms since 1970.
     pub(crate) wall_ms: i64,

@@ -1,7 +1,9 @@
 //! The record that a module is working on, between its input and its output.
 
-use kafka_lite::record_batch::{BatchError, Record, RecordHeader, decode_payload};
+use kafka_lite::record_batch::{BatchError, Record, RecordHeader, RecordHeaders, decode_payload};
 
+use crate::builtin::{Decision, Refusal};
+use crate::definition::Place;
 use crate::failure::{Failure, FailureKind};
 use crate::input::{Input, Next, Unreadable};
 use crate::limits::RECORD_OUTPUT_BYTES_MAX;
@@ -10,6 +12,18 @@ use crate::output::Output;
 /// Headers that the broker relies on: the mirror's origin, gap and timestamp headers prevent loops
 /// and duplicates, and `mqtt.delivery` identifies a QoS 2 publish after a crash.
 const BROKER_HEADERS: [&[u8]; 4] = [b"_o", b"_gap", b"_ots", b"mqtt.delivery"];
+
+/// Without this header a record is no MQTT message.
+const MQTT_TOPIC_HEADER: &[u8] = b"mqtt.topic";
+
+/// Headers that decide who receives an MQTT message, and for how long. On ingest they are restored
+/// if a module drops the topic, because subscribers are served from what is stored.
+const MQTT_DELIVERY_HEADERS: [&[u8]; 4] = [
+    MQTT_TOPIC_HEADER,
+    b"mqtt.qos",
+    b"mqtt.retain",
+    b"mqtt.expiry",
+];
 
 /// How far the module is with the current record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +66,10 @@ pub(crate) struct Work {
     pub(super) current: Option<Current>,
     /// Payload of the current record.
     pub(super) payload: Vec<u8>,
+    /// The input partition.
+    pub(crate) partition: i32,
+    /// The value that a built-in writes for the current record.
+    buffer: Vec<u8>,
 }
 
 impl Work {
@@ -135,13 +153,42 @@ impl Work {
         })
     }
 
+    /// Lets a built-in decide on the current record. Returns the size of the record, which is then
+    /// finished, or why it is to be rejected.
+    pub(crate) fn apply(
+        &mut self,
+        decide: impl FnOnce(&Record<'_>, &mut Vec<u8>) -> Decision,
+    ) -> Result<usize, Refusal> {
+        // The input encodes only valid payloads.
+        if let (Some(current), Ok(mut record)) = (self.current, decode_payload(&self.payload)) {
+            (record.offset, record.timestamp) = (current.offset, current.timestamp);
+            self.buffer.clear();
+            match decide(&record, &mut self.buffer) {
+                Decision::Pass => {
+                    (self.output).push(record.offset, record.timestamp, 0, &self.payload)
+                }
+                Decision::Replace => {
+                    record.value = Some(&self.buffer);
+                    self.output.push_record(0, &record, record.headers);
+                }
+                Decision::Drop => {}
+                Decision::Reject(refusal) => return Err(refusal),
+            }
+        }
+        self.current = None;
+        self.finished_count += 1;
+        self.finished_bytes += self.payload.len();
+        Ok(self.payload.len())
+    }
+
     /// Takes a record that the module wrote for `current`.
     pub(super) fn write(
         &mut self,
         current: &Current,
-        (topic, is_in_place): (usize, bool),
+        (topic, place): (usize, Place),
         payload: &[u8],
     ) -> Result<(), Failure> {
+        let is_in_place = place != Place::Topic;
         let written_bytes = self.output.size_bytes() - current.bytes_before + payload.len();
         if written_bytes > self.payload.len() + RECORD_OUTPUT_BYTES_MAX {
             let cause = format!(
@@ -158,10 +205,16 @@ impl Work {
             let cause = format!("the module wrote a record with an invalid {field}");
             Failure::new(FailureKind::Interface, cause)
         })?;
-        let is_brokers = |header: &RecordHeader<'_>| BROKER_HEADERS.contains(&header.key);
         let original = is_in_place.then(|| decode_payload(&self.payload).ok());
-        let kept = original.flatten().map(|record| record.headers);
-        let kept = kept.unwrap_or_default().filter(is_brokers);
+        let original = original.flatten().map(|record| record.headers);
+        let original = original.unwrap_or_default();
+        let has_topic = |mut all: RecordHeaders<'_>| all.any(|one| one.key == MQTT_TOPIC_HEADER);
+        let restores = place == Place::Ingest && has_topic(original) && !has_topic(written.headers);
+        let is_brokers = |header: &RecordHeader<'_>| {
+            BROKER_HEADERS.contains(&header.key)
+                || (restores && MQTT_DELIVERY_HEADERS.contains(&header.key))
+        };
+        let kept = original.filter(is_brokers);
         if kept.clone().next().is_none() {
             self.output
                 .push(current.offset, current.timestamp, topic, payload);

@@ -69,18 +69,32 @@ fn a_failure_or_a_second_output_refuses_the_batch_and_names_the_record() {
 
 #[test]
 fn only_the_headers_of_the_broker_survive_a_module_that_strips_all() {
+    assert_eq!(surviving_headers(Place::Mirror), ["mqtt.delivery", "_o"]);
+    let for_subscribers = ["mqtt.delivery", "_o", "mqtt.topic", "mqtt.retain"];
+    assert_eq!(surviving_headers(Place::Ingest), for_subscribers);
+}
+
+fn surviving_headers(on: Place) -> Vec<String> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    let keys: [&[u8]; 3] = [b"mqtt.delivery", b"name", b"_o"];
-    let headers = keys.map(|key| RecordHeader { key, value: None });
+    let keys = [
+        "mqtt.delivery",
+        "name",
+        "_o",
+        "mqtt.topic",
+        "mqtt.client",
+        "mqtt.retain",
+    ];
+    let headers = keys
+        .map(str::as_bytes)
+        .map(|key| RecordHeader { key, value: None });
     builder.append(0, None, Some(b"v"), &headers).unwrap();
     let strip = "(i32.store8 (i32.const 1027) (i32.const 0))
         (drop (call $write (i32.const 1024) (i32.const 4)))";
     let pieces = vec![builder.finish().unwrap().into()];
     let mut pass = Pass::new(pieces, 0..1, PassOptions::default());
-    finish(&mut pass, &mut processor(Place::Mirror, strip)).unwrap();
+    finish(&mut pass, &mut processor(on, strip)).unwrap();
     let headers = pass.output().iter().flat_map(|one| one.record.headers);
-    let keys: Vec<String> = headers.map(|header| text(Some(header.key))).collect();
-    assert_eq!(keys, ["mqtt.delivery", "_o"]);
+    headers.map(|header| text(Some(header.key))).collect()
 }
 
 #[test]

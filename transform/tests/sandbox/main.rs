@@ -1,6 +1,7 @@
 //! The sandbox and its rules, with small modules in the text format and a simulated clock.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod builtins;
 mod definitions;
 mod delivery;
 mod failures;

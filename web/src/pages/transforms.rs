@@ -17,7 +17,7 @@ pub fn list(context: &Context, status: &Value) -> String {
         div #transforms data-live {
             @if status.items("transforms").is_empty() {
                 (empty("No transforms", &html! {
-                    code { "sluice transform init" } " starts a WebAssembly module that filters or changes records."
+                    code { "sluice transform deploy --builtin" } " redacts, filters or thins records without a compiler."
                 }))
             }
             @for one in status.items("transforms") { (transform(context, one)) }

@@ -5,14 +5,14 @@ mod init;
 mod logs;
 mod trial;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use config::transform::{memory_limit, read_module, timeout_ms};
 use config::value::clean;
 use serde_json::Value;
-use transform::{Definition, Place};
+use transform::{Builtin, Definition, Place};
 
 use self::deploy::DeployArguments;
 use self::init::InitArguments;
@@ -25,12 +25,22 @@ use super::path_parser;
 
 const EXAMPLES: &str = "\
 Examples:
+  sluice transform test --builtin redact --var FIELDS=ssn,who.email < samples.jsonl
+  sluice transform deploy --name private --builtin redact --var FIELDS=ssn -i mqtt --on ingest
+  sluice transform deploy --name hot --builtin filter --var 'WHERE=celsius > 80' -i raw -o alarms
   sluice transform init redact --lang rust
   sluice transform test --file redact.wasm < samples.jsonl
   sluice transform deploy --name redact --file redact.wasm --input-topic raw --output-topic clean
   sluice transform deploy --name redact --file redact.wasm --input-topic raw --on ingest
   sluice transform deploy --name thin --file thin.wasm --input-topic raw --on mirror --mirror hq
-  sluice transform logs redact --follow";
+  sluice transform logs redact --follow
+
+Built-in transforms, with their variables:
+  redact      FIELDS=ssn,who.email [NOT_JSON=reject|pass|drop]
+  keep        FIELDS=sensor,reading.celsius [NOT_JSON=reject|pass|drop]
+  deadband    DEADBAND=0.5 [FIELD=value] [HEARTBEAT=15m]
+  downsample  INTERVAL=1m
+  filter      'WHERE=celsius > 80' [MISSING=drop|pass|reject] [NOT_JSON=reject|pass|drop]";
 
 /// The columns of `list`. In lower case and with underscores they are the fields of the response.
 const HEADINGS: &[&str] = &[
@@ -45,6 +55,7 @@ const HEADINGS: &[&str] = &[
     "WRITTEN-RECORDS",
     "REJECTED-RECORDS",
     "FAULT",
+    "BUILTIN",
 ];
 
 const PARTITION_HEADINGS: &[&str] = &[
@@ -61,7 +72,7 @@ const PARTITION_HEADINGS: &[&str] = &[
 pub enum TransformCommand {
     /// Create a project for a new transform
     Init(InitArguments),
-    /// Run a module on the lines of standard input, without a broker
+    /// Run a module or a built-in on the lines of standard input, without a broker
     Test(TrialArguments),
     /// Deploy a transform, or replace the one of that name
     Deploy(DeployArguments),
@@ -84,7 +95,10 @@ pub enum TransformCommand {
 struct ModuleOptions {
     /// The WebAssembly module
     #[arg(long, value_name = "FILE", value_parser = path_parser())]
-    file: PathBuf,
+    file: Option<PathBuf>,
+    /// A built-in transform instead of a module: redact, keep, deadband, downsample or filter
+    #[arg(long, value_name = "NAME", conflicts_with = "file", value_parser = Builtin::parse)]
+    builtin: Option<Builtin>,
     /// Where it runs: topic (between topics), ingest (before records are stored) or mirror
     #[arg(long, value_name = "PLACE", default_value = "topic", value_parser = Place::parse)]
     on: Place,
@@ -98,7 +112,7 @@ struct ModuleOptions {
         value_parser = topic_name
     )]
     output_topic: Vec<String>,
-    /// An environment variable of the module; may be repeated
+    /// A setting of the built-in, or an environment variable of the module; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = key_value)]
     var: Vec<(String, String)>,
     /// Memory limit of each instance [default: 8Mi]
@@ -165,13 +179,31 @@ impl ModuleOptions {
             variables: BTreeMap::from_iter(self.var.iter().cloned()),
             memory_bytes: self.memory.unwrap_or(defaults.memory_bytes),
             timeout_ms: self.timeout_ms.unwrap_or(defaults.timeout_ms),
+            builtin: self.builtin,
         }
     }
 
-    /// Checks the definition and reads the module.
+    /// Checks the definition and reads the module. A built-in has no bytes.
     fn read(&self, definition: &Definition) -> Result<Vec<u8>, CommandError> {
-        let read = definition.check().and_then(|()| read_module(&self.file));
+        let read = definition
+            .check()
+            .and_then(|()| match (&self.file, self.builtin) {
+                (Some(file), _) => read_module(file),
+                (None, Some(_)) => self.check_repeated_variables().map(|()| Vec::new()),
+                (None, None) => Err("give --builtin NAME or --file FILE".to_owned()),
+            });
         read.map_err(CommandError::Usage)
+    }
+
+    /// Only the last value would count, and `FIELDS=a` before `FIELDS=b` would leave `a` in.
+    fn check_repeated_variables(&self) -> Result<(), String> {
+        let mut seen = BTreeSet::new();
+        match self.var.iter().find(|(name, _)| !seen.insert(name)) {
+            Some((name, _)) => Err(format!(
+                "the variable {name} is given twice; separate several members with commas"
+            )),
+            None => Ok(()),
+        }
     }
 }
 
@@ -182,6 +214,13 @@ impl ListArguments {
             (Table::new(HEADINGS), Table::new(PARTITION_HEADINGS));
         for transform in items(&response, "transforms") {
             transforms.push(row(transform, HEADINGS));
+            let name = transform.get("name").and_then(Value::as_str).unwrap_or("");
+            for warning in items(transform, "warnings")
+                .iter()
+                .filter_map(Value::as_str)
+            {
+                super::complain(format!("warning: transform {name}: {warning}"));
+            }
             for partition in items(transform, "partitions") {
                 let mut row = row(partition, PARTITION_HEADINGS);
                 row.splice(..1, cells(transform, &["name"]));

@@ -1,4 +1,4 @@
-//! `sluice transform test`: a module on the records of standard input, in the broker's sandbox.
+//! `sluice transform test`: a module or a built-in on the records of standard input.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -49,12 +49,7 @@ impl TrialArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let definition = self.definition();
         let format = InputFormat::parse(&self.format).map_err(CommandError::Usage)?;
-        let (bytes, file) = (self.module.read(&definition)?, self.module.file.display());
-        let module = Module::compile(&bytes, &MemoryPool::new(usize::MAX));
-        let module = module.map_err(|error| failed(format!("{file}: {error}")))?;
-        let mut processor = new_processor(&Arc::new(module), &definition);
-        let started = run_blocking(|turn| processor.start(turn));
-        started.map_err(|error| failed(format!("{file}: {error}")))?;
+        let mut processor = self.start(&definition)?;
         show_log(&mut processor);
 
         let stdin = as_utf8(io::stdin().lock());
@@ -87,6 +82,9 @@ impl TrialArguments {
             show_log(&mut processor);
             offset += 1;
         }
+        for warning in processor.take_warnings(true) {
+            complain(format!("warning: {warning}"));
+        }
         let counters = processor.counters();
         let (written, rejected) = (counters.written_records, counters.rejected_records);
         let summary = format!("{offset} records read, {written} written, {rejected} rejected");
@@ -95,6 +93,19 @@ impl TrialArguments {
         }
         complain(summary);
         Ok(())
+    }
+
+    fn start(&self, definition: &Definition) -> Result<Processor, CommandError> {
+        let (bytes, pool) = (self.module.read(definition)?, MemoryPool::new(usize::MAX));
+        let Some(file) = self.module.file.as_ref().map(|file| file.display()) else {
+            return Processor::builtin(definition, &pool).map_err(CommandError::Usage);
+        };
+        let module = Module::compile(&bytes, &pool);
+        let module = module.map_err(|error| failed(format!("{file}: {error}")))?;
+        let mut processor = new_processor(&Arc::new(module), definition);
+        let started = run_blocking(|turn| processor.start(turn));
+        started.map_err(|error| failed(format!("{file}: {error}")))?;
+        Ok(processor)
     }
 
     fn definition(&self) -> Definition {

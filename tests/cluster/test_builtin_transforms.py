@@ -1,0 +1,66 @@
+"""Built-in transforms during an upgrade and over changes of leadership."""
+
+import os
+from pathlib import Path
+
+import pytest
+from test_protocol import lead_from_preferred
+
+from support import wait_until
+from support.kafka import batch
+from support.transforms import deploy_builtin, is_stored, records_of, texts
+
+REDACT = "--var FIELDS=ssn,snn -i raw --on ingest"
+
+
+def wait_for_version(cluster, version):
+    node = cluster.live()[0]
+    wait_until(lambda: node.admin_json("/cluster")["protocol_version"] == version, "the version")
+
+
+@pytest.mark.parametrize("cause", ["pinned", "e69becd"])
+def test_a_built_in_is_refused_until_every_node_is_upgraded(make_cluster, cause):
+    cluster = make_cluster(start=False)
+    first, _, last = cluster.nodes
+    first.settings["cluster.protocol.version"] = 2
+    if cause == "e69becd":
+        if not (old := os.environ.get("SLUICE_E69BECD")):
+            pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
+        last.program = Path(old).resolve()
+    cluster.start()
+    cluster.create_topic("raw")
+    refused = deploy_builtin(first, "private", "redact", REDACT, check=False)
+    assert refused.returncode == 1 and "protocol version 3" in refused.stderr
+    assert all(node.admin_json("/transforms")["silent_nodes"] == [] for node in cluster.nodes)
+    del first.settings["cluster.protocol.version"]
+    for node in (first, last):
+        node.stop()
+        node.program = None
+        cluster.start(node)
+    wait_for_version(cluster, 3)
+    cluster.wait_until_in_sync("raw")
+    deploy_builtin(first, "private", "redact", REDACT)
+    cluster.leader("raw").kill()
+    cluster.produce("raw", 0, batch(records_of(['{"ssn":"secret-value"}'] * 100)))
+    assert texts(cluster.read("raw")) == ['{"ssn":null}'] * 100
+    for node in cluster.live():
+        [warning] = node.admin_json("/transforms")["transforms"][0]["warnings"]
+        assert "`snn`" in warning
+    assert not any(is_stored(node, "secret-value") for node in cluster.nodes)
+
+
+def test_deadband_forgets_a_partition_that_another_node_has_led(make_cluster):
+    cluster = make_cluster()
+    cluster.create_topic("raw")
+    wait_for_version(cluster, 3)
+    leader = lead_from_preferred(cluster, "raw")
+    deploy_builtin(leader, "thin", "deadband", "--var DEADBAND=1 -i raw --on ingest")
+    cluster.produce("raw", 0, batch(records_of(["20", "20"])))
+    leader.pause()
+    cluster.leader("raw", among=cluster.others(leader))
+    cluster.produce("raw", 0, batch(records_of(["25"])))
+    leader.resume()
+    cluster.wait_until_in_sync("raw")
+    assert lead_from_preferred(cluster, "raw") is leader
+    cluster.produce("raw", 0, batch(records_of(["20"])))
+    assert texts(cluster.read("raw")) == ["20", "25", "20"]

@@ -1,0 +1,121 @@
+//! `filter`: passes the records for which a comparison holds.
+
+use std::cmp::Ordering;
+
+use super::json::{number_of, text_of, trimmed};
+use super::members::Members;
+use super::variables::{Policy, Variables};
+use super::{Decision, Refusal};
+
+const EXAMPLE: &str = "'temperature > 80'";
+
+/// Whether the result of a comparison satisfies an operator. Values of different kinds have none.
+type Test = fn(Option<Ordering>) -> bool;
+
+/// The longer spelling of two comes first.
+const OPERATORS: [(&str, Test); 7] = [
+    ("==", |order| order.is_some_and(Ordering::is_eq)),
+    ("!=", |order| order.is_none_or(Ordering::is_ne)),
+    ("<=", |order| order.is_some_and(Ordering::is_le)),
+    (">=", |order| order.is_some_and(Ordering::is_ge)),
+    ("=", |order| order.is_some_and(Ordering::is_eq)),
+    ("<", |order| order.is_some_and(Ordering::is_lt)),
+    (">", |order| order.is_some_and(Ordering::is_gt)),
+];
+
+const OPERATOR_SIGNS: [char; 4] = ['=', '!', '<', '>'];
+
+/// The right side of a comparison.
+#[derive(Debug)]
+enum Operand {
+    /// Also as an integer if it is one: ids and timestamps exceed the precision of `f64`.
+    Number(f64, Option<i128>),
+    Text(String),
+}
+
+impl Operand {
+    fn parse(text: &str) -> Result<Self, String> {
+        let unquoted = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+        let quoted = ['"', '\'']
+            .into_iter()
+            .find_map(|quote: char| unquoted(quote).filter(|inner: &&str| !inner.contains(quote)));
+        let is_special = |sign: char| sign.is_whitespace() || "=!<>\"'&|,".contains(sign);
+        match (quoted, number_of(text.as_bytes())) {
+            (Some(inner), _) => Ok(Self::Text(inner.to_owned())),
+            (None, Some(number)) => Ok(Self::Number(number, text.parse().ok())),
+            (None, None) if text.is_empty() || text.contains(is_special) => Err(format!(
+                "expected one number, word or quoted text after the operator, got `{text}`"
+            )),
+            (None, None) => Ok(Self::Text(text.to_owned())),
+        }
+    }
+
+    fn order_of(&self, text: &[u8]) -> Option<Ordering> {
+        match self {
+            Self::Text(own) => (text == own.as_bytes()).then_some(Ordering::Equal),
+            Self::Number(own, own_integer) => {
+                let integer = || str::from_utf8(text).ok()?.parse::<i128>().ok();
+                let exact = own_integer.and_then(|own| Some(integer()?.cmp(&own)));
+                exact.or_else(|| number_of(text)?.partial_cmp(own))
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Filter {
+    /// `None` compares the whole value.
+    pub(super) member: Option<Members>,
+    test: Test,
+    operand: Operand,
+    missing: Policy,
+    not_json: Policy,
+}
+
+impl Filter {
+    pub(super) fn new(variables: Variables<'_>) -> Result<Self, String> {
+        let (member, test, operand) = variables.required("WHERE", EXAMPLE, parse_comparison)?;
+        Ok(Self {
+            member,
+            test,
+            operand,
+            missing: variables.optional("MISSING", "drop", Policy::parse)?,
+            not_json: variables.optional("NOT_JSON", "reject", Policy::parse)?,
+        })
+    }
+
+    pub(super) fn decide(&mut self, value: &[u8], scratch: &mut Vec<u8>) -> Decision {
+        let (mut is_present, mut holds) = (false, false);
+        let mut compare = |found: &[u8]| {
+            is_present = true;
+            holds |= (self.test)(self.operand.order_of(text_of(found, scratch)));
+        };
+        match &mut self.member {
+            None => compare(trimmed(value)),
+            Some(member) => {
+                if member.for_each(value, compare).is_err() {
+                    return self.not_json.decide(Refusal::NotJson);
+                }
+            }
+        }
+        match (is_present, holds) {
+            (false, _) => self.missing.decide(Refusal::Missing),
+            (true, true) => Decision::Pass,
+            (true, false) => Decision::Drop,
+        }
+    }
+}
+
+fn parse_comparison(text: &str) -> Result<(Option<Members>, Test, Operand), String> {
+    let expected = || format!("expected ==, !=, <, <=, > or >= as in {EXAMPLE}, got `{text}`");
+    let (path, rest) = text.split_at(text.find(OPERATOR_SIGNS).ok_or_else(expected)?);
+    let mut operators = OPERATORS.into_iter();
+    let found = operators.find_map(|(sign, test)| Some((sign, test, rest.strip_prefix(sign)?)));
+    let (sign, test, operand) = found.ok_or_else(expected)?;
+    let operand = Operand::parse(operand.trim())?;
+    if sign.starts_with(['<', '>']) && matches!(operand, Operand::Text(_)) {
+        return Err(format!("`{sign}` needs a number"));
+    }
+    let member = (!path.trim().is_empty()).then(|| Members::at_paths([path]));
+    Ok((member.transpose()?, test, operand))
+}

@@ -1,0 +1,183 @@
+//! The JSON members that a built-in is configured with, and finding them in a value.
+//!
+//! A path is compared as text, so `who.email` also finds a member that has a dot in its name.
+//! Arrays do not count in a path: it leads through each of their elements.
+
+use std::ops::Range;
+
+use super::json::{Parsed, Reader, Text};
+use crate::limits::MEMBERS_MAX;
+
+/// Begins a path that counts only from the top of a document, as in JSONPath.
+const TOP_PREFIX: &str = "$.";
+
+/// Ends a member that need not occur.
+const RARE_SUFFIX: char = '?';
+
+/// A set of members, a bit for each.
+type Mask = u64;
+
+/// The paths that lead through the value being read, and how many of their bytes are matched.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Position {
+    paths: Mask,
+    matched_bytes: usize,
+}
+
+impl Position {
+    /// Whether a wanted member can be inside the value.
+    pub(super) fn is_on_path(self) -> bool {
+        self.paths != 0
+    }
+}
+
+/// Members by path, and which of them have occurred.
+#[derive(Debug)]
+pub(super) struct Members {
+    paths: Vec<String>,
+    /// Those that are also names at any depth.
+    anywhere: Mask,
+    seen: Mask,
+    /// A name whose escapes are resolved.
+    scratch: Vec<u8>,
+}
+
+impl Members {
+    /// Members that count from the top of a document only.
+    pub(super) fn at_paths<'a>(list: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+        Self::at_any_depth(list).map(|members| Self {
+            anywhere: 0,
+            ..members
+        })
+    }
+
+    /// Members that have one of these as their path or, unless it begins with `$.`, as their name.
+    pub(super) fn at_any_depth<'a>(
+        list: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Self, String> {
+        let (mut paths, mut anywhere, mut seen) = (Vec::new(), 0, 0);
+        for written in list.into_iter().map(str::trim) {
+            if paths.len() == MEMBERS_MAX {
+                return Err(format!("at most {MEMBERS_MAX} members can be named"));
+            }
+            seen |= Mask::from(written.ends_with(RARE_SUFFIX)) << paths.len();
+            let written = written.strip_suffix(RARE_SUFFIX).unwrap_or(written);
+            check_path(written)?;
+            let path = written.strip_prefix(TOP_PREFIX);
+            anywhere |= Mask::from(path.is_none()) << paths.len();
+            paths.push(path.unwrap_or(written).to_owned());
+        }
+        Ok(Self {
+            paths,
+            anywhere,
+            seen,
+            scratch: Vec::new(),
+        })
+    }
+
+    /// The paths of the members that no value has had.
+    pub(super) fn unseen(&self) -> impl Iterator<Item = &str> {
+        let paths = self.paths.iter().enumerate();
+        let unseen = paths.filter(|(index, _)| self.seen & (1 << index) == 0);
+        unseen.map(|(_, path)| path.as_str())
+    }
+
+    /// Counts all as seen: the value is itself what was looked for.
+    pub(super) fn mark_all_seen(&mut self) {
+        self.seen = Mask::MAX;
+    }
+
+    /// Frees the memory that a long name has taken.
+    pub(super) fn release_scratch(&mut self) {
+        self.scratch = Vec::new();
+    }
+
+    /// The position of a document.
+    pub(super) const fn top() -> Position {
+        Position {
+            paths: Mask::MAX,
+            matched_bytes: 0,
+        }
+    }
+
+    /// Steps into a member: whether it is wanted, and the position of its value.
+    #[inline]
+    pub(super) fn enter(&mut self, outer: Position, name: Text<'_>) -> (bool, Position) {
+        let name = name.decoded(&mut self.scratch);
+        let (mut found, mut paths) = (0, 0);
+        for (index, path) in self.paths.iter().enumerate() {
+            let (bit, path): (Mask, _) = (1 << index, path.as_bytes());
+            if self.anywhere & bit != 0 && path == name {
+                found |= bit;
+            } else if outer.paths & bit != 0 {
+                let rest = path.get(outer.matched_bytes..).unwrap_or_default();
+                match rest.split_at_checked(name.len()) {
+                    Some((segment, [])) if segment == name => found |= bit,
+                    Some((segment, [b'.', ..])) if segment == name => paths |= bit,
+                    _ => {}
+                }
+            }
+        }
+        self.seen |= found;
+        let inner = Position {
+            paths,
+            matched_bytes: outer.matched_bytes + name.len() + 1,
+        };
+        (found != 0, inner)
+    }
+
+    /// Consumes a value and reports where the values of the wanted members in it are, in order.
+    /// One inside another is not reported.
+    pub(super) fn find(
+        &mut self,
+        reader: &mut Reader<'_>,
+        position: Position,
+        report: &mut dyn FnMut(Range<usize>),
+    ) -> Parsed {
+        match reader.peek() {
+            Some(b'{') => reader.members(|reader, name| match self.enter(position, name) {
+                (true, inner) => self.whole(reader, inner).map(&mut *report),
+                (false, inner) => self.find(reader, inner, report),
+            }),
+            Some(b'[') => reader.elements(|reader| self.find(reader, position, report)),
+            _ => reader.scalar(),
+        }
+    }
+
+    /// Consumes the value of a wanted member and returns where it is. Others in it count as seen.
+    pub(super) fn whole(
+        &mut self,
+        reader: &mut Reader<'_>,
+        inner: Position,
+    ) -> Parsed<Range<usize>> {
+        reader.span(|reader| self.find(reader, inner, &mut drop))
+    }
+
+    /// Reads a whole value and calls `each` with the value of every wanted member.
+    pub(super) fn for_each<'a>(
+        &mut self,
+        value: &'a [u8],
+        mut each: impl FnMut(&'a [u8]),
+    ) -> Parsed {
+        let mut report = |range: Range<usize>| each(value.get(range).unwrap_or_default());
+        Reader::new(value).documents(|reader| self.find(reader, Self::top(), &mut report))
+    }
+}
+
+/// Refuses the notations of other tools: taken as a name, they would match nothing.
+fn check_path(written: &str) -> Result<(), String> {
+    let path = written.strip_prefix(TOP_PREFIX).unwrap_or(written);
+    let is_index = |rest: &str| rest.starts_with(|sign| matches!(sign, ']' | '0'..='9'));
+    let reason = if path.split('.').any(str::is_empty) {
+        "has an empty name"
+    } else if path.contains('*') || path.split('[').skip(1).any(is_index) {
+        "has a wildcard or an index, but a path leads through arrays by itself"
+    } else if written.starts_with('/') || path.contains(['"', '\'', ';', ',']) {
+        "is not a member"
+    } else {
+        return Ok(());
+    };
+    Err(format!(
+        "`{written}` {reason}; write a member like `ssn` or `who.email`"
+    ))
+}

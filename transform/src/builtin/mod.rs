@@ -1,0 +1,309 @@
+//! The built-in transforms: native code that a [`crate::Processor`] runs in the place of a module.
+//!
+//! Invariants        1. a built-in reads each value once and allocates nothing for it. 2. no
+//!                   refusal, log line or warning quotes a record.
+//! Reading order     [`Builtin`], [`Native`]; `json` and `members`; `redact`, `filter` and `thin`.
+
+mod filter;
+mod json;
+mod key_table;
+mod members;
+mod occurrences;
+mod redact;
+mod thin;
+mod variables;
+
+use std::fmt;
+use std::sync::Arc;
+
+use kafka_lite::record_batch::Record;
+use serde::{Deserialize, Serialize};
+
+use self::filter::Filter;
+use self::json::JsonError;
+use self::key_table::KeyTable;
+use self::members::Members;
+pub use self::occurrences::Occurrences;
+use self::redact::Rewrite;
+use self::thin::{Deadband, Downsample};
+use self::variables::Variables;
+use crate::definition::Definition;
+use crate::failure::{Failure, FailureKind};
+use crate::guest::{Slice, Work};
+use crate::limits::{
+    BUILTIN_RECORD_COST_BYTES, BUILTIN_SLICE_BYTES, JSON_DEPTH_MAX, UNSEEN_MEMBER_RECORDS,
+};
+use crate::log::one_line;
+use crate::memory::MemoryPool;
+
+/// A transform that needs no module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Builtin {
+    /// Sets JSON members to `null`.
+    Redact,
+    /// Removes all JSON members but some.
+    Keep,
+    /// Drops readings that have hardly changed.
+    Deadband,
+    /// Passes one record for each key and interval.
+    Downsample,
+    /// Passes the records for which a comparison holds.
+    Filter,
+}
+
+impl Builtin {
+    /// Every built-in.
+    pub const ALL: [Self; 5] = [
+        Self::Redact,
+        Self::Keep,
+        Self::Deadband,
+        Self::Downsample,
+        Self::Filter,
+    ];
+
+    /// The value of `--builtin`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Redact => "redact",
+            Self::Keep => "keep",
+            Self::Deadband => "deadband",
+            Self::Downsample => "downsample",
+            Self::Filter => "filter",
+        }
+    }
+
+    /// The variables that it reads.
+    #[must_use]
+    pub const fn variables(self) -> &'static [&'static str] {
+        match self {
+            Self::Redact | Self::Keep => &["FIELDS", "NOT_JSON"],
+            Self::Deadband => &["DEADBAND", "FIELD", "HEARTBEAT"],
+            Self::Downsample => &["INTERVAL"],
+            Self::Filter => &["WHERE", "MISSING", "NOT_JSON"],
+        }
+    }
+
+    /// Reads a name in any letter case.
+    ///
+    /// # Errors
+    /// The names that exist.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let is_named = |one: &Self| one.name().eq_ignore_ascii_case(text.trim());
+        let found = Self::ALL.into_iter().find(is_named);
+        found.ok_or_else(|| format!("expected one of {}", Self::ALL.map(Self::name).join(", ")))
+    }
+
+    /// Whether it remembers keys.
+    pub(crate) const fn has_state(self) -> bool {
+        matches!(self, Self::Deadband | Self::Downsample)
+    }
+
+    /// Whether it is there to remove data, so that its dead letters must not hold the value.
+    pub(crate) const fn removes_data(self) -> bool {
+        matches!(self, Self::Redact | Self::Keep)
+    }
+
+    /// The module that is stored for it: one import that no host provides. A release without this
+    /// built-in holds the records back and shows the import's name as the reason. The module's
+    /// hash is stored, so this must never change.
+    #[must_use]
+    pub fn placeholder_module(self) -> Vec<u8> {
+        let sized = |bytes: &[u8]| [&[u8::try_from(bytes.len()).unwrap_or(0)], bytes].concat();
+        let name = format!("{} (needs release 0.2.0)", self.name());
+        let (from, name) = (sized(b"builtin"), sized(name.as_bytes()));
+        // One import: a function of type 0.
+        let imports = [&[1][..], &from, &name, &[0, 0]].concat();
+        let (header, types) = (b"\0asm\x01\0\0\0", b"\x01\x04\x01\x60\0\0");
+        [&header[..], &types[..], &[2], &sized(&imports)].concat()
+    }
+}
+
+/// What becomes of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Pass,
+    /// It passes with the value that was written to the buffer.
+    Replace,
+    Drop,
+    Reject(Refusal),
+}
+
+/// Why a record is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    NotJson,
+    /// It is not JSON, but may hold the members.
+    Malformed(JsonError),
+    Missing,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotJson => write!(
+                formatter,
+                "the value is not a JSON document; set the variable NOT_JSON to pass or drop such \
+                 records"
+            ),
+            Self::Malformed(JsonError::Invalid(index)) => {
+                write!(formatter, "the value is malformed JSON at byte {index}")
+            }
+            Self::Malformed(JsonError::TooDeep) => write!(
+                formatter,
+                "the value is nested more than {JSON_DEPTH_MAX} levels deep"
+            ),
+            Self::Missing => write!(formatter, "the value lacks the member that is compared"),
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Rule {
+    Redact(Rewrite),
+    Keep(Rewrite),
+    Deadband(Deadband),
+    Downsample(Downsample),
+    Filter(Filter),
+}
+
+impl Rule {
+    fn new(
+        builtin: Builtin,
+        definition: &Definition,
+        pool: &Arc<MemoryPool>,
+    ) -> Result<Self, String> {
+        let variables = Variables::new(&definition.variables, builtin.variables())?;
+        let limit_bytes = definition.memory_bytes;
+        match builtin {
+            Builtin::Redact => Rewrite::for_redact(variables).map(Self::Redact),
+            Builtin::Keep => Rewrite::for_keep(variables).map(Self::Keep),
+            Builtin::Deadband => {
+                Deadband::new(variables, KeyTable::new(pool, limit_bytes)).map(Self::Deadband)
+            }
+            Builtin::Downsample => {
+                Downsample::new(variables, KeyTable::new(pool, limit_bytes)).map(Self::Downsample)
+            }
+            Builtin::Filter => Filter::new(variables).map(Self::Filter),
+        }
+    }
+
+    fn decide(&mut self, partition: i32, record: &Record<'_>, buffer: &mut Vec<u8>) -> Decision {
+        match (self, record.value.unwrap_or_default()) {
+            (Self::Deadband(deadband), _) => deadband.decide(partition, record, buffer),
+            (Self::Downsample(downsample), _) => downsample.decide(partition, record),
+            // Tombstones, and the messages that clear a retained one.
+            (_, []) => Decision::Pass,
+            (Self::Redact(rewrite), value) => rewrite.redact(value, buffer),
+            (Self::Keep(rewrite), value) => rewrite.keep(value, buffer),
+            (Self::Filter(filter), value) => filter.decide(value, buffer),
+        }
+    }
+
+    fn members(&mut self) -> Option<&mut Members> {
+        match self {
+            Self::Redact(rewrite) | Self::Keep(rewrite) => Some(&mut rewrite.members),
+            Self::Deadband(deadband) => Some(&mut deadband.member),
+            Self::Downsample(_) => None,
+            Self::Filter(filter) => filter.member.as_mut(),
+        }
+    }
+
+    /// The memory of its keys, and whether they did not all fit.
+    fn key_memory(&self) -> (usize, bool) {
+        match self {
+            Self::Deadband(one) => (one.passed.memory_bytes(), one.passed.has_overflowed),
+            Self::Downsample(one) => (one.passed.memory_bytes(), one.passed.has_overflowed),
+            Self::Redact(_) | Self::Keep(_) | Self::Filter(_) => (0, false),
+        }
+    }
+}
+
+/// A built-in with its settings and its state.
+#[derive(Debug)]
+pub(crate) struct Native {
+    pub(crate) builtin: Builtin,
+    rule: Rule,
+    records_count: u64,
+    has_reported_members: bool,
+    has_reported_overflow: bool,
+}
+
+impl Native {
+    /// Errors: a sentence that names the built-in and the variable.
+    pub(crate) fn new(
+        builtin: Builtin,
+        definition: &Definition,
+        pool: &Arc<MemoryPool>,
+    ) -> Result<Self, String> {
+        let rule = Rule::new(builtin, definition, pool);
+        let name = builtin.name();
+        let invalid = |reason: String| format!("built-in {name}: {}", one_line(reason.as_bytes()));
+        Ok(Self {
+            builtin,
+            rule: rule.map_err(invalid)?,
+            records_count: 0,
+            has_reported_members: false,
+            has_reported_overflow: false,
+        })
+    }
+
+    /// Processes records for about as long as a module runs on one slice of fuel.
+    pub(crate) fn run(&mut self, work: &mut Work) -> Slice {
+        let (partition, mut cost_bytes) = (work.partition, 0);
+        while cost_bytes < BUILTIN_SLICE_BYTES {
+            if !work.advance() {
+                if let Some(members) = self.rule.members() {
+                    members.release_scratch();
+                }
+                return Slice::Waiting;
+            }
+            self.records_count += 1;
+            match work.apply(|record, buffer| self.rule.decide(partition, record, buffer)) {
+                Ok(record_bytes) => cost_bytes += record_bytes + BUILTIN_RECORD_COST_BYTES,
+                Err(refusal) => {
+                    let failure = Failure::new(FailureKind::Interface, refusal.to_string());
+                    return Slice::Rejected(failure);
+                }
+            }
+        }
+        Slice::Running
+    }
+
+    /// Forgets the records that it has passed.
+    pub(crate) fn reset(&mut self) {
+        match &mut self.rule {
+            Rule::Deadband(deadband) => deadband.passed.clear(),
+            Rule::Downsample(downsample) => downsample.passed.clear(),
+            Rule::Redact(_) | Rule::Keep(_) | Rule::Filter(_) => {}
+        }
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.rule.key_memory().0
+    }
+
+    pub(crate) fn occurrences(&mut self) -> Occurrences {
+        let unseen = |members: &mut Members| members.unseen().map(str::to_owned).collect();
+        Occurrences {
+            records_count: self.records_count,
+            unseen: self.rule.members().map_or_else(Vec::new, unseen),
+        }
+    }
+
+    /// The warnings that are due, each once. `is_at_end` says that no record will follow.
+    pub(crate) fn take_warnings(&mut self, is_at_end: bool) -> Vec<String> {
+        let (mut warnings, count) = (Vec::new(), self.records_count);
+        let is_due = count >= UNSEEN_MEMBER_RECORDS || (is_at_end && count > 0);
+        if is_due && !std::mem::replace(&mut self.has_reported_members, true) {
+            warnings = self.occurrences().sentences();
+        }
+        if self.rule.key_memory().1 && !std::mem::replace(&mut self.has_reported_overflow, true) {
+            let warning = "there are more keys than fit into its memory, so more records pass \
+                           than should; raise its memory limit";
+            warnings.push(warning.to_owned());
+        }
+        warnings
+    }
+}

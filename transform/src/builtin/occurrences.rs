@@ -1,0 +1,46 @@
+//! Which members of a built-in have not occurred: a misspelt one would leave a secret in.
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::UNSEEN_MEMBER_RECORDS;
+use crate::log::one_line;
+
+/// What one or more processors of a transform have seen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Occurrences {
+    pub(super) records_count: u64,
+    /// The members that none of the records had.
+    pub(super) unseen: Vec<String>,
+}
+
+impl Occurrences {
+    /// Adds what another shard has seen.
+    pub fn merge(&mut self, other: &Self) {
+        if self.records_count == 0 {
+            self.unseen.clone_from(&other.unseen);
+        } else if other.records_count > 0 {
+            self.unseen.retain(|path| other.unseen.contains(path));
+        }
+        self.records_count = self.records_count.saturating_add(other.records_count);
+    }
+
+    /// A sentence for each member that has not occurred, once there were enough records to tell.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        match self.records_count >= UNSEEN_MEMBER_RECORDS {
+            true => self.sentences(),
+            false => Vec::new(),
+        }
+    }
+
+    pub(super) fn sentences(&self) -> Vec<String> {
+        let sentence = |path: &String| {
+            let (path, count) = (one_line(path.as_bytes()), self.records_count);
+            format!(
+                "no record has had the member `{path}` ({count} read); check its spelling, letter \
+                 case and path, or write `{path}?` if it is rare"
+            )
+        };
+        self.unseen.iter().map(sentence).collect()
+    }
+}

@@ -1,0 +1,93 @@
+//! Reading the variables of a built-in.
+
+use std::collections::BTreeMap;
+
+use super::{Decision, Refusal};
+
+const DURATION_UNITS: [(&str, i64); 6] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("m", 60_000),
+    ("min", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+];
+
+/// Variables whose names are all known.
+#[derive(Clone, Copy)]
+pub(super) struct Variables<'a>(&'a BTreeMap<String, String>);
+
+impl<'a> Variables<'a> {
+    pub(super) fn new(all: &'a BTreeMap<String, String>, known: &[&str]) -> Result<Self, String> {
+        match all.keys().find(|name| !known.contains(&name.as_str())) {
+            Some(name) => Err(format!(
+                "unknown variable `{name}`; it reads {}",
+                known.join(", ")
+            )),
+            None => Ok(Self(all)),
+        }
+    }
+
+    pub(super) fn required<T>(
+        self,
+        name: &str,
+        example: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<T, String> {
+        if self.0.get(name).is_none_or(|text| text.trim().is_empty()) {
+            return Err(format!(
+                "the variable {name} is missing, as in {name}={example}"
+            ));
+        }
+        self.optional(name, "", parse)
+    }
+
+    pub(super) fn optional<T>(
+        self,
+        name: &str,
+        default: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let text = self.0.get(name).map_or(default, |text| text.trim());
+        parse(text).map_err(|reason| format!("variable {name}: {reason}"))
+    }
+}
+
+/// What becomes of a record that a built-in cannot judge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Policy {
+    Pass,
+    Drop,
+    Reject,
+}
+
+impl Policy {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "pass" => Ok(Self::Pass),
+            "drop" => Ok(Self::Drop),
+            "reject" => Ok(Self::Reject),
+            _ => Err(format!("expected pass, drop or reject, got `{text}`")),
+        }
+    }
+
+    pub(super) const fn decide(self, refusal: Refusal) -> Decision {
+        match self {
+            Self::Pass => Decision::Pass,
+            Self::Drop => Decision::Drop,
+            Self::Reject => Decision::Reject(refusal),
+        }
+    }
+}
+
+/// Reads a duration above zero. The unit is required, because `60` is not obviously seconds.
+pub(super) fn duration_ms(text: &str) -> Result<i64, String> {
+    let in_unit = |(unit, unit_ms): (&str, i64)| {
+        let count: i64 = text.strip_suffix(unit)?.trim_end().parse().ok()?;
+        count.checked_mul(unit_ms).filter(|ms| *ms > 0)
+    };
+    let found = DURATION_UNITS.into_iter().find_map(in_unit);
+    found.ok_or_else(|| {
+        format!("expected a whole number above 0 with ms, s, m, h or d, such as 30s, got `{text}`")
+    })
+}
