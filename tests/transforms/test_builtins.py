@@ -157,3 +157,15 @@ def test_a_filter_on_ingest_acknowledges_what_it_drops(broker):
     assert [(one.offset, one.value) for one in read(broker, "raw")] == [(1, b'{"t":81}')]
     wait_until(lambda: listed(broker)["hot"]["read_records"] == 3, "the counters")
     assert broker.metrics().total("sluice_transform_memory_share_bytes") < 1024
+
+
+def test_a_will_neither_is_thinned_nor_empties_the_state(broker):
+    deploy_builtin(broker, "thin", "deadband", "--var DEADBAND=1 -i mqtt --on ingest")
+    sensor = Client(broker.mqtt_port, "sensor")
+    sensor.publish("boiler", "20", 1, 1)
+    sensor.expect(PUBACK, 1)
+    other = Client(broker.mqtt_port, "other", will=("status", "0", 1, False))
+    sensor.publish("boiler", "20.5", 1, 2)
+    sensor.expect(PUBACK, 2)
+    other.close()
+    assert read_until(broker, "mqtt", "0") == ["20", "0"]

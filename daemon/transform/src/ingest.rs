@@ -22,7 +22,7 @@ use runtime::memory_budget::Reservation;
 use storage::disk::Clock;
 use transform::ingest::{Ingest, Verdict};
 use transform::limits::TURN;
-use transform::{PassError, Unavailable};
+use transform::{Builtin, PassError, Unavailable};
 
 use super::limits::{PREVIEW_WAIT_MAX, WAIT_MAX};
 use super::running::{Backoff, Running};
@@ -161,6 +161,10 @@ pub(super) async fn preview(
 ) -> Result<Option<Bytes>, String> {
     let deadline = shard.clock().now() + PREVIEW_WAIT_MAX;
     running.wait_until_loaded(&shard, deadline).await?;
+    // The result is known, so the keys of all other clients need not be forgotten.
+    if running.definition().builtin.is_some_and(Builtin::has_state) {
+        return Ok(Some(batch));
+    }
     let limits = DecompressLimits {
         output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
     };

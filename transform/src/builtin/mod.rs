@@ -95,8 +95,9 @@ impl Builtin {
         found.ok_or_else(|| format!("expected one of {}", Self::ALL.map(Self::name).join(", ")))
     }
 
-    /// Whether it remembers keys.
-    pub(crate) const fn has_state(self) -> bool {
+    /// Whether it remembers keys. Such a built-in passes the first record of a key unchanged.
+    #[must_use]
+    pub const fn has_state(self) -> bool {
         matches!(self, Self::Deadband | Self::Downsample)
     }
 

@@ -60,7 +60,7 @@ pub enum ClientCommand {
     /// Show MQTT clients and rules, and set passwords
     #[command(subcommand)]
     Mqtt(MqttCommand),
-    /// Create, test, deploy and manage WebAssembly transforms
+    /// Create, test, deploy and manage transforms, built in or in WebAssembly
     #[command(subcommand)]
     Transform(TransformCommand),
     /// Make and revoke the certificates of a site
