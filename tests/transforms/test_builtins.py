@@ -101,6 +101,7 @@ def test_a_member_is_reported_until_any_shard_has_seen_it(broker):
     warned = broker.cli("transform", "list").stderr
     assert "`who.email`" in warned and "`ssn`" not in warned
     assert "`who.email`" in broker.log()
+    assert "`who.email`" in broker.cli("status", check=False).stdout
     produce(broker, "people", [SECRET], partition=1)
     assert broker.admin_json("/transforms")["transforms"][0]["warnings"] == []
 
