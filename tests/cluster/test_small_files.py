@@ -135,6 +135,8 @@ def test_the_marker_from_before_the_conversion(make_cluster):
     node, seeds = cluster.nodes[0], cluster.nodes[0].seeds
     node.seeds = []
     cluster.start(node)
+    # An unused directory is not converted.
+    cluster.create_topic("before")
     node.stop()
     single = (node.data_dir / "sluice.meta").read_bytes()
     node.seeds = seeds

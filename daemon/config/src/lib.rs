@@ -21,6 +21,7 @@ pub mod memory;
 pub mod mirror;
 pub mod mqtt_bridge;
 pub mod oauth;
+mod own_data;
 pub mod passwords;
 pub mod plan;
 pub mod profile;

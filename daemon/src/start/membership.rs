@@ -20,7 +20,10 @@ use config::plan::ShardPlan;
 use config::{Config, HostPort, machine_name};
 use kafka_lite::catalog::NodeRegistration;
 use node::peers::Endpoint;
-use runtime::data_directory::{DataDirectory, DataDirectoryError, Identity, LockedDirectory};
+use runtime::data_directory::{
+    DataDirectory, DataDirectoryError, Identity, LockedDirectory, complete_discard,
+    discard_if_unused,
+};
 use runtime::sys::process::StopSignals;
 use tracing::{info, warn};
 use uuid::Uuid;
@@ -42,6 +45,7 @@ pub(super) fn open_directory(
     admin: Option<&TcpListener>,
     signals: &StopSignals,
 ) -> Result<DataDirectory, NotStarted> {
+    discard_unused(config).map_err(unusable)?;
     let (Some(cluster), Some(endpoint)) = (&config.cluster, endpoint) else {
         return DataDirectory::open(&config.data_dir, config.node_id).map_err(unusable);
     };
@@ -88,6 +92,17 @@ pub(super) fn open_directory(
         adopted.map_err(|reason| refused(false, reason))?;
     }
     Ok(data)
+}
+
+/// With seeds, a single node's directory that no client has written to counts as empty.
+fn discard_unused(config: &Config) -> Result<(), DataDirectoryError> {
+    complete_discard(&config.data_dir)?;
+    if let Some(own) = config.disposable_data()
+        && discard_if_unused(&config.data_dir, own)?
+    {
+        info!("no client has written to this single node; it joins the cluster as an empty node");
+    }
+    Ok(())
 }
 
 fn unusable(error: DataDirectoryError) -> NotStarted {

@@ -12,6 +12,7 @@
 //! Reading order     `commit.rs` (forming), `scheduler.rs`, `writer.rs`, `release.rs`,
 //!                   `ring_keeper.rs`; then `format.rs`, `mask.rs`, `ring.rs`, `scan.rs`.
 
+mod appends;
 mod commit;
 pub(crate) mod format;
 pub(crate) mod head;
@@ -27,6 +28,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::time::Duration;
 
+pub use appends::appends_in;
 pub(crate) use release::{CommitSink, Release};
 pub(crate) use ring_keeper::{RING_MODE, create_ring_file, ring_path, zero_piece};
 

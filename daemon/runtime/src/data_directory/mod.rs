@@ -16,12 +16,14 @@ mod inspect;
 mod member;
 mod progress;
 mod set_aside;
+mod unused;
 
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
 pub use self::member::{mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::set_aside::{CorruptDirectory, SetAside, set_aside_directories};
+pub use self::unused::{OwnData, complete_discard, discard_if_unused, is_unused};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};

@@ -198,7 +198,7 @@ fn remove_logs(root: &Path, kept_topics: &[String]) -> io::Result<()> {
     Ok(())
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         other => other,

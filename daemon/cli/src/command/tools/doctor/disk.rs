@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use config::Config;
-use runtime::data_directory::{DataDirectoryError, inspect};
+use runtime::data_directory::{DataDirectoryError, inspect, is_unused};
 use runtime::io::blocking::Flush;
 use runtime::io::mount::{self, Mount, nearest_existing};
 use runtime::io::probe::needed_flush;
@@ -54,6 +54,13 @@ pub(super) fn examine(config: &Config) -> Vec<Check> {
 fn directory(config: &Config) -> Check {
     const NAME: &str = "data directory";
     let path = config.data_dir.display();
+    let own = config.disposable_data();
+    if own.is_some_and(|own| is_unused(&config.data_dir, own)) {
+        return Check::ok(
+            NAME,
+            format!("{path} is unused, and joins the cluster as empty"),
+        );
+    }
     match inspect(&config.data_dir, config.directory_owner()) {
         Ok(true) => Check::ok(NAME, path.to_string()),
         Ok(false) => match access(nearest_existing(&config.data_dir), Access::WRITE_OK) {

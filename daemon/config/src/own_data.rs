@@ -1,0 +1,38 @@
+//! What a single node stores by itself. A directory with nothing else may be emptied to join a
+//! cluster, so everything that is not listed here counts as a client's.
+
+use kafka_lite::catalog::{Command, METADATA_TOPIC, MIRROR_TOPIC, is_internal};
+use kafka_lite::record_batch::Record;
+use mirror::progress::StateKey;
+use runtime::data_directory::OwnData;
+
+use crate::Config;
+
+const OWN_DATA: OwnData = OwnData {
+    is_own_topic: |topic| topic == METADATA_TOPIC || is_internal(topic),
+    is_own_record,
+};
+
+fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
+    match topic {
+        METADATA_TOPIC => match record.value.map(Command::decode) {
+            Some(Ok(Command::RegisterNode(_))) => true,
+            // Clients cannot create these. Their records are judged one by one.
+            Some(Ok(Command::CreateTopic { name, .. })) => is_internal(&name),
+            _ => false,
+        },
+        // A mirror that has had nothing to forward. A pause is a client's change.
+        MIRROR_TOPIC => matches!(
+            record.key.map(StateKey::decode),
+            Some(Ok(StateKey::Usage(..) | StateKey::Spelling(..)))
+        ),
+        _ => false,
+    }
+}
+
+impl Config {
+    /// What a start may discard with the data directory; `None` without seeds.
+    pub fn disposable_data(&self) -> Option<OwnData> {
+        self.cluster.as_ref().map(|_| OWN_DATA)
+    }
+}
