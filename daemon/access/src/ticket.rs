@@ -64,9 +64,9 @@ pub(super) fn total_limit(process: &Process, protocol: Protocol) -> (&'static Li
 }
 
 impl ConnectionTicket {
-    /// Counts an MQTT client that another node relays to this shard; `None` at a limit.
-    pub fn for_relayed(shard: &Shard, address: IpAddr) -> Option<Self> {
-        let issued = Self::issue(shard.process(), address, Protocol::Mqtt, shard.id());
+    /// Counts a client whose bytes pass between this shard and another node; `None` at a limit.
+    pub fn for_relayed(shard: &Shard, address: IpAddr, protocol: Protocol) -> Option<Self> {
+        let issued = Self::issue(shard.process(), address, protocol, shard.id());
         let reported = issued.inspect_err(|(limit, value)| {
             limit.reached(format_args!("relayed client {address}, limit {value}"));
             shard.metrics().count_connection_refused();

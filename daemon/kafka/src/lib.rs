@@ -7,6 +7,7 @@ pub mod group_service;
 mod handlers;
 pub(crate) mod limits;
 pub mod refusals;
+mod relay;
 #[cfg(test)]
 mod test_batch;
 #[cfg(test)]
@@ -34,6 +35,7 @@ pub struct KafkaService {
     /// The Produce requests of this shard's connections that wait for their commit.
     pending_produces: Rc<PendingProduces>,
     partial_view: PartialView,
+    relay: relay::Relay,
 }
 
 impl KafkaService {
@@ -56,6 +58,7 @@ impl KafkaService {
             read_ahead: ReadAhead::new(&shard.budgets().responses),
             pending_produces: Rc::default(),
             partial_view: PartialView::default(),
+            relay: relay::Relay::default(),
         })
     }
 
@@ -103,6 +106,7 @@ impl Service for KafkaService {
     fn start(&self, shard: &Rc<Shard>) {
         refusals::register();
         serve_transfers(shard);
+        self.relay.start(shard);
         self.read_ahead.register(shard);
         drop(monoio::spawn(end_stalled_connections(Rc::clone(shard))));
         drop(monoio::spawn(expire_produces(Rc::clone(shard))));

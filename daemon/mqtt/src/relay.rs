@@ -17,7 +17,7 @@ use access::ticket::ConnectionTicket;
 use access::{Client, Listener, Session};
 use config::listener::Authentication;
 use futures_util::future::join;
-use node::peers::{self, Tunnel};
+use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
@@ -102,7 +102,7 @@ async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) 
             return Some(Found::Here);
         }
         if let Some(node) = home::node(shard).filter(|node| *node != shard.node_id()) {
-            match Box::pin(peers::open_tunnel(shard, node, &client)).await {
+            match Box::pin(peers::open_tunnel(shard, node, TunnelKind::Mqtt, &client)).await {
                 Ok(tunnel) => return Some(Found::There(Box::new(tunnel))),
                 Err(error) => debug!(node, %error, "the MQTT home did not accept a client"),
             }
@@ -175,7 +175,7 @@ async fn write(
 
 /// Serves the clients that other nodes relay to this shard.
 pub(super) fn register(shard: &Shard) {
-    peers::serve_tunnels(shard, |shard, client: RelayedClient, tunnel| async move {
+    let handler = |shard: Rc<Shard>, client: RelayedClient, tunnel| async move {
         let Some((ticket, session, tunnel)) = Box::pin(admit(&shard, &client, tunnel)).await else {
             return;
         };
@@ -187,7 +187,8 @@ pub(super) fn register(shard: &Shard) {
         let id = shard.next_connection_id();
         reader::serve(shard, tunnel.stream, session, id, framing).await;
         drop((tunnel.guard, ticket));
-    });
+    };
+    peers::serve_tunnels(shard, TunnelKind::Mqtt, handler);
 }
 
 async fn admit(
@@ -208,7 +209,7 @@ async fn admit(
     if session.is_restricted() {
         access::audit::enable();
     }
-    let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip())?;
+    let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip(), Protocol::Mqtt)?;
     if session.listener.takes_passwords() || session.uses_password_file(shard, Protocol::Mqtt) {
         session.take_place(shard, Protocol::Mqtt, tunnel.stream.descriptor());
     }

@@ -22,6 +22,7 @@ use crate::connection::Connection;
 use crate::limits::{
     CATALOG_REFRESH_TIMEOUT, NEW_LEADER_INTERVAL, NEW_LEADER_TIMEOUT, SMALL_ANSWER_BYTES,
 };
+use crate::relay;
 
 /// All operations on a topic (bits of `AclOperation`): read, write, create, delete, alter,
 /// describe, describe configs, alter configs.
@@ -118,23 +119,14 @@ pub(super) fn with_leaving<'a>(
 }
 
 /// The address of a node on the client's listener. Every address in a response comes from here.
-/// This node's configuration counts more than its registration, which may not be committed yet.
 pub(super) fn broker(shard: &Shard, client: &Connection, node_id: i32) -> Option<Broker> {
     let catalog = shard.catalog();
     let registered = catalog.nodes().get(&node_id);
-    let advertised = &shard.process().advertised;
-    let (host, port) = match node_id == shard.node_id() {
-        true => (&advertised.host, advertised.port),
-        false => registered.map(|node| (&node.kafka_host, node.kafka_port))?,
+    let listener = &client.session().listener;
+    let HostPort { host, port } = match listener.is_table() {
+        true => listener.address_of(shard, node_id, relay::advertised(shard, node_id)?)?,
+        false => relay::address_for(shard, client, node_id)?,
     };
-    let keyed = HostPort {
-        host: host.clone(),
-        port,
-    };
-    let HostPort { host, port } = client
-        .session()
-        .listener
-        .address_of(shard, node_id, keyed)?;
     Some(Broker {
         node_id,
         host,

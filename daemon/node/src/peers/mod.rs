@@ -64,7 +64,9 @@ use self::session::Session;
 pub(crate) use self::session::registered_address;
 pub(crate) use self::time::SharedTime;
 use self::tunnel::TunnelHandler;
-pub use self::tunnel::{Tunnel, TunnelGuard, open_tunnel, serve_tunnels};
+pub use self::tunnel::{
+    Tunnel, TunnelGuard, TunnelKind, accepts_kafka_tunnels, open_tunnel, serve_tunnels,
+};
 use crate::shard::Shard;
 
 /// The state of the links on one shard.

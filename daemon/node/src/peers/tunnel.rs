@@ -6,6 +6,7 @@
 //! Layout            docs/formats/cluster-links.md
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::RawFd;
 use std::pin::Pin;
@@ -14,12 +15,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::link::{
-    FrameLimits, FrameSize, NodeCard, PREFIX_BYTES, Preamble, decode, encode_frame,
+    FrameLimits, FrameSize, NodeCard, PREFIX_BYTES, Preamble, decode, decode_first, encode_frame,
 };
 use runtime::stream::Stream;
 use runtime::sys::socket;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::limits::HANDSHAKE_TIMEOUT;
 use super::rejections::invalid;
@@ -30,11 +31,29 @@ use crate::shard::Shard;
 /// The byte with which the accepting node agrees to serve the client.
 const ACCEPTED: u8 = 1;
 
+/// The first protocol version with [`TunnelKind::Kafka`].
+const KAFKA_TUNNEL_VERSION: u16 = 3;
+
+/// What the client in a tunnel speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TunnelKind {
+    /// The only kind of the releases that name none.
+    Mqtt,
+    /// Kafka, with the rights of `kafka.listen`.
+    Kafka,
+}
+
+/// `false` while the node runs with a protocol version that has no Kafka tunnels.
+pub fn accepts_kafka_tunnels(shard: &Shard, node: i32) -> bool {
+    let session = shard.peers().session(node);
+    session.is_none_or(|session| session.card.versions.max >= KAFKA_TUNNEL_VERSION)
+}
+
 type Handler = dyn Fn(Rc<Shard>, &[u8], Tunnel) -> io::Result<Pin<Box<dyn Future<Output = ()>>>>;
 
 /// What serves the tunnels that other nodes open to a shard.
 #[derive(Default)]
-pub(super) struct TunnelHandler(RefCell<Option<Rc<Handler>>>);
+pub(super) struct TunnelHandler(RefCell<BTreeMap<TunnelKind, Rc<Handler>>>);
 
 /// One end of a tunnel.
 pub struct Tunnel {
@@ -84,7 +103,12 @@ impl Tunnel {
 ///
 /// # Errors
 /// The node is down or has refused. Nothing of the client was sent.
-pub async fn open_tunnel(shard: &Shard, node: i32, request: &impl Serialize) -> io::Result<Tunnel> {
+pub async fn open_tunnel(
+    shard: &Shard,
+    node: i32,
+    kind: TunnelKind,
+    request: &impl Serialize,
+) -> io::Result<Tunnel> {
     let endpoint = shard.process().endpoint.as_ref();
     let Some((endpoint, session)) = endpoint.zip(shard.peers().session(node)) else {
         return Err(io::ErrorKind::NotConnected.into());
@@ -99,7 +123,7 @@ pub async fn open_tunnel(shard: &Shard, node: i32, request: &impl Serialize) -> 
     let (config, name) = (Arc::clone(&endpoint.tls.client), tls::server_name());
     stream.connect_tls(config, name, HANDSHAKE_TIMEOUT).await?;
     let mut frames = Vec::new();
-    encode_frame(&mut frames, &endpoint.card(shard), 0).map_err(io::Error::other)?;
+    encode_frame(&mut frames, &(endpoint.card(shard), kind), 0).map_err(io::Error::other)?;
     encode_frame(&mut frames, request, 0).map_err(io::Error::other)?;
     stream.writer.write_all(frames.into()).await?;
     match read(stream, 1).await?.as_slice() {
@@ -109,7 +133,7 @@ pub async fn open_tunnel(shard: &Shard, node: i32, request: &impl Serialize) -> 
 }
 
 /// Serves the tunnels of other nodes; to be called on every shard.
-pub fn serve_tunnels<R, H, F>(shard: &Shard, handler: H)
+pub fn serve_tunnels<R, H, F>(shard: &Shard, kind: TunnelKind, handler: H)
 where
     R: DeserializeOwned,
     H: Fn(Rc<Shard>, R, Tunnel) -> F + 'static,
@@ -120,17 +144,22 @@ where
         let task: Pin<Box<dyn Future<Output = ()>>> = Box::pin(handler(shard, request, tunnel));
         Ok(task)
     });
-    shard.peers().tunnel_handler.0.replace(Some(erased));
+    let handlers = &shard.peers().tunnel_handler.0;
+    handlers.borrow_mut().insert(kind, erased);
 }
 
 /// Passes a connection that has proved the secret to the handler, if its node is a member that is
 /// up. Otherwise it is closed, and that node tries again.
 pub(super) async fn receive(shard: &Rc<Shard>, mut stream: Stream) -> io::Result<()> {
-    let card: NodeCard = decode(&read_header(&mut stream).await?).map_err(invalid)?;
+    let header = read_header(&mut stream).await?;
+    let (card, kind) = match decode_first::<NodeCard>(&header).map_err(invalid)? {
+        (card, []) => (card, TunnelKind::Mqtt),
+        (card, kind) => (card, decode(kind).map_err(invalid)?),
+    };
     let request = read_header(&mut stream).await?;
     let session = shard.peers().session(card.node);
     let session = session.filter(|one| one.card.is_same_process(&card));
-    let handler = shard.peers().tunnel_handler.0.borrow().clone();
+    let handler = shard.peers().tunnel_handler.0.borrow().get(&kind).cloned();
     if let Some((session, handler)) = session.zip(handler) {
         let task = handler(Rc::clone(shard), &request, Tunnel::new(session, stream)?)?;
         drop(monoio::spawn(task));

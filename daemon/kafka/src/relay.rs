@@ -1,0 +1,224 @@
+//! Lets the clients of a loopback `kafka.listen` reach the other nodes of a cluster.
+//!
+//! In a secured cluster that listener is on the loopback interface of every machine, so no other
+//! machine can connect to it. Each node therefore gives its local clients a loopback port for each
+//! other node, and carries their connections there through a tunnel.
+//!
+//! Invariants        1. a port is opened only for a local client of `kafka.listen`, and gives the
+//!                      same rights to the same users.
+//!                   2. every address in a response is one that works on the client's machine,
+//!                      whichever node responds.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::rc::{Rc, Weak};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use access::ticket::ConnectionTicket;
+use access::{Client, Listener, Session};
+use bytes::Bytes;
+use config::HostPort;
+use monoio::net::{TcpListener, TcpStream};
+use node::peers::{self, Tunnel, TunnelKind};
+use node::shard::{ConnectionId, Protocol, Shard};
+use runtime::stream::{Reader, Stream, Writer};
+use runtime::sys::socket;
+use serde::{Deserialize, Serialize};
+use tracing::{debug, warn};
+
+use crate::KafkaService;
+use crate::connection::{self, Connection};
+
+/// Bytes that a relay holds in each direction.
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// Pause after a failed accept, which usually means that no descriptor is left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The port that leads to each node. It stays open until the process ends.
+static PORTS: Mutex<BTreeMap<i32, u16>> = Mutex::new(BTreeMap::new());
+
+/// Host and port of each node, for the clients of one machine.
+type Addresses = BTreeMap<i32, (String, u16)>;
+
+/// What the serving node receives about a client. Layout: docs/formats/cluster-links.md.
+#[derive(Serialize, Deserialize)]
+struct RelayedClient {
+    /// Its address, as text.
+    address: String,
+    nodes: Addresses,
+}
+
+/// The relay's state on one shard.
+#[derive(Default)]
+pub(crate) struct Relay {
+    shard: OnceCell<Weak<Shard>>,
+    /// The connections that other nodes relay to this shard.
+    relayed: RefCell<BTreeMap<ConnectionId, Addresses>>,
+}
+
+impl Relay {
+    /// Serves the clients that other nodes relay to this shard.
+    pub(crate) fn start(&self, shard: &Rc<Shard>) {
+        self.shard.get_or_init(|| Rc::downgrade(shard));
+        peers::serve_tunnels(shard, TunnelKind::Kafka, serve_relayed);
+    }
+}
+
+/// The address of a node for a client of `kafka.listen`.
+pub(crate) fn address_for(shard: &Shard, client: &Connection, node_id: i32) -> Option<HostPort> {
+    let relayed = shard.service::<KafkaService>().relay.relayed.borrow();
+    if let Some(nodes) = relayed.get(&client.id()) {
+        let Some((host, port)) = nodes.get(&node_id).cloned() else {
+            // The node has joined since. The client's next connection brings an address for it.
+            client.stop_reading();
+            return None;
+        };
+        return Some(HostPort { host, port });
+    }
+    match client.peer().ip().to_canonical().is_loopback() {
+        true => local_address(shard, node_id),
+        false => advertised(shard, node_id),
+    }
+}
+
+/// The address of a node's `kafka.listen`. This node's configuration counts more than its
+/// registration, which may not be committed yet.
+pub(crate) fn advertised(shard: &Shard, node_id: i32) -> Option<HostPort> {
+    if node_id == shard.node_id() {
+        return Some(shard.process().advertised.clone());
+    }
+    let catalog = shard.catalog();
+    catalog.nodes().get(&node_id).map(|node| HostPort {
+        host: node.kafka_host.clone(),
+        port: node.kafka_port,
+    })
+}
+
+/// The address at which a client on this machine reaches a node.
+fn local_address(shard: &Shard, node_id: i32) -> Option<HostPort> {
+    let advertised = advertised(shard, node_id)?;
+    let cluster = shard.config().cluster.as_ref();
+    let needs_relay = node_id != shard.node_id()
+        && advertised.is_loopback()
+        && cluster.is_some_and(|cluster| !cluster.is_local())
+        && !shard.catalog().is_witness(node_id)
+        && peers::accepts_kafka_tunnels(shard, node_id);
+    if !needs_relay {
+        return Some(advertised);
+    }
+    let port = port_for(shard, node_id);
+    let port = port.inspect_err(|error| warn!(node_id, %error, "failed to open a relay port"));
+    Some(HostPort {
+        host: Ipv4Addr::LOCALHOST.to_string(),
+        port: port.ok()?,
+    })
+}
+
+fn port_for(shard: &Shard, node_id: i32) -> io::Result<u16> {
+    let mut ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(port) = ports.get(&node_id) {
+        return Ok(*port);
+    }
+    let shard = shard.service::<KafkaService>().relay.shard.get();
+    let shard = shard.and_then(Weak::upgrade);
+    let shard = shard.ok_or(io::ErrorKind::NotConnected)?;
+    let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let port = listener.local_addr()?.port();
+    listener.set_nonblocking(monoio::utils::is_legacy())?;
+    let listener = TcpListener::from_std(listener)?;
+    drop(monoio::spawn(accept_all(shard, listener, node_id)));
+    ports.insert(node_id, port);
+    Ok(port)
+}
+
+async fn accept_all(shard: Rc<Shard>, listener: TcpListener, node_id: i32) {
+    shard.add_listener(listener.as_raw_fd());
+    while !shard.is_stopping() {
+        match listener.accept().await {
+            Ok((socket, peer)) => {
+                drop(monoio::spawn(relay(
+                    Rc::clone(&shard),
+                    socket,
+                    peer,
+                    node_id,
+                )));
+            }
+            Err(_) => monoio::time::sleep(ACCEPT_PAUSE).await,
+        }
+    }
+    shard.remove_listener(listener.as_raw_fd());
+}
+
+/// Copies bytes in both directions until either end closes or the node goes down.
+async fn relay(shard: Rc<Shard>, socket: TcpStream, peer: SocketAddr, node_id: i32) {
+    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka) else {
+        return;
+    };
+    let _slower: io::Result<()> = socket.set_nodelay(true);
+    let client = RelayedClient::new(&shard, peer);
+    let opening = peers::open_tunnel(&shard, node_id, TunnelKind::Kafka, &client);
+    let tunnel = match Box::pin(opening).await {
+        Ok(tunnel) => tunnel,
+        Err(error) => return debug!(node_id, %error, "failed to relay a Kafka client"),
+    };
+    let client = Stream::new(socket);
+    let descriptors = [client.descriptor(), tunnel.stream.descriptor()];
+    let (mut client_reader, mut client_writer) = client.split();
+    let (mut node_reader, mut node_writer) = tunnel.stream.split();
+    let requests = async {
+        copy(&mut client_reader, &mut node_writer).await;
+        // The node responds to what it has received, then closes.
+        drop(node_writer);
+    };
+    let responses = async {
+        copy(&mut node_reader, &mut client_writer).await;
+        descriptors.into_iter().for_each(socket::shut_down);
+    };
+    monoio::join!(requests, responses);
+    drop(tunnel.guard);
+}
+
+async fn copy(reader: &mut Reader, writer: &mut Writer) {
+    loop {
+        let (result, buffer) = reader.read(Vec::with_capacity(BUFFER_BYTES)).await;
+        if !matches!(result, Ok(1..)) || writer.write_all(Bytes::from(buffer)).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn serve_relayed(shard: Rc<Shard>, client: RelayedClient, mut tunnel: Tunnel) {
+    let Ok(peer) = client.address.parse::<SocketAddr>() else {
+        return;
+    };
+    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka) else {
+        return;
+    };
+    if shard.is_stopping() || shard.config().is_witness || tunnel.accept().await.is_err() {
+        return;
+    }
+    let (id, service) = (shard.next_connection_id(), shard.service::<KafkaService>());
+    service.relay.relayed.borrow_mut().insert(id, client.nodes);
+    let session = Session::new(Client::new(Listener::keyed("kafka.listen"), peer));
+    let serving = connection::serve(Rc::clone(&shard), tunnel.stream, session, id);
+    Box::pin(serving).await;
+    drop(tunnel.guard);
+    service.relay.relayed.borrow_mut().remove(&id);
+}
+
+impl RelayedClient {
+    fn new(shard: &Shard, peer: SocketAddr) -> Self {
+        let catalog = shard.catalog();
+        let ids = catalog.nodes().keys().copied().chain([shard.node_id()]);
+        let entry = |id| local_address(shard, id).map(|address| (id, (address.host, address.port)));
+        Self {
+            address: peer.to_string(),
+            nodes: ids.filter_map(entry).collect(),
+        }
+    }
+}
