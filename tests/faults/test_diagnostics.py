@@ -44,6 +44,32 @@ def with_private_etc(etc, *arguments, stdin=""):
     return subprocess.run(command, input=stdin, env=environment(), capture_output=True, text=True)
 
 
+def test_doctor_examines_the_file_flags_and_directory_of_the_running_broker(tmp_path):
+    def examine():
+        result = broker.cli("doctor", "--output", "json", check=False)
+        return [(one["name"], one["detail"]) for one in json.loads(result.stdout)["checks"]]
+
+    broker = Broker(tmp_path, tables=plain_mirror(f"127.0.0.1:{free_port()}"))
+    broker.prefix = ["env", "--chdir", str(tmp_path)]
+    broker.start("--data-dir", "relative")
+    try:
+        checks = dict(examine())
+        assert checks["configuration"] == str(broker.config_file)
+        assert checks["data directory"] == "relative"
+        assert "refused" in checks["mirror hq"]
+        broker.settings["num.partitions"] = 5
+        broker.write_config()
+        changed = "the files have changed since the broker started: num.partitions"
+        assert ("configuration", changed) in examine()
+        if os.geteuid() == 0:
+            os.chown(broker.config_file, NOBODY, NOBODY)
+            checks = dict(examine())
+            assert "mirror hq" not in checks
+            assert f"runs with {broker.config_file}" in checks["configuration"]
+    finally:
+        broker.kill()
+
+
 def test_doctor_changes_nothing_and_works_with_the_broker_stopped_or_running(tmp_path):
     broker = Broker(tmp_path)
     broker.write_config()

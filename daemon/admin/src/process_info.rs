@@ -2,6 +2,7 @@
 //!
 //! These facts exist before any shard does, and also in a degraded broker.
 
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -12,10 +13,14 @@ use runtime::metrics::{Collector, Family, Kind};
 use serde_json::json;
 
 static SETTINGS: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
+/// `--config`, as an absolute path.
+static FILE: OnceLock<Option<String>> = OnceLock::new();
 static STARTED: OnceLock<Instant> = OnceLock::new();
 
-/// Records the start of the process and the settings that it loaded.
-pub fn begin(loaded: Vec<Setting>) {
+/// Records the start of the process and the settings that it loaded, with `file` as `--config`.
+pub fn begin(loaded: Vec<Setting>, file: Option<&Path>) {
+    let file = file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned()));
+    FILE.get_or_init(|| file.map(|file| file.display().to_string()));
     STARTED.get_or_init(Instant::now);
     *settings() = loaded;
 }
@@ -48,6 +53,8 @@ pub(crate) fn description() -> serde_json::Value {
         "version": env!("CARGO_PKG_VERSION"),
         "host": config::machine_name(),
         "uptime_seconds": uptime().as_secs(),
+        "config_file": FILE.get(),
+        "working_directory": std::env::current_dir().unwrap_or_default().display().to_string(),
         "settings": cli::command::tools::settings_json(&settings()),
     })
 }

@@ -181,7 +181,7 @@ fn load_config(flags: &Flags) -> Result<Config, NotStarted> {
     let names: Vec<String> = variables.iter().map(|(name, _)| name.clone()).collect();
     let (config, settings) =
         load::load_with_settings(flags, variables.into_iter()).map_err(usage)?;
-    process_info::begin(settings);
+    process_info::begin(settings, flags.file.as_deref());
     log::start(&config);
     if let Some(names) = environment::unknown_variables(names.into_iter()) {
         warn!("ignoring unknown environment variables: {names}");

@@ -18,6 +18,7 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use super::broker::Snapshot;
+use super::running::Examined;
 use super::{Target, check, doctor, failed, print, settings, status};
 use crate::command::client::CommandError;
 use crate::command::time::now_ms;
@@ -75,11 +76,17 @@ impl BundleArguments {
         let default = || format!("sluice-support-{seconds}.tar.gz").into();
         let path = self.file.clone().unwrap_or_else(default);
         let cannot = |error: io::Error| failed(format!("{}: {error}", path.display()));
+        // Collecting may change the working directory.
+        let absolute = std::path::absolute(&path).map_err(cannot)?;
         let entries = collect(&self.target);
         let mut options = OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600).open(&path);
+        let file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&absolute);
         if let Err(error) = write_archive(file.map_err(cannot)?, &entries, seconds) {
-            let _best_effort: io::Result<()> = fs::remove_file(&path);
+            let _best_effort: io::Result<()> = fs::remove_file(&absolute);
             return Err(cannot(error));
         }
         print(format!("{}\n", path.display()))
@@ -87,7 +94,8 @@ impl BundleArguments {
 }
 
 fn collect(target: &Target) -> Vec<(&'static str, String)> {
-    let loaded = target.load(Vec::new()).map(|(config, _)| config);
+    let examined = Examined::load(target, Snapshot::take(target).ok().as_ref(), Vec::new());
+    let (target, loaded) = (&examined.target, examined.config);
     let config_error = loaded.as_ref().err().cloned();
     let hide = |error: String| match Some(&error) == config_error.as_ref() {
         true => CONFIGURATION_ERROR.to_owned(),

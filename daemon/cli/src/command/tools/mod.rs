@@ -12,6 +12,7 @@ mod doctor;
 mod findings;
 mod in_process;
 mod manual;
+mod running;
 mod settings;
 mod status;
 
@@ -63,7 +64,7 @@ pub enum ToolCommand {
 }
 
 /// Which broker a command is about.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 struct Target {
     /// Configuration file of the broker [default: /etc/sluice/sluice.toml and conf.d beside it]
     #[arg(short, long, value_name = "FILE", value_parser = super::path_parser())]

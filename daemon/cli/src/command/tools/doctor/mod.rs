@@ -23,6 +23,7 @@ use config::{Config, HostPort, passwords};
 use super::access::{Account, named_files};
 use super::broker::{Snapshot, text};
 use super::check::{self, Check, Verdict, count};
+use super::running::Examined;
 use super::{Target, dialable, failed, status};
 use crate::command::client::CommandError;
 use crate::command::output::Format;
@@ -33,6 +34,9 @@ const READY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const AS_ROOT: &str = "run `sudo sluice doctor`";
 
 const EXAMPLES: &str = "\
+It examines the configuration of the broker that runs on this machine. With --config, or if
+none runs, it examines what `sluice start` would read.
+
 Exits with 0 if no check failed (warnings do not count), with 1 if one did, and with 2 if the
 configuration is invalid.
 
@@ -65,15 +69,28 @@ fn wait_duration(text: &str) -> Result<Duration, String> {
     duration(text, TimeUnit::Seconds, 0, 86_400).map(Duration::from_secs)
 }
 
+/// A path that keeps its meaning in the broker's working directory. An invalid one stays as it is.
+fn absolute(text: &str) -> String {
+    let path = config::value::path(text).ok();
+    let path = path.and_then(|path| std::path::absolute(path).ok());
+    path.map_or_else(|| text.to_owned(), |path| path.display().to_string())
+}
+
 impl DoctorArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let flags = self.data_dir.clone().map(|path| ("data.dir", path));
-        let loaded = self.target.load(flags.into_iter().collect());
-        let loaded = loaded.map(|(config, _)| config);
-        let checks = match self.ready {
-            true => self.wait_until_ready(loaded.as_ref().ok()),
-            false => examine(&self.target, &loaded, &Snapshot::take(&self.target)),
+        let flags = self
+            .data_dir
+            .iter()
+            .map(|path| ("data.dir", absolute(path)));
+        let broker = (!self.ready).then(|| Snapshot::take(&self.target));
+        let running = broker.as_ref().and_then(|broker| broker.as_ref().ok());
+        let examined = Examined::load(&self.target, running, flags.collect());
+        let loaded = examined.config;
+        let mut checks = match &broker {
+            None => self.wait_until_ready(loaded.as_ref().ok()),
+            Some(broker) => examine(&examined.target, &loaded, broker),
         };
+        checks.extend(examined.mismatch);
         let width = check::name_width(&checks);
         let line = |check: &Check| format!("{}{}\n", check.label(width), check.text());
         let output = match self.output {

@@ -1,0 +1,130 @@
+//! The configuration of the broker that runs on this machine: its file, flags and variables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use config::load::{self, Flags, Setting};
+use config::{Config, keys};
+use rustix::process::geteuid;
+
+use super::Target;
+use super::broker::{Snapshot, items, text};
+use super::check::Check;
+
+const NAME: &str = "configuration";
+
+/// Keys that a finding names.
+const NAMED_KEYS_MAX: usize = 5;
+
+/// The configuration that a command examines.
+pub(super) struct Examined {
+    /// Where it is from.
+    pub(super) target: Target,
+    pub(super) config: Result<Config, String>,
+    /// Why it is not the configuration in force, although that was wanted.
+    pub(super) mismatch: Option<Check>,
+}
+
+impl Examined {
+    /// Loads what the broker's next start would, unless `target` names another file or no broker
+    /// runs here. `values` override the broker's own.
+    ///
+    /// The process moves to the broker's working directory, where its relative paths start.
+    pub(super) fn load(
+        target: &Target,
+        broker: Option<&Snapshot>,
+        values: Vec<(&'static str, String)>,
+    ) -> Self {
+        let as_given = |mismatch| Self {
+            target: target.clone(),
+            config: target.load(values.clone()).map(|(config, _)| config),
+            mismatch,
+        };
+        let broker = broker.filter(|broker| broker.is_local());
+        // Older releases do not report it.
+        let directory = broker.and_then(|broker| text(&broker.process, "working_directory"));
+        let Some((broker, directory)) = broker.zip(directory) else {
+            return as_given(None);
+        };
+        let file = text(&broker.process, "config_file").map(PathBuf::from);
+        match (&target.config, &file) {
+            (Some(named), used) if !is_same_file(named, used.as_deref()) => return as_given(None),
+            (None, Some(used)) if !is_trusted(used) => {
+                let used = used.display();
+                let detail = format!("the broker runs with {used}, which is not examined here");
+                let advice = format!("add --config {used}");
+                return as_given(Some(Check::warning(NAME, detail).advise(advice)));
+            }
+            _ => {}
+        }
+        let overridden: Vec<&str> = values.iter().map(|(key, _)| *key).collect();
+        let flags = Flags {
+            file: file.clone(),
+            values: flags_and_variables(broker).chain(values).collect(),
+        };
+        // If this user may not enter it, the checks name the files that are not found.
+        drop(std::env::set_current_dir(directory));
+        let loaded = load::load_with_settings(&flags, std::iter::empty());
+        let settings = loaded.as_ref().ok().map(|(_, settings)| settings);
+        Self {
+            target: Target {
+                config: file,
+                admin: Some(broker.address.clone()),
+            },
+            mismatch: settings.and_then(|settings| changes(broker, settings, &overridden)),
+            config: loaded
+                .map(|(config, _)| config)
+                .map_err(|error| error.to_string()),
+        }
+    }
+}
+
+fn is_same_file(named: &Path, used: Option<&Path>) -> bool {
+    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    used.is_some_and(|used| resolve(used) == resolve(named))
+}
+
+/// A configuration makes this command send passwords from files to other machines, and any local
+/// user can answer on the admin port of a stopped broker.
+fn is_trusted(file: &Path) -> bool {
+    let owners = [0, geteuid().as_raw()];
+    file.metadata()
+        .is_ok_and(|file| file.is_file() && owners.contains(&file.uid()))
+}
+
+fn flags_and_variables(broker: &Snapshot) -> impl Iterator<Item = (&'static str, String)> {
+    items(&broker.process, "settings")
+        .iter()
+        .filter_map(|setting| {
+            let (origin, key) = (text(setting, "origin")?, keys::find(text(setting, "key")?)?);
+            let value = text(setting, "value")?.to_owned();
+            let is_given = origin.starts_with("flag ") || origin.starts_with("variable ");
+            is_given.then_some((key.name, value))
+        })
+}
+
+/// Names the keys whose value in the files is not the one in force.
+fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option<Check> {
+    // Defaults are left out, since they depend on the release.
+    let reported = items(&broker.process, "settings").iter();
+    let in_force: BTreeMap<&str, &str> = reported
+        .filter(|setting| text(setting, "origin") != Some("default"))
+        .filter_map(|setting| text(setting, "key").zip(text(setting, "value")))
+        .collect();
+    let loaded = loaded.iter().filter(|setting| setting.origin != "default");
+    let loaded: BTreeMap<&str, &str> = loaded.map(|one| (&*one.key, &*one.value)).collect();
+    let keys: BTreeSet<&str> = in_force.keys().chain(loaded.keys()).copied().collect();
+    let is_changed = |key: &&str| in_force.get(key) != loaded.get(key) && !overridden.contains(key);
+    let mut changed: Vec<&str> = keys.into_iter().filter(is_changed).collect();
+    if changed.len() > NAMED_KEYS_MAX {
+        changed.truncate(NAMED_KEYS_MAX);
+        changed.push("and more");
+    }
+    let detail = format!(
+        "the files have changed since the broker started: {}",
+        changed.join(", ")
+    );
+    let advice = "the checks are about the files; restart the broker to apply them";
+    (!changed.is_empty()).then(|| Check::warning(NAME, detail).advise(advice))
+}
