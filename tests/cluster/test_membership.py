@@ -87,6 +87,14 @@ def test_a_waiting_node_extends_the_start_timeout_and_stops_at_a_signal(make_clu
             assert "READY" not in message
         assert message.startswith("STATUS=Waiting for ")
         assert manager.recv(4096).startswith(b"EXTEND_TIMEOUT_USEC=")
+        # `systemctl restart` returns although the other nodes are missing.
+        while "READY=1" not in (message := manager.recv(4096).decode()):
+            assert node.is_running()
+        assert "STATUS=Waiting for " in message
+    missing = f"waiting for {cluster.nodes[1].rpc_address}"
+    assert missing in node.admin("GET", "/")[1]
+    for command in ("status", "doctor"):
+        assert missing in node.cli(command, check=False).stdout
     node.stop()
 
 

@@ -43,8 +43,8 @@ const CALL_TIME_LOOPBACK: Duration = Duration::from_millis(1250);
 /// Interval at which a node repeats in its log what it waits for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Time after which a waiting node says so on its admin listener. Before that, requests wait for
-/// the start to complete.
+/// Time after which a waiting node says so on its admin listener, and lets the service manager end
+/// the start. Before that, requests wait for the start to complete.
 const ADMIN_DELAY: Duration = Duration::from_secs(5);
 
 /// A node with seeds that has no shards yet.
@@ -62,6 +62,7 @@ pub(super) struct Visitor<'a> {
     next_report: Instant,
     admin_listener: Option<&'a TcpListener>,
     admin: Option<Background>,
+    is_wait_announced: bool,
 }
 
 /// The responses of one round.
@@ -95,6 +96,7 @@ impl<'a> Visitor<'a> {
             next_report: Instant::now(),
             admin_listener,
             admin: None,
+            is_wait_announced: false,
         }
     }
 
@@ -199,13 +201,16 @@ impl<'a> Visitor<'a> {
 
     fn stay_responsive(&mut self) {
         end_if_told(self.signals);
-        if self.started.elapsed() >= ADMIN_DELAY
-            && let Some(listener) = self.admin_listener.take()
-        {
-            let started = Background::start(listener);
-            self.admin = started
-                .inspect_err(|error| warn!(%error, "admin.listen"))
-                .ok();
+        if !self.is_wait_announced && self.started.elapsed() >= ADMIN_DELAY {
+            self.is_wait_announced = true;
+            self.admin = self.admin_listener.and_then(|listener| {
+                let started = Background::start(listener);
+                started
+                    .inspect_err(|error| warn!(%error, "admin.listen"))
+                    .ok()
+            });
+            // Otherwise `systemctl restart` and an upgrade would hang until the other nodes run.
+            service_manager::ready(&format!("Waiting for {}", self.waiting_for));
             self.next_report = Instant::now();
         }
         if Instant::now() >= self.next_report {
