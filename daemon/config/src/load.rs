@@ -133,6 +133,18 @@ pub fn check_file(file: &Path) -> Result<Config, ConfigError> {
     values.into_config()
 }
 
+/// Loads these files with these contents, in this order, to check them before they are written.
+///
+/// # Errors
+/// As [`load`].
+pub fn check_contents(files: &[(PathBuf, Vec<u8>)]) -> Result<Config, ConfigError> {
+    let mut values = Values::default();
+    for (file, bytes) in files {
+        values.add_text(file, &text_of(file, bytes)?)?;
+    }
+    values.into_config()
+}
+
 /// The files to read, in order.
 fn files(named: Option<&Path>) -> Result<Vec<PathBuf>, ConfigError> {
     match named {
@@ -143,7 +155,10 @@ fn files(named: Option<&Path>) -> Result<Vec<PathBuf>, ConfigError> {
 
 /// `main` if it is there, then those of `conf.d` beside it. What is there and cannot be looked at
 /// is an error: the broker would run with other values than the operator wrote.
-fn default_files(main: &Path) -> Result<Vec<PathBuf>, ConfigError> {
+///
+/// # Errors
+/// One line that names the file or the directory.
+pub fn default_files(main: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     let mut files = Vec::new();
     if is_there(main)? {
         files.push(main.to_owned());
@@ -178,7 +193,12 @@ pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
     let name = file.display();
     let bytes = text_file::open(file).and_then(|file| text_file::read_bytes(file, FILE_BYTES_MAX));
     let bytes = bytes.map_err(|reason| ConfigError(format!("{name}: {reason}")))?;
-    valid_toml(&bytes)
+    text_of(file, &bytes)
+}
+
+fn text_of(file: &Path, bytes: &[u8]) -> Result<String, ConfigError> {
+    let name = file.display();
+    valid_toml(bytes)
         .map_err(|(line, cause)| ConfigError(format!("file {name} line {line}: {cause}")))
 }
 
@@ -188,14 +208,17 @@ impl Values {
     }
 
     fn add_file(&mut self, file: &Path) -> Result<(), ConfigError> {
+        self.add_text(file, &read(file)?)
+    }
+
+    fn add_text(&mut self, file: &Path, text: &str) -> Result<(), ConfigError> {
         let name = file.display();
-        let text = read(file)?;
         let table =
-            DeTable::parse(&text).map_err(|error| ConfigError(format!("{name}: {error}")))?;
+            DeTable::parse(text).map_err(|error| ConfigError(format!("{name}: {error}")))?;
         self.files.push(file.to_owned());
         let source = Source {
             file: &name.to_string(),
-            text: &text,
+            text,
         };
         source.add_tables(table.get_ref(), &mut self.mirrors, &mut self.table_settings)?;
         source.add_tables(table.get_ref(), &mut self.bridges, &mut self.table_settings)?;
@@ -220,7 +243,7 @@ impl Values {
             ]
             .contains(&key.as_str())
         });
-        self.add_keys(&name.to_string(), &text, found)
+        self.add_keys(&name.to_string(), text, found)
     }
 
     /// The keys of a file. For TOML a name with dots and one in a table are two keys; here they may

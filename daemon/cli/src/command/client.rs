@@ -22,6 +22,7 @@ use super::mirror::MirrorCommand;
 use super::mqtt::MqttCommand;
 use super::output::{Format, Output, Table};
 use super::produce::ProduceArguments;
+use super::site::SiteCommand;
 use super::tls::TlsCommand;
 use super::tools::ToolCommand;
 use super::topic::TopicCommand;
@@ -63,6 +64,9 @@ pub enum ClientCommand {
     /// Create, test, deploy and manage transforms, built in or in WebAssembly
     #[command(subcommand)]
     Transform(TransformCommand),
+    /// Set up the gateways of a site, with TLS and a mirror
+    #[command(subcommand)]
+    Site(SiteCommand),
     /// Make and revoke the certificates of a site
     #[command(subcommand)]
     Tls(TlsCommand),
@@ -145,6 +149,7 @@ pub fn run(command: &ClientCommand) -> ExitCode {
         ClientCommand::Demo(demo) => demo.run(),
         ClientCommand::Mqtt(mqtt) => mqtt.run(),
         ClientCommand::Transform(transform) => transform.run(),
+        ClientCommand::Site(site) => site.run(),
         ClientCommand::Tls(tls) => tls.run(),
         ClientCommand::User(user) => user.run(),
         ClientCommand::Acl(acl) => acl.run(),

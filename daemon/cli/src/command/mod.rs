@@ -26,6 +26,7 @@ pub mod produce;
 mod progress;
 mod recover;
 mod secret;
+pub mod site;
 pub mod terminal;
 mod time;
 pub mod tls;

@@ -36,6 +36,9 @@ const AUTHORITY_PREFIX: &str = "Sluice site authority ";
 /// Lifetime of an authority: longer than that of any gateway.
 const AUTHORITY_DAYS: u32 = 40 * 365;
 
+/// Lifetime of a certificate.
+const DEFAULT_DAYS: u32 = 3650;
+
 /// 2026-01-01. A clock before it is not set, and lifetimes count from here.
 const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
 
@@ -83,7 +86,7 @@ pub struct InitArguments {
     #[arg(long = "client", value_name = "USER", value_parser = client_name)]
     clients: Vec<String>,
     /// Lifetime of the gateway's and the clients' certificates
-    #[arg(long, value_name = "N", default_value_t = 3650,
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS,
           value_parser = |text: &str| number(text, 1, AUTHORITY_DAYS))]
     days: u32,
     /// Replace the certificates of the gateway, with the names that it has, and of the named
@@ -95,7 +98,7 @@ pub struct InitArguments {
     listeners: Option<PathBuf>,
 }
 
-fn host(text: &str) -> Result<String, String> {
+pub(super) fn host(text: &str) -> Result<String, String> {
     let address = url(text, &[])?;
     match address.port {
         None => address.remote(KAFKA.port).map(|address| address.host),
@@ -215,7 +218,7 @@ impl InitArguments {
     fn issue(
         &self,
         stem: &Path,
-        mut parameters: CertificateParams,
+        parameters: CertificateParams,
         issuer: &Issuer<'_, KeyPair>,
     ) -> Result<bool, String> {
         let file = file_of(stem, "pem");
@@ -223,16 +226,36 @@ impl InitArguments {
             show(format_args!("kept     {}\n", file.display()));
             return Ok(false);
         }
-        parameters.is_ca = IsCa::ExplicitNoCa;
-        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        parameters.use_authority_key_identifier_extension = true;
-        let key = new_key()?;
-        let certificate = parameters
-            .signed_by(&key, issuer)
-            .map_err(|error| error.to_string())?;
-        write(&file_of(stem, "key"), &key.serialize_pem(), 0o600)?;
-        write(&file, &certificate.pem(), 0o644).map(|()| true)
+        let (certificate, key) = sign(parameters, issuer)?;
+        write(&file_of(stem, "key"), &key, 0o600)?;
+        write(&file, &certificate, 0o644).map(|()| true)
     }
+}
+
+/// A new certificate and its key, as PEM.
+fn sign(
+    mut parameters: CertificateParams,
+    issuer: &Issuer<'_, KeyPair>,
+) -> Result<(String, String), String> {
+    parameters.is_ca = IsCa::ExplicitNoCa;
+    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    parameters.use_authority_key_identifier_extension = true;
+    let key = new_key()?;
+    let certificate = parameters
+        .signed_by(&key, issuer)
+        .map_err(|error| error.to_string())?;
+    Ok((certificate.pem(), key.serialize_pem()))
+}
+
+/// As [`sign`], for a gateway with these names, from the authority in `directory`.
+pub(super) fn gateway_certificate(
+    directory: &Path,
+    hosts: Vec<String>,
+) -> Result<(String, String), String> {
+    let name = hosts.first().cloned().unwrap_or_default();
+    let mut parameters = parameters(&name, hosts, DEFAULT_DAYS)?;
+    parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    sign(parameters, &authority(&directory.join("ca"))?)
 }
 
 /// Reads the site's authority, or makes it.
@@ -323,7 +346,7 @@ fn append(source: &Path, file: &Path) -> Result<(), String> {
 
 /// Replaces a file in one step, so that a running broker never reads half of it. The owner stays,
 /// and the group keeps its rights, so that the broker can still read it.
-fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
+pub(super) fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     let (directory, temporary) = (file.parent().unwrap_or(file), file_of(file, "new"));
     let directory = Path::new(".").join(directory);
     let written = fs::create_dir_all(&directory).and_then(|()| {
@@ -352,13 +375,18 @@ fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     Ok(())
 }
 
-/// Lets the packaged service read a key, where it exists and this user may give files to it.
-fn share_with_service(key: &Path) {
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-    let id = groups.lines().find_map(|line| {
+/// The id of the packaged service's group in a file such as `/etc/group`.
+pub(super) fn service_group(groups: &Path) -> Option<u32> {
+    let groups = fs::read_to_string(groups).unwrap_or_default();
+    groups.lines().find_map(|line| {
         let mut fields = line.split(':');
         (fields.next()? == SERVICE_GROUP).then(|| fields.nth(1)?.parse::<u32>().ok())?
-    });
+    })
+}
+
+/// Lets the packaged service read a key, where it exists and this user may give files to it.
+fn share_with_service(key: &Path) {
+    let id = service_group(Path::new("/etc/group"));
     if id.is_some() && std::os::unix::fs::chown(key, None, id).is_ok() {
         // If it fails, the start and `sluice doctor` name the file.
         drop(fs::set_permissions(key, Permissions::from_mode(0o640)));

@@ -1,0 +1,245 @@
+//! `sluice site init`: keeps a site's directory, and writes a bundle for each of its machines.
+//!
+//! Invariants        1. the secret and the authority are made once and never replaced.
+//!                   2. nothing is written before the configuration of every node has loaded.
+
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use config::load::check_contents;
+use config::security::random_bytes;
+
+use super::bundle::{
+    AUTHORITY, Bundle, CERTIFICATE, KEY, MANIFEST, MIRROR, Manifest, NODE, SECRET, SETTINGS,
+};
+use super::centre::{CENTRE_FILES, CentreArguments, read_text};
+use super::failed;
+use super::plan::{self, Node, Plan};
+use crate::command::client::CommandError;
+use crate::command::time::now_ms;
+use crate::command::{path_parser, show, tls};
+
+/// The stored [`Plan`].
+const PLAN: &str = "site.json";
+
+const EXAMPLES: &str = "\
+A node is NAME, or NAME=ADDRESS if the machines cannot resolve each other's names. Further names for
+its certificate follow with +.
+
+Keep the directory, and keep it secret. Run the command again to add or remove a node, to renew the
+certificates, or after a change of mirror.toml or settings.toml in it. Nodes that are not named
+stay.
+
+Examples:
+  sluice site init plant-7 --nodes gw1,gw2,gw3 --centre kafka.example.com:9093
+  sluice site init plant-8 --nodes gw1=10.0.0.1,gw2=10.0.0.2 --witness panel=10.0.0.9
+  sluice site init plant-7 --nodes gw4";
+
+/// Arguments of `sluice site init`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct InitArguments {
+    /// The site's directory, created if it does not exist; its name is the site's
+    #[arg(value_parser = path_parser())]
+    directory: PathBuf,
+    /// The gateways, comma separated
+    #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = Node::parse)]
+    nodes: Vec<Node>,
+    /// A third voter for two gateways, which serves no clients
+    #[arg(long, value_name = "NODE", value_parser = Node::parse)]
+    witness: Option<Node>,
+    /// Leave out these nodes from now on
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = plan::host)]
+    remove: Vec<String>,
+    #[command(flatten)]
+    centre: CentreArguments,
+}
+
+impl InitArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let mut plan = self.stored_plan().map_err(CommandError::Usage)?;
+        let changed = plan.change(&self.remove, &self.nodes, self.witness.as_ref());
+        changed.map_err(CommandError::Usage)?;
+        let centre = self.centre.files(&plan.name).map_err(CommandError::Usage)?;
+        let shared = self.shared_files(centre.as_ref());
+        let shared = shared.map_err(CommandError::Usage)?;
+        self.check(&plan, &shared).map_err(CommandError::Usage)?;
+        self.write(&plan, centre.as_ref(), &shared)
+            .map_err(failed)?;
+        show(self.next_steps(&plan));
+        Ok(())
+    }
+
+    /// Where the site's directory keeps a file of the bundles.
+    fn stored(&self, name: &str) -> PathBuf {
+        let name = name.trim_start_matches("site/");
+        self.directory
+            .join(name.trim_start_matches("conf.d/10-site-"))
+    }
+
+    fn bundle_file(&self, node: &str) -> PathBuf {
+        self.directory.join(format!("{node}.tar"))
+    }
+
+    fn stored_plan(&self) -> Result<Plan, String> {
+        let file = self.directory.join(PLAN);
+        let Some(text) = read_if_present(&file)? else {
+            let directory = self.directory.canonicalize();
+            let directory = directory.as_deref().unwrap_or(&self.directory);
+            let name = directory.file_name().and_then(|name| name.to_str());
+            let name = name.ok_or("the directory needs a name, which becomes the site's")?;
+            return Ok(Plan {
+                name: name.to_owned(),
+                ..Plan::default()
+            });
+        };
+        let plan = Plan::decode(&text);
+        let plan =
+            plan.ok_or_else(|| format!("{} is corrupt or of a newer release", file.display()))?;
+        for name in [AUTHORITY]
+            .into_iter()
+            .chain(plan.is_cluster.then_some(SECRET))
+        {
+            if !self.stored(name).exists() {
+                return Err(format!(
+                    "{} is missing, and a new one would not match the site's; restore it, or copy \
+                     /etc/sluice/{name} from a gateway",
+                    self.stored(name).display()
+                ));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// What all gateways get. Without `centre`, the stored mirror stays.
+    fn shared_files(&self, centre: Option<&Bundle>) -> Result<Bundle, String> {
+        let mut shared = centre.cloned().unwrap_or_default();
+        let stored = CENTRE_FILES.into_iter().filter(|_| centre.is_none());
+        for name in stored.chain([SETTINGS]) {
+            if let Some(text) = read_if_present(&self.stored(name))? {
+                shared.0.insert(name, text);
+            }
+        }
+        Ok(shared)
+    }
+
+    fn check(&self, plan: &Plan, shared: &Bundle) -> Result<(), String> {
+        let file = |name| Some((self.stored(name), shared.0.get(name)?.clone().into_bytes()));
+        for node in plan.nodes() {
+            let mut files: Vec<_> = [MIRROR, SETTINGS].into_iter().filter_map(file).collect();
+            let own = self.bundle_file(&node.name).join(NODE);
+            files.push((own, plan.configuration(node).into_bytes()));
+            check_contents(&files).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    fn write(&self, plan: &Plan, centre: Option<&Bundle>, shared: &Bundle) -> Result<(), String> {
+        let mut builder = DirBuilder::new();
+        let created = builder.recursive(true).mode(0o700).create(&self.directory);
+        created.map_err(|error| format!("{}: {error}", self.directory.display()))?;
+        if let Some(centre) = centre {
+            self.store_centre(centre)?;
+        }
+        let secret = plan.is_cluster.then(|| self.secret()).transpose()?;
+        let mut archives = Vec::new();
+        for node in plan.nodes() {
+            let mut bundle = match plan.is_witness(node) {
+                true => Bundle::default(),
+                false => self.with_certificate(node, shared.clone())?,
+            };
+            let manifest = Manifest {
+                site: plan.name.clone(),
+                node: node.clone(),
+            };
+            bundle.0.insert(MANIFEST, manifest.encode());
+            bundle.0.insert(NODE, plan.configuration(node));
+            bundle
+                .0
+                .extend(secret.clone().map(|secret| (SECRET, secret)));
+            let archive = bundle.encode(now_ms().unsigned_abs().div_euclid(1000));
+            archives.push((node, archive.map_err(|error| error.to_string())?));
+        }
+        tls::write(&self.directory.join(PLAN), &plan.encode(), 0o600)?;
+        for (node, archive) in archives {
+            tls::write(&self.bundle_file(&node.name), &archive, 0o600)?;
+        }
+        let mut removed = self.remove.iter();
+        removed.try_for_each(|name| remove_if_present(&self.bundle_file(name)))
+    }
+
+    fn with_certificate(&self, node: &Node, mut bundle: Bundle) -> Result<Bundle, String> {
+        let (certificate, key) =
+            tls::gateway_certificate(&self.directory, node.certificate_hosts())?;
+        bundle.0.insert(CERTIFICATE, certificate);
+        bundle.0.insert(KEY, key);
+        bundle
+            .0
+            .insert(AUTHORITY, read_text(&self.stored(AUTHORITY))?);
+        Ok(bundle)
+    }
+
+    /// Replaces the stored mirror. The operator may have edited it, so the old text is kept.
+    fn store_centre(&self, centre: &Bundle) -> Result<(), String> {
+        let (file, new) = (self.stored(MIRROR), centre.0.get(MIRROR));
+        if let Some(old) = read_if_present(&file)?.filter(|old| Some(old) != new) {
+            tls::write(&file.with_extension("toml.old"), &old, 0o600)?;
+            show(
+                "--centre replaces mirror.toml; leave it out to keep your changes to that file.\n",
+            );
+        }
+        CENTRE_FILES
+            .into_iter()
+            .try_for_each(|name| match centre.0.get(name) {
+                Some(text) => tls::write(&self.stored(name), text, 0o600),
+                None => remove_if_present(&self.stored(name)),
+            })
+    }
+
+    fn secret(&self) -> Result<String, String> {
+        let file = self.stored(SECRET);
+        if let Some(secret) = read_if_present(&file)? {
+            return Ok(secret);
+        }
+        let secret = random_bytes()?.map(|byte| format!("{byte:02x}")).concat() + "\n";
+        tls::write(&file, &secret, 0o600).map(|()| secret)
+    }
+
+    fn next_steps(&self, plan: &Plan) -> String {
+        let mut lines = vec!["\nCopy each bundle to its machine, and run there:".to_owned()];
+        let join = |node: &Node| format!("  sudo sluice site join {}.tar", node.name);
+        lines.extend(plan.nodes().map(join));
+        let authority = self.stored(AUTHORITY);
+        lines.push(format!(
+            "Clients need {}. All other files are secret.",
+            authority.display()
+        ));
+        if plan.nodes().count() == 2 {
+            lines.push("Two gateways fail over by themselves only with --witness.".to_owned());
+        }
+        if !self.remove.is_empty() {
+            lines
+                .push("A node leaves the running cluster with `sluice cluster remove`.".to_owned());
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+fn read_if_present(file: &Path) -> Result<Option<String>, String> {
+    match file.try_exists() {
+        Ok(false) => Ok(None),
+        Ok(true) | Err(_) => read_text(file).map(Some),
+    }
+}
+
+pub(super) fn remove_if_present(file: &Path) -> Result<(), String> {
+    match fs::remove_file(file) {
+        Ok(()) => show(format_args!("removed  {}\n", file.display())),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(format!("{}: {error}", file.display())),
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! `sluice site join`: installs a bundle and restarts the service.
+//!
+//! Invariants        1. nothing is written before the bundle has loaded together with the machine's
+//!                      other configuration files.
+//!                   2. the data directory is never touched.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::net::{ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use config::load::{check_contents, default_files};
+use config::{Config, machine_name, text_file};
+use runtime::data_directory::{DataDirectoryError, inspect};
+
+use super::bundle::{ARCHIVE_BYTES_MAX, Bundle, DIRECTORY, FILES, Manifest, SECRET, is_secret};
+use super::init::remove_if_present;
+use super::plan::Node;
+use super::{failed, service};
+use crate::command::client::CommandError;
+use crate::command::{complain, path_parser, show, tls};
+
+const EXAMPLES: &str = "\
+Exits with 0 also if the node still waits for others, and says for which.
+
+Examples:
+  sudo sluice site join gw1.tar
+  ssh gw2 sudo sluice site join - < plant-7/gw2.tar
+  sudo sluice site join plant-7/gw3.tar --root /mnt/card";
+
+/// Arguments of `sluice site join`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct JoinArguments {
+    /// This machine's bundle from `sluice site init`, or - for standard input
+    #[arg(value_parser = path_parser())]
+    bundle: PathBuf,
+    /// Install into the system that is mounted here, and restart nothing
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
+    root: Option<PathBuf>,
+    /// Install a bundle that seems to be for another machine, or that has another secret
+    #[arg(long)]
+    force: bool,
+}
+
+impl JoinArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let refused = |reason| CommandError::Usage(format!("{}: {reason}", self.bundle.display()));
+        let (bundle, manifest) = self.read().map_err(refused)?;
+        let checked = self.check(&bundle, &manifest);
+        checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
+        self.install(&bundle).map_err(failed)?;
+        let Manifest { site, node } = manifest;
+        show(format_args!("Installed {} of site {site}.\n", node.name));
+        match self.root {
+            Some(_) => Ok(()),
+            None => service::restart().map_err(failed),
+        }
+    }
+
+    /// An absolute path of the system that is set up.
+    fn path(&self, absolute: &Path) -> PathBuf {
+        let relative = absolute.strip_prefix("/").unwrap_or(absolute);
+        self.root
+            .as_deref()
+            .unwrap_or_else(|| Path::new("/"))
+            .join(relative)
+    }
+
+    fn read(&self) -> Result<(Bundle, Manifest), String> {
+        let bytes = match self.bundle == Path::new("-") {
+            true => text_file::read_bytes(io::stdin().lock(), ARCHIVE_BYTES_MAX),
+            false => text_file::read_bytes(text_file::open(&self.bundle)?, ARCHIVE_BYTES_MAX),
+        };
+        Bundle::decode(&bytes?)
+    }
+
+    fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<(), String> {
+        if let Some(root) = self.root.as_ref().filter(|root| !root.join("etc").is_dir()) {
+            return Err(format!("--root: {} has no directory etc", root.display()));
+        }
+        let directory = self.path(Path::new(DIRECTORY));
+        let config = load_with(bundle, &directory)?;
+        let inspected = inspect(&self.path(&config.data_dir), config.directory_owner());
+        if matches!(inspected, Err(DataDirectoryError::Clustered { .. })) {
+            return Err("it is for a single gateway, and this machine is in a cluster".to_owned());
+        }
+        if self.force {
+            return Ok(());
+        }
+        let installed = fs::read_to_string(directory.join(SECRET)).ok();
+        let is_known = |secret: &String| {
+            let mut lines = bundle
+                .0
+                .get(SECRET)
+                .into_iter()
+                .flat_map(|text| text.lines());
+            lines.any(|line| !line.is_empty() && secret.lines().any(|old| old == line))
+        };
+        if installed.is_some_and(|secret| !is_known(&secret)) {
+            return Err(
+                "this machine has the secret of another site, and would lose its cluster; \
+                        to replace the secret, add --force"
+                    .to_owned(),
+            );
+        }
+        if self.root.is_some() || is_this_machine(&manifest.node) {
+            return Ok(());
+        }
+        let line = format!(
+            "it is for {}, but this machine is {} and does not have that address",
+            manifest.node.address(),
+            machine_name()
+        );
+        if config.cluster.is_some() {
+            return Err(format!("{line}; behind address translation, add --force"));
+        }
+        complain(format!("{line}; clients must reach it there"));
+        Ok(())
+    }
+
+    fn install(&self, bundle: &Bundle) -> Result<(), String> {
+        let directory = self.path(Path::new(DIRECTORY));
+        for one in [
+            directory.clone(),
+            directory.join("site"),
+            directory.join("conf.d"),
+        ] {
+            if !one.is_dir() {
+                let created = fs::create_dir(&one).and_then(|()| set_mode(&one, 0o755));
+                created.map_err(|error| format!("{}: {error}; is sudo missing?", one.display()))?;
+            }
+        }
+        let group = tls::service_group(&self.path(Path::new("/etc/group")));
+        if group.is_none() {
+            complain("there is no group sluice, so only this user can read the keys");
+        }
+        for name in FILES {
+            let Some(text) = bundle.0.get(name) else {
+                continue;
+            };
+            let file = directory.join(name);
+            tls::write(&file, text, if is_secret(name) { 0o600 } else { 0o644 })?;
+            if is_secret(name) && group.is_some() {
+                let shared = chown(&file, None, group).and_then(|()| set_mode(&file, 0o640));
+                let synced = shared.and_then(|()| fs::File::open(&file)?.sync_all());
+                synced.map_err(|error| format!("{}: {error}", file.display()))?;
+            }
+        }
+        let mut stale = FILES
+            .into_iter()
+            .rev()
+            .filter(|name| !bundle.0.contains_key(name));
+        stale.try_for_each(|name| remove_if_present(&directory.join(name)))
+    }
+}
+
+fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+/// The configuration that the service would have with the bundle.
+fn load_with(bundle: &Bundle, directory: &Path) -> Result<Config, String> {
+    let own = bundle.configuration(directory);
+    let wanted = check_contents(&own).map_err(|error| error.to_string())?;
+    let main = directory.join("sluice.toml");
+    let mut files = own;
+    for file in default_files(&main).map_err(|error| error.to_string())? {
+        if FILES.iter().all(|name| directory.join(name) != file) {
+            let bytes = fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+            files.push((file, bytes));
+        }
+    }
+    files.sort_by_key(|(file, _)| (*file != main, file.clone()));
+    let config = check_contents(&files).map_err(|error| {
+        format!(
+            "it does not fit the other files in {}: {error}",
+            directory.display()
+        )
+    })?;
+    let membership = |config: &Config| {
+        let cluster = config.cluster.clone();
+        cluster.map(|cluster| (cluster.seeds, cluster.secret_file))
+    };
+    match membership(&config) == membership(&wanted) {
+        true => Ok(config),
+        false => Err(format!(
+            "another file in {} sets cluster.seeds or cluster.secret.file; remove those keys",
+            directory.display()
+        )),
+    }
+}
+
+/// Whether this machine has the node's address, or else its name.
+fn is_this_machine(node: &Node) -> bool {
+    let mut addresses = (node.address(), 0).to_socket_addrs().into_iter().flatten();
+    let machine = machine_name().to_ascii_lowercase();
+    addresses.any(|address| UdpSocket::bind(address).is_ok())
+        || machine.split('.').next() == node.name.split('.').next()
+}

@@ -1,0 +1,41 @@
+//! `sluice site`: the files of a secured site, made once and installed on each of its machines.
+//!
+//! Reading order     `plan` (the nodes and their configuration), `centre`, `bundle`, `init`,
+//!                   `join`, `service`.
+
+mod bundle;
+mod centre;
+mod init;
+mod join;
+mod plan;
+mod service;
+
+use clap::Subcommand;
+
+use self::init::InitArguments;
+use self::join::JoinArguments;
+use super::client::CommandError;
+use crate::client::ClientError;
+
+/// The commands of `sluice site`.
+#[derive(Debug, Subcommand)]
+pub enum SiteCommand {
+    /// Make a bundle for each machine of a site: secret, certificates and configuration
+    Init(Box<InitArguments>),
+    /// Install a bundle on this machine and restart the service
+    Join(JoinArguments),
+}
+
+impl SiteCommand {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        match self {
+            Self::Init(arguments) => arguments.run(),
+            Self::Join(arguments) => arguments.run(),
+        }
+    }
+}
+
+/// An error that ends the command with exit code 1.
+fn failed(line: String) -> CommandError {
+    ClientError::Other(line).into()
+}

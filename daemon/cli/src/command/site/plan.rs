@@ -1,0 +1,246 @@
+//! The machines of a site, and the configuration that follows for each. It does no I/O.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use config::HostPort;
+use config::value::RPC;
+use serde_json::{Value, json};
+
+use super::bundle::{CERTIFICATE, KEY, SECRET, installed};
+use crate::command::tls;
+
+/// Nodes that a cluster admits.
+const NODES_MAX: usize = 14;
+
+const KAFKA_TLS_PORT: u16 = 9093;
+const MQTT_TLS_PORT: u16 = 8883;
+
+/// One machine: `NAME[=ADDRESS[+OTHER...]]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Node {
+    pub(super) name: String,
+    /// The first is where nodes and clients connect; all are in the certificate.
+    hosts: Vec<String>,
+}
+
+impl Node {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let (name, hosts) = match text.split_once('=') {
+            Some((name, hosts)) => (name, hosts.split('+').map(host).collect()),
+            None => (text, Ok(Vec::new())),
+        };
+        Ok(Self {
+            name: host(name)?,
+            hosts: hosts?,
+        })
+    }
+
+    pub(super) fn address(&self) -> &str {
+        self.hosts.first().unwrap_or(&self.name)
+    }
+
+    /// What its certificate is valid for, beginning with its name.
+    pub(super) fn certificate_hosts(&self) -> Vec<String> {
+        let mut hosts = vec![self.name.clone()];
+        // Raspberry Pi OS announces this name.
+        let local = (!self.name.contains(['.', ':'])).then(|| format!("{}.local", self.name));
+        let loopback = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        for host in self.hosts.iter().cloned().chain(local).chain(loopback) {
+            if !hosts.contains(&host) {
+                hosts.push(host);
+            }
+        }
+        hosts
+    }
+
+    fn at(&self, port: u16) -> String {
+        let host = self.address().to_owned();
+        HostPort { host, port }.to_string()
+    }
+
+    fn all_interfaces(&self, port: u16) -> String {
+        match self.address().contains(':') {
+            true => format!("[::]:{port}"),
+            false => format!("0.0.0.0:{port}"),
+        }
+    }
+
+    /// A node that is named again without an address keeps the one that it has.
+    fn update(&mut self, named: &Self) {
+        if !named.hosts.is_empty() {
+            self.hosts.clone_from(&named.hosts);
+        }
+    }
+}
+
+impl fmt::Display for Node {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.hosts.is_empty() {
+            true => formatter.write_str(&self.name),
+            false => write!(formatter, "{}={}", self.name, self.hosts.join("+")),
+        }
+    }
+}
+
+/// A name or an address in lower case. It also names a file.
+pub(super) fn host(text: &str) -> Result<String, String> {
+    let host = tls::host(text)?.to_ascii_lowercase();
+    let is_any = host == "0" || host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+    match is_any || host.starts_with(['.', '-']) || host.contains('%') {
+        true => Err(format!("other machines cannot connect to `{host}`")),
+        false => Ok(host),
+    }
+}
+
+/// A site, as `site.json` stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// The prefix of its topics at the centre.
+    pub(super) name: String,
+    pub(super) gateways: Vec<Node>,
+    pub(super) witness: Option<Node>,
+    /// It has had more than one node. A member's data directory never runs as a single node again.
+    pub(super) is_cluster: bool,
+}
+
+impl Plan {
+    pub(super) fn encode(&self) -> String {
+        let gateways: Vec<String> = self.gateways.iter().map(Node::to_string).collect();
+        let document = json!({
+            "format": 1,
+            "name": self.name,
+            "gateways": gateways,
+            "witness": self.witness.as_ref().map(Node::to_string),
+            "cluster": self.is_cluster,
+        });
+        format!("{document:#}\n")
+    }
+
+    pub(super) fn decode(text: &str) -> Option<Self> {
+        let document: Value = serde_json::from_str(text).ok()?;
+        let node = |value: &Value| Node::parse(value.as_str()?).ok();
+        let gateways = document.get("gateways")?.as_array()?.iter().map(node);
+        let witness = document.get("witness")?;
+        let plan = Self {
+            name: document.get("name")?.as_str()?.to_owned(),
+            gateways: gateways.collect::<Option<_>>()?,
+            witness: match witness.is_null() {
+                true => None,
+                false => Some(node(witness)?),
+            },
+            is_cluster: document.get("cluster")?.as_bool()?,
+        };
+        (document.get("format")?.as_u64() == Some(1)).then_some(plan)
+    }
+
+    /// The gateways, then the witness, which must not be the first seed.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.gateways.iter().chain(&self.witness)
+    }
+
+    pub(super) fn is_witness(&self, node: &Node) -> bool {
+        self.witness.as_ref() == Some(node)
+    }
+
+    /// Removes, adds and updates nodes. The others stay, in their order.
+    pub(super) fn change(
+        &mut self,
+        removed: &[String],
+        gateways: &[Node],
+        witness: Option<&Node>,
+    ) -> Result<(), String> {
+        for name in removed {
+            if self.nodes().all(|node| node.name != *name) {
+                return Err(format!("--remove: the site has no node {name}"));
+            }
+            self.gateways.retain(|node| node.name != *name);
+            self.witness = self.witness.take().filter(|node| node.name != *name);
+        }
+        let named = gateways.iter().chain(witness).map(|node| &*node.name);
+        if let Some(name) = first_repeated(named.chain(removed.iter().map(String::as_str))) {
+            return Err(format!("{name} is named twice"));
+        }
+        for named in gateways {
+            match self
+                .gateways
+                .iter_mut()
+                .find(|node| node.name == named.name)
+            {
+                Some(node) => node.update(named),
+                None => self.gateways.push(named.clone()),
+            }
+        }
+        if let Some(named) = witness {
+            let node = self.witness.get_or_insert_with(|| named.clone());
+            if node.name != named.name {
+                let name = &node.name;
+                return Err(format!("--witness: the site has one; add --remove {name}"));
+            }
+            node.update(named);
+        }
+        self.is_cluster |= self.nodes().count() > 1;
+        self.check()
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if self.gateways.is_empty() {
+            return Err("--nodes: a site needs at least one gateway".to_owned());
+        }
+        if self.witness.is_some() && self.gateways.len() < 2 {
+            return Err("--witness: a witness needs two gateways".to_owned());
+        }
+        if self.nodes().count() > NODES_MAX {
+            return Err(format!("--nodes: a site has at most {NODES_MAX} nodes"));
+        }
+        if let Some(name) = first_repeated(self.nodes().map(|node| &*node.name)) {
+            return Err(format!("{name} cannot be both a gateway and the witness"));
+        }
+        match first_repeated(self.nodes().map(Node::address)) {
+            Some(address) => Err(format!("two nodes have the address {address}")),
+            None => Ok(()),
+        }
+    }
+
+    /// The node's own file in `conf.d`. Names and addresses hold nothing that TOML would escape.
+    pub(super) fn configuration(&self, node: &Node) -> String {
+        let mut lines = vec![format!(
+            "# {}, from `sluice site init`. Every `sluice site join` replaces this file.",
+            node.name
+        )];
+        if self.is_cluster {
+            let seeds: Vec<String> = self.nodes().map(|one| one.at(RPC.port)).collect();
+            lines.extend([
+                format!("cluster.seeds = \"{}\"", seeds.join(",")),
+                format!("cluster.secret.file = \"{}\"", installed(SECRET)),
+                format!("rpc.listen = \"{}\"", node.all_interfaces(RPC.port)),
+                format!("rpc.advertise = \"{}\"", node.at(RPC.port)),
+            ]);
+        }
+        if self.is_witness(node) {
+            lines.push("cluster.witness = true".to_owned());
+        } else {
+            lines.extend(listener(node, "kafka", KAFKA_TLS_PORT));
+            lines.push(format!("advertise = \"{}\"", node.at(KAFKA_TLS_PORT)));
+            lines.extend(listener(node, "mqtt", MQTT_TLS_PORT));
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+fn listener(node: &Node, protocol: &str, port: u16) -> [String; 7] {
+    [
+        "\n[[listener]]".to_owned(),
+        format!("name = \"{protocol}-tls\""),
+        format!("protocol = \"{protocol}\""),
+        "authentication = \"sasl\"".to_owned(),
+        format!("tls.certificate = \"{}\"", installed(CERTIFICATE)),
+        format!("tls.key = \"{}\"", installed(KEY)),
+        format!("listen = \"{}\"", node.all_interfaces(port)),
+    ]
+}
+
+fn first_repeated<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let mut seen = std::collections::BTreeSet::new();
+    names.find(|name| !seen.insert(*name))
+}

@@ -1,0 +1,59 @@
+//! Restarts the packaged service, and says what has become of it.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::command::show;
+
+/// Time that a node gets to form or join its cluster before the command says what it waits for.
+const SETTLE_TIME: Duration = Duration::from_secs(6);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns when the broker serves or has waited a while; fails if it has exited.
+pub(super) fn restart() -> Result<(), String> {
+    if !Path::new("/run/systemd/system").is_dir() {
+        show("systemd is not running here: restart the broker yourself.\n");
+        return Ok(());
+    }
+    show("Restarting the service.\n");
+    let restarted = systemctl(&["restart"]);
+    let deadline = Instant::now() + SETTLE_TIME;
+    loop {
+        let status = systemctl(&["show", "--value", "--property=StatusText"])?;
+        let failure = match (status.strip_prefix("Failed: "), &restarted) {
+            (Some(reason), _) => Some(reason),
+            (None, Err(error)) => Some(error.as_str()),
+            (None, Ok(_)) => None,
+        };
+        if let Some(reason) = failure {
+            return Err(format!(
+                "the bundle is installed, but the service does not start: {reason}"
+            ));
+        }
+        if status.starts_with("Serving") {
+            show("The node is running. `sluice status` shows the site.\n");
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            show(format_args!(
+                "{status}.\nIt continues by itself; `sluice status` shows how far it is.\n"
+            ));
+            return Ok(());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn systemctl(arguments: &[&str]) -> Result<String, String> {
+    let mut command = Command::new("systemctl");
+    let command = command.args(arguments).arg("sluice.service");
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("systemctl: {error}"))?;
+    let line = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().replace('\n', " ");
+    match output.status.success() {
+        true => Ok(line(&output.stdout)),
+        false => Err(line(&output.stderr)),
+    }
+}
