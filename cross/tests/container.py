@@ -1,7 +1,13 @@
-"""A minimal Debian 12 that boots systemd in systemd-nspawn, without a network. Needs root."""
+"""A minimal Debian 12 that boots systemd in systemd-nspawn, by default without a network.
 
+Needs root.
+"""
+
+import contextlib
+import os
 import shutil
 import subprocess
+import zlib
 from pathlib import Path
 
 from artifacts import CACHE, run
@@ -10,17 +16,20 @@ from support import PATIENCE_SECONDS, wait_until
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
 SOURCES = (Path("/etc/apt/sources.list.d/debian.sources"), Path("/etc/apt/sources.list"))
+PACKAGES = "systemd,systemd-sysv,procps,mosquitto-clients,sudo"
+# The hierarchies in which systemd keeps its units.
+CGROUPS = [Path("/sys/fs/cgroup", name) for name in ("systemd", "unified", ".")]
 
 
 def base_system(scratch):
     """A cached root file system, from the mirrors and with the apt settings of this machine."""
-    cached = CACHE / "bookworm.tar"
+    cached = CACHE / f"bookworm-{zlib.crc32(PACKAGES.encode()):08x}.tar"
     if not cached.exists():
         settings = scratch / "apt.conf"
         settings.write_text(run("apt-config", "dump", "--no-empty", "Acquire"))
         run(
             *("mmdebstrap", "--variant=minbase", f"--aptopt={settings}"),
-            "--include=systemd,systemd-sysv,procps,mosquitto-clients",
+            f"--include={PACKAGES}",
             *("bookworm", scratch / cached.name, *[path for path in SOURCES if path.exists()][:1]),
         )
         CACHE.mkdir(parents=True, exist_ok=True)
@@ -29,18 +38,28 @@ def base_system(scratch):
 
 
 class Container:
-    """`with` boots it. Its files are in `root` and survive `reboot`."""
+    """`with` boots it. Its files are in `root` and survive `reboot`.
 
-    def __init__(self, directory):
+    `network` is a command that enters a network namespace, such as `Network.prefix`.
+    """
+
+    def __init__(self, directory, network=()):
+        self.network = list(network)
+        name = f"sluice-test-{os.getpid()}-{id(self)}"
+        # Two containers in one cgroup would stop each other's services.
+        self.cgroups = [one / name for one in CGROUPS if (one / "cgroup.procs").exists()]
         self.root = directory / "root"
         self.console = directory / "console"
         self.root.mkdir()
         run("tar", "-C", self.root, "-xf", base_system(directory))
 
     def __enter__(self):
+        enter = "".join(f"mkdir -p {one}; echo $$ >{one}/cgroup.procs; " for one in self.cgroups)
         with self.console.open("ab") as console:
             self.nspawn = subprocess.Popen(
-                ["systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--private-network"]
+                ["sh", "-ec", f'{enter}exec "$@"', "sh", *self.network]
+                + ["systemd-nspawn", "--quiet", "--register=no", "--keep-unit"]
+                + (["--resolv-conf=off"] if self.network else ["--private-network"])
                 + ["--link-journal=no", "--directory", self.root, "--boot"],
                 stdin=subprocess.DEVNULL,
                 stdout=console,
@@ -58,6 +77,10 @@ class Container:
         # On SIGTERM nspawn shuts the container down.
         self.nspawn.terminate()
         self.nspawn.wait(PATIENCE_SECONDS)
+        for cgroup in self.cgroups:
+            for directory, _, _ in os.walk(cgroup, topdown=False):
+                with contextlib.suppress(OSError):
+                    os.rmdir(directory)
 
     def reboot(self):
         self.__exit__()
