@@ -284,6 +284,10 @@ def test_passwords_certificates_and_acls_hold_on_every_node(make_cluster, tmp_pa
             client.publish("bob/1", "not mine", 1, 2)
             assert client.acknowledged(PUBACK, 2) == NOT_AUTHORIZED
     assert len(stored(cluster, "mqtt")["ada/1"]) == 6
+    stolen = [SecureMqtt(site, "ada", certified=True) for site in sites]
+    run_sluice("tls", "revoke", tls, "--client", "ada")
+    for client in stolen:
+        client.ends(PATIENCE_SECONDS)
 
 
 def test_the_home_refuses_the_clients_of_a_node_with_other_login_settings(make_cluster, tmp_path):

@@ -1,8 +1,10 @@
 """Renewal, reloading, expiry and revocation of certificates, and the forms of other authorities."""
 
 import contextlib
+import http.client
 import json
 import shutil
+import socket
 import ssl
 import subprocess
 import time
@@ -10,9 +12,10 @@ import time
 import pytest
 
 from support import Broker, free_port, run_sluice, wait_until
-from support.secure import PASSWORD, SecureConnection, Site, table
+from support.secure import PASSWORD, SecureConnection, SecureMqtt, Site, table
 
 SHORT_TIMEOUTS = {"SLUICE_TEST_TIMEOUT_DIVISOR": "5"}
+DISCONNECT, NOT_AUTHORIZED = 14, 0x87
 EXPIRY = "sluice_certificate_expiry_time_seconds"
 SERVER, CLIENT = "subjectAltName=DNS:localhost,IP:127.0.0.1", "extendedKeyUsage=clientAuth"
 P256, P521 = (f"ec -pkeyopt ec_paramgen_curve:{curve}" for curve in ("P-256", "P-521"))
@@ -268,3 +271,36 @@ def test_revoking_a_client_covers_its_replaced_certificates_and_no_later_one(tmp
         pairs = (stolen, site.certificate("root"), site.certificate("ada"))
         served = [is_served(site.address("mtls"), site.authority, pair) for pair in pairs]
         assert served == [False, False, True]
+
+
+@pytest.mark.default
+def test_a_revocation_closes_connections_and_no_session_is_resumed(tmp_path):
+    def metrics():
+        admin.request("GET", "/metrics")
+        with admin.getresponse() as response:
+            return response.read()
+
+    with running(Site(tmp_path, {"shards": 2, "memory": "256M"})) as site:
+        site.allow("ada", "all", "--mqtt", "#")
+        context, address = site.context("root"), site.address("mtls")
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        stolen = [SecureConnection(address, one) for one in (context, site.context("root"))]
+        assert all(one.ask("Metadata", 1, topics=[]).brokers for one in stolen)
+        assert not any(one.socket.session.has_ticket for one in stolen)
+        session = stolen[0].socket.session
+        sensor, other = (SecureMqtt(site, user, certified=True) for user in ("root", "ada"))
+        admin = http.client.HTTPSConnection(site.address("admin-mtls"), context=context)
+        assert b"sluice_" in metrics()
+        run_sluice("tls", "revoke", site.tls, "--client", "root")
+        assert all(one.is_closed() for one in stolen)
+        kind, _, body = sensor.receive()
+        assert (kind, body[0]) == (DISCONNECT, NOT_AUTHORIZED)
+        wait_until(lambda: 'listener="admin-mtls" revoked=1' in site.log(), "the reload")
+        with pytest.raises(OSError):
+            metrics()
+        with (
+            socket.create_connection((site.host, site.ports["mtls"])) as plain,
+            pytest.raises(ssl.SSLError, match="REVOKED"),
+        ):
+            context.wrap_socket(plain, server_hostname="localhost", session=session)
+        assert other.subscribe(1, ("a", 0)) == [0]

@@ -15,7 +15,7 @@ use security::audit::{Event, Kind, shorten};
 use security::revocation::Grant;
 
 use super::limits::{ACCESS_DENIED, LOGIN_FAILED, TLS_HANDSHAKE};
-use super::{AccessService, Listener, audit};
+use super::{AccessService, ClientChain, Listener, audit};
 
 /// The name of a client that has not logged in, as in Kafka.
 const ANONYMOUS: &str = "ANONYMOUS";
@@ -30,6 +30,8 @@ pub struct Client {
     user: OnceLock<Arc<str>>,
     /// What its login depends on.
     pub(super) grant: OnceLock<Grant>,
+    /// The certificates that it has presented to this node.
+    pub(super) chain: OnceLock<Arc<ClientChain>>,
 }
 
 /// Leaves the credentials out.
@@ -48,6 +50,7 @@ impl Client {
             peer,
             user,
             grant: OnceLock::new(),
+            chain: OnceLock::new(),
         }
     }
 
@@ -58,6 +61,7 @@ impl Client {
             peer,
             user: OnceLock::from(Arc::<str>::from(user)),
             grant: OnceLock::new(),
+            chain: OnceLock::new(),
         }
     }
 
@@ -76,8 +80,21 @@ impl Client {
         self.user.get().map_or(ANONYMOUS, |user| user)
     }
 
-    /// Whether its login has ended: the password was changed or deleted, or the user disconnected.
+    /// Whether it has presented a certificate to this node.
+    pub fn has_certificate(&self) -> bool {
+        self.chain.get().is_some()
+    }
+
+    /// Whether its login has ended: the password was changed or deleted, the certificate revoked,
+    /// or the user disconnected.
     pub fn is_revoked(&self, shard: &Shard) -> bool {
+        if self
+            .chain
+            .get()
+            .is_some_and(|chain| chain.is_revoked(&self.listener))
+        {
+            return true;
+        }
         match (self.user(), self.grant.get()) {
             (Some(name), Some(grant)) => grant.is_revoked(&shard.catalog(), name),
             (Some(_), None) => self.listener.takes_passwords(),

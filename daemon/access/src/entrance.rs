@@ -16,7 +16,7 @@ use runtime::sys::socket;
 use security::certificate::common_name;
 
 use super::limits::LOGIN_TIMEOUT;
-use super::{Client, Listener, Session};
+use super::{Client, ClientChain, Listener, Session};
 
 /// The mechanism of a login by certificate, in the audit trail.
 pub const MTLS: &str = "mTLS";
@@ -63,11 +63,14 @@ async fn secure(shard: &Rc<Shard>, socket: TcpStream, session: &Session) -> Opti
         session.report_handshake(shard, &error);
         return None;
     }
+    let certificates = stream.peer_certificates();
+    if let Some(chain) = ClientChain::new(&certificates) {
+        session.chain.get_or_init(|| Arc::new(chain));
+    }
     match session.listener.config.authentication {
         Some(Authentication::None) => session.end_login(),
         Some(Authentication::Mtls) => {
-            let certificate = stream.peer_certificate();
-            let Some(user) = certificate.as_deref().and_then(common_name) else {
+            let Some(user) = certificates.first().and_then(|leaf| common_name(leaf)) else {
                 session.reject(shard, None, MTLS, NO_COMMON_NAME).await;
                 return None;
             };

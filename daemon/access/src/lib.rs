@@ -8,6 +8,7 @@
 
 pub mod admission;
 pub mod audit;
+mod chain;
 mod client;
 pub mod entrance;
 pub mod limits;
@@ -29,6 +30,7 @@ use runtime::notify::Notify;
 use security::access::AclIndex;
 use security::{acl, revocation, user};
 
+pub use self::chain::ClientChain;
 pub use self::client::Client;
 pub use self::listener::Listener;
 use self::password::Hashers;

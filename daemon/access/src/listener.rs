@@ -1,10 +1,11 @@
 //! A listener while the broker runs: its certificates, and its advertised addresses.
 //!
 //! Invariants        1. files that cannot be loaded leave the earlier certificates in force.
-//!                   2. a reload affects only later connections.
+//!                   2. a reload affects only later connections, except by what it revokes.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use config::listener::{Authentication, ListenerConfig, ListenerProtocol};
@@ -13,6 +14,7 @@ use config::{HostPort, machine_name};
 use node::controller;
 use node::shard::Shard;
 use rustls::ServerConfig;
+use security::crl::Revocations;
 use tracing::debug;
 
 use super::limits::RETRY_PAUSE;
@@ -29,6 +31,8 @@ pub struct Listener {
     /// The address that Kafka clients are sent to. Only a `[[listener]]` has one here.
     pub advertised: Option<HostPort>,
     tls: Mutex<Option<ServerTls>>,
+    /// Counts the changes of the revocations in `tls`; at 0 nothing is revoked.
+    revocations_version: AtomicU64,
 }
 
 impl Listener {
@@ -69,7 +73,7 @@ impl Listener {
             advertised.port = bound.port();
         }
         let listener = Self::new(config.clone(), Some(advertised));
-        listener.reload().map(|()| Arc::new(listener))
+        listener.reload().map(|_| Arc::new(listener))
     }
 
     fn new(config: ListenerConfig, advertised: Option<HostPort>) -> Self {
@@ -77,6 +81,7 @@ impl Listener {
             config,
             advertised,
             tls: Mutex::default(),
+            revocations_version: AtomicU64::new(0),
         }
     }
 
@@ -95,14 +100,30 @@ impl Listener {
         lock(&self.tls).as_ref().map(|tls| Arc::clone(&tls.config))
     }
 
-    /// Reads the TLS files again.
+    /// The client certificates that it refuses.
+    pub fn revocations(&self) -> Arc<Revocations> {
+        let tls = lock(&self.tls);
+        tls.as_ref()
+            .map(|tls| Arc::clone(&tls.revocations))
+            .unwrap_or_default()
+    }
+
+    pub(super) fn revocations_version(&self) -> u64 {
+        self.revocations_version.load(Ordering::Acquire)
+    }
+
+    /// Reads the TLS files again, and returns whether the revocations have changed.
     ///
     /// # Errors
     /// What is wrong with them.
-    pub fn reload(&self) -> Result<(), String> {
+    pub fn reload(&self) -> Result<bool, String> {
         let tls = self.config.load_tls()?;
+        let before = self.revocations();
         *lock(&self.tls) = tls;
-        Ok(())
+        let is_changed = self.revocations() != before;
+        self.revocations_version
+            .fetch_add(u64::from(is_changed), Ordering::Release);
+        Ok(is_changed)
     }
 
     /// The address of a node for this listener's clients. `keyed` is that of its `kafka.listen`.

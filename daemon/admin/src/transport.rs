@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use access::{Client, Listener};
+use access::{Client, ClientChain, Listener};
 use node::shard::control::Control;
 use security::certificate::common_name;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -28,6 +28,8 @@ pub(super) enum Transport {
     Waiting(Pin<Box<dyn Future<Output = Self> + Send>>),
     Handshaking(Box<Handshake>),
     Open(Box<dyn Duplex>),
+    /// Open until the listener revokes the client's certificate.
+    Certified(Box<dyn Duplex>, ClientChain, Arc<Listener>),
     Failed,
 }
 
@@ -70,15 +72,17 @@ impl Transport {
             let accepted = ready!(Pin::new(&mut handshake.accept).poll(context));
             *self = match accepted {
                 Ok(stream) => {
-                    let certificate = stream
-                        .get_ref()
-                        .1
-                        .peer_certificates()
-                        .and_then(<[_]>::first);
-                    if let Some(name) = certificate.and_then(|one| common_name(one)) {
+                    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                    if let Some(name) = certificates.first().and_then(|one| common_name(one)) {
                         handshake.peer.common_name.get_or_init(|| name.to_owned());
                     }
-                    Self::Open(Box::new(stream))
+                    let (chain, stream) = (ClientChain::new(certificates), Box::new(stream));
+                    match chain {
+                        Some(chain) => {
+                            Self::Certified(stream, chain, Arc::clone(&handshake.listener))
+                        }
+                        None => Self::Open(stream),
+                    }
                 }
                 Err(error) => {
                     let client =
@@ -90,8 +94,11 @@ impl Transport {
                 }
             };
         }
+        if matches!(self, Self::Certified(_, chain, listener) if chain.is_revoked(listener)) {
+            *self = Self::Failed;
+        }
         match self {
-            Self::Open(stream) => step(Pin::new(stream), context),
+            Self::Open(stream) | Self::Certified(stream, ..) => step(Pin::new(stream), context),
             Self::Waiting(_) | Self::Handshaking(_) | Self::Failed => {
                 Poll::Ready(Err(io::ErrorKind::NotConnected.into()))
             }

@@ -59,9 +59,11 @@ fn opening() -> MutexGuard<'static, BTreeSet<(Arc<str>, Arc<str>)>> {
 pub(super) struct Relayed(Rc<MqttService>, ConnectionId);
 
 impl Relayed {
-    /// `None` for a client that only the home knows by name.
+    /// `None` for a client without a certificate, whose login only the home can revoke.
     pub(super) fn new(shard: &Shard, id: ConnectionId, client: &Client, fd: RawFd) -> Option<Self> {
-        client.user()?;
+        if !client.has_certificate() {
+            return None;
+        }
         if client.is_revoked(shard) {
             socket::shut_down(fd);
         }

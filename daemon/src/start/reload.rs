@@ -1,8 +1,9 @@
 //! SIGHUP under a service manager: reloads passwords, certificates and the log level.
 //!
 //! Each item is reloaded on its own. One that cannot be read keeps its old value, and the log and
-//! the status line say why. Open connections are not affected.
+//! the status line say why. Only connections whose credentials have ended are closed.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use access::Listener;
@@ -83,14 +84,22 @@ impl Reloader {
             return Ok(());
         };
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
-        let reload = |shard: &Shard| shard.service::<MqttService>().reload_passwords();
+        let reload = |shard: &Rc<Shard>| shard.service::<MqttService>().reload_passwords();
         on_all_shards(&self.control, reload).await
     }
 }
 
-/// Reads the TLS files of a listener again.
-pub(super) async fn reload_listener(_control: &Control, listener: &Listener) -> Result<(), String> {
-    listener.reload()
+/// Reads the TLS files of a listener again, and closes the connections that they revoke.
+pub(super) async fn reload_listener(control: &Control, listener: &Listener) -> Result<(), String> {
+    if !listener.reload()? {
+        return Ok(());
+    }
+    let (name, revoked) = (&listener.config.name, listener.revocations().count());
+    info!(
+        listener = name,
+        revoked, "the list of revoked certificates has changed"
+    );
+    on_all_shards(control, access::close_revoked_connections).await
 }
 
 /// Reads the passwords and the TLS files of a mirror again.
@@ -108,7 +117,7 @@ pub(super) async fn reload_mirror(control: &Control, mirror: &MirrorConfig) -> R
 
 async fn on_all_shards(
     control: &Control,
-    update: impl Fn(&Shard) + Clone + Send + 'static,
+    update: impl Fn(&Rc<Shard>) + Clone + Send + 'static,
 ) -> Result<(), String> {
     let mut result = Ok(());
     for shard in control.shards() {

@@ -132,9 +132,10 @@ impl Stream {
         result
     }
 
-    /// The certificate that the peer presented in the handshake.
-    pub fn peer_certificate(&self) -> Option<CertificateDer<'static>> {
-        self.reader.tls.as_ref()?.session().peer_certificate()
+    /// The certificates that the peer presented in the handshake, its own first.
+    pub fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
+        let tls = self.reader.tls.as_ref();
+        tls.map_or_else(Vec::new, |tls| tls.session().peer_certificates())
     }
 
     /// The two halves.

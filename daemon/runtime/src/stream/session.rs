@@ -75,9 +75,9 @@ impl Session {
         self.connection.borrow().is_handshaking()
     }
 
-    pub(super) fn peer_certificate(&self) -> Option<CertificateDer<'static>> {
+    pub(super) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
         let connection = self.connection.borrow();
-        connection.peer_certificates()?.first().cloned()
+        connection.peer_certificates().unwrap_or_default().to_vec()
     }
 
     pub(super) fn take_overhead(&self) -> (u64, u64) {

@@ -70,7 +70,7 @@ fn bytes_arrive_in_order_through_a_full_socket() {
     run(async {
         let [(client, connected), (server, accepted)] = tls_pair("gateway").await;
         connected.and(accepted).unwrap();
-        assert!(client.peer_certificate().is_some() && server.peer_certificate().is_none());
+        assert!(client.peer_certificates().len() == 1 && server.peer_certificates().is_empty());
         let (plain_client, plain_server) = plain_pair().await;
         let sent: Bytes = (0..3_u32 << 20).flat_map(u32::to_le_bytes).collect();
         for (from, mut to, is_tls) in [(client, server, true), (plain_client, plain_server, false)]
