@@ -179,6 +179,9 @@ pub(crate) const MQTT_BRIDGE_HOME_INTERVAL: Duration = Duration::from_millis(250
 /// messages. A single node drops it at the first failure.
 pub(crate) const MQTT_WILL_PATIENCE_MS: u64 = 8_000;
 
+/// Wills that one shard publishes or deletes at once, some 8 KiB each. The others wait their turn.
+pub(crate) const MQTT_WILLS_AT_ONCE: usize = 512;
+
 /// Searches of one shard for wills whose append had an unknown outcome; each holds a read.
 pub(crate) const MQTT_WILL_SEARCHES_MAX: u64 = 16;
 

@@ -155,7 +155,8 @@ impl Wills {
             }
             if let State::Due(retries) = &mut entry.state {
                 retries.deadline_ms = Some(deadline_ms);
-                entry.timeout_ms = entry.timeout_ms.map(|_| now_ms);
+                // Ahead of the wills for which nobody waits.
+                entry.timeout_ms = entry.timeout_ms.map(|_| 0);
             }
         });
     }

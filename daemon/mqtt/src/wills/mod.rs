@@ -24,7 +24,7 @@ use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
 
 use crate::connection::MqttConnection;
-use crate::limits::{MQTT_WILL_PATIENCE_MS, MQTT_WILL_SEARCHES_MAX};
+use crate::limits::{MQTT_WILL_PATIENCE_MS, MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
 use crate::registry::owner_of;
 use crate::{MqttService, home, now_ms, refusals, sessions};
 
@@ -56,6 +56,10 @@ impl Default for WillService {
 impl WillService {
     pub(super) fn is_idle(&self) -> bool {
         self.running.get() == 0
+    }
+
+    fn may_start(&self) -> bool {
+        self.running.get() < MQTT_WILLS_AT_ONCE
     }
 }
 
@@ -244,6 +248,7 @@ pub(super) async fn run(shard: Rc<Shard>) {
     while !shard.is_stopping() {
         start_tasks(&shard);
         let next_ms = table.borrow().poll_timeout();
+        let next_ms = next_ms.filter(|_| wills(&shard).may_start());
         let left_ms = next_ms.map(|next_ms| next_ms.saturating_sub(now_ms(&shard)).max(1));
         let left = left_ms.map(Duration::from_millis);
         changed.wait_at_most(left).await;
@@ -251,7 +256,7 @@ pub(super) async fn run(shard: Rc<Shard>) {
 }
 
 fn start_tasks(shard: &Rc<Shard>) {
-    loop {
+    while wills(shard).may_start() {
         let task = wills(shard).table.borrow_mut().poll_task(now_ms(shard));
         match task {
             None => return,
@@ -294,5 +299,6 @@ fn spawn(shard: &Rc<Shard>, task: impl AsyncFnOnce(&Rc<Shard>) + 'static) {
         task(&shard).await;
         let running = &wills(&shard).running;
         running.set(running.get() - 1);
+        wills(&shard).changed.notify();
     }));
 }
