@@ -35,6 +35,8 @@ pub struct WillUser {
     pub login: LoginKind,
     /// The client's address, for ACLs that name a host.
     pub address: IpAddr,
+    /// The first catalog version after the user's last disconnect; a later one ends the will.
+    pub valid_since: u64,
 }
 
 /// Where a user is defined.
@@ -193,6 +195,7 @@ mod tests {
                 name: "u".to_owned(),
                 login: LoginKind::PasswordFile,
                 address: [10, 0, 0, 7].into(),
+                valid_since: 4,
             })),
             transformed: Some(Box::new(Transformed {
                 deployment: 5,
@@ -204,7 +207,7 @@ mod tests {
         let expected = [
             &b"\x01\x01t\x01p\x01\x01\x80\x01"[..],
             b"\x01\x01\x01\x09\x01\x01c\x01\x01r\x01\x01d\x01\x01n\x01v",
-            b"\x01\x01u\x02\x00\x0a\x00\x00\x07",
+            b"\x01\x01u\x02\x00\x0a\x00\x00\x07\x04",
             b"\x01\x05\x01\x01k\x01\x01\x01h\x00",
         ]
         .concat();

@@ -64,6 +64,13 @@ pub fn is_disconnected(catalog: &CatalogSnapshot, name: &str, since_version: u64
     last.is_some_and(|last| since_version <= last)
 }
 
+/// The oldest version for which [`is_disconnected`] is false. It changes only with a disconnect.
+#[must_use]
+pub fn valid_since(catalog: &CatalogSnapshot, name: &str) -> u64 {
+    let last = catalog.entry(SPACE, name).and_then(decode);
+    last.map_or(0, |last| last.saturating_add(1))
+}
+
 pub(crate) fn decode(stored: &[u8]) -> Option<u64> {
     stored.try_into().ok().map(u64::from_be_bytes)
 }

@@ -4,9 +4,9 @@ import pytest
 
 from mqtt5_client import Client5
 from mqtt_client import DISCONNECT, PUBACK, PUBREC, Client
-from support import wait_until
+from support import Broker, run_sluice, wait_until
 from support.kafka import Connection
-from support.secure import SecureMqtt, Site
+from support.secure import PASSWORD, SecureMqtt, Site
 
 pytestmark = pytest.mark.default
 
@@ -105,27 +105,46 @@ def test_a_session_is_kept_from_other_users_and_over_a_change_of_password(site):
 
 
 def test_a_stored_will_and_a_session_keep_their_user_over_a_crash(site):
-    users, session = ("ada", "bob", "eve"), {"clean": False, "session_expiry": 60}
+    users, session = ("ada", "bob", "eve", "joe"), {"clean": False, "session_expiry": 60}
     for user in users[1:]:
         site.add_user(user)
+    site.cli("user", "disconnect", "ada")
     for user in users:
         site.allow(user, "write", "--mqtt", f"will/{user}")
     clients = [
         SecureMqtt(site, user, user, will=(f"will/{user}", "x", 1, {}), **session) for user in users
     ]
-    assert [client.code for client in clients] == [0] * 3
+    assert [client.code for client in clients] == [0] * 4
     publish(site, "first")
     site.kill()
     site.start()
     assert SecureMqtt(site, "eve", "ada", **session).code == NOT_AUTHORIZED
     site.cli("user", "delete", "bob")
     site.cli("acl", "delete", "--user", "eve")
+    site.cli("user", "disconnect", "joe")
     site.stop()
     site.settings["mqtt.will.grace.ms"] = 1000
     site.start()
     for user in users[1:]:
         site.audited(event="denied", request="will", user=user)
     wait_until(lambda: stored(site) == ["first", "will/ada"], "only the allowed will")
+
+
+def test_a_will_ends_with_its_user_in_the_password_file(tmp_path):
+    passwords = tmp_path / "passwords"
+    for user in ("ada", "bob"):
+        run_sluice("mqtt", "password", passwords, user, stdin=PASSWORD + "\n")
+    with Broker(tmp_path, {"mqtt.password.file": str(passwords)}) as broker:
+        clients = [
+            Client(broker.mqtt_port, one, user=one, password=PASSWORD, will=(one, "x", 1, True))
+            for one in ("ada", "bob")
+        ]
+        passwords.write_text(passwords.read_text().splitlines()[0] + "\n")
+        clients[1].close()
+        wait_until(lambda: "access_denied" in broker.log(), "the refusal")
+        clients[0].close()
+        wait_until(lambda: broker.admin_json("/mqtt")["retained_messages"], "the other will")
+        assert stored(broker) == ["ada"]
 
 
 def test_a_header_with_the_user_cannot_be_forged(tmp_path):

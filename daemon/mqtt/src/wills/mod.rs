@@ -22,6 +22,7 @@ use mqtt::will::{LastWill, LoginKind, WillUser};
 use node::shard::Shard;
 use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
+use security::revocation;
 
 use crate::connection::MqttConnection;
 use crate::limits::{MQTT_WILL_PATIENCE_MS, MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
@@ -143,6 +144,7 @@ fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> O
         name: name.to_string(),
         login,
         address: connection.peer().ip(),
+        valid_since: revocation::valid_since(&shard.catalog(), &name),
     });
     Some(LastWill {
         message,

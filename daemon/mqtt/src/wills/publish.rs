@@ -24,7 +24,7 @@ use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::promise::{Promise, promise};
 use security::acl::Operation;
-use security::user;
+use security::{revocation, user};
 
 use super::wills;
 use crate::fetch::end_offset;
@@ -58,7 +58,7 @@ pub(super) async fn attempt(
     }
 }
 
-/// Whether the will's user still exists, and may write its topic.
+/// Whether the will's user still exists, was not disconnected, and may write its topic.
 async fn is_allowed(shard: &Rc<Shard>, client_id: &str, will: &LastWill) -> bool {
     let Some(user) = &will.user else {
         return true;
@@ -70,6 +70,7 @@ async fn is_allowed(shard: &Rc<Shard>, client_id: &str, will: &LastWill) -> bool
     let may_write = || {
         let access = client.access(shard);
         access.allows_mqtt(Operation::Write, client_id, topic)
+            && !revocation::is_disconnected(&shard.catalog(), &user.name, user.valid_since)
     };
     let is_allowed = match user.login {
         LoginKind::Certificate => may_write(),
