@@ -220,6 +220,7 @@ def test_a_rejected_message_of_an_mqtt_3_client_is_acknowledged_and_counted(brok
         sensor.expect(PUBACK if qos == 1 else PUBREC, number)
     assert [record.value for record in read(broker, "mqtt")] == [b"good"]
     assert broker.metrics().total("sluice_limit_reached_total", limit="mqtt_rejected") == 2
+    wait_until(lambda: "rejected" in broker.cli("status", check=False).stdout, "the warning")
 
 
 def test_subscribers_get_the_messages_of_a_module_that_drops_the_headers(broker):
