@@ -42,16 +42,16 @@ struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     /// Rounds of each cell.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, global = true, default_value_t = 5)]
     rounds: usize,
     /// Seconds of a throughput measurement; latency takes three times as long.
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, global = true, default_value_t = 2)]
     seconds: u64,
     /// Systems by name; all by default.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, global = true, value_delimiter = ',')]
     systems: Vec<String>,
     /// Parts of cell names, without the commas of numbers; all cells by default.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, global = true, value_delimiter = ',')]
     cells: Vec<String>,
     /// File to which results are added; the tables then hold all that is in it.
     #[arg(long)]
@@ -86,8 +86,12 @@ enum Command {
         #[arg(long, default_value = "sluice")]
         system: String,
     },
-    /// MQTT beside Mosquitto with persistence on: publishes, latency, idle memory, sensors.
-    Mqtt,
+    /// MQTT on one node and on three beside Mosquitto. `--cells` takes whole names here.
+    Mqtt {
+        /// Messages for others before sessions return.
+        #[arg(long, default_value_t = 1_000_000)]
+        backlog: u64,
+    },
     /// The figures of Sluice that do not depend on the machine, against their bounds.
     Gates,
     /// Only the load, against running brokers: the generator of the cluster benchmark.
@@ -102,8 +106,9 @@ fn main() -> ExitCode {
             let system = of_name(system)?;
             start::measure(&places, system, *gigabytes)
         }),
-        Some(Command::Mqtt) => places(&arguments)
-            .and_then(|places| mqtt::compare(&places, arguments.rounds, arguments.seconds)),
+        Some(Command::Mqtt { backlog }) => {
+            places(&arguments).and_then(|places| mqtt::compare(&places, &arguments, *backlog))
+        }
         Some(Command::Gates) => places(&arguments)
             .and_then(|places| gates::run(&places, &chosen_cells(&arguments.cells)?)),
         Some(Command::Load(external)) => external.run(arguments.seconds),
