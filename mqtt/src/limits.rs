@@ -42,6 +42,17 @@ pub const BEGINS_MAX: usize = 2_000;
 /// which takes about as much memory again.
 pub const UNINDEXED_SUBSCRIPTIONS_MAX: usize = 100;
 
+/// Memory in bytes of one subscription at its client and in the router, beside two copies of its
+/// filter.
+pub const SUBSCRIPTION_BYTES: usize = 170;
+
+/// Committed records of a partition that may wait to be routed. Beyond it publishers are paused.
+pub const ROUTING_LAG_RECORDS_MAX: i64 = 1024;
+
+/// Lagging subscribers of a shard that may wait for the broker to read for them. Beyond it
+/// publishers are paused.
+pub const SUBSCRIBER_READS_MAX: usize = 32;
+
 /// Ranges of matched offsets that are kept for a subscriber and partition, 16 bytes each. Beyond it
 /// the log is matched again for the subscriber when it has taken these.
 pub const MATCHED_RANGES_MAX: usize = 32;

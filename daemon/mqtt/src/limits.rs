@@ -48,10 +48,8 @@ pub(crate) const MQTT_SPARSE_READ_BYTES: usize = 1024;
 /// Records routed plus messages sent before sockets and disk get a turn: some milliseconds.
 pub(crate) const MQTT_FEED_WORK_PER_TURN: usize = 4096;
 
-/// Committed records of a partition that may wait to be routed. Beyond it publishers are paused.
-pub(crate) const MQTT_FEED_LAG_RECORDS_MAX: i64 = 1024;
-
-/// Longest such pause, so that a slow disk or a flood from Kafka producers does not stop them.
+/// Longest pause of a publisher while delivery is late, so that a slow disk or a flood from Kafka
+/// producers does not stop it.
 pub(crate) const MQTT_PUBLISHER_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Pause after a read that found nothing, as at a new leader whose high watermark is still lower.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use mqtt::record::StoredMessage;
-use mqtt::routing::Pending;
+use mqtt::routing::{Backpressure, Pending};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
@@ -149,6 +149,19 @@ impl SharedReads {
 
 /// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
 pub(super) async fn read(
+    shard: &Rc<Shard>,
+    place: Location,
+    pending: &Pending,
+    is_wanted: impl Fn(i64, &StoredMessage) -> bool,
+) -> Result<Wanted, Unreadable> {
+    let router = &shard.service::<MqttService>().router;
+    router.report(Backpressure::begin_subscriber_read);
+    let wanted = read_wanted(shard, place, pending, is_wanted).await;
+    router.report(Backpressure::end_subscriber_read);
+    wanted
+}
+
+async fn read_wanted(
     shard: &Rc<Shard>,
     place: Location,
     pending: &Pending,

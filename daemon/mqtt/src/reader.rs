@@ -88,8 +88,8 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         if !connection.handle_bytes(shard, &buffer) {
             break;
         }
-        if service.router.is_lagging() && service.metrics.received.get().publishes > publishes {
-            Box::pin(service.router.wait_for_feeds()).await;
+        if service.router.is_late() && service.metrics.received.get().publishes > publishes {
+            Box::pin(service.router.pause_publisher()).await;
         }
         let is_full = buffer.capacity() == count;
         buffer.clear();

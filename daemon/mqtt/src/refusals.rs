@@ -67,7 +67,7 @@ limits! {
         "refusing an MQTT client: its user has too many persistent sessions",
         "raise mqtt.sessions.per.user.max, or run `sluice user disconnect`";
     SUBSCRIPTIONS = "mqtt_subscriptions", "refusing an MQTT subscription: too many",
-        "use wildcard filters, or raise shards";
+        "use wildcard filters, or raise shards and `memory`";
     SHARED_SUBSCRIPTIONS = "mqtt_shared_subscriptions", "too many shared subscriptions",
         "use fewer groups, or raise shards";
     SUBSCRIBED_PARTITIONS = "mqtt_subscribed_partitions",

@@ -39,7 +39,8 @@ pub(super) async fn subscribe(
     }
     let deliveries = connection.deliveries();
     let service = shard.service::<MqttService>();
-    let count_max = match open::has_room(shard, connection).await {
+    let fits = open::has_room(shard, connection).await;
+    let count_max = match fits && service.router.accepts_subscriptions(shard) {
         true => service.subscriptions_max(&deliveries, subscribe.filters.len()),
         false => 0,
     };

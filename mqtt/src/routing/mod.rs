@@ -16,6 +16,7 @@
 //!
 //! [`MATCHED_RANGES_MAX`]: crate::limits::MATCHED_RANGES_MAX
 
+mod backpressure;
 mod index;
 mod partition;
 #[cfg(test)]
@@ -25,9 +26,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use self::backpressure::{Backpressure, ReadKind};
 pub(crate) use self::index::FilterIndex;
 use self::partition::Partition;
-use crate::limits::MATCHED_DENSE_RECORDS;
+use crate::limits::{MATCHED_DENSE_RECORDS, SUBSCRIPTION_BYTES};
 use crate::session::PartitionName;
 
 /// A client, a shared subscription or an offline session.
@@ -89,6 +91,7 @@ pub struct Router {
     partitions: BTreeMap<PartitionName, Partition>,
     last_id: u64,
     steps: u64,
+    filter_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -96,6 +99,10 @@ struct Subscriber {
     filters: Vec<Arc<str>>,
     partitions: Vec<PartitionName>,
     is_online: bool,
+}
+
+fn subscription_bytes(filter: &str) -> usize {
+    SUBSCRIPTION_BYTES + 2 * filter.len()
 }
 
 impl Router {
@@ -119,6 +126,7 @@ impl Router {
         };
         for filter in &subscriber.filters {
             self.index.remove(filter, id);
+            self.filter_bytes -= subscription_bytes(filter);
         }
         let detach = |name| {
             let partition = self.partitions.get_mut(&name)?;
@@ -134,17 +142,29 @@ impl Router {
 
     /// Adds a filter, without `$share/GROUP/`. It applies to records that are not matched yet.
     pub fn subscribe(&mut self, id: SubscriberId, filter: &Arc<str>) {
-        if let Some(subscriber) = self.subscribers.get_mut(&id) {
-            subscriber.filters.extend(self.index.insert(filter, id));
+        if let Some(subscriber) = self.subscribers.get_mut(&id)
+            && let Some(shared) = self.index.insert(filter, id)
+        {
+            subscriber.filters.push(shared);
+            self.filter_bytes += subscription_bytes(filter);
         }
     }
 
     /// Removes a filter.
     pub fn unsubscribe(&mut self, id: SubscriberId, filter: &str) {
-        if let Some(subscriber) = self.subscribers.get_mut(&id) {
+        if let Some(subscriber) = self.subscribers.get_mut(&id)
+            && let Some(position) = subscriber.filters.iter().position(|one| **one == *filter)
+        {
+            subscriber.filters.remove(position);
             self.index.remove(filter, id);
-            subscriber.filters.retain(|other| **other != *filter);
+            self.filter_bytes -= subscription_bytes(filter);
         }
+    }
+
+    /// Memory of all subscriptions, here and at their subscribers.
+    #[must_use]
+    pub fn subscription_bytes(&self) -> usize {
+        self.filter_bytes
     }
 
     /// The filters of a subscriber, in the order in which they were added.

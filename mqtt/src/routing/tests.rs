@@ -208,6 +208,7 @@ fn check(seed: u64, world: &mut World, clients: &[Client]) {
         world.router.remove(client.id);
     }
     assert!(!world.router.is_read(world.name));
+    assert_eq!(world.router.subscription_bytes(), 0);
 }
 
 #[test]

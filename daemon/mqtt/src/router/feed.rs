@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use mqtt::routing::ReadKind;
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::Shard;
@@ -14,8 +15,8 @@ use runtime::notify::Step;
 use super::{Router, router};
 use crate::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
 use crate::limits::{
-    MQTT_CHECKPOINT_RECORDS, MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_FEED_LAG_RECORDS_MAX,
-    MQTT_FEED_WORK_PER_TURN, MQTT_LEADER_POLL_INTERVAL,
+    MQTT_CHECKPOINT_RECORDS, MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_FEED_WORK_PER_TURN,
+    MQTT_LEADER_POLL_INTERVAL,
 };
 use crate::messages;
 use crate::sessions::name_of;
@@ -24,23 +25,7 @@ pub(super) struct Feed {
     place: Location,
     pub(super) first_head: Cell<Option<i64>>,
     is_catching_up: Cell<bool>,
-    /// It counts in [`Router::lagging_count`].
-    is_lagging: Cell<bool>,
     stopped: Step,
-}
-
-impl Feed {
-    fn set_lagging(&self, router: &Router, is_lagging: bool) {
-        if self.is_lagging.replace(is_lagging) == is_lagging {
-            return;
-        }
-        let count = router.lagging_count.get();
-        let count = if is_lagging { count + 1 } else { count - 1 };
-        router.lagging_count.set(count);
-        if count == 0 {
-            router.caught_up.notify();
-        }
-    }
 }
 
 pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
@@ -48,7 +33,6 @@ pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
         place,
         first_head: Cell::new(None),
         is_catching_up: Cell::new(false),
-        is_lagging: Cell::new(false),
         stopped: Step::default(),
     });
     let (shard, own) = (Rc::clone(shard), Rc::clone(&feed));
@@ -56,7 +40,7 @@ pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
         // Boxed, so that its state takes no memory while the feed waits.
         Box::pin(find_head(&shard, &own)).await;
         follow(&shard, &own).await;
-        own.set_lagging(router(&shard), false);
+        report_idle(&shard, &own, ReadKind::Live);
     }));
     feed
 }
@@ -96,15 +80,21 @@ async fn follow(shard: &Rc<Shard>, feed: &Feed) {
         let head = router.core.borrow().head(name);
         head.filter(|_| !feed.stopped.is_taken())
     };
+    let mut high_watermark = 0;
     while let Some(from) = head() {
-        let has_more = feed.is_lagging.get()
-            || wait_for_more(shard, feed.place, from, feed.stopped.taken()).await;
+        if from >= high_watermark {
+            report_idle(shard, feed, ReadKind::Live);
+            wait_for_more(shard, feed.place, from, feed.stopped.taken()).await;
+        }
         // A catch-up read may have passed the head.
-        if has_more && head() == Some(from) {
-            let is_lagging = Box::pin(advance(shard, feed, from)).await;
-            feed.set_lagging(router, is_lagging);
+        if head() == Some(from) {
+            high_watermark = Box::pin(advance(shard, feed, from, ReadKind::Live)).await;
         }
     }
+}
+
+fn report_idle(shard: &Shard, feed: &Feed, kind: ReadKind) {
+    router(shard).report(|backpressure| backpressure.handle_idle(name_of(feed.place), kind));
 }
 
 /// Reads for the subscribers below the head, if there are any.
@@ -119,27 +109,29 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
         while !feed.stopped.is_taken()
             && let Some(from) = next()
         {
-            Box::pin(advance(&shard, &feed, from)).await;
+            Box::pin(advance(&shard, &feed, from, ReadKind::CatchUp)).await;
         }
+        report_idle(&shard, &feed, ReadKind::CatchUp);
         feed.is_catching_up.set(false);
     }));
 }
 
-/// Reads once and calls the subscribers that match. Returns whether there were any, and the log
-/// has much more.
-async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64) -> bool {
+/// Reads once and calls the subscribers that match. Returns the high watermark, or `from` if
+/// nothing was read.
+async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> i64 {
     let (router, name) = (router(shard), name_of(feed.place));
-    let Ok(read) = messages::read_all(shard, feed.place, from, MQTT_FEED_BYTES).await else {
-        feed.set_lagging(router, false);
-        pause(shard, feed).await;
-        return false;
+    let earlier_head = router.core.borrow().head(name).unwrap_or(from);
+    let read = messages::read_all(shard, feed.place, from, MQTT_FEED_BYTES).await;
+    let is_readable = read.is_ok();
+    let Some(read) = read.ok().filter(|read| read.end > from) else {
+        report_idle(shard, feed, kind);
+        match is_readable {
+            true => monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await,
+            false => pause(shard, feed).await,
+        }
+        return from;
     };
     let (end, high_watermark) = (read.end, read.high_watermark);
-    if end <= from {
-        drop(read);
-        monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await;
-        return false;
-    }
     let records = read.range(from..end);
     let topics = records
         .iter()
@@ -152,7 +144,11 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64) -> bool {
             subscriber.handle_checkpoint(shard);
         }
     }
-    let is_lagging = !notified.is_empty() && high_watermark - end > MQTT_FEED_LAG_RECORDS_MAX;
+    if kind == ReadKind::Live && !notified.is_empty() {
+        router.report(|backpressure| backpressure.handle_live_read(name, end..high_watermark));
+    } else if kind == ReadKind::Live {
+        report_idle(shard, feed, kind);
+    }
     router.work.set(router.work.get() + records.len());
     // Only the cache keeps a read while the feed yields, which bounds the memory of all feeds.
     let cached = Rc::downgrade(&read);
@@ -170,7 +166,12 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64) -> bool {
     if router.work.get() >= MQTT_FEED_WORK_PER_TURN {
         yield_turn(shard).await;
     }
-    is_lagging
+    if kind == ReadKind::CatchUp {
+        let head = router.core.borrow().head(name).filter(|head| *head > end);
+        let appended = head.map_or(0, |head| head - earlier_head);
+        router.report(|backpressure| backpressure.handle_catch_up_read(name, end - from, appended));
+    }
+    high_watermark
 }
 
 fn passes_checkpoint(head: i64, end: i64) -> bool {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::routing::{Pending, Progress, SubscriberId};
+use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::Shard;
@@ -53,9 +53,8 @@ pub(super) struct Router {
     online: RefCell<BTreeMap<SubscriberId, Rc<dyn Subscriber>>>,
     offline: OfflineSessions,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
-    /// Feeds that deliver more slowly than records arrive.
-    lagging_count: Cell<usize>,
-    caught_up: Notify,
+    backpressure: RefCell<Backpressure>,
+    backpressure_ended: Notify,
     /// Records routed and messages sent since a feed last yielded.
     work: Cell<usize>,
 }
@@ -65,15 +64,31 @@ fn router(shard: &Shard) -> &Rc<Router> {
 }
 
 impl Router {
-    /// Whether publishers should call [`Router::wait_for_feeds`].
-    pub(super) fn is_lagging(&self) -> bool {
-        self.lagging_count.get() > 0
+    /// Whether publishers should call [`Router::pause_publisher`].
+    pub(super) fn is_late(&self) -> bool {
+        self.backpressure.borrow().is_on()
     }
 
-    /// Backpressure for a publisher. It depends on the broker's own reads and never on a client.
-    pub(super) async fn wait_for_feeds(&self) {
-        let caught_up = self.caught_up.until(|| !self.is_lagging());
-        let _late: Result<(), _> = monoio::time::timeout(MQTT_PUBLISHER_PAUSE_MAX, caught_up).await;
+    /// Waits briefly until delivery has caught up.
+    pub(super) async fn pause_publisher(&self) {
+        let ended = self.backpressure_ended.until(|| !self.is_late());
+        let _late: Result<(), _> = monoio::time::timeout(MQTT_PUBLISHER_PAUSE_MAX, ended).await;
+    }
+
+    /// Reports the progress of a read.
+    pub(super) fn report(&self, event: impl FnOnce(&mut Backpressure)) {
+        let was_late = self.is_late();
+        event(&mut self.backpressure.borrow_mut());
+        if was_late && !self.is_late() {
+            self.backpressure_ended.notify();
+        }
+    }
+
+    /// Whether subscriptions take less than half of this shard's part of the memory.
+    pub(super) fn accepts_subscriptions(&self, shard: &Shard) -> bool {
+        let used_bytes = u64::try_from(self.core.borrow().subscription_bytes());
+        let all_shards = |bytes| 2 * bytes * u64::from(shard.shard_count());
+        used_bytes.is_ok_and(|bytes| all_shards(bytes) < shard.process().memory_bytes)
     }
 
     fn subscriber(&self, id: SubscriberId) -> Option<Rc<dyn Subscriber>> {
