@@ -9,12 +9,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use kafka_lite::topic_config::{ConfigKind, ConfigRule, broker_config, topic_config};
 use serde_json::{Map, Value, json};
 
 use crate::limits::{
     AUDIT_BURST_BYTES, AUDIT_BYTES_PER_SECOND, AUDIT_CHANGE_BURST_BYTES, AUDIT_INTERVAL,
     AUDIT_TEXT_CHARS_MAX,
 };
+use crate::quota::Direction;
 use crate::user::Hash;
 
 /// What happened.
@@ -259,13 +261,54 @@ pub fn shorten(text: &str) -> String {
     short
 }
 
+/// A config or quota as `NAME=VALUE`; the name may end in the sign of a list operation.
+///
+/// The value is shown only if it is known not to be a secret: a valid number, switch or keyword of
+/// a config that the broker has.
+#[must_use]
+pub fn setting(name: &str, value: Option<&str>) -> String {
+    let Some(value) = value else {
+        return format!("{name}=(default)");
+    };
+    let key = name.trim_end_matches(['+', '-']);
+    let is_public = match topic_config(key).or_else(|| broker_config(key)) {
+        Some(config) => {
+            let is_text = matches!(config.kind, ConfigKind::String | ConfigKind::List);
+            let is_free_text = is_text && config.rule == ConfigRule::Any;
+            !is_free_text && config.check(value).is_ok()
+        }
+        None => Direction::from_name(key).is_some() && value.parse::<f64>().is_ok(),
+    };
+    format!("{name}={}", if is_public { value } else { "(hidden)" })
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use serde_json::{Value, json};
 
-    use super::{AUDIT_BURST_BYTES, AUDIT_INTERVAL, AuditLog, Event, Kind};
+    use super::{AUDIT_BURST_BYTES, AUDIT_INTERVAL, AuditLog, Event, Kind, setting};
+
+    #[test]
+    fn only_a_valid_value_of_a_known_config_is_shown() {
+        for (name, value) in [
+            ("retention.ms", "5"),
+            ("log.cleanup.policy+", "compact"),
+            ("producer_byte_rate", "1000"),
+        ] {
+            assert_eq!(setting(name, Some(value)), format!("{name}={value}"));
+        }
+        for (name, value) in [
+            ("listener.name.a.ssl.keystore.password", "123456"),
+            ("sasl.jaas.config", "password=\"x\";"),
+            ("retention.ms", "5 password=x"),
+            ("listeners", "SSL://ada:x@host:1"),
+            ("producer_byte_rate", "x"),
+        ] {
+            assert_eq!(setting(name, Some(value)), format!("{name}=(hidden)"));
+        }
+    }
 
     fn add(log: &mut AuditLog, now: Duration, kind: Kind, user: &str) {
         let event = Event {

@@ -1,7 +1,7 @@
 //! The administrative changes that a Kafka request asks for, and what became of them.
 //!
 //! Invariants        1. a change whose response was never built is reported as [`UNKNOWN`].
-//!                   2. no description holds a salt or a salted password.
+//!                   2. no description holds a salt, a salted password or a secret config value.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,7 +13,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 
 use super::management::{acls, quotas};
-use crate::audit::shorten;
+use crate::audit::{setting, shorten};
 use crate::user::{DISCONNECT_CODE, Hash, IMPORTED_CODE};
 
 /// The result of a change whose client left before the response. It may have been made.
@@ -40,10 +40,6 @@ fn change(kind: &str, name: impl Display, detail: impl Display) -> Change {
 
 fn join(items: impl Iterator<Item = String>) -> String {
     items.collect::<Vec<_>>().join(", ")
-}
-
-fn setting(name: &str, value: Option<&str>) -> String {
-    format!("{name}={}", value.unwrap_or("(default)"))
 }
 
 const fn config_kind(resource_type: i8) -> &'static str {
