@@ -13,10 +13,36 @@ use crate::user::Credential;
 /// The user and password of a PLAIN token.
 #[must_use]
 pub fn parse_plain(token: &[u8]) -> Option<(&str, &[u8])> {
-    let mut parts = token.splitn(3, |byte| *byte == 0);
+    let mut parts = std::str::from_utf8(token).ok()?.split('\0');
     let (authorized, user, password) = (parts.next()?, parts.next()?, parts.next()?);
     let is_own = authorized.is_empty() || authorized == user;
-    Some((std::str::from_utf8(user).ok()?, password)).filter(|_| is_own)
+    let is_valid = parts.next().is_none() && !user.is_empty() && !password.is_empty();
+    (is_own && is_valid).then_some((user, password.as_bytes()))
+}
+
+/// Decodes a `saslname`, in which `=` only begins `=2C` or `=3D`.
+fn decode_name(name: &str) -> Option<String> {
+    let mut parts = name.split('=');
+    let mut decoded = parts.next()?.to_owned();
+    for part in parts {
+        match part.split_at_checked(2)? {
+            ("2C", rest) => decoded.extend([",", rest]),
+            ("3D", rest) => decoded.extend(["=", rest]),
+            _ => return None,
+        }
+    }
+    Some(decoded).filter(|name| !name.is_empty() && !name.contains('\0'))
+}
+
+/// Whether an attribute after the required ones may be ignored. Kafka's extensions have longer
+/// names than the RFC's single letter. `m` is mandatory, and delegation tokens are not supported.
+fn is_optional_extension(attribute: &str) -> bool {
+    attribute.split_once('=').is_some_and(|(name, value)| {
+        let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphabetic());
+        let is_defined = name.len() == 1 && "aceimnprsv".contains(name);
+        let is_token = name == "tokenauth" && value.eq_ignore_ascii_case("true");
+        is_name && !is_defined && !is_token && !value.is_empty() && !value.contains('\0')
+    })
 }
 
 /// The first message of a SCRAM client.
@@ -49,10 +75,11 @@ impl ClientFirst {
         let name = attributes.next()?.strip_prefix("n=")?;
         let nonce = attributes.next()?.strip_prefix("r=")?;
         let is_own = authorized.is_empty() || authorized.strip_prefix("a=") == Some(name);
-        let is_token = attributes.any(|extension| extension == "tokenauth=true");
-        let is_valid = matches!(binding, "n" | "y") && is_own && !is_token && !nonce.is_empty();
-        is_valid.then(|| Self {
-            user: name.replace("=2C", ",").replace("=3D", "="),
+        let is_nonce = !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic());
+        let is_valid = matches!(binding, "n" | "y") && is_own && is_nonce;
+        let user = decode_name(name)?;
+        (is_valid && attributes.all(is_optional_extension)).then(|| Self {
+            user,
             header: format!("{binding},{authorized},"),
             bare: bare.to_owned(),
             nonce: nonce.to_owned(),
@@ -93,6 +120,7 @@ impl Challenge {
         let mut attributes = without_proof.split(',');
         let binding = BASE64.decode(attributes.next()?.strip_prefix("c=")?).ok()?;
         let nonce = attributes.next()?.strip_prefix("r=")?;
+        attributes.all(is_optional_extension).then_some(())?;
         // librdkafka before 2.6.1 repeats its own nonce in front; Kafka accepts that too.
         let is_fresh =
             nonce == self.nonce || nonce.strip_prefix(&self.first.nonce) == Some(&*self.nonce);
@@ -164,6 +192,13 @@ mod tests {
         assert!(passes(format!("c=biws,r=rOprNGfwEbeRWgbNEkqO{NONCE}")));
         assert!(!passes(format!("c=biws,r=x{NONCE}")));
         assert!(!passes("c=biws,r=rOprNGfwEbeRWgbNEkqO".to_owned()));
+        assert!(passes(format!("c=biws,r={NONCE},x=1")));
+        for extension in ["", "m=1", "x=", "r=other", "p=AAAA"] {
+            assert!(
+                !passes(format!("c=biws,r={NONCE},{extension}")),
+                "{extension}"
+            );
+        }
         assert!(!passes(format!("c=eSws,r={NONCE}")));
     }
 
@@ -177,9 +212,24 @@ mod tests {
             "p=tls-unique,,n=ada,r=x",
             "n,,m=1,n=ada,r=x",
             "n,,n=ada,r=",
+            "n,,n=,r=x",
+            "n,,n=a=b,r=x",
+            "n,,n=a=,r=x",
+            "n,,n=a=2c,r=x",
+            "n,,n=a\0,r=x",
+            "n,,n=ada,r=x y",
+            "n,,n=ada,r=é",
+            "n,,n=ada,r=x,",
+            "n,,n=ada,r=x,m=1",
+            "n,,n=ada,r=x,n=root",
+            "n,,n=ada,r=x,1=1",
             "n,,n=ada,r=x,tokenauth=true",
         ] {
             assert_eq!(user(token), None, "{token}");
+        }
+        assert_eq!(user("y,,n=ada,r=x,tokenauth=false,x=a=b").unwrap(), "ada");
+        for token in [&b"\0ada\0pw\0"[..], b"\0\0pw", b"\0ada\0", b"\0ada\0\xff"] {
+            assert_eq!(parse_plain(token), None, "{token:?}");
         }
         assert_eq!(parse_plain(b"ada\0ada\0pw"), Some(("ada", &b"pw"[..])));
         assert_eq!(

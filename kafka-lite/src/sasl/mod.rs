@@ -75,6 +75,8 @@ enum State {
     Plain(Vec<u8>),
     /// OAUTHBEARER too; a server that says anything to it has refused.
     Bearer(Vec<u8>),
+    /// The server's error message has been acknowledged, and its failure is due (RFC 7628, 3.2.3).
+    BearerRefused(String),
     Scram(Box<Scram>),
 }
 
@@ -191,7 +193,17 @@ impl Exchange {
     pub fn first(&self) -> Vec<u8> {
         match &self.state {
             State::Plain(token) | State::Bearer(token) => token.clone(),
+            State::BearerRefused(_) => Vec::new(),
             State::Scram(scram) => scram.first(),
+        }
+    }
+
+    /// The error message with which the server has refused a bearer token.
+    #[must_use]
+    pub fn refusal(&self) -> Option<&str> {
+        match &self.state {
+            State::BearerRefused(reason) => Some(reason),
+            State::Plain(_) | State::Bearer(_) | State::Scram(_) => None,
         }
     }
 
@@ -208,8 +220,13 @@ impl Exchange {
             // What a server may say after a good password is nothing.
             State::Plain(_) => Ok(None),
             State::Bearer(_) if token.is_empty() => Ok(None),
-            State::Bearer(_) => Err(SaslError::Refused {
-                reason: String::from_utf8_lossy(token).chars().take(200).collect(),
+            State::Bearer(_) => {
+                let reason = String::from_utf8_lossy(token).chars().take(200).collect();
+                self.state = State::BearerRefused(reason);
+                Ok(Some(vec![0x01]))
+            }
+            State::BearerRefused(reason) => Err(SaslError::Refused {
+                reason: reason.clone(),
             }),
             State::Scram(scram) => scram.respond(&mut salted.0, token),
         }
@@ -236,6 +253,9 @@ mod tests {
         let mut salted = SaltedPassword::default();
         assert_eq!(exchange.respond(&mut salted, b""), Ok(None));
         let refusal = exchange.respond(&mut salted, br#"{"status":"invalid_token"}"#);
+        assert_eq!(refusal, Ok(Some(vec![0x01])));
+        // Not even an empty token turns the refusal into a success.
+        let refusal = exchange.respond(&mut salted, b"");
         assert!(refusal.unwrap_err().to_string().contains("invalid_token"));
     }
 

@@ -72,6 +72,9 @@ impl Scram {
     /// The answer to the server's challenge.
     fn answer(&mut self, kept: &mut Option<Salted>, challenge: &str) -> Result<Vec<u8>, SaslError> {
         let missing = |scram: &Self| scram.malformed("nonce, salt or iterations are missing");
+        if attribute(challenge, 'm').is_some() {
+            return Err(self.malformed("it has a mandatory extension"));
+        }
         let nonce = attribute(challenge, 'r').ok_or_else(|| missing(self))?;
         let salt = attribute(challenge, 's').ok_or_else(|| missing(self))?;
         let iterations = attribute(challenge, 'i').ok_or_else(|| missing(self))?;
@@ -220,6 +223,7 @@ mod tests {
     fn what_a_server_may_not_say_is_refused() {
         let rows = [
             "",
+            "m=1,r=rOprNGfwEbeRWgbNEkqOx,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096",
             "r=other,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096",
             "r=rOprNGfwEbeRWgbNEkqO,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096",
             "r=rOprNGfwEbeRWgbNEkqOx,s=!,i=4096",

@@ -141,7 +141,11 @@ impl Link {
         let mechanism = logins.mechanism();
         if !response.error_code.is_none() {
             let name = response.error_code.name();
-            let words = response.error_message.as_deref().unwrap_or_default();
+            let exchange = connection.session.exchange.as_ref();
+            let refusal = exchange.and_then(Exchange::refusal);
+            let words = refusal
+                .or(response.error_message.as_deref())
+                .unwrap_or_default();
             return Err(format!("SASL {mechanism}: {name}: {words}"));
         }
         let exchange = connection.session.exchange.as_mut();

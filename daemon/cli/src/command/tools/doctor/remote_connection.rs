@@ -150,7 +150,9 @@ impl Connection {
             let frame = self.call(&SaslAuthenticateRequest { auth_bytes })?;
             let response: SaslAuthenticateResponse<'_> = frame.decode()?;
             if !response.error_code.is_none() {
-                return Err(rejected(response.error_code.name()));
+                return Err(rejected(
+                    exchange.refusal().unwrap_or(response.error_code.name()),
+                ));
             }
             let responded = exchange.respond(&mut salted, &response.auth_bytes);
             next = responded.map_err(|error| rejected(&error.to_string()))?;
