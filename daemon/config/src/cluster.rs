@@ -5,7 +5,7 @@
 //!                      secret is required.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::check::Fault;
 use crate::limits::{CLUSTER_SECRET_CHARS_MIN, SEEDS_MAX};
@@ -15,7 +15,12 @@ use crate::value::{RPC, broker_addresses};
 use crate::{Config, HostPort};
 
 /// The keys that mean nothing without `cluster.seeds`.
-const DEPENDENT_KEYS: [&str; 3] = ["rpc.listen", "rpc.advertise", "cluster.secret.file"];
+const DEPENDENT_KEYS: [&str; 4] = [
+    "rpc.listen",
+    "rpc.advertise",
+    "cluster.secret.file",
+    "cluster.secret.accepted.file",
+];
 
 /// Default memory of a witness in bytes.
 const WITNESS_MEMORY_BYTES: u64 = 64_000_000;
@@ -31,8 +36,18 @@ pub struct ClusterConfig {
     pub advertise: Option<HostPort>,
     /// `cluster.secret.file`
     pub secret_file: Option<PathBuf>,
+    /// `cluster.secret.accepted.file`
+    pub accepted_secret_file: Option<PathBuf>,
     /// `node.id`, if the operator has set it.
     pub node_id: Option<u32>,
+}
+
+/// The secrets of a node. It has no `Debug`, so that they cannot reach a log.
+pub struct ClusterSecrets {
+    /// The one that it proves; empty without a file.
+    pub own: String,
+    /// One that it also accepts from other nodes, while the secret is being changed.
+    pub accepted: Option<String>,
 }
 
 impl ClusterConfig {
@@ -71,24 +86,21 @@ impl ClusterConfig {
         self.seeds.iter().all(HostPort::is_loopback)
     }
 
-    /// Reads the secret; it is empty without a file.
+    /// Reads the secrets.
     ///
     /// # Errors
     /// One line for the operator, with the key and the file.
-    pub fn read_secret(&self) -> Result<String, String> {
-        let Some(file) = &self.secret_file else {
-            return Ok(String::new());
-        };
-        let refused = |reason| format!("cluster.secret.file: {}: {reason}", file.display());
-        let secret = read_password(file).map_err(refused)?;
-        let secret = secret.trim();
-        if secret.chars().count() < CLUSTER_SECRET_CHARS_MIN {
-            return Err(refused(format!(
-                "the secret needs at least {CLUSTER_SECRET_CHARS_MIN} characters; create one with \
-                 `head -c 32 /dev/urandom | base64`"
-            )));
-        }
-        Ok(secret.to_owned())
+    pub fn read_secret(&self) -> Result<ClusterSecrets, String> {
+        let read = |key, file: Option<&Path>| file.map(|file| read_secret_file(key, file));
+        let own = read("cluster.secret.file", self.secret_file.as_deref());
+        let accepted = read(
+            "cluster.secret.accepted.file",
+            self.accepted_secret_file.as_deref(),
+        );
+        Ok(ClusterSecrets {
+            own: own.transpose()?.unwrap_or_default(),
+            accepted: accepted.transpose()?,
+        })
     }
 
     fn check_addresses(&self) -> Result<(), Fault> {
@@ -117,6 +129,19 @@ impl ClusterConfig {
         }
         Ok(())
     }
+}
+
+fn read_secret_file(key: &str, file: &Path) -> Result<String, String> {
+    let refused = |reason| format!("{key}: {}: {reason}", file.display());
+    let secret = read_password(file).map_err(refused)?;
+    let secret = secret.trim();
+    if secret.chars().count() < CLUSTER_SECRET_CHARS_MIN {
+        return Err(refused(format!(
+            "the secret needs at least {CLUSTER_SECRET_CHARS_MIN} characters; create one with \
+             `head -c 32 /dev/urandom | base64`"
+        )));
+    }
+    Ok(secret.to_owned())
 }
 
 /// Whether the address stands for all interfaces.
@@ -298,7 +323,7 @@ mod tests {
         let read = |text: &str| {
             fs::write(&file, text).unwrap();
             fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-            cluster.read_secret()
+            cluster.read_secret().map(|secrets| secrets.own)
         };
         assert_eq!(read("0123456789abcdef \r\n").unwrap(), "0123456789abcdef");
         assert!(read("short\n").unwrap_err().contains("16 characters"));

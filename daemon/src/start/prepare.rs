@@ -140,6 +140,9 @@ fn open_endpoint(
     };
     let listener = bind("rpc.listen", &cluster.listen, signals)?;
     let secret = cluster.read_secret().map_err(usage)?;
+    if secret.accepted.is_some() {
+        warn!("two secrets are accepted; remove cluster.secret.accepted.file after the change");
+    }
     let endpoint = Endpoint::new(cluster, &secret, listener).map_err(failure("rpc.listen"))?;
     if config.kafka_advertise.is_none() && kafka.ip().is_unspecified() && !cluster.is_local() {
         // Gateways often share one host name; this address is known to work between them.

@@ -37,6 +37,19 @@ pub(super) static KEYS: &[Key] = &[
         },
     },
     Key {
+        name: "cluster.secret.accepted.file",
+        flag: None,
+        default: "off",
+        value: "FILE|off",
+        help: "File with a second secret that is accepted from other nodes, to change the secret \
+               one node at a time",
+        apply: |config, text| {
+            let file = unless("off", text, path)?;
+            change(config, |cluster| cluster.accepted_secret_file = file);
+            Ok(())
+        },
+    },
+    Key {
         name: "cluster.witness",
         flag: Some("witness"),
         default: "false",

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use cluster::control::{Claimant, Credentials, Rejection, offered_versions};
 use cluster::leaders::LeaderTable;
 use cluster::link::{NodeCard, VERSIONS, Versions};
-use config::cluster::{ClusterConfig, is_unspecified};
+use config::cluster::{ClusterConfig, ClusterSecrets, is_unspecified};
 use config::{HostPort, machine_name};
 use runtime::data_directory::{Identity, Origin, Progress};
 
@@ -40,13 +40,17 @@ impl Endpoint {
     ///
     /// # Errors
     /// The listener has no address, or no address of this machine leads to a seed.
-    pub fn new(config: &ClusterConfig, secret: &str, listener: TcpListener) -> io::Result<Self> {
+    pub fn new(
+        config: &ClusterConfig,
+        secrets: &ClusterSecrets,
+        listener: TcpListener,
+    ) -> io::Result<Self> {
         let bound = listener.local_addr()?;
         Ok(Self {
             advertised: advertised(config, bound)?,
             listener,
             process_id: uuid::Uuid::new_v4().as_u64_pair().1,
-            tls: Tls::from_secret(secret).map_err(io::Error::other)?,
+            tls: Tls::from_secrets(secrets).map_err(io::Error::other)?,
             visitors: Handshakes::default().0,
             leaders: Mutex::default(),
             credentials: Mutex::default(),

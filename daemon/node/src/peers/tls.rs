@@ -2,16 +2,19 @@
 //!
 //! Every node derives the same Ed25519 key pair from the secret, presents it as a raw public key
 //! (RFC 7250) and accepts only that key. There are no certificates, so nothing depends on a clock
-//! or a name.
+//! or a name. While the secret is being changed, a node also accepts the key of a second one.
 
 use std::io;
 use std::net::Ipv4Addr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use config::cluster::ClusterSecrets;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{
     CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
 };
@@ -41,18 +44,15 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    pub(super) fn from_secret(secret: &str) -> Result<Self, Error> {
-        let mut seed = [0; 32];
-        let algorithm = ring::pbkdf2::PBKDF2_HMAC_SHA256;
-        ring::pbkdf2::derive(algorithm, ROUNDS, SALT, secret.as_bytes(), &mut seed);
-        let pkcs8 = PrivatePkcs8KeyDer::from([PKCS8_PREFIX.as_slice(), &seed].concat());
+    pub(super) fn from_secrets(secrets: &ClusterSecrets) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let key = provider.key_provider.load_private_key(pkcs8.into())?;
-        let public_key = key.public_key().map(|public| public.as_ref().to_vec());
-        let public_key = public_key.ok_or_else(|| Error::General("no public key".to_owned()))?;
-        let own = Arc::new(CertifiedKey::new(vec![public_key.clone().into()], key));
+        let own = Arc::new(derive_key(&provider, &secrets.own)?);
+        let mut public_keys = own.cert.clone();
+        if let Some(accepted) = &secrets.accepted {
+            public_keys.extend(derive_key(&provider, accepted)?.cert);
+        }
         let verifier = Arc::new(SameKey {
-            public_key: public_key.into(),
+            public_keys,
             algorithms: provider.signature_verification_algorithms,
         });
         let versions = [&rustls::version::TLS13];
@@ -75,6 +75,18 @@ impl Tls {
     }
 }
 
+/// The key pair of a secret. Its only "certificate" is the raw public key.
+fn derive_key(provider: &CryptoProvider, secret: &str) -> Result<CertifiedKey, Error> {
+    let mut seed = [0; 32];
+    let algorithm = ring::pbkdf2::PBKDF2_HMAC_SHA256;
+    ring::pbkdf2::derive(algorithm, ROUNDS, SALT, secret.as_bytes(), &mut seed);
+    let pkcs8 = PrivatePkcs8KeyDer::from([PKCS8_PREFIX.as_slice(), &seed].concat());
+    let key = provider.key_provider.load_private_key(pkcs8.into())?;
+    let public_key = key.public_key().map(|public| public.as_ref().to_vec());
+    let public_key = public_key.ok_or_else(|| Error::General("no public key".to_owned()))?;
+    Ok(CertifiedKey::new(vec![public_key.into()], key))
+}
+
 /// rustls wants a name. It is not checked, and an address is not even sent.
 pub(super) fn server_name() -> ServerName<'static> {
     ServerName::from(Ipv4Addr::UNSPECIFIED)
@@ -90,16 +102,20 @@ pub(super) fn is_wrong_secret(error: &io::Error) -> bool {
     )
 }
 
-/// Accepts a peer that proves to have this node's own key.
+/// Accepts a peer that proves to have the key of one of this node's secrets.
 #[derive(Debug)]
 struct SameKey {
-    public_key: SubjectPublicKeyInfoDer<'static>,
+    public_keys: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl SameKey {
     fn check_key(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
-        match presented.as_ref() == self.public_key.as_ref() {
+        match self
+            .public_keys
+            .iter()
+            .any(|key| key.as_ref() == presented.as_ref())
+        {
             true => Ok(()),
             false => Err(CertificateError::ApplicationVerificationFailure.into()),
         }
@@ -108,9 +124,12 @@ impl SameKey {
     fn check_signature(
         &self,
         message: &[u8],
+        presented: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(message, &self.public_key, signature, &self.algorithms)
+        self.check_key(presented)?;
+        let key = SubjectPublicKeyInfoDer::from(presented.as_ref());
+        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }
 }
 
@@ -129,10 +148,10 @@ macro_rules! signature_methods {
         fn verify_tls13_signature(
             &self,
             message: &[u8],
-            _key: &CertificateDer<'_>,
+            key: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.check_signature(message, signature)
+            self.check_signature(message, key, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

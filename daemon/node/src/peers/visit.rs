@@ -174,7 +174,7 @@ mod tests {
     use std::time::Duration;
 
     use config::HostPort;
-    use config::cluster::ClusterConfig;
+    use config::cluster::{ClusterConfig, ClusterSecrets};
 
     use crate::peers::{Endpoint, tls};
 
@@ -190,7 +190,11 @@ mod tests {
             listen,
             ..ClusterConfig::default()
         };
-        Endpoint::new(&config, secret, TcpListener::bind("127.0.0.1:0").unwrap()).unwrap()
+        let secrets = ClusterSecrets {
+            own: secret.to_owned(),
+            accepted: None,
+        };
+        Endpoint::new(&config, &secrets, TcpListener::bind("127.0.0.1:0").unwrap()).unwrap()
     }
 
     fn visit(host: &Endpoint, visitor: &Endpoint) -> (io::Result<()>, io::Result<Vec<u8>>) {

@@ -176,7 +176,12 @@ pub(super) fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
         .chain(bridges)
         .flat_map(|(password, tls)| [password, &tls.authorities, &tls.certificate, &tls.key]);
     let all = [&config.mqtt_password_file].into_iter().chain(of_links);
-    let all = all.chain(config.cluster.iter().map(|cluster| &cluster.secret_file));
+    let all = all.chain(
+        config
+            .cluster
+            .iter()
+            .flat_map(|one| [&one.secret_file, &one.accepted_secret_file]),
+    );
     let modules = config.transforms.iter().map(|one| one.file.as_path());
     let of_mirrors = config.mirrors.iter().flat_map(|mirror| {
         [
