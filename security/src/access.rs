@@ -224,6 +224,29 @@ impl Access {
         self.decide_mqtt(operation, client_id, is_match, is_match)
     }
 
+    /// Whether a rule explicitly denies what [`Access::allows_mqtt`] asks about.
+    #[must_use]
+    pub fn denies_mqtt(&self, operation: Operation, client_id: &str, topic: &str) -> bool {
+        let Self::ByRules {
+            index,
+            user,
+            address,
+        } = self
+        else {
+            return !matches!(self, Self::Everything);
+        };
+        let rules = index.rules(user, (ResourceType::Topic, PatternType::Literal));
+        let rules = rules.into_iter().flat_map(|rules| {
+            let rest = skip_while(rules, |acl| &*acl.name < MQTT_PREFIX);
+            rest.iter().map_while(|acl| Some((acl, acl.mqtt_filter()?)))
+        });
+        rules
+            .filter(|(acl, _)| acl.permission == Permission::Deny)
+            .filter(|(acl, _)| applies(acl, operation, *address))
+            .map(|(_, pattern)| substitute(pattern, user, client_id))
+            .any(|filter| filter.is_none_or(|one| matches(&one, topic)))
+    }
+
     /// Whether an MQTT client may subscribe. An ordinary filter needs some readable topic, and each
     /// delivery is checked. A shared one needs all its topics readable, because a message that goes
     /// to this member goes to no other.

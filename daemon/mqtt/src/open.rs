@@ -110,6 +110,9 @@ async fn open(
             .report_denial(shard, "CONNECT", Operation::Read, resource);
         return Err(ReasonCode::NotAuthorized);
     }
+    connection
+        .wait_for_quota(shard, &client_id, connect)
+        .await?;
     acquire(shard, connection, &client_id).await?;
     let resumed = match users::check_limits(shard, connection, &client_id, connect).await {
         Ok(_opening) => resume(shard, connection, &client_id, connect).await,

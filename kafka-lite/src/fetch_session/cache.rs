@@ -5,6 +5,7 @@
 //! Invariants        1. at most `sessions_max` sessions with `partitions_max` partitions together.
 //!                   2. `partitions` is the sum over all sessions.
 //!                   3. a session id is not 0 and not used twice at a time.
+//!                   4. only its owner sees or continues a session. Others evict it only when idle.
 //! Source            Kafka 4.3 `FetchSessionCache.tryEvict`, `FetchManager.newContext`.
 
 use std::collections::BTreeMap;
@@ -76,7 +77,10 @@ impl FetchSessions {
     ) -> Result<FetchContext, FetchSessionFault> {
         let is_full = request.session_epoch == SessionRequest::INITIAL_EPOCH;
         if is_full || request.session_epoch == SessionRequest::FINAL_EPOCH {
-            self.remove(request.session_id);
+            let named = self.sessions.get(&request.session_id);
+            if named.is_some_and(|session| session.owner == request.user) {
+                self.remove(request.session_id);
+            }
             let uses_topic_ids = request.uses_topic_ids;
             let kind = if is_full {
                 ContextKind::Full { uses_topic_ids }
@@ -86,6 +90,7 @@ impl FetchSessions {
             return Ok(FetchContext {
                 partitions: request.partitions,
                 kind,
+                user: request.user,
             });
         }
         self.continue_session(now_ms, request)
@@ -111,7 +116,7 @@ impl FetchSessions {
                 is_included: all(),
             }),
             ContextKind::Full { uses_topic_ids } => {
-                let session_id = self.create(now_ms, uses_topic_ids, &context.partitions, answers);
+                let session_id = self.create(now_ms, uses_topic_ids, context, answers);
                 Ok(SessionResponse {
                     session_id,
                     is_included: all(),
@@ -173,7 +178,10 @@ impl FetchSessions {
     ) -> Result<FetchContext, FetchSessionFault> {
         let session_id = request.session_id;
         let not_found = FetchSessionFault::SessionIdNotFound { session_id };
-        let session = self.sessions.get_mut(&session_id).ok_or(not_found)?;
+        let session = self.sessions.get_mut(&session_id);
+        let session = session
+            .filter(|session| session.owner == request.user)
+            .ok_or(not_found)?;
         if session.epoch != request.session_epoch {
             let (expected, got) = (session.epoch, request.session_epoch);
             return Err(FetchSessionFault::InvalidSessionEpoch {
@@ -198,6 +206,7 @@ impl FetchSessions {
             return Ok(FetchContext {
                 partitions,
                 kind: ContextKind::Sessionless,
+                user: request.user,
             });
         }
         if self.partitions > self.options.partitions_max {
@@ -209,6 +218,7 @@ impl FetchSessions {
         Ok(FetchContext {
             partitions,
             kind: ContextKind::Incremental { session_id, epoch },
+            user: request.user,
         })
     }
 
@@ -217,18 +227,19 @@ impl FetchSessions {
         &mut self,
         now_ms: i64,
         uses_topic_ids: bool,
-        partitions: &[FetchPartition],
+        context: &FetchContext,
         answers: &[PartitionAnswer],
     ) -> i32 {
+        let partitions = &context.partitions;
         if partitions.is_empty() {
             return 0;
         }
-        if !self.make_room(now_ms, partitions.len()) {
+        if !self.make_room(now_ms, context.user.as_deref(), partitions.len()) {
             self.is_limit_reached = self.options.sessions_max > 0;
             return 0;
         }
-        let mut session = Session::new(now_ms, uses_topic_ids);
-        session.update(partitions.to_vec(), &[]);
+        let mut session = Session::new(now_ms, context.user.clone(), uses_topic_ids);
+        session.update(partitions.clone(), &[]);
         for (partition, answer) in partitions.iter().zip(answers) {
             session.answer(partition, answer);
         }
@@ -240,14 +251,14 @@ impl FetchSessions {
     }
 
     /// Evicts until a session of this many partitions fits; false when nothing may go.
-    fn make_room(&mut self, now_ms: i64, partitions: usize) -> bool {
+    fn make_room(&mut self, now_ms: i64, user: Option<&str>, partitions: usize) -> bool {
         if self.options.sessions_max == 0 || partitions > self.options.partitions_max {
             return false;
         }
         while self.sessions.len() >= self.options.sessions_max
             || self.partitions + partitions > self.options.partitions_max
         {
-            let Some(session_id) = self.evictable(now_ms, partitions) else {
+            let Some(session_id) = self.evictable(now_ms, user, partitions) else {
                 return false;
             };
             self.remove(session_id);
@@ -255,9 +266,9 @@ impl FetchSessions {
         true
     }
 
-    /// The least recently used session if it is idle, else the smallest old one below the new one's
-    /// size.
-    fn evictable(&self, now_ms: i64, partitions: usize) -> Option<i32> {
+    /// The least recently used session if it is idle, else the user's smallest old one below the
+    /// new one's size.
+    fn evictable(&self, now_ms: i64, user: Option<&str>, partitions: usize) -> Option<i32> {
         let is_past =
             |time_ms: i64| now_ms.saturating_sub(time_ms) > limits::FETCH_SESSION_EVICTION_MS;
         let idle = self
@@ -270,7 +281,7 @@ impl FetchSessions {
         let old = self
             .sessions
             .iter()
-            .filter(|(_, session)| is_past(session.created_ms));
+            .filter(|(_, session)| session.owner.as_deref() == user && is_past(session.created_ms));
         let smallest = old.min_by_key(|(_, session)| session.len());
         smallest
             .filter(|(_, session)| session.len() < partitions)

@@ -48,6 +48,8 @@ pub struct ForgottenPartition {
 /// The session part of a Fetch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionRequest {
+    /// Who asks; `None` on a listener without authentication. Only its owner finds a session.
+    pub user: Option<Arc<str>>,
     /// Session id; 0 for none.
     pub session_id: i32,
     /// Session epoch; 0 starts a session, -1 wants none (and closes the one named).
@@ -73,6 +75,7 @@ pub struct FetchContext {
     /// Partitions to read, in order; the response keeps this order.
     pub partitions: Vec<FetchPartition>,
     pub(super) kind: ContextKind,
+    pub(super) user: Option<Arc<str>>,
 }
 
 /// Which rules the response follows.

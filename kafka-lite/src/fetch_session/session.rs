@@ -7,6 +7,7 @@
 //! Source            Kafka 4.3 `FetchSession`, `CachedPartition.maybeUpdateResponseData`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::error_code::ErrorCode;
 
@@ -32,6 +33,7 @@ struct Answered {
 /// One session.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
+    pub(super) owner: Option<Arc<str>>,
     pub(super) epoch: i32,
     pub(super) uses_topic_ids: bool,
     pub(super) created_ms: i64,
@@ -42,8 +44,9 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(now_ms: i64, uses_topic_ids: bool) -> Self {
+    pub(super) fn new(now_ms: i64, owner: Option<Arc<str>>, uses_topic_ids: bool) -> Self {
         Self {
+            owner,
             epoch: 1,
             uses_topic_ids,
             created_ms: now_ms,

@@ -25,6 +25,7 @@ fn wanted(topic: &str, partition: i32, fetch_offset: i64) -> FetchPartition {
 
 fn request(session_id: i32, session_epoch: i32, partitions: Vec<FetchPartition>) -> SessionRequest {
     SessionRequest {
+        user: None,
         session_id,
         session_epoch,
         uses_topic_ids: false,
@@ -353,4 +354,35 @@ fn ids_of_a_shard_keep_their_remainder_and_wrap() {
     let ids: Vec<i32> = (0..3).map(|_| start(&mut sessions, NOW, 1)).collect();
     assert_eq!(ids, [i32::MAX - 3, 4, 8]);
     assert!(ids.iter().all(|id| id % 4 == 0));
+}
+
+#[test]
+fn another_user_neither_finds_nor_ends_nor_evicts_a_session_in_use() {
+    let mut sessions = FetchSessions::new(FetchSessionOptions {
+        sessions_max: 1,
+        ..FetchSessionOptions::default()
+    });
+    let id = start(&mut sessions, NOW, 1);
+    let later = NOW + limits::FETCH_SESSION_EVICTION_MS + 1;
+    assert_eq!(
+        code(sessions.handle_request(later, request(id, 1, vec![]))),
+        0
+    );
+    let of_guest = |epoch| SessionRequest {
+        user: Some("guest".into()),
+        ..request(id, epoch, vec![wanted("a", 0, 0), wanted("a", 1, 0)])
+    };
+    for epoch in [2, 7] {
+        let found = code(sessions.handle_request(later, of_guest(epoch)));
+        assert_eq!(found, ErrorCode::FetchSessionIdNotFound.code());
+    }
+    for epoch in [SessionRequest::FINAL_EPOCH, SessionRequest::INITIAL_EPOCH] {
+        let context = sessions.handle_request(later, of_guest(epoch)).unwrap();
+        let response = sessions.handle_response(later, &context, &[quiet(), quiet()]);
+        assert_eq!(response.unwrap().session_id, 0);
+    }
+    assert_eq!(
+        code(sessions.handle_request(later, request(id, 2, vec![]))),
+        0
+    );
 }

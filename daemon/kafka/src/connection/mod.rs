@@ -9,11 +9,13 @@
 //!                   3. the descriptor is open as long as the reader task runs; it clears
 //!                      `descriptor` before it lets the socket go, so that nobody shuts down a
 //!                      descriptor that belongs to somebody else.
-//! Reading order     [`Connection`], `login`, `reader`, `writer`, `stall`, `crowding`, `admission`.
+//! Reading order     [`Connection`], `login`, `reader`, `writer`, `stall`, `crowding`, `admission`,
+//!                   `quota`.
 
 mod admission;
 mod crowding;
 mod login;
+mod quota;
 mod reader;
 mod rights;
 mod stall;
@@ -31,7 +33,7 @@ use std::time::{Duration, Instant};
 use access::Session;
 use kafka_lite::api::ApiKey;
 use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
-use node::shard::{ConnectionId, Shard};
+use node::shard::ConnectionId;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::sys::socket;
@@ -52,6 +54,8 @@ pub struct Connection {
     session: Session,
     /// The client has exceeded a quota: no request is taken before this time.
     throttled_until: Cell<Option<Instant>>,
+    /// The quota for which its last transfer was throttled, if any.
+    throttled_for: Cell<Option<Direction>>,
     descriptor: Cell<Option<RawFd>>,
     answers: RefCell<AnswerQueue>,
     frame_memory: RefCell<FrameMemory>,
@@ -119,6 +123,7 @@ impl Connection {
             id,
             session,
             throttled_until: Cell::new(None),
+            throttled_for: Cell::new(None),
             descriptor: Cell::new(Some(descriptor)),
             answers: RefCell::default(),
             frame_memory: RefCell::default(),
@@ -149,29 +154,6 @@ impl Connection {
     /// Who the client is and what it may do.
     pub(crate) fn session(&self) -> &Session {
         &self.session
-    }
-
-    /// Counts bytes against the client's quota. Above it, the next request has to wait.
-    pub(crate) fn charge(&self, shard: &Shard, direction: Direction, bytes: usize) {
-        let pause = self.session.charge(shard, direction, bytes);
-        if !pause.is_zero() {
-            let until = Instant::now().checked_add(pause);
-            self.throttled_until
-                .set(until.max(self.throttled_until.get()));
-        }
-    }
-
-    /// How much longer no request is taken.
-    fn throttle_time(&self) -> Duration {
-        let until = self.throttled_until.get();
-        until.map_or(Duration::ZERO, |until| {
-            until.saturating_duration_since(Instant::now())
-        })
-    }
-
-    /// The `throttle_time_ms` of a response that is sent now.
-    pub(crate) fn throttle_time_ms(&self) -> i32 {
-        i32::try_from(self.throttle_time().as_millis()).unwrap_or(i32::MAX)
     }
 
     /// Whether nothing more is read or written.

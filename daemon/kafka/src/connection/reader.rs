@@ -174,10 +174,20 @@ impl<'a> Reader<'a> {
         End::Close("invalid frame")
     }
 
-    /// Waits until the request may be taken in: answers in flight, other shards, memory.
+    /// Waits until the request may be taken in: quotas, answers in flight, other shards, memory.
     async fn wait_for_room(&self, frame_bytes: usize) -> Result<Reservation, End> {
         if self.connection.throttled_until.get().is_some() {
             Box::pin(self.wait_while_throttled()).await;
+        }
+        if peek_key(&self.buffer) == Some(ApiKey::Produce) {
+            let bytes = frame_bytes - LENGTH_PREFIX_BYTES;
+            // Before its memory is reserved, which others may need meanwhile.
+            if let Some(until) = self
+                .connection
+                .charge_produce(self.shard, &self.buffer, bytes)
+            {
+                Box::pin(self.connection.pause_until(until)).await;
+            }
         }
         while !self.connection.has_room() && !self.connection.is_closed() {
             self.connection.room.wait().await;

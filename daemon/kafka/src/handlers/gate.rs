@@ -35,16 +35,13 @@ pub(super) struct Epilogue {
 /// Checks a request and hands what is allowed of it to its handler.
 pub(crate) fn admit(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     let (connection, client_id) = (&request.connection, request.client_id().unwrap_or_default());
-    if request.key == ApiKey::Produce {
-        connection
-            .session()
-            .select_quota(shard, Direction::Produce, client_id);
-        connection.charge(shard, Direction::Produce, request.frame.len());
-    } else if request.key == ApiKey::Fetch {
+    if request.key == ApiKey::Fetch {
         connection
             .session()
             .select_quota(shard, Direction::Fetch, client_id);
-    } else if request.key != ApiKey::ApiVersions && shard.config().has_authentication() {
+    } else if !matches!(request.key, ApiKey::Produce | ApiKey::ApiVersions)
+        && shard.config().has_authentication()
+    {
         return check(shard, request, reply);
     }
     super::handle_request(shard, request, reply);

@@ -7,6 +7,7 @@
 //!                   2. no borrow of the core lives while another room is called.
 
 mod pacing;
+mod quota;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -443,6 +444,7 @@ impl MqttConnection {
     }
 
     fn enter(self: &Rc<Self>, shard: &Rc<Shard>, connect: &Connect, opened: open::Opened) {
+        self.charge_early_packets(shard);
         *self.client_id.borrow_mut() = opened.client_id;
         self.expiry_seconds.set(connect.session_expiry_seconds);
         let session = opened.session;

@@ -22,6 +22,7 @@ pub(crate) use self::read_ahead::ReadAhead;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::limits::FETCH_RESPONSE_BYTES_MAX;
@@ -37,6 +38,7 @@ use node::partition::ReadSignal;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::Reservation;
 use security::acl::Operation;
+use security::quota::Direction;
 use storage::disk::Clock;
 
 use self::read::{PartitionRead, ReadLimits, ReadOrder};
@@ -79,7 +81,11 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .with_fetch_sessions(|sessions| {
             sessions.handle_request(
                 shard.wall_clock_ms(),
-                session_request(request.version, &body),
+                session_request(
+                    request.version,
+                    &body,
+                    request.connection.session().user().cloned(),
+                ),
             )
         });
     let context = match context {
@@ -152,7 +158,11 @@ fn byte_count(bytes: i32) -> usize {
     usize::try_from(bytes).unwrap_or(0)
 }
 
-fn session_request(version: i16, body: &FetchRequest<'_>) -> SessionRequest {
+fn session_request(
+    version: i16,
+    body: &FetchRequest<'_>,
+    user: Option<Arc<str>>,
+) -> SessionRequest {
     let uses_topic_ids = version >= 13;
     let key = |name: &str, id: Uuid| {
         if uses_topic_ids {
@@ -182,6 +192,7 @@ fn session_request(version: i16, body: &FetchRequest<'_>) -> SessionRequest {
         }));
     }
     SessionRequest {
+        user,
         session_id: body.session_id,
         session_epoch: body.session_epoch,
         uses_topic_ids,
@@ -251,16 +262,28 @@ impl Fetch {
             if must_watch {
                 self.watch(reply.connection(), &signal);
             }
-            let Some((reads, reservation)) = self.read(reply.connection()).await else {
+            let Some((mut reads, reservation)) = self.read(reply.connection()).await else {
                 return;
             };
+            let is_empty = reads.iter().all(|read| read.pieces.is_empty());
+            if !is_empty
+                && !reply
+                    .connection()
+                    .quota_debt(&self.shard, Direction::Fetch)
+                    .is_zero()
+            {
+                // As in Kafka, the client gets its throttle time and no records.
+                for read in &mut reads {
+                    read.pieces.clear();
+                }
+                return answer::send(&self, reads, None, reply);
+            }
             let is_last = !must_watch || reply.connection().is_closed();
             let is_enough = self.is_enough(&reads, reservation.bytes().min(self.asked_bytes()));
             if is_last || is_enough || self.shard.is_stopping() {
                 self.read_ahead(reply.connection(), &reads);
                 return answer::send(&self, reads, Some(reservation), reply);
             }
-            let is_empty = reads.iter().all(|read| read.pieces.is_empty());
             let kept = is_empty.then_some(reads);
             drop(reservation);
             self.wait(&signal, &reply).await;
@@ -451,7 +474,7 @@ mod tests {
             ],
             ..FetchRequest::default()
         };
-        let partitions = session_request(12, &body).partitions;
+        let partitions = session_request(12, &body, None).partitions;
         let read: Vec<(i32, i64)> = partitions
             .iter()
             .map(|one| (one.partition, one.fetch_offset))

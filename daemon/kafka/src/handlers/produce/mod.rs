@@ -8,6 +8,7 @@
 //! Source            Kafka 4.x Produce 3–13; acks=0 has no answer, its faults close the connection.
 //! Reading order     [`handle`], [`outcomes`], [`pending`].
 
+mod mqtt_topics;
 mod outcomes;
 mod pending;
 
@@ -60,16 +61,20 @@ fn append_all(
     let partitions =
         topics.flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it)));
     for (place, (topic, partition)) in partitions.enumerate() {
-        let target = match fault {
-            Some(code) => Err(code),
-            None => resolve(shard, request, &topic.name, topic.topic_id, partition.index),
-        };
         let batch = partition
             .records
             .map(|part| request.bytes_of(part))
             .unwrap_or_default();
+        let target = match fault {
+            Some(code) => Err(code),
+            None => resolve(shard, request, &topic.name, topic.topic_id, partition.index),
+        };
+        let target = target.map_err(AppendFault::code).and_then(|location| {
+            mqtt_topics::check(shard, request.connection.session(), location, &batch)?;
+            Ok(location)
+        });
         match target {
-            Err(code) => outcomes.handle_append(place, Err(AppendFault::code(code))),
+            Err(fault) => outcomes.handle_append(place, Err(fault)),
             Ok(location) => {
                 let append = AppendRequest {
                     batch,

@@ -1,0 +1,70 @@
+//! The MQTT topics under which a Kafka producer's records would reach subscribers.
+//!
+//! Invariants        1. a topic that a header chooses needs the permission to publish to it.
+//!                   2. a topic that the operator's rule builds from the key needs only the right to
+//!                      the Kafka topic, but a denial of it holds.
+//!                   3. topics are found by the functions that delivery uses, so both agree.
+
+use std::sync::Arc;
+
+use kafka_lite::record_batch::{BatchReadError, BatchView, DecompressLimits, Record};
+use mqtt::mapping::{Mapping, Outgoing, OutgoingRule};
+use mqtt::record::StoredMessage;
+
+use crate::access::Access;
+use crate::acl::Operation;
+
+/// A producer has no MQTT client id. No topic contains this one, so rules with `%c` match nothing.
+const NO_CLIENT_ID: &str = "\0";
+
+/// A Kafka topic that MQTT subscribers read.
+#[derive(Clone, Copy, Debug)]
+pub struct SubscribedTopic<'a> {
+    name: &'a str,
+    rule: Option<&'a OutgoingRule>,
+}
+
+impl<'a> SubscribedTopic<'a> {
+    /// `None` if no rule of either direction names the topic.
+    #[must_use]
+    pub fn find(incoming: &Mapping, outgoing: &'a Outgoing, name: &'a str) -> Option<Self> {
+        let rule = outgoing.rule(name);
+        (rule.is_some() || incoming.may_make(name)).then_some(Self { name, rule })
+    }
+
+    /// The first MQTT topic in a batch to which the producer may not publish.
+    ///
+    /// # Errors
+    /// The records cannot be read, and therefore not be checked.
+    pub fn first_denied(
+        &self,
+        access: &Access,
+        batch: &BatchView<'_>,
+        limits: &DecompressLimits,
+    ) -> Result<Option<Arc<str>>, BatchReadError> {
+        let mut scratch = Vec::new();
+        for record in batch.records(limits, &mut scratch)? {
+            if let Some(topic) = self.denied(access, &record?) {
+                return Ok(Some(topic));
+            }
+        }
+        Ok(None)
+    }
+
+    fn denied(&self, access: &Access, record: &Record<'_>) -> Option<Arc<str>> {
+        // The value does not choose the topic, and would be copied.
+        let record = Record {
+            value: None,
+            ..*record
+        };
+        let by_header = StoredMessage::read(&record).map(|stored| stored.message.topic);
+        let by_rule = self.rule.and_then(|rule| rule.message(self.name, &record));
+        let by_rule = by_rule.map(|stored| stored.message.topic);
+        match by_header.filter(|topic| Some(topic) != by_rule.as_ref()) {
+            Some(topic) => {
+                (!access.allows_mqtt(Operation::Write, NO_CLIENT_ID, &topic)).then_some(topic)
+            }
+            None => by_rule.filter(|one| access.denies_mqtt(Operation::Write, NO_CLIENT_ID, one)),
+        }
+    }
+}
