@@ -7,8 +7,8 @@ import pytest
 
 from mqtt_client import PUBACK
 from support import Broker, wait_until
-from support.kafka import Connection, Record, batch, checked
-from support.secure import AUDIT, SecureConnection, SecureMqtt, Site, table
+from support.kafka import Connection, Record, batch
+from support.secure import AUDIT, SecureConnection, SecureMqtt, Site, set_quota, table
 
 pytestmark = pytest.mark.default
 
@@ -138,18 +138,6 @@ def test_a_mirror_forwards_the_trail_only_if_it_names_it(tmp_path):
             with Connection(centre.bootstrap) as reader:
                 records = wait_until(lambda: reader.read(f"named.{AUDIT}"), "the records")
             assert json.loads(records[0].value) == site.audit()[0]
-
-
-def set_quota(site, key, value, **entity):
-    parts = [
-        {"entity_type": kind.replace("_", "-"), "entity_name": name}
-        for kind, name in entity.items()
-    ]
-    ops = [{"key": key, "value": float(value or 0), "remove": value is None}]
-    with Connection(site.bootstrap) as operator:
-        checked(
-            operator.ask("AlterClientQuotas", 1, entries=[{"entity": parts, "ops": ops}]).entries[0]
-        )
 
 
 def test_the_most_specific_quota_throttles_its_client(site):

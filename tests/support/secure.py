@@ -14,7 +14,7 @@ from mqtt_client import CONNACK, Client, packet, string
 
 from . import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
 from .cluster import Cluster, Node
-from .kafka import Connection
+from .kafka import Connection, checked
 
 PASSWORD = "correct horse"
 AUDIT = "__sluice_audit"
@@ -141,6 +141,19 @@ class SecureCluster(Cluster):
 
     def make_node(self, directory, index, settings, host):
         return SecureNode(directory, index, settings, host)
+
+
+def set_quota(site, key, value, **entity):
+    """Sets a quota for `user`, `client_id` or both. None is the default, or removes the value."""
+    parts = [
+        {"entity_type": kind.replace("_", "-"), "entity_name": name}
+        for kind, name in entity.items()
+    ]
+    ops = [{"key": key, "value": float(value or 0), "remove": value is None}]
+    with Connection(site.bootstrap) as operator:
+        checked(
+            operator.ask("AlterClientQuotas", 1, entries=[{"entity": parts, "ops": ops}]).entries[0]
+        )
 
 
 class SecureConnection(Connection):
