@@ -14,7 +14,8 @@ use node::limit_events::Limit;
 use node::shard::{Protocol, Shard, ShardId};
 
 use super::limits::{
-    EVICTION_WAIT, EVICTION_WAIT_STEPS, LOGIN_QUEUE, LOGINS_MAX, LOGINS_PER_ORIGIN_MAX, PLACES_MIN,
+    EVICTION_WAIT, EVICTION_WAIT_STEPS, LOGIN_QUEUE, LOGINS_MAX, LOGINS_PER_ORIGIN_MAX,
+    LOGINS_PER_SHARD_MIN, PLACES_MIN,
 };
 use super::ticket::{ConnectionTicket, MAX_CONNECTIONS_PER_IP, OPEN_FILES};
 use super::{AccessService, Session};
@@ -25,7 +26,10 @@ static MQTT: LazyLock<SharedPlaces> = LazyLock::new(SharedPlaces::default);
 /// The login slots of one shard.
 pub(super) fn of_shard(shard_count: u16) -> Arc<Admission> {
     let share = |count: usize| count.div_ceil(usize::from(shard_count.max(1)));
-    let (all, per_origin) = (share(LOGINS_MAX).max(4), share(LOGINS_PER_ORIGIN_MAX));
+    let (all, per_origin) = (
+        share(LOGINS_MAX).max(LOGINS_PER_SHARD_MIN),
+        share(LOGINS_PER_ORIGIN_MAX),
+    );
     Admission::new(&LOGIN_QUEUE, all, per_origin)
 }
 

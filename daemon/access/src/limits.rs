@@ -8,8 +8,12 @@ use node::limit_events::Limit;
 /// take 10 MiB at most. Further connections wait and are not read.
 pub(crate) const LOGINS_MAX: usize = 128;
 
-/// Those of them that come from one address. With the delay of 3 s, one address gets about ten
-/// guesses a second. Further connections wait.
+/// Logins in progress that a shard allows however many shards there are. It takes as many addresses
+/// to stall them all.
+pub(crate) const LOGINS_PER_SHARD_MIN: usize = 32;
+
+/// Logins in progress that come from one address. With the delay of 3 s, one address gets about
+/// ten guesses a second. Further connections wait.
 pub(crate) const LOGINS_PER_ORIGIN_MAX: usize = 32;
 
 /// Connections that may be open before their login, however low the limit on all connections is: a

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
@@ -65,8 +66,12 @@ pub(super) fn total_limit(process: &Process, protocol: Protocol) -> (&'static Li
 
 impl ConnectionTicket {
     /// Counts a client whose bytes pass between this shard and another node; `None` at a limit.
-    pub fn for_relayed(shard: &Shard, address: IpAddr, protocol: Protocol) -> Option<Self> {
-        let issued = Self::issue(shard.process(), address, protocol, shard.id());
+    pub async fn for_relayed(
+        shard: &Rc<Shard>,
+        address: IpAddr,
+        protocol: Protocol,
+    ) -> Option<Self> {
+        let issued = super::admission::issue_ticket(shard, address, protocol, shard.id()).await;
         let reported = issued.inspect_err(|(limit, value)| {
             limit.reached(format_args!("relayed client {address}, limit {value}"));
             shard.metrics().count_connection_refused();

@@ -156,7 +156,8 @@ async fn accept_all(shard: Rc<Shard>, listener: TcpListener, node_id: i32) {
 
 /// Copies bytes in both directions until either end closes or the node goes down.
 async fn relay(shard: Rc<Shard>, socket: TcpStream, peer: SocketAddr, node_id: i32) {
-    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka) else {
+    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka).await
+    else {
         return;
     };
     let _slower: io::Result<()> = socket.set_nodelay(true);
@@ -196,7 +197,8 @@ async fn serve_relayed(shard: Rc<Shard>, client: RelayedClient, mut tunnel: Tunn
     let Ok(peer) = client.address.parse::<SocketAddr>() else {
         return;
     };
-    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka) else {
+    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka).await
+    else {
         return;
     };
     if shard.is_stopping() || shard.config().is_witness || tunnel.accept().await.is_err() {

@@ -209,7 +209,7 @@ async fn admit(
     if session.is_restricted() {
         access::audit::enable();
     }
-    let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip(), Protocol::Mqtt)?;
+    let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip(), Protocol::Mqtt).await?;
     if session.listener.takes_passwords() || session.uses_password_file(shard, Protocol::Mqtt) {
         session.take_place(shard, Protocol::Mqtt, tunnel.stream.descriptor());
     }
