@@ -1,8 +1,8 @@
 //! The MQTT topics under which a Kafka producer's records would reach subscribers.
 //!
 //! Invariants        1. a topic that a header chooses needs the permission to publish to it.
-//!                   2. a topic that the operator's rule builds from the key needs only the right to
-//!                      the Kafka topic, but a denial of it holds.
+//!                   2. a topic that the operator's rule builds from the key needs only the right
+//!                      to the Kafka topic, but a denial of it holds.
 //!                   3. topics are found by the functions that delivery uses, so both agree.
 
 use std::sync::Arc;
