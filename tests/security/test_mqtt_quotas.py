@@ -3,10 +3,9 @@
 import time
 
 import pytest
-from test_audit_and_quotas import set_quota
 
 from mqtt_client import PUBACK, Client
-from support.secure import SecureMqtt
+from support.secure import SecureMqtt, set_quota
 
 SESSION = {"clean": False, "session_expiry": 600}
 
