@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import hashlib
+import http.client
 import json
 import os
 import socket
@@ -120,7 +121,26 @@ def test_a_waiting_fetch_gets_nothing_after_its_rule_is_deleted(site):
     site.audited(event="denied", user="ada", request="Fetch")
 
 
-def test_an_upload_fails_if_its_user_is_deleted_before_its_end(site):
+def test_an_admin_connection_is_closed_with_its_login_and_no_other(site):
+    def ask(connection, user):
+        login = base64.b64encode(f"{user}:{PASSWORD}".encode()).decode()
+        connection.request("GET", "/cluster", headers={"Authorization": f"Basic {login}"})
+        response = connection.getresponse()
+        response.read()
+        return response.status
+
+    site.add_user("root")
+    address = (site.host, site.ports["admin"])
+    ada, root = (http.client.HTTPSConnection(*address, context=site.context()) for _ in range(2))
+    # The connection of root is the older one, so it would time out first.
+    assert (ask(root, "root"), ask(ada, "ada")) == (200, 403)
+    site.cli("user", "disconnect", "ada")
+    with contextlib.suppress(OSError):
+        assert ada.sock.recv(1) == b""
+    assert ask(root, "root") == 200
+
+
+def test_an_upload_fails_if_its_rule_is_deleted_before_its_end(site):
     site.allow("ada", "alter", "--cluster")
     login = base64.b64encode(f"ada:{PASSWORD}".encode()).decode()
     plain = socket.create_connection((site.host, site.ports["admin"]), 60)
@@ -128,7 +148,7 @@ def test_an_upload_fails_if_its_user_is_deleted_before_its_end(site):
         head = f"Authorization: Basic {login}\r\nContent-Length: 3\r\nExpect: 100-continue"
         upload.sendall(f"POST /transforms HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\n".encode())
         assert b"100 Continue" in upload.recv(1000)
-        site.cli("user", "delete", "ada")
+        site.cli("acl", "delete", "--user", "ada")
         upload.sendall(b"{}\n")
         assert b"users or ACLs have changed" in upload.recv(1000)
 

@@ -20,7 +20,7 @@ mod users;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use kafka_lite::catalog::CatalogSnapshot;
 use node::admission::Admission;
@@ -29,6 +29,7 @@ use node::shard::service::Service;
 use runtime::notify::Notify;
 use security::access::AclIndex;
 use security::{acl, revocation, user};
+use tokio::sync::watch;
 
 pub use self::chain::ClientChain;
 pub use self::client::Client;
@@ -41,6 +42,9 @@ type VersionedIndex = Option<(u64, Arc<AclIndex>)>;
 
 /// The index that a shard has built last; the others share it.
 static NEWEST_INDEX: Mutex<VersionedIndex> = Mutex::new(None);
+
+/// Signals to the control thread that shard 0 may have learnt of revoked logins.
+static REVOCATIONS: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
 
 /// What access control keeps on one shard.
 pub struct AccessService {
@@ -115,6 +119,14 @@ pub fn close_revoked_connections(shard: &Rc<Shard>) {
     for service in shard.services() {
         service.handle_rights_changed(shard);
     }
+    if shard.id() == 0 {
+        REVOCATIONS.send_replace(());
+    }
+}
+
+/// Changes whenever a connection of the control thread has to ask shard 0 whether it is revoked.
+pub fn watch_revocations() -> watch::Receiver<()> {
+    REVOCATIONS.subscribe()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -192,6 +192,7 @@ pub(super) async fn guard(
         let line = "this listener needs a valid user name and password, or a client certificate\n";
         return (StatusCode::UNAUTHORIZED, challenge, line).into_response();
     };
+    *peer.last_login() = client.is_restricted().then(|| client.clone());
     let mut caller = Caller {
         client,
         access,

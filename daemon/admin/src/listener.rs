@@ -7,6 +7,7 @@
 //!                      authenticated, a connection is subject to `node::admission` instead.
 //!                   2. none is open for longer than [`ADMIN_CONNECTION_TIMEOUT`], so that silent
 //!                      ones do not keep others out.
+//!                   3. a connection is closed when the login of its last request is revoked.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -16,8 +17,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 
+use access::Client;
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Fuse};
 use node::admission::{Admission, Applicant, SLOT_CHECK_INTERVAL};
 use node::limit_events::Limit;
 use node::shard::control::Control;
@@ -68,12 +72,20 @@ pub(super) struct Peer {
     /// Of its certificate; set by the handshake.
     pub(super) common_name: Arc<OnceLock<String>>,
     standing: Arc<Mutex<Standing>>,
+    last_login: Arc<Mutex<Option<Client>>>,
     permits: Arc<Semaphore>,
 }
 
 impl Peer {
     pub(super) fn standing(&self) -> MutexGuard<'_, Standing> {
         self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The client of its latest request that logged in.
+    pub(super) fn last_login(&self) -> MutexGuard<'_, Option<Client>> {
+        self.last_login
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The client has authenticated, or need not: waits until its connection may be served.
@@ -132,6 +144,7 @@ impl Listener for AdminListener {
             standing: Arc::new(Mutex::new(Standing::Unauthenticated {
                 _applicant: Arc::clone(&applicant),
             })),
+            last_login: Arc::default(),
             permits: Arc::clone(&self.permits),
         };
         let (own_peer, served) = (peer.clone(), self.served.clone());
@@ -141,7 +154,9 @@ impl Listener for AdminListener {
                 false => Transport::Failed,
             }
         };
+        let control = self.served.as_ref().map(|(_, control)| Arc::clone(control));
         let connection = AdminConnection {
+            revoked: wait_until_revoked(peer.clone(), control).boxed().fuse(),
             stream: Transport::Waiting(Box::pin(transport)),
             peer,
             unserved_peer: Some(address),
@@ -152,6 +167,19 @@ impl Listener for AdminListener {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+}
+
+async fn wait_until_revoked(peer: Peer, control: Option<Arc<Control>>) {
+    let mut revocations = access::watch_revocations();
+    while revocations.changed().await.is_ok() {
+        let client = peer.last_login().clone();
+        if let Some((client, control)) = client.zip(control.as_ref()) {
+            let asked = control.ask(0, move |shard| client.is_revoked(shard));
+            if matches!(asked.await, Ok(true)) {
+                return;
+            }
+        }
     }
 }
 
@@ -176,10 +204,11 @@ pub(super) struct AdminConnection {
     /// routine and not reported.
     unserved_peer: Option<SocketAddr>,
     end: Pin<Box<Sleep>>,
+    revoked: Fuse<BoxFuture<'static, ()>>,
 }
 
 impl AdminConnection {
-    /// What the stream says; when it says nothing, whether the time is over.
+    /// What the stream says; when it says nothing, whether the login or the time is over.
     fn or_end<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -187,6 +216,9 @@ impl AdminConnection {
     ) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             return polled;
+        }
+        if self.revoked.poll_unpin(context).is_ready() {
+            return Poll::Ready(Err(ErrorKind::PermissionDenied.into()));
         }
         ready!(self.end.as_mut().poll(context));
         if let Some(peer) = self.unserved_peer.take() {
