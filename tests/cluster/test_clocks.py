@@ -224,7 +224,7 @@ def test_a_rolling_upgrade_stays_healthy_and_expires_once_a_majority_sends_clock
     second.program = third.program = Path(old).resolve()
     cluster.start()
     wait_for_health(first, healthy=True, time_agreed=False, clocks_unreported=[2, 3])
-    assert "older release" in first.cli("status", check=False).stdout
+    assert "older release" in first.status_text()
     expired = add_expired(cluster, first)
     time.sleep(20 * CHECK_SECONDS)
     assert values(cluster, expired) == [b"old"]

@@ -79,7 +79,7 @@ def test_a_copy_of_a_single_node_waits_for_a_silent_seed_and_says_so(make_cluste
     second.spawn()
     wait_for_line(second, "may run on a copy")
     wait_until(lambda: first.rpc_address in second.admin("GET", "/readyz")[1], "the reason")
-    assert f"waiting for {first.rpc_address}" in second.cli("status", check=False).stdout
+    assert f"waiting for {first.rpc_address}" in second.status_text()
     first.resume()
     assert exit_code(second) == REFUSED
 

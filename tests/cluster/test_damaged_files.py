@@ -162,7 +162,7 @@ def test_a_node_that_discards_its_last_commit_waits_for_all_others_and_says_so(s
             ]
 
         wait_until(waits_for_intact_node, "the victim to wait for node 1 alone")
-        status = site.victim.cli("status", check=False).stdout
+        status = site.victim.status_text()
         assert "may have lost records" in status, status
     assert site.victim.metrics().total("sluice_cluster_replicas_suspect") >= 2
     site.assert_nothing_is_lost()
@@ -229,7 +229,7 @@ def test_a_node_says_that_it_waits_for_a_copy_of_the_controller_log(site):
     site.victim.stop()
     site.path("controller").unlink()
     site.victim.spawn()
-    wait_until(lambda: "waiting for a copy" in site.victim.cli("status", check=False).stdout, "it")
+    wait_until(lambda: "waiting for a copy" in site.victim.status_text(), "it")
     site.lagging.spawn()
     site.assert_nothing_is_lost()
 

@@ -103,7 +103,7 @@ def test_a_minority_is_not_ready_and_says_why(make_cluster):
     assert first.is_ready()
     status = first.cli("status", check=False)
     assert status.returncode == 1
-    assert "(node 3)" in status.stdout
+    assert "(node 3)" in first.status_text()
 
     second.pause()
     wait_until(lambda: not first.is_ready(), "the minority to be noticed")

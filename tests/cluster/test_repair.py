@@ -128,7 +128,7 @@ def test_a_leader_that_reads_a_corrupt_batch_hands_over_and_is_repaired(make_clu
     assert leader.metrics().total("sluice_cluster_repairs_total", kind="log") == 1
     assert "replica is corrupt" in leader.log()
     assert "repaired the replica from its leader" in leader.log()
-    assert "repaired: 1 log" in leader.cli("status", check=False).stdout
+    assert "repaired: 1 log" in leader.status_text()
     assert_intact(cluster)
 
 
@@ -388,7 +388,7 @@ def test_a_disk_that_keeps_corrupting_data_loses_its_leaderships(make_cluster):
         wait_for_repair(node, count=count)
     cluster.leader("other", among=cluster.others(node))
     assert node.metrics().total("sluice_cluster_disk_failing") == 1
-    assert "the disk keeps corrupting data" in node.cli("status", check=False).stdout
+    assert "the disk keeps corrupting data" in node.status_text()
     assert_intact(cluster)
 
 

@@ -172,7 +172,7 @@ def test_a_restored_primary_does_not_lead_without_what_its_standby_has(make_clus
     second.spawn()
 
     def advice():
-        return "promote the standby" in first.cli("status", "--output", "json", check=False).stdout
+        return "promote the standby" in first.status_text()
 
     wait_until(advice, "the advice")
     kill(first, second)
@@ -192,7 +192,7 @@ def test_a_primary_with_a_corrupt_journal_advises_a_promotion(make_cluster):
     first.spawn()
 
     def advises(node):
-        return "promote the standby" in node.cli("status", "--output", "json", check=False).stdout
+        return "promote the standby" in node.status_text()
 
     wait_until(lambda: advises(first) and advises(second), "the advice")
     first.kill()

@@ -170,7 +170,7 @@ def test_status_fits_a_screen_and_its_exit_code_follows_the_mirror(tmp_path):
     centre = Broker(tmp_path / "centre")
     with Broker(tmp_path / "gateway", tables=plain_mirror(centre.bootstrap)) as gateway:
         gateway.cli("produce", "readings", stdin="1\n2\n")
-        wait_until(lambda: "lag 2 records" in gateway.cli("status", check=False).stdout, "the lag")
+        wait_until(lambda: "lag 2 records" in gateway.status_text(), "the lag")
         wait_until(lambda: report("status", gateway)[0] == 1, "the link to fail")
         lines = gateway.cli("status", check=False).stdout.splitlines()
         assert max(map(len, lines)) <= 100

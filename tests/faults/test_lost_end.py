@@ -31,7 +31,7 @@ def test_lost_commits_are_reported(tmp_path, kind):
         damage(ring, kind, ring.read_bytes().index(b"late") // 512 * 512)
         broker.start()
         assert "the journal has lost its end" in broker.log()
-        assert "the newest records are gone" in broker.cli("status", check=False).stdout
+        assert "the newest records are gone" in broker.status_text()
         with Connection(broker.bootstrap) as connection:
             assert [record.value for record in connection.read("t")] == [b"early"]
         write(broker, b"again")
@@ -50,4 +50,4 @@ def test_a_log_that_has_lost_large_batches_halts_and_names_their_offsets(tmp_pat
         damage(segment, "zeroed", segment.read_bytes().index(b"late"))
         broker.start()
         assert "got log end offset 1" in broker.log()
-        assert "1 partition halted" in broker.cli("status", check=False).stdout
+        assert "1 partition halted" in broker.status_text()

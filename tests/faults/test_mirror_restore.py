@@ -159,10 +159,14 @@ def test_the_backlog_of_a_deleted_topic_is_counted_logged_and_shown(mirrored):
         "SLUICE_BROKERS": gateway.bootstrap,
         "SLUICE_ADMIN": f"127.0.0.1:{gateway.admin_port}",
     }
-    assert "40 missing records" in run_sluice("status", variables=variables, check=False).stdout
+
+    def verdict():
+        return run_sluice("status", "--output", "json", variables=variables, check=False)
+
+    assert "40 missing records" in verdict().stdout and verdict().returncode == 1
     gateway.kill()
     gateway.start()
-    wait_for(lambda: "40 missing" in run_sluice("status", variables=variables, check=False).stdout)
+    wait_for(lambda: "lost 40 records" in verdict().stdout)
 
 
 @pytest.mark.default

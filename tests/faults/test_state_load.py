@@ -84,7 +84,7 @@ def test_a_corrupt_state_stops_the_mirror_and_the_status_says_so(gateway, centre
     produce(gateway, "events", ["c"])
     wait_until(lambda: gateway.metrics().total(UNAVAILABLE) == 1, "the metric")
     status = gateway.cli("status", check=False)
-    assert status.returncode != 0 and "failed to load" in status.stdout, status
+    assert status.returncode != 0 and "failed to load" in gateway.status_text(), status
     assert texts(read(centre, "events")) == ["a", "b"]
 
 
@@ -144,7 +144,7 @@ def test_the_status_names_a_skipped_retained_message(gateway):
     segment.write_bytes(segment.read_bytes().replace(b"closed", b"cloned"))
     gateway.start()
     wait_until(lambda: gateway.metrics().total("sluice_state_batches_skipped") == 1, "the metric")
-    assert "were skipped" in gateway.cli("status", check=False).stdout
+    assert "were skipped" in gateway.status_text()
 
 
 def test_groups_are_not_listed_in_part(gateway):

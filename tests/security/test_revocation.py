@@ -285,7 +285,7 @@ def test_a_node_that_is_cut_off_takes_no_change_and_none_after_a_restart_serves(
 
         standby.stop()
         standby.start()
-        assert "secured listeners are closed" in standby.cli("status", check=False).stdout
+        assert "secured listeners are closed" in standby.status_text()
         assert standby.https("GET", "/cluster", "ada") == 503
         with SecureConnection(standby.address("scram")) as early:
             assert not is_served(early)

@@ -166,6 +166,10 @@ class Broker:
         """Runs a client command, such as `topic list`, against this broker."""
         return run_sluice(*arguments, stdin=stdin, variables=self.client_variables(), check=check)
 
+    def status_text(self) -> str:
+        """The output of `sluice status` on one line: where it wraps depends on the host name."""
+        return " ".join(self.cli("status", check=False).stdout.split())
+
     def _get(self, path: str) -> str:
         status, body = self.admin("GET", path)
         if status != 200:

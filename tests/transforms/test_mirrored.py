@@ -160,7 +160,7 @@ def test_a_failing_record_and_a_paused_transform_send_nothing_untransformed(tmp_
         deploy(gateway, "thin", "probe", f"{ON_MIRROR} --var SUFFIX=!")
         gateway.cli("transform", "pause", "thin")
         produce(gateway, "raw", ["a", "panic secret", "b"])
-        wait_until(lambda: "it is paused" in gateway.cli("mirror", "status").stdout, "the fault")
+        wait_until(lambda: "it is paused" in gateway.admin("GET", "/mirrors")[1], "the fault")
         assert read(centre, "raw") == []
         gateway.cli("transform", "resume", "thin")
         assert read_until(centre, "raw", "b!") == ["a!", "b!"]
@@ -184,7 +184,7 @@ def test_a_renamed_mirror_holds_the_topic_back_until_the_transform_follows(tmp_p
         gateway.tables = gateway.tables.replace('"hq"', '"central"')
         gateway.start()
         produce(gateway, "raw", ["a"])
-        wait_until(lambda: "not configured" in gateway.cli("mirror", "status").stdout, "the fault")
+        wait_until(lambda: "not configured" in gateway.admin("GET", "/mirrors")[1], "the fault")
         assert "not configured" in gateway.cli("transform", "list").stdout
         deploy(gateway, "thin", "probe", "-i raw --on mirror --mirror central --var SUFFIX=!")
         assert read_until(centre, "raw", "a!") == ["a!"]
