@@ -198,19 +198,21 @@ def test_cards_and_plots_show_the_same_figures_on_a_node_that_leads_nothing(tmp_
                 assert card == plot != "0"
 
 
-def test_lag_in_bytes_leaves_out_what_was_delivered(tmp_path):
+# Small batches stay in the append buffer, and large ones go to the segment at once.
+@pytest.mark.parametrize(("delivered", "waiting"), [(200, 200), (500_000, 70_000)])
+def test_lag_in_bytes_leaves_out_what_was_delivered(tmp_path, delivered, waiting):
     with (
         Broker(tmp_path / "centre") as centre,
         Broker(tmp_path / "gateway", tables=mirror(centre)) as gateway,
     ):
         gateway.cli("topic", "create", "raw")
         for _ in range(20):
-            produce(gateway, "raw", ["x" * 100_000])
+            produce(gateway, "raw", ["x" * delivered])
         wait_until(lambda: gateway.metrics().total("sluice_mirror_records_total") == 20, "them")
         gateway.cli("mirror", "pause", "hq")
-        produce(gateway, "raw", ["x" * 200])
+        produce(gateway, "raw", ["x" * waiting])
         wait_until(lambda: gateway.metrics().total("sluice_mirror_lag_records") == 1, "the lag")
-        assert 200 < gateway.metrics().total("sluice_mirror_lag_bytes") < 400
+        assert waiting < gateway.metrics().total("sluice_mirror_lag_bytes") < waiting + 200
 
 
 def test_a_retained_message_counts_once(broker):
