@@ -146,6 +146,12 @@ def test_an_expiry_shows_everywhere(tmp_path, days, verdict, words):
             assert problem in broker.admin("GET", "/")[1]
             left = broker.metrics().total(EXPIRY, key="tls.certificate") - time.time()
             assert round(left / 86400) == days
+            wait_until(
+                lambda: (
+                    problem in centre.cli("fleet", "status", "--output", "json", check=False).stdout
+                ),
+                "the record",
+            )
     assert problem in finding(broker, "certificates", *doctor)["detail"]
 
 

@@ -172,7 +172,7 @@ pub(super) fn examine(
         checks.extend(disk::examine(config));
         checks.push(permissions(config, target.config.is_none()));
         checks.extend(ports::examine(config, broker));
-        checks.extend(listeners::examine(config, broker));
+        checks.extend(listeners::examine(config));
         checks.extend(remote::examine(config, broker));
     }
     checks
