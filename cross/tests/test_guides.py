@@ -5,6 +5,8 @@ as an ordinary user who may use sudo.
 """
 
 import contextlib
+import json
+import re
 import shlex
 import shutil
 
@@ -72,11 +74,11 @@ class Machine(Container):
         shutil.copy(source.home / path, self.home / path)
         self.run("chown -R pi: /home/pi")
 
-    def join(self, source, site):
+    def join(self, source, site, flags=""):
         bundle = f"{site}/{self.name}.tar"
         if source is not self:
             self.receive(source, bundle)
-        return self.type(JOIN.replace("plant-7/gw1.tar", bundle))
+        return self.type(JOIN.replace("plant-7/gw1.tar", f"{bundle} {flags}"))
 
 
 @pytest.fixture
@@ -131,6 +133,18 @@ def expect_members(one, count):
     one.wait_for(f"[ $(sluice cluster members | grep -c :33145) = {count} ]; sluice cluster health")
 
 
+def expect_all_well(one):
+    def findings():
+        checks = json.loads(one.try_typing("sluice status --output json").stdout)["checks"]
+        # The containers share the clock and the disk of this machine.
+        found = [check for check in checks if check["status"] != "ok"]
+        return [check for check in found if not re.search("clock| are free", check["detail"])]
+
+    with contextlib.suppress(TimeoutError):
+        wait_until(lambda: not findings(), "a healthy site")
+    assert not (found := findings()), json.dumps(found)
+
+
 def use_local_commands(gateways):
     gateways[0].type(f"sluice topic create sensors -p {len(gateways)}")
     for one in gateways:
@@ -162,6 +176,8 @@ def test_three_gateways_in_ten_commands_then_a_replacement_and_a_fourth(gateway,
     assert modes.splitlines() == ["root:sluice 640", "root:sluice 640", "root:root 644"]
     expect_members(gw1, 3)
     use_local_commands(gateways)
+    expect_all_well(gw3)
+    assert "kafka.example.com" in gw3.try_typing("sudo sluice doctor").stdout
 
     gw2.__exit__()
     replacement = gateway("gw2")
@@ -177,6 +193,7 @@ def test_three_gateways_in_ten_commands_then_a_replacement_and_a_fourth(gateway,
     gw1.type(PUBLISH.replace("21.5", "23.5").replace("gw2", "gw4"))
     expect_at_centre(centre, "plant-7", "23.5")
     assert gw4.type("sluice consume sensors -o start:end").count("from-") == 9
+    expect_all_well(gw4)
     assert [one.service("NRestarts") for one in (gw1, replacement, gw3, gw4)] == ["0"] * 4
 
 
@@ -191,9 +208,15 @@ def test_two_gateways_and_a_witness_survive_the_loss_of_a_gateway(gateway, centr
     gw1.type(LET_IN + publish)
     use_local_commands([gw1, gw2])
     expect_members(gw1, 3)
+    expect_all_well(gw1)
     gw1.run("systemctl stop sluice")
     gw1.wait_for(publish.replace("21.5", "22.5"))
     expect_at_centre(centre, "plant-8", "22.5")
+
+    gw1.type("head -c 32 /dev/urandom | base64 >plant-8/cluster.secret; sluice site init plant-8")
+    for one in (gw1, gw2, panel):
+        one.join(gw1, "plant-8", "--force")
+    expect_members(gw1, 3)
 
 
 def test_a_single_gateway_grows_and_keeps_its_records_and_users(gateway, centre):

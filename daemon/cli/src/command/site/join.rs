@@ -91,15 +91,8 @@ impl JoinArguments {
             return Ok(());
         }
         let installed = fs::read_to_string(directory.join(SECRET)).ok();
-        let is_known = |secret: &String| {
-            let mut lines = bundle
-                .0
-                .get(SECRET)
-                .into_iter()
-                .flat_map(|text| text.lines());
-            lines.any(|line| !line.is_empty() && secret.lines().any(|old| old == line))
-        };
-        if installed.is_some_and(|secret| !is_known(&secret)) {
+        let new = bundle.0.get(SECRET).map(|secret| secret.trim());
+        if installed.is_some_and(|old| Some(old.trim()) != new) {
             return Err(
                 "this machine has the secret of another site, and would lose its cluster; \
                         to replace the secret, add --force"
