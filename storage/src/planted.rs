@@ -10,6 +10,10 @@ pub(crate) enum Bug {
     CompactedFilesTrusted,
     /// A missing journal head counts as the first start of this release.
     MissingHeadIgnored,
+    /// A start flushes only the ring file in which the commits of a killed process end.
+    OnlyLastRingFileFlushed,
+    /// A start believes a checkpoint about an active segment whose records are all deleted.
+    DeletedSegmentReopened,
     /// A checkpoint of a later release counts as corrupt.
     NewerFormatIsCorrupt,
 }

@@ -249,7 +249,14 @@ impl ReplayedLog {
     pub(crate) fn asks_files(&self) -> bool {
         let start = self.checkpoint.log_start_offset;
         let mut closed = self.checkpoint.closed.iter();
-        self.mentioned || closed.any(|closed| closed.next_offset <= start)
+        // The active segment is closed and removed once all its records are below the start.
+        let is_active_deleted = self.checkpoint.segments_end_offset <= start
+            && self
+                .checkpoint
+                .active
+                .is_some_and(|(_, bytes, _)| bytes > 0);
+        let is_active_deleted = is_active_deleted && !planted!(DeletedSegmentReopened);
+        self.mentioned || is_active_deleted || closed.any(|closed| closed.next_offset <= start)
     }
 
     /// Lowest offset from which on the checkpoint's segments and producers may be gone: by a cut

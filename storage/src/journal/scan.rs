@@ -90,14 +90,18 @@ pub(crate) async fn scan_ring<D: Disk>(
     let files = open_files(disk, directory).await?;
     let mut scan = Scanner::new(disk, directory, files);
     let mut cursor = scan.find_start(&start).await?;
+    // The file before the current one, and the first commit after it.
+    let mut previous = None;
     loop {
         match scan.read_commit(&mut cursor, apply).await? {
             Found::Commit => {}
             Found::Rejected => return Err(scan.newer(cursor.place, "an unknown kind of entry")),
             Found::Nothing => {
+                let place = cursor.place;
                 if !scan.go_to_next_file(&mut cursor).await? {
                     break;
                 }
+                previous = Some((place, cursor.number));
             }
         }
     }
@@ -106,11 +110,20 @@ pub(crate) async fn scan_ring<D: Disk>(
         let expected = format!("acknowledged commit {}", cursor.number);
         return Err(scan.damaged(&cursor, &expected));
     }
-    if cursor.number > start.number
-        && let Some(file) = scan.files.get(cursor.place)
-    {
-        // The process may have died while the last commit was being written.
-        disk.sync(&file.file).await?;
+    if cursor.number > start.number {
+        // The process may have died while its last commits were being written, even to two files.
+        let in_flight = limits::COMMITS_IN_FLIGHT_MAXIMUM as u64;
+        let previous = previous.filter(|(_, first)| cursor.number - first < in_flight);
+        let previous = previous.filter(|_| !planted!(OnlyLastRingFileFlushed));
+        for place in previous
+            .map(|(place, _)| place)
+            .into_iter()
+            .chain([cursor.place])
+        {
+            if let Some(file) = scan.files.get(place) {
+                disk.sync(&file.file).await?;
+            }
+        }
     }
     Ok(ScannedRing {
         files: scan.files,

@@ -179,6 +179,11 @@ impl MemoryDisk {
             .insert(path.to_owned(), Rc::new(RefCell::new(content)));
     }
 
+    /// Makes `bytes` what a power cut would leave of a file.
+    pub(crate) fn set_durable(&self, path: &str, bytes: &[u8]) {
+        self.files.borrow()[path].borrow_mut().durable = bytes.to_vec();
+    }
+
     pub(crate) fn paths(&self) -> Vec<String> {
         self.files.borrow().keys().cloned().collect()
     }

@@ -294,3 +294,31 @@ fn a_missing_head_that_is_ignored_is_found() {
     let test = a_missing_head_does_not_hide_an_older_journal;
     assert_found(Bug::MissingHeadIgnored, "[unnoticed loss]", test);
 }
+
+#[test]
+fn a_start_flushes_what_a_killed_process_wrote_to_the_file_before_the_last() {
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::open(&disk, member());
+    let log = new_log(&harness, 1);
+    let mut versions = Vec::new();
+    let next_file = || disk.content("journal/shard-000/ring-0001.journal");
+    while !next_file().is_some_and(|bytes| bytes.starts_with(b"SLJ1")) {
+        versions.push(disk.content(RING).unwrap());
+        write(&mut harness, &log, &[20_000]);
+    }
+    // The last commit of the first file and the first of the second were in flight together.
+    disk.set_durable(RING, &versions[versions.len() - 2]);
+    let (mut harness, log) = reopened(&disk, member());
+    write(&mut harness, &log, &[10]);
+    disk.lose_power();
+    let opened = Harness::try_open(&disk, member());
+    let end = opened.map(|harness| harness.engine.log(key(1)).unwrap().log_end_offset());
+    let end = end.map_err(|error| error.to_string());
+    assert!(end == Ok(log.log_end_offset()), "[loss] {end:?}");
+}
+
+#[test]
+fn a_start_that_flushes_only_the_last_file_is_found() {
+    let test = a_start_flushes_what_a_killed_process_wrote_to_the_file_before_the_last;
+    assert_found(Bug::OnlyLastRingFileFlushed, "[loss]", test);
+}

@@ -14,6 +14,7 @@ use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{
     Harness, TestLog, append, key, new_log, read_all, start_term, turn_ring,
 };
+use crate::planted::{Bug, assert_found};
 use crate::retention::WallClock;
 use crate::testing::MemoryDisk;
 use crate::{CompactionRequest, LogConfig, Options};
@@ -457,4 +458,57 @@ fn deleting_records_forgets_no_producer() {
         let again = check(&log, &produced(9, 4, value_bytes));
         assert_eq!(again, duplicate_of(4), "{value_bytes} {is_rolled}");
     }
+}
+
+/// Deletes all records of the log until the power fails after `stop` operations. Returns whether
+/// that came too late.
+fn delete_all(disk: &MemoryDisk, stop: u64) -> bool {
+    let mut harness = Harness::open(disk, small_ring());
+    harness.settle();
+    let log = harness.engine.log(key(1)).unwrap();
+    if log.log_end_offset() == 0 {
+        append(&log, produced(9, 0, 10));
+        harness.settle();
+        harness.run(log.write_back()).unwrap();
+    }
+    disk.stop_after(Some(stop));
+    let is_complete = harness.run(log.set_log_start_offset(2)).is_ok();
+    disk.lose_power();
+    is_complete
+}
+
+#[test]
+fn a_log_takes_records_after_two_crashes_in_the_deletion_of_all_its_records() {
+    for first in 0.. {
+        let mut is_last;
+        let mut second = 0;
+        loop {
+            let disk = MemoryDisk::new();
+            let mut harness = Harness::open(&disk, small_ring());
+            let _log = new_log(&harness, 1);
+            harness.settle();
+            is_last = delete_all(&disk, first);
+            let is_complete = delete_all(&disk, second);
+            let mut harness = Harness::open(&disk, small_ring());
+            let log = harness.engine.log(key(1)).unwrap();
+            append(&log, produced(9, 2, 10));
+            harness.settle();
+            let written = harness.run(log.write_back());
+            assert!(written.is_ok(), "[failure] {first}, {second}: {written:?}");
+            assert_eq!(log.log_end_offset(), 4);
+            if is_complete {
+                break;
+            }
+            second += 1;
+        }
+        if is_last {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_deleted_segment_that_is_reopened_is_found() {
+    let test = a_log_takes_records_after_two_crashes_in_the_deletion_of_all_its_records;
+    assert_found(Bug::DeletedSegmentReopened, "[failure]", test);
 }
