@@ -470,6 +470,9 @@ fn delete_all(disk: &MemoryDisk, stop: u64) -> bool {
         append(&log, produced(9, 0, 10));
         harness.settle();
         harness.run(log.write_back()).unwrap();
+        // No commit that a start replays mentions the log any more.
+        let other = new_log(&harness, 2);
+        turn_ring(&mut harness, &other);
     }
     disk.stop_after(Some(stop));
     let is_complete = harness.run(log.set_log_start_offset(2)).is_ok();
