@@ -211,7 +211,7 @@ mod tests {
             (format!("a b:{sha}"), "line 3 has the same user"),
             (format!("*:{sha}"), "all users"),
             (format!(":{sha}"), "user name"),
-            (format!("b:{}", &sha[..sha.len() - 4]), "63 bytes"),
+            (format!("b:{}", sha.split_at(sha.len() - 4).0), "63 bytes"),
             (format!("b:{sha}!"), "base64"),
             (
                 format!("b:{}", pbkdf2.replace("$101$", "$0$")),

@@ -92,9 +92,9 @@ impl PublishBatch {
         connection: &Rc<MqttConnection>,
         mut output: Output,
     ) -> Taken {
+        let service = shard.service::<MqttService>();
         if let Output::Publish { message, .. } = &mut output {
-            let mapping = &shard.service::<MqttService>().mapping;
-            mapping.remove_forged_properties(message);
+            service.mapping.remove_forged_properties(message);
         }
         let Output::Publish {
             token,
@@ -135,13 +135,12 @@ impl PublishBatch {
             });
             return Taken::MustWait(output);
         }
-        let metrics = &shard.service::<MqttService>().metrics;
         let Some(memory) = self.reserve(shard, connection, message, token.is_some()) else {
             if token.is_some() {
                 return Taken::MustWait(output);
             }
             // At most once: dropped under load, and counted.
-            metrics.count_dropped();
+            service.metrics.count_dropped();
             refusals::BACKPRESSURE.reached(format_args!("client {client_id:?}"));
             return Taken::Yes;
         };
@@ -153,7 +152,7 @@ impl PublishBatch {
             self.refuse(shard, connection, *token, ReasonCode::QuotaExceeded);
             return Taken::Yes;
         }
-        metrics.count_publish(message.qos, target.rule);
+        service.metrics.count_publish(message.qos, target.rule);
         let ready = Ready {
             place,
             record: OwnRecord::new(shard, place, message, &target, &client_id),

@@ -48,11 +48,8 @@ pub(super) async fn subscribe(
     let mut retained_filters = Vec::new();
     for request in &subscribe.filters {
         let detail = || {
-            format!(
-                "client {:?}, filter {:?}",
-                connection.client_id(),
-                request.filter
-            )
+            let (client_id, filter) = (connection.client_id(), &request.filter);
+            format!("client {client_id:?}, filter {filter:?}")
         };
         let reason = if let Some(refusal) = request.refusal() {
             let rule = "a filter has at most 512 bytes and 32 levels, and no control characters";
@@ -90,10 +87,8 @@ pub(super) async fn subscribe(
     }
     // What is owed is stored with the subscription: a crash behind SUBACK must not forget it.
     if !open::save_now(shard, connection).await {
-        return connection.end(
-            shard,
-            home::failure_reason(shard, ReasonCode::QuotaExceeded),
-        );
+        let reason = home::failure_reason(shard, ReasonCode::QuotaExceeded);
+        return connection.end(shard, reason);
     }
     connection
         .core

@@ -29,6 +29,9 @@ impl<T> Default for Places<T> {
 
 impl<T> Places<T> {
     /// Adds a connection. Above `capacity` it returns an older one, which must be closed.
+    ///
+    /// # Panics
+    /// If `id` has a place already.
     pub fn handle_accept(
         &mut self,
         capacity: usize,

@@ -54,6 +54,9 @@ impl Slots {
     }
 
     /// A connection wants to log in.
+    ///
+    /// # Panics
+    /// If `id` has a slot already.
     pub fn handle_request(&mut self, id: u64, address: IpAddr) {
         assert!(!self.active.contains_key(&id), "{id} has a slot already");
         self.update(origin(address), |share| {

@@ -128,7 +128,7 @@ fn failure_of(simulation: impl FnOnce()) -> Option<String> {
     });
     PANIC.set(Some(String::new()));
     let result = panic::catch_unwind(AssertUnwindSafe(simulation));
-    result.err().and(PANIC.take())
+    PANIC.take().filter(|_| result.is_err())
 }
 
 /// Runs a course that needs no [`World`].

@@ -146,7 +146,7 @@ impl Rewrite {
         match self.not_json {
             Policy::Drop => Decision::Drop,
             _ if may_hold_object(value, error) => Decision::Reject(Refusal::Malformed(error)),
-            policy => policy.decide(Refusal::NotJson),
+            policy @ (Policy::Pass | Policy::Reject) => policy.decide(Refusal::NotJson),
         }
     }
 }

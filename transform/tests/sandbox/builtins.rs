@@ -153,6 +153,7 @@ impl Random {
         usize::try_from(self.0 >> 33).unwrap() % bound
     }
 
+    #[expect(clippy::indexing_slicing, reason = "drawn below the length")]
     fn document(&mut self, depth: usize) -> Value {
         const TEXTS: [&str; 6] = ["a", "b", "ssn", "", "\"}\\", "a longer text\n"];
         let count = self.below(4);

@@ -65,7 +65,7 @@ async fn run(visit: &mut Visit, action: &str, body: Body) -> Result<String, Refu
         }
         "produce" => return produce(visit, body).await,
         "doctor" => {
-            return health::run_doctor(visit)
+            return health::run_doctor(&visit.admin)
                 .await
                 .map(|()| "The checks have started.".to_owned());
         }

@@ -17,7 +17,7 @@ use super::history::history;
 use super::limits::DOCTOR_AGE_MAX;
 use super::questions::{Rates, Shares};
 use super::{Refusal, Visit, verdict};
-use crate::process_info;
+use crate::{Admin, process_info};
 
 static DOCTOR: Mutex<Doctor> = Mutex::new(Doctor {
     last: None,
@@ -93,7 +93,7 @@ pub(super) async fn doctor(visit: &mut Visit) -> Result<String, Refusal> {
         .map(|(ended, _)| ended.elapsed());
     // It writes to the disk and uses the uplink, which is not for anybody on the network to start.
     if !visit.context.is_open && age.is_none_or(|age| age > DOCTOR_AGE_MAX) {
-        run_doctor(visit).await?;
+        run_doctor(&visit.admin).await?;
     }
     let state = doctor_state();
     let last = state
@@ -108,12 +108,12 @@ pub(super) async fn doctor(visit: &mut Visit) -> Result<String, Refusal> {
 }
 
 /// Starts the checks, unless they are running. A remote cluster may take longer than a request.
-pub(super) async fn run_doctor(visit: &mut Visit) -> Result<(), Refusal> {
+pub(super) async fn run_doctor(admin: &Admin) -> Result<(), Refusal> {
     if doctor_state().is_running {
         return Ok(());
     }
-    let responses = verdict::gather(&visit.admin, Scope::Site).await.responses;
-    let config = visit.admin.process.config.clone();
+    let responses = verdict::gather(admin, Scope::Site).await.responses;
+    let config = admin.process.config.clone();
     if !std::mem::replace(&mut doctor_state().is_running, true) {
         drop(spawn_blocking(move || {
             let findings = findings_of(responses.doctor(config));

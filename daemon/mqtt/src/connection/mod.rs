@@ -164,7 +164,9 @@ impl MqttConnection {
     pub(super) fn proven_user(&self, shard: &Shard) -> Option<Arc<str>> {
         match self.session.listener.is_table() {
             true => self.session.user().cloned(),
-            false => shard.config().mqtt_password_file.as_ref().and(self.user()),
+            false => self
+                .user()
+                .filter(|_| shard.config().mqtt_password_file.is_some()),
         }
     }
 

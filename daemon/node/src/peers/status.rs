@@ -116,7 +116,7 @@ pub(crate) fn trouble(shard: &Shard) -> Option<String> {
     let cause = missing_quorum(shard).or_else(|| stalled().map(line));
     match (crate::controller::secured_listeners_wait(shard), cause) {
         (Some(waiting), Some(cause)) => Some(format!("{waiting}; {cause}")),
-        (waiting, cause) => cause.or(waiting.map(str::to_owned)),
+        (waiting, cause) => cause.or_else(|| waiting.map(str::to_owned)),
     }
 }
 

@@ -151,7 +151,9 @@ impl Connection {
             let response: SaslAuthenticateResponse<'_> = frame.decode()?;
             if !response.error_code.is_none() {
                 return Err(rejected(
-                    exchange.refusal().unwrap_or(response.error_code.name()),
+                    exchange
+                        .refusal()
+                        .unwrap_or_else(|| response.error_code.name()),
                 ));
             }
             let responded = exchange.respond(&mut salted, &response.auth_bytes);
