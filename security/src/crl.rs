@@ -71,6 +71,25 @@ impl CertificateId {
             .filter_map(|der| id(der.as_ref()))
             .collect()
     }
+
+    /// The form in which it is stored and sent: the hash of the issuer, then that of the serial.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        let (issuer, serial) = bytes.split_at_mut(size_of::<Hash>());
+        issuer.copy_from_slice(&self.issuer);
+        serial.copy_from_slice(&self.serial);
+        bytes
+    }
+
+    /// The inverse of [`Self::to_bytes`].
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8; 32]) -> Self {
+        Self {
+            issuer: bytes.first_chunk().copied().unwrap_or_default(),
+            serial: bytes.last_chunk().copied().unwrap_or_default(),
+        }
+    }
 }
 
 impl<'a> RevocationList<'a> {
@@ -129,6 +148,15 @@ impl Revocations {
             revocations.issuers.insert(hash(authority.subject));
         }
         revocations
+    }
+
+    /// What either of the two revokes.
+    #[must_use]
+    pub fn union(&self, other: &Self) -> Self {
+        Self {
+            certificates: &self.certificates | &other.certificates,
+            issuers: &self.issuers | &other.issuers,
+        }
     }
 
     /// Whether any certificate of a chain is revoked.

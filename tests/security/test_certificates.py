@@ -279,6 +279,19 @@ def test_revoking_a_client_covers_its_replaced_certificates_and_no_later_one(tmp
         assert served == [False, False, True]
 
 
+def test_a_revocation_applies_while_the_key_of_the_gateway_fails_to_load(tmp_path):
+    with running(Site(tmp_path)) as site:
+        stolen = SecureMqtt(site, "root", certified=True)
+        (site.tls / "gateway.key").chmod(0o644)
+        wait_until(lambda: "failed to reload TLS files" in site.log(), "the failed reload")
+        run_sluice("tls", "revoke", site.tls, "--client", "root")
+        assert stolen.ends_with(20) == NOT_AUTHORIZED
+        address, authority = site.address("mtls"), site.authority
+        wait_until(lambda: not is_served(address, authority, site.certificate("root")), "a refusal")
+        assert is_served(address, authority, site.certificate("ada"))
+        assert finding(site, "TLS reload")
+
+
 @pytest.mark.default
 def test_a_revocation_closes_connections_and_no_session_is_resumed(tmp_path):
     def metrics():

@@ -1,12 +1,13 @@
 //! A listener while the broker runs: its certificates, and its advertised addresses.
 //!
-//! Invariants        1. files that cannot be loaded leave the earlier certificates in force.
+//! Invariants        1. files that cannot be loaded leave the earlier certificates in force. New
+//!                      revocations apply even then.
 //!                   2. a reload affects only later connections, except by what it revokes.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use config::listener::{Authentication, ListenerConfig, ListenerProtocol};
 use config::tls::server::ServerTls;
@@ -14,7 +15,7 @@ use config::{HostPort, machine_name};
 use node::controller;
 use node::shard::Shard;
 use rustls::ServerConfig;
-use security::crl::Revocations;
+use security::crl::{CertificateId, Revocations};
 use tracing::debug;
 
 use super::limits::RETRY_PAUSE;
@@ -22,6 +23,9 @@ use super::lock;
 
 /// The space of the catalog in which `NODE/LISTENER` has the address that the node advertises.
 const SPACE: &str = "listeners";
+
+/// The `[[listener]]` tables of this node.
+static TABLES: Mutex<Vec<Weak<Listener>>> = Mutex::new(Vec::new());
 
 /// One listener.
 #[derive(Debug)]
@@ -72,8 +76,10 @@ impl Listener {
         if advertised.port == 0 {
             advertised.port = bound.port();
         }
-        let listener = Self::new(config.clone(), Some(advertised));
-        listener.reload().map(|_| Arc::new(listener))
+        let listener = Arc::new(Self::new(config.clone(), Some(advertised)));
+        listener.reload().1?;
+        lock(&TABLES).push(Arc::downgrade(&listener));
+        Ok(listener)
     }
 
     fn new(config: ListenerConfig, advertised: Option<HostPort>) -> Self {
@@ -112,18 +118,23 @@ impl Listener {
         self.revocations_version.load(Ordering::Acquire)
     }
 
-    /// Reads the TLS files again, and returns whether the revocations have changed.
-    ///
-    /// # Errors
-    /// What is wrong with them.
-    pub fn reload(&self) -> Result<bool, String> {
-        let tls = self.config.load_tls()?;
+    /// Reads the TLS files again. Returns whether the revocations have changed, and what is wrong
+    /// with the files.
+    pub fn reload(&self) -> (bool, Result<(), String>) {
+        let (tls, result) = match self.config.load_tls() {
+            Ok(tls) => (tls, Ok(())),
+            Err(reason) => {
+                let previous = lock(&self.tls).clone();
+                let tls = previous.map(|tls| tls.with_new_revocations(&self.config));
+                (tls, Err(reason))
+            }
+        };
         let before = self.revocations();
         *lock(&self.tls) = tls;
         let is_changed = self.revocations() != before;
         self.revocations_version
             .fetch_add(u64::from(is_changed), Ordering::Release);
-        Ok(is_changed)
+        (is_changed, result)
     }
 
     /// The address of a node for this listener's clients. `keyed` is that of its `kafka.listen`.
@@ -139,6 +150,14 @@ impl Listener {
             }
         }
     }
+}
+
+/// Whether a listener of this node revokes any of these certificates.
+pub fn is_any_revoked(fingerprints: &[[u8; 32]]) -> bool {
+    let ids = Vec::from_iter(fingerprints.iter().map(CertificateId::from_bytes));
+    let tables = lock(&TABLES);
+    let mut listeners = tables.iter().filter_map(Weak::upgrade);
+    listeners.any(|one| one.revocations().contains_any(&ids))
 }
 
 /// Tells the other nodes of a cluster the addresses of this node's Kafka listeners.

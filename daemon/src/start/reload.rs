@@ -91,15 +91,16 @@ impl Reloader {
 
 /// Reads the TLS files of a listener again, and closes the connections that they revoke.
 pub(super) async fn reload_listener(control: &Control, listener: &Listener) -> Result<(), String> {
-    if !listener.reload()? {
-        return Ok(());
+    let (has_new_revocations, result) = listener.reload();
+    if !has_new_revocations {
+        return result;
     }
     let (name, revoked) = (&listener.config.name, listener.revocations().count());
     info!(
         listener = name,
         revoked, "the list of revoked certificates has changed"
     );
-    on_all_shards(control, access::close_revoked_connections).await
+    result.and(on_all_shards(control, access::close_revoked_connections).await)
 }
 
 /// Reads the passwords and the TLS files of a mirror again.

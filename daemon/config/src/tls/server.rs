@@ -11,7 +11,7 @@ use runtime::stream::refusal::server_extension;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
     SignatureScheme,
@@ -29,6 +29,8 @@ pub struct ServerTls {
     pub config: Arc<ServerConfig>,
     /// The client certificates that it refuses.
     pub revocations: Arc<Revocations>,
+    /// Checks client certificates against `tls.client.ca`.
+    authorities: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 /// Refuses what is revoked, in addition to what `inner` refuses.
@@ -49,32 +51,62 @@ pub(crate) fn load(
 ) -> Result<ServerTls, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut revocations = Arc::default();
-    let mut verifier = WebPkiClientVerifier::no_client_auth();
+    let mut verifier = None;
     if let Some(file) = &listener.client_authorities {
         let roots = Arc::new(authorities("tls.client.ca", file)?);
-        let inner = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let inner = WebPkiClientVerifier::builder_with_provider(roots, provider);
         let inner = inner.build();
         let inner = inner.map_err(|error| format!("tls.client.ca {}: {error}", file.display()))?;
         if let Some(lists) = listener.revocation_file() {
             revocations = Arc::new(load_revocations(lists, file)?);
         }
-        let revocations = Arc::clone(&revocations);
-        verifier = Arc::new(Unrevoked { inner, revocations });
+        verifier = Some(inner);
     }
     let (certificate, key) = (("tls.certificate", certificate), ("tls.key", key));
     let identity = identity::load(certificate, key, &server_extension(None))?;
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| format!("tls.certificate: {error}"))?
-        .with_client_cert_verifier(verifier)
-        .with_cert_resolver(identity);
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    let config = Arc::new(config);
-    Ok(ServerTls {
-        config,
-        revocations,
-    })
+    ServerTls::new(identity, verifier, revocations)
+}
+
+impl ServerTls {
+    fn new(
+        identity: Arc<dyn ResolvesServerCert>,
+        authorities: Option<Arc<dyn ClientCertVerifier>>,
+        revocations: Arc<Revocations>,
+    ) -> Result<Self, String> {
+        let mut verifier = WebPkiClientVerifier::no_client_auth();
+        if let Some(inner) = authorities.clone() {
+            let revocations = Arc::clone(&revocations);
+            verifier = Arc::new(Unrevoked { inner, revocations });
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| format!("tls.certificate: {error}"))?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(identity);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Self {
+            config: Arc::new(config),
+            revocations,
+            authorities,
+        })
+    }
+
+    /// Adds what the listener's lists revoke now, if they can be read, and keeps all else. This is
+    /// for the time in which its other files cannot be loaded.
+    #[must_use]
+    pub fn with_new_revocations(self, listener: &ListenerConfig) -> Self {
+        let files = listener
+            .revocation_file()
+            .zip(listener.client_authorities.as_deref());
+        let Some(Ok(new)) = files.map(|(lists, trusted)| load_revocations(lists, trusted)) else {
+            return self;
+        };
+        let revocations = Arc::new(self.revocations.union(&new));
+        let identity = Arc::clone(&self.config.cert_resolver);
+        Self::new(identity, self.authorities.clone(), revocations).unwrap_or(self)
+    }
 }
 
 fn load_revocations(file: &Path, authorities: &Path) -> Result<Revocations, String> {
