@@ -37,6 +37,8 @@ pub struct WillUser {
     pub address: IpAddr,
     /// The first catalog version after the user's last disconnect; a later one ends the will.
     pub valid_since: u64,
+    /// Fingerprints of the password or of the certificates; the will ends with any of them.
+    pub credentials: Vec<[u8; 32]>,
 }
 
 /// Where a user is defined.
@@ -196,6 +198,7 @@ mod tests {
                 login: LoginKind::PasswordFile,
                 address: [10, 0, 0, 7].into(),
                 valid_since: 4,
+                credentials: vec![[6; 32]],
             })),
             transformed: Some(Box::new(Transformed {
                 deployment: 5,
@@ -207,7 +210,8 @@ mod tests {
         let expected = [
             &b"\x01\x01t\x01p\x01\x01\x80\x01"[..],
             b"\x01\x01\x01\x09\x01\x01c\x01\x01r\x01\x01d\x01\x01n\x01v",
-            b"\x01\x01u\x02\x00\x0a\x00\x00\x07\x04",
+            b"\x01\x01u\x02\x00\x0a\x00\x00\x07\x04\x01",
+            &[6; 32],
             b"\x01\x05\x01\x01k\x01\x01\x01h\x00",
         ]
         .concat();

@@ -7,6 +7,7 @@
 //! Layout            docs/formats/security.md.
 
 use kafka_lite::catalog::CatalogSnapshot;
+use sha2::{Digest, Sha256};
 
 use crate::user::{self, Hash};
 
@@ -69,6 +70,13 @@ pub fn is_disconnected(catalog: &CatalogSnapshot, name: &str, since_version: u64
 pub fn valid_since(catalog: &CatalogSnapshot, name: &str) -> u64 {
     let last = catalog.entry(SPACE, name).and_then(decode);
     last.map_or(0, |last| last.saturating_add(1))
+}
+
+/// A hash of the credential that verifies the user's plain password. It includes the secret salt,
+/// so it is of no use for guessing.
+#[must_use]
+pub fn password_fingerprint(catalog: &CatalogSnapshot, name: &str) -> Option<[u8; 32]> {
+    user::stored_credential(catalog, name, None).map(|stored| Sha256::digest(stored).into())
 }
 
 pub(crate) fn decode(stored: &[u8]) -> Option<u64> {

@@ -6,6 +6,7 @@ import hashlib
 import http.client
 import json
 import os
+import shutil
 import socket
 
 import pytest
@@ -308,3 +309,76 @@ def test_a_cluster_of_protocol_version_2_takes_no_new_entries(tmp_path):
             node.cli("user", "delete", "ada")
             assert ada.is_closed()
         assert json.loads(node.cli("user", "list", "--output", "json").stdout) == []
+
+
+def published_wills(read):
+    """The values in the topic `mqtt`, once it has the will `last`."""
+
+    def find():
+        values = {record.value for record in read("mqtt")}
+        return values if b"last" in values else None
+
+    return wait_until(find, "the last will")
+
+
+@pytest.mark.default
+def test_a_stored_will_ends_with_its_password_or_certificate(tmp_path):
+    with Site(tmp_path, {"mqtt.will.grace.ms": 600_000}) as site:
+        site.cli("topic", "create", "mqtt")
+        site.add_user("ada")
+        site.add_user("root")
+        site.allow("ada", "write", "--mqtt", "#")
+        logins = {
+            "changed": ("root", False, 0),
+            "revoked": ("ada", True, 0),
+            "kept": ("ada", False, 0),
+            "last": ("root", True, 2),
+        }
+        clients = {
+            name: SecureMqtt(
+                site, user, name, certified=certified, **PERSISTENT,
+                will=(name, name, 1, {"will_delay": delay}),
+            )
+            for name, (user, certified, delay) in logins.items()
+        }  # fmt: skip
+        assert {one.code for one in clients.values()} == {0}
+        site.kill()
+        run_sluice("tls", "revoke", site.tls, "--client", "ada")
+        site.start()
+        site.add_user("root", "new")
+        site.kill()
+        site.settings["mqtt.will.grace.ms"] = 1000
+        site.start()
+        with Connection(site.bootstrap) as operator:
+            assert published_wills(operator.read) == {b"kept", b"last"}
+
+
+def test_a_relayed_client_leaves_no_will_when_its_certificate_is_revoked(tmp_path):
+    def connect(node, user, name, delay=0):
+        will = (name, name, 1, {"will_delay": delay})
+        client = SecureMqtt(node, user, name, certified=True, will=will, **PERSISTENT)
+        assert client.code == 0
+        return client
+
+    with SecureCluster(tmp_path) as cluster:
+        first = cluster.nodes[0]
+        first.cli("topic", "create", "mqtt")
+        first.allow("ada", "write", "--mqtt", "#")
+        connect(first, "root", "elects a home").disconnect()
+        home = cluster.leader("__mqtt_sessions")
+        relay = cluster.others(home)[0]
+        for node in (home, relay):
+            wait_until(lambda node=node: "ada" in node.cli("acl", "list").stdout, "the rule")
+        # Only the node that relays the client has the list.
+        stolen = connect(relay, "ada", "connected")
+        run_sluice("tls", "revoke", relay.tls, "--client", "ada")
+        stolen.ends(60)
+        # The home gets a list while the will of a relayed client waits for its delay.
+        run_sluice("tls", "init", relay.tls, "--renew", "--client", "ada")
+        connect(relay, "ada", "waiting", 12).socket.close()
+        connect(relay, "root", "last", 13).socket.close()
+        run_sluice("tls", "revoke", relay.tls, "--client", "ada")
+        with home.authority.open("a") as authorities:
+            authorities.write(relay.authority.read_text())
+        shutil.copy(relay.tls / "ca.revoked.pem", home.tls)
+        assert published_wills(lambda topic: cluster.read(topic, 0)) == {b"last"}

@@ -6,6 +6,7 @@ use rustls::pki_types::CertificateDer;
 use security::crl::CertificateId;
 
 use super::Listener;
+use super::limits::CHAIN_FINGERPRINTS_MAX;
 
 /// The chain of one connection.
 #[derive(Debug)]
@@ -22,6 +23,19 @@ impl ClientChain {
             ids: CertificateId::of_chain(certificates),
             checked_version: AtomicU64::new(0),
         })
+    }
+
+    /// The chain that a client has presented to another node; `None` if that has named none.
+    pub(super) fn of_fingerprints(fingerprints: &[[u8; 32]]) -> Option<Self> {
+        (!fingerprints.is_empty()).then(|| Self {
+            ids: fingerprints.iter().map(CertificateId::from_bytes).collect(),
+            checked_version: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn fingerprints(&self) -> Vec<[u8; 32]> {
+        let ids = self.ids.iter().take(CHAIN_FINGERPRINTS_MAX);
+        ids.map(|id| id.to_bytes()).collect()
     }
 
     /// Whether the listener's lists have any of it. It takes a lock only after they have changed.

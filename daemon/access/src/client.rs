@@ -30,8 +30,10 @@ pub struct Client {
     user: OnceLock<Arc<str>>,
     /// What its login depends on.
     pub(super) grant: OnceLock<Grant>,
-    /// The certificates that it has presented to this node.
+    /// The certificates that it has presented.
     pub(super) chain: OnceLock<Arc<ClientChain>>,
+    /// Set when the node that relays it has found its certificate revoked.
+    revoked_elsewhere: OnceLock<()>,
 }
 
 /// Leaves the credentials out.
@@ -51,6 +53,7 @@ impl Client {
             user,
             grant: OnceLock::new(),
             chain: OnceLock::new(),
+            revoked_elsewhere: OnceLock::new(),
         }
     }
 
@@ -62,7 +65,17 @@ impl Client {
             user: OnceLock::from(Arc::<str>::from(user)),
             grant: OnceLock::new(),
             chain: OnceLock::new(),
+            revoked_elsewhere: OnceLock::new(),
         }
+    }
+
+    /// Adds the [`Client::certificate_fingerprints`] that another node has sent.
+    #[must_use]
+    pub fn with_certificates(mut self, fingerprints: &[[u8; 32]]) -> Self {
+        if let Some(chain) = ClientChain::of_fingerprints(fingerprints) {
+            self.chain = OnceLock::from(Arc::new(chain));
+        }
+        self
     }
 
     /// Whether ACLs apply to it.
@@ -80,19 +93,28 @@ impl Client {
         self.user.get().map_or(ANONYMOUS, |user| user)
     }
 
-    /// Whether it has presented a certificate to this node.
+    /// Whether it has presented a certificate.
     pub fn has_certificate(&self) -> bool {
         self.chain.get().is_some()
+    }
+
+    /// What a revocation list identifies its certificates by.
+    pub fn certificate_fingerprints(&self) -> Vec<[u8; 32]> {
+        self.chain
+            .get()
+            .map_or_else(Vec::new, |chain| chain.fingerprints())
+    }
+
+    /// The node that relays it has found its certificate revoked.
+    pub fn revoke(&self) {
+        self.revoked_elsewhere.get_or_init(|| ());
     }
 
     /// Whether its login has ended: the password was changed or deleted, the certificate revoked,
     /// or the user disconnected.
     pub fn is_revoked(&self, shard: &Shard) -> bool {
-        if self
-            .chain
-            .get()
-            .is_some_and(|chain| chain.is_revoked(&self.listener))
-        {
+        let is_listed = |chain: &Arc<ClientChain>| chain.is_revoked(&self.listener);
+        if self.chain.get().is_some_and(is_listed) || self.revoked_elsewhere.get().is_some() {
             return true;
         }
         match (self.user(), self.grant.get()) {

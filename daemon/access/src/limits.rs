@@ -38,6 +38,10 @@ pub(crate) const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// the index each time.
 pub(crate) const REMEMBERED_TOPICS_MAX: usize = 16;
 
+/// Certificates of a client that are named in its will and to the MQTT home, 32 bytes each. The
+/// revocation of a further one closes its connection, but leaves a will that is already waiting.
+pub(crate) const CHAIN_FINGERPRINTS_MAX: usize = 8;
+
 /// Passwords that are remembered as matching an expensive hash, about 100 bytes each: more than the
 /// catalog has users. Beyond that, another one is forgotten.
 pub(crate) const REMEMBERED_PASSWORDS_MAX: usize = 16 * 1024;

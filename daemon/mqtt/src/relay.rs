@@ -6,7 +6,10 @@
 //! Invariants        1. a relay holds one read in each direction, and reads again when that is
 //!                      written.
 //!                   2. nothing is read from a client before a home has accepted it.
+//!                   3. the home learns of a revoked certificate before the client's tunnel ends,
+//!                      which would publish its will.
 
+use std::cell::Cell;
 use std::future::ready;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
@@ -21,7 +24,7 @@ use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use storage::disk::Clock as _;
 use tracing::debug;
 
@@ -30,7 +33,7 @@ use super::limits::{
     MQTT_RELAY_CHECK_INTERVAL,
 };
 use super::reader::{self, Framing};
-use super::users::Relayed;
+use super::users::{self, Relayed};
 use super::{MqttService, home, refusals};
 
 /// What the home receives about a client. Layout: docs/formats/cluster-links.md.
@@ -42,6 +45,14 @@ struct RelayedClient {
     /// The name of the listener that has accepted it.
     listener: String,
     login: RelayedLogin,
+    /// The fingerprints of its certificates. Release 0.1.0 does not send the field.
+    #[serde(deserialize_with = "empty_if_missing")]
+    certificates: Vec<[u8; 32]>,
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
+fn empty_if_missing<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<[u8; 32]>, D::Error> {
+    Ok(Vec::deserialize(input).unwrap_or_default())
 }
 
 /// How a client logs in.
@@ -58,6 +69,8 @@ enum RelayedLogin {
     Password,
     /// It has shown the certificate of this user.
     Certificate(String),
+    /// No longer: its certificate is revoked. Such a tunnel carries nothing but this notice.
+    Revoked,
 }
 
 enum Found {
@@ -78,10 +91,10 @@ pub async fn serve(
     match Box::pin(find_home(&shard, &session, client)).await {
         Some(Found::Here) => Box::pin(reader::serve(shard, stream, session, id, framing)).await,
         Some(Found::There(tunnel)) => {
-            let _revocable = Relayed::new(&shard, id, &session, stream.descriptor());
+            let revocable = Relayed::new(&shard, id, &session, stream.descriptor());
             // This frees its login slot.
             drop(session);
-            Box::pin(relay(stream, *tunnel)).await;
+            Box::pin(relay(&shard, stream, *tunnel, revocable.as_ref())).await;
         }
         None if shard.is_stopping() || session.unless_evicted(ready(())).await.is_none() => {}
         None => refusals::NO_HOME.reached(format_args!("closing client {}", session.peer)),
@@ -116,12 +129,21 @@ async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) 
 }
 
 /// Copies bytes in both directions until the home ends the connection or goes down.
-async fn relay(client: Stream, tunnel: Tunnel) {
+async fn relay(shard: &Shard, client: Stream, tunnel: Tunnel, revocable: Option<&Relayed>) {
+    let is_reported = Cell::new(false);
+    let report = async || {
+        let revoked = revocable.and_then(|one| one.revoked_client(shard));
+        if let Some(client) = revoked.filter(|_| !is_reported.get()) {
+            Box::pin(report_revocation(shard, &client)).await;
+            is_reported.set(true);
+        }
+    };
     let (to_client, to_home) = (client.descriptor(), tunnel.stream.descriptor());
     let (mut client_reader, mut client_writer) = client.split();
     let (mut home_reader, mut home_writer) = tunnel.stream.split();
     let upstream = async {
         copy(&mut client_reader, &mut home_writer, None).await;
+        report().await;
         // The home handles what it has received, then closes.
         drop(home_writer);
     };
@@ -130,10 +152,26 @@ async fn relay(client: Stream, tunnel: Tunnel) {
         copy(&mut home_reader, &mut client_writer, watched).await;
         client_writer.send_close_notify();
         socket::shut_down(to_client);
+        report().await;
         socket::shut_down(to_home);
     };
     join(upstream, downstream).await;
     drop(tunnel.guard);
+}
+
+/// Returns when the home has ended the client's connection, or cannot be reached. The notice
+/// arrives on the same shard as the client's tunnel.
+async fn report_revocation(shard: &Shard, client: &Client) {
+    let notice = RelayedClient {
+        login: RelayedLogin::Revoked,
+        ..RelayedClient::of(shard, client, Framing::Plain)
+    };
+    let _turn = shard.service::<MqttService>().relay_turns.reserve(1).await;
+    if let Some(node) = home::node(shard).filter(|node| *node != shard.node_id())
+        && let Err(error) = peers::open_tunnel(shard, node, TunnelKind::Mqtt, &notice).await
+    {
+        debug!(node, %error, "failed to report a revoked client to the MQTT home");
+    }
 }
 
 /// Copies until either side ends. With `watched`, the sockets of reader and writer, a write that
@@ -196,6 +234,11 @@ async fn admit(
     client: &RelayedClient,
     mut tunnel: Tunnel,
 ) -> Option<(ConnectionTicket, Session, Tunnel)> {
+    if client.login == RelayedLogin::Revoked {
+        users::handle_revoked_elsewhere(shard, &client.address, &client.certificates);
+        tunnel.accept().await.ok()?;
+        return None;
+    }
     let deadline = shard.clock().now() + MQTT_LOADING_WAIT;
     while !home::is_here(shard) && shard.clock().now() < deadline {
         monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
@@ -233,6 +276,7 @@ impl RelayedClient {
             is_websocket: framing == Framing::WebSocket,
             listener: listener.config.name.clone(),
             login,
+            certificates: client.certificate_fingerprints(),
         }
     }
 
@@ -250,7 +294,9 @@ impl RelayedClient {
             RelayedLogin::Password => Client::new(of_table(Authentication::Sasl), address),
             RelayedLogin::Certificate(user) => {
                 Client::logged_in(of_table(Authentication::Mtls), address, user)
+                    .with_certificates(&self.certificates)
             }
+            RelayedLogin::Revoked => return None,
         })
     }
 }

@@ -72,11 +72,36 @@ impl Relayed {
         service.users.relayed.borrow_mut().insert(id, entry);
         Some(Self(service, id))
     }
+
+    /// The client, if its login is revoked.
+    pub(super) fn revoked_client(&self, shard: &Shard) -> Option<Client> {
+        let relayed = self.0.users.relayed.borrow();
+        let (client, _) = relayed.get(&self.1)?;
+        client.is_revoked(shard).then(|| client.clone())
+    }
 }
 
 impl Drop for Relayed {
     fn drop(&mut self) {
         self.0.users.relayed.borrow_mut().remove(&self.1);
+    }
+}
+
+/// Ends the connection of a client that the node which relays it has found revoked.
+pub(super) fn handle_revoked_elsewhere(
+    shard: &Rc<Shard>,
+    address: &str,
+    certificates: &[[u8; 32]],
+) {
+    let address = address.parse::<SocketAddr>().ok();
+    for connection in shard.service::<MqttService>().connections() {
+        let client = &connection.session;
+        if Some(client.peer) == address && client.certificate_fingerprints() == certificates {
+            client.revoke();
+            if !connection.is_closed() {
+                connection.end(shard, ReasonCode::NotAuthorized);
+            }
+        }
     }
 }
 

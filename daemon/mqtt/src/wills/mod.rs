@@ -145,6 +145,13 @@ fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> O
         login,
         address: connection.peer().ip(),
         valid_since: revocation::valid_since(&shard.catalog(), &name),
+        credentials: match login {
+            LoginKind::Password => {
+                Vec::from_iter(revocation::password_fingerprint(&shard.catalog(), &name))
+            }
+            LoginKind::Certificate => connection.session.certificate_fingerprints(),
+            LoginKind::PasswordFile => Vec::new(),
+        },
     });
     Some(LastWill {
         message,

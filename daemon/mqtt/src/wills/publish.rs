@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use access::listener::is_any_revoked;
 use access::{Client, Listener};
 use config::listener::Authentication;
 use kafka_lite::error_code::ErrorCode;
@@ -24,7 +25,7 @@ use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::promise::{Promise, promise};
 use security::acl::Operation;
-use security::{revocation, user};
+use security::revocation;
 
 use super::wills;
 use crate::fetch::end_offset;
@@ -58,7 +59,7 @@ pub(super) async fn attempt(
     }
 }
 
-/// Whether the will's user still exists, was not disconnected, and may write its topic.
+/// Whether the will's login is still valid, and its user may write its topic.
 async fn is_allowed(shard: &Rc<Shard>, client_id: &str, will: &LastWill) -> bool {
     let Some(user) = &will.user else {
         return true;
@@ -73,9 +74,10 @@ async fn is_allowed(shard: &Rc<Shard>, client_id: &str, will: &LastWill) -> bool
             && !revocation::is_disconnected(&shard.catalog(), &user.name, user.valid_since)
     };
     let is_allowed = match user.login {
-        LoginKind::Certificate => may_write(),
+        LoginKind::Certificate => !is_any_revoked(&user.credentials) && may_write(),
         LoginKind::Password => {
-            shard.catalog().entry(user::SPACE, &user.name).is_some() && may_write()
+            let current = revocation::password_fingerprint(&shard.catalog(), &user.name);
+            current.is_some_and(|one| user.credentials.contains(&one)) && may_write()
         }
         LoginKind::PasswordFile => {
             let login = &shard.service::<MqttService>().login;

@@ -144,6 +144,7 @@ fn a_loaded_will_is_cancelled_by_its_own_user_under_any_identifier() {
             login: LoginKind::Password,
             address: [127, 0, 0, 1].into(),
             valid_since: 0,
+            credentials: Vec::new(),
         };
         let mut will = will("off", 0);
         Arc::make_mut(&mut will).user = Some(Box::new(user));
