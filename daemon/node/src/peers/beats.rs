@@ -3,8 +3,9 @@
 //! All of it runs on shard 0. Addresses come from the catalog, from the seeds, and from the
 //! greetings of nodes that connect, so a node that has moved is found without a quorum.
 //!
-//! Invariant         a link for beats is never closed because a node is down. Two nodes would
-//!                   otherwise take each other down in turns.
+//! Invariants        1. a link for beats is never closed because a node is down. Two nodes would
+//!                      otherwise take each other down in turns.
+//!                   2. a node that receives beats sends them, even if its timers do not fire.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -42,6 +43,8 @@ pub(super) struct Watch {
     contacts: RefCell<BTreeMap<i32, Rc<Contact>>>,
     /// When each shard last reported progress.
     progress: RefCell<BTreeMap<ShardId, Duration>>,
+    /// On each shard: ends the pause between two of its reports.
+    progress_requested: Notify,
     /// Every shard has opened its log engine.
     pub(super) all_open: Step,
     is_stalled: Cell<bool>,
@@ -55,6 +58,8 @@ struct Contact {
     address: RefCell<Option<HostPort>>,
     /// Ends a pause between two beats, or between two attempts to connect.
     wake: Notify,
+    /// When the pause after the latest beat began; `None` without a link.
+    last_beat: Cell<Option<Duration>>,
     /// It has announced its shutdown, so that its absence is no surprise.
     is_leaving: Cell<bool>,
     is_outage_logged: Cell<bool>,
@@ -107,7 +112,25 @@ pub(super) async fn report_progress(shard: Rc<Shard>) {
                 }
             });
         }
-        monoio::time::sleep(PROGRESS_INTERVAL).await;
+        let requested = &shard.peers().watch.progress_requested;
+        requested.wait_at_most(Some(PROGRESS_INTERVAL)).await;
+    }
+}
+
+/// Wakes the tasks that send beats and report progress. The runtime fires timers only when no task
+/// is ready, so a saturated shard, as when all clients reconnect, handles I/O but no timer.
+fn wake_without_timers(shard: &Rc<Shard>, contact: &Contact) {
+    let now = shard.clock().now();
+    // Early, since the next chance is a whole interval away. The two nodes then beat in step.
+    let last_beat = contact.last_beat.get();
+    if last_beat.is_some_and(|at| at + BEAT_INTERVAL / 2 < now) {
+        contact.wake.notify();
+    }
+    let progress = shard.peers().watch.progress.borrow().clone();
+    for (id, reported) in progress {
+        if reported + 2 * PROGRESS_INTERVAL < now {
+            shard.send(id, |there| there.peers().watch.progress_requested.notify());
+        }
     }
 }
 
@@ -205,6 +228,7 @@ async fn keep_in_contact(
             match dial(&shard, &endpoint, &address, Lane::Beats).await {
                 Ok((link, card)) if card.node == node => {
                     let error = send(&shard, link, &contact).await;
+                    contact.last_beat.set(None);
                     debug!(node, %error, "the link for beats ended");
                     (pause, failures) = (REDIAL_PAUSE_MIN, 0);
                 }
@@ -254,6 +278,7 @@ async fn send(shard: &Shard, mut link: Link, contact: &Contact) -> io::Error {
             {
                 return error;
             }
+            contact.last_beat.set(Some(shard.clock().now()));
             contact.wake.wait_at_most(Some(BEAT_INTERVAL)).await;
         }
     };
@@ -296,6 +321,7 @@ pub(super) async fn receive(
                 report(shard, card, change, wall_ms.is_some());
             }
             contact.is_leaving.set(beat.is_draining);
+            wake_without_timers(shard, &contact);
         }
     };
     let Some(result) = until(&shard.peers().stopped, receiving).await else {
