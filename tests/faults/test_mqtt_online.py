@@ -53,6 +53,21 @@ def test_after_a_crash_only_clients_that_do_not_return_have_their_wills_publishe
         assert keys(broker, "__mqtt_retained") == ["status/dead"]
 
 
+def test_a_new_identifier_with_a_changed_payload_cancels_the_only_will_of_its_topic(tmp_path):
+    def connect(client_id: str, topic: str, retain: bool) -> Client:
+        return Client(broker.mqtt_port, client_id, will=(topic, f"{client_id} is off", 1, retain))
+
+    with Broker(tmp_path, {"shards": 2, GRACE: 3_600_000}) as broker:
+        wills = [("own", True), ("shared", True), ("shared", True), ("event", False)]
+        clients = [connect(f"old{number}", *will) for number, will in enumerate(wills)]
+        broker.kill()
+        broker.start()
+        clients += [connect(f"new{number}", *will) for number, will in enumerate(wills)]
+        wait_until(lambda: keys(broker, "__mqtt_sessions").count("Lold0") == 2, "a tombstone")
+        stored = keys(broker, "__mqtt_sessions")
+        assert [stored.count(f"Lold{number}") for number in (1, 2, 3)] == [1, 1, 1]
+
+
 def test_a_key_turns_stored_wills_off(tmp_path):
     with Broker(tmp_path) as broker:
         clients = [device(broker, "old")]

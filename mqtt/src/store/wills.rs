@@ -176,15 +176,41 @@ impl Wills {
 
     /// Such a client has set this will. Deletes one loaded will with the same user and message.
     pub fn cancel_equal(&mut self, will: &LastWill) -> Option<Change> {
+        let mut loaded = self.loaded_like(will);
+        let client_id = Arc::clone(loaded.find(|(_, one)| one.message == will.message)?.0);
+        drop(loaded);
+        Some(self.discard(&client_id))
+    }
+
+    /// Up to two clients whose loaded will would be retained in the place of this retained one. If
+    /// all shards have only one, the topic is that client's state, whatever the payloads are.
+    #[must_use]
+    pub fn retained_like(&self, will: &LastWill) -> Vec<Arc<str>> {
+        if !will.message.retain {
+            return Vec::new();
+        }
+        let retained = self.loaded_like(will).filter(|(_, one)| one.message.retain);
+        retained.take(2).map(|(name, _)| Arc::clone(name)).collect()
+    }
+
+    /// Deletes the client's will if it is still the loaded one.
+    pub fn cancel_loaded(&mut self, client_id: &str) -> Change {
+        match self.entries.get(client_id).map(|entry| &entry.state) {
+            Some(State::Loaded) => self.discard(client_id),
+            _ => Change::default(),
+        }
+    }
+
+    /// The loaded wills with the same topic and user.
+    fn loaded_like<'a>(
+        &'a self,
+        will: &'a LastWill,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a LastWill)> {
         let topic = &will.message.topic;
         let from = self.loaded.range((Arc::clone(topic), Arc::from(""))..);
-        let (_, client_id) = from.take_while(|(one, _)| one == topic).find(|(_, name)| {
-            self.entries.get(name).is_some_and(|entry| {
-                entry.will.message == will.message && entry.will.user_name() == will.user_name()
-            })
-        })?;
-        let client_id = Arc::clone(client_id);
-        Some(self.discard(&client_id))
+        from.take_while(move |(one, _)| one == topic)
+            .filter_map(move |(_, name)| Some((name, &*self.entries.get(name)?.will)))
+            .filter(move |(_, one)| one.user_name() == will.user_name())
     }
 
     /// The client is accepted with this will, of which `stored` is the form for the log.

@@ -187,7 +187,7 @@ async fn replace(
     }
     let written = sessions::write(shard, &change.records);
     if let Some(stored) = stored.filter(|_| may_be_renamed) {
-        cancel_equal(shard, stored).await;
+        cancel_renamed(shard, stored).await;
     }
     if let Err(code) = written.await
         && home::is_loaded(shard)
@@ -198,16 +198,29 @@ async fn replace(
 }
 
 /// Many clients take a random identifier for each connection, and are known by their will alone.
-async fn cancel_equal(shard: &Rc<Shard>, will: Arc<LastWill>) {
+async fn cancel_renamed(shard: &Rc<Shard>, will: Arc<LastWill>) {
+    let mut similar = Vec::new();
     for id in 0..shard.shard_count() {
         let will = Arc::clone(&will);
         let found = shard.call(id, move |there| {
-            let change = update(there, |table| table.cancel_equal(&will));
-            change.inspect(|change| write(there, change)).is_some()
+            let Some(change) = update(there, |table| table.cancel_equal(&will)) else {
+                return Some(wills(there).table.borrow().retained_like(&will));
+            };
+            write(there, &change);
+            None
         });
-        if found.await {
-            return;
+        match found.await {
+            Some(client_ids) => similar.extend(client_ids),
+            None => return,
         }
+    }
+    // A payload with a timestamp differs in each connection.
+    if let [client_id] = similar.as_slice() {
+        let name = Arc::clone(client_id);
+        let cancelled = shard.call(owner_of(shard, client_id), move |there| {
+            write(there, &update(there, |table| table.cancel_loaded(&name)));
+        });
+        cancelled.await;
     }
 }
 
