@@ -106,6 +106,13 @@ def test_a_member_is_reported_until_any_shard_has_seen_it(broker):
     assert broker.admin_json("/transforms")["transforms"][0]["warnings"] == []
 
 
+def test_deadband_passes_a_change_of_an_integer_that_a_double_cannot_hold():
+    readings = f"{2**63}\n{2**63 + 1}\n"
+    assert trial("--builtin deadband --var DEADBAND=0", readings).stdout == readings
+    assert trial("--builtin deadband --var DEADBAND=1e6", readings).stdout == f"{2**63}\n"
+    assert trial("--builtin deadband --var DEADBAND=0", "7\n7\n").stdout == "7\n"
+
+
 @pytest.mark.default
 def test_after_a_replay_deadband_compares_with_what_is_stored(broker):
     deploy_builtin(broker, "thin", "deadband", "--var DEADBAND=10 -i raw -o out")

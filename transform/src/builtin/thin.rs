@@ -11,6 +11,9 @@ use super::key_table::KeyTable;
 use super::members::Members;
 use super::variables::{Variables, duration_ms};
 
+/// 2^53: from here on different integers, such as 64-bit status words, parse to the same `f64`.
+const EXACT_INTEGERS_END: f64 = 9_007_199_254_740_992.0;
+
 /// The last reading that passed for a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
@@ -80,7 +83,8 @@ impl Deadband {
         let change = (next.number - last.number).abs();
         // In binary, 0.3 - 0.2 is a little less than 0.1.
         let rounding = 2.0 * f64::EPSILON * next.number.abs().max(last.number.abs());
-        let is_steady = change <= 0.0 || change + rounding < self.band;
+        let is_equal = change <= 0.0 && next.number.abs() < EXACT_INTEGERS_END;
+        let is_steady = is_equal || change + rounding < self.band;
         is_steady && next.timestamp.abs_diff(last.timestamp) < self.heartbeat_ms.unsigned_abs()
     }
 }
