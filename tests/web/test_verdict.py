@@ -9,7 +9,7 @@ import time
 import pytest
 
 from mqtt_client import PUBACK, Client
-from support import Broker, free_port, run_sluice, wait_until
+from support import Broker, free_port, network, run_sluice, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.page import get
@@ -130,8 +130,51 @@ def test_every_node_reports_what_another_refuses_and_names_a_missing_one(tmp_pat
         warns(other, f"the cluster is missing {HOST} (node {third.node_id})")
 
 
-@pytest.mark.parametrize("part", ["transform", "topic default"])
-def test_nodes_that_store_different_things_are_reported(tmp_path, part):
+def test_a_node_reports_a_link_that_is_down_between_two_others(tmp_path):
+    if reason := network.why_not():
+        pytest.skip(reason)
+    with Cluster(tmp_path, namespaces=True) as cluster:
+        first, second, third = cluster.nodes
+        wait_until(lambda: not warnings(first), "a healthy cluster")
+        cluster.drop([second], [third])
+        cluster.drop([third], [second])
+        warns(first, f"on {HOST}, the cluster is missing {HOST} (node {third.node_id})")
+        cluster.heal()
+        wait_until(lambda: not warnings(first), "the end of the warning")
+        third.kill()
+        warns(second, "the cluster is missing")
+
+        def count():
+            return sum("the cluster is missing" in one for one in warnings(first))
+
+        wait_until(lambda: count() == 1, "one warning for a node that all miss")
+
+
+@pytest.mark.parametrize(("creates", "topic"), [("false", "absent"), ("true", "plant/boiler")])
+def test_a_producer_whose_topic_is_not_created_is_reported(tmp_path, creates, topic):
+    def ask_three_times(may_create):
+        with Connection(broker.bootstrap) as connection:
+            for _ in range(3):
+                topics = [{"name": topic}]
+                connection.ask("Metadata", 4, topics=topics, allow_auto_topic_creation=may_create)
+
+    with Broker(tmp_path, {"auto.create.topics.enable": creates}) as broker:
+        ask_three_times(may_create=False)
+        assert not warnings(broker)
+        ask_three_times(may_create=True)
+        warns(broker, "needs a topic that does not exist")
+
+
+@pytest.mark.parametrize(
+    ("part", "settings"),
+    [
+        ("transform", {}),
+        ("topic default", {"log.retention.ms": 60_000}),
+        ("MQTT will or partition", {"mqtt.will.grace.ms": "off"}),
+        ("MQTT will or partition", {"mqtt.use.added.partitions": "true"}),
+    ],
+)
+def test_nodes_that_store_different_things_are_reported(tmp_path, part, settings):
     cluster = Cluster(tmp_path)
     for node in cluster.nodes:
         is_odd = node.index == 2
@@ -141,9 +184,11 @@ def test_nodes_that_store_different_things_are_reported(tmp_path, part):
             node.tables = f'[[transform]]\nname = "t"\nfile = "{file}"\non = "ingest"\n'
             node.tables += 'input.topic = "raw"\n'
         elif is_odd:
-            node.settings["log.retention.ms"] = 60_000
+            node.settings.update(settings)
     with cluster:
-        assert f"against {HOST} (node 3)" in warns(cluster.nodes[0], f"the {part} settings differ")
+        # The host names are separate entries of the catalog, and may come after the checksums.
+        nodes = f"{HOST} (node 1), {HOST} (node 2) against {HOST} (node 3)"
+        warns(cluster.nodes[0], f"the {part} settings differ ({nodes})")
 
 
 def test_a_seed_that_has_never_joined_is_missing(tmp_path):

@@ -60,6 +60,7 @@ const LIMITS: &[(&str, Kind)] = &[
     ("peer_protocol", Kind::Repeated),
     ("peer_secret", Kind::Repeated),
     ("tls_handshake", Kind::Repeated),
+    ("topic_not_created", Kind::Repeated),
     ("unsupported_version", Kind::Repeated),
 ];
 

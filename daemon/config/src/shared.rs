@@ -41,10 +41,11 @@ impl Config {
     }
 
     /// Checksums of the mirror and of the MQTT settings that decide where records go, what is kept
-    /// and whether clients log in; of the declared transforms, whose modules it reads; and of the
-    /// defaults of topics. Credentials, paths and tuning may differ between nodes.
+    /// and whether clients log in; of the declared transforms, whose modules it reads; of the
+    /// defaults of topics; and of whether wills are stored and added partitions used.
+    /// Credentials, paths and tuning may differ between nodes.
     /// A change of what they cover needs a new `SPACE` in the node's `shared_settings`.
-    pub fn shared_checksums(&self) -> [u32; 4] {
+    pub fn shared_checksums(&self) -> [u32; 5] {
         let mirrors = self.mirrors.iter().map(|one| {
             let routing = (&one.name, &one.site, &one.topics, &one.target, one.mapping);
             let limits = (one.rate_bytes_per_second, one.month_bytes_max, &one.windows);
@@ -76,7 +77,12 @@ impl Config {
             login,
         );
         let (transforms, defaults) = (self.shared_transforms(), self.shared_topic_defaults());
-        let parts = [sorted(mirrors), format!("{mqtt:?}"), transforms, defaults];
+        let storage = (
+            self.mqtt_will_grace_ms.is_some(),
+            self.mqtt_uses_added_partitions,
+        );
+        let (mqtt, storage) = (format!("{mqtt:?}"), format!("{storage:?}"));
+        let parts = [sorted(mirrors), mqtt, transforms, defaults, storage];
         parts.map(|text| crc32c::crc32c(text.as_bytes()))
     }
 

@@ -28,6 +28,11 @@ pub(super) static PRODUCE: Limit = Limit::new(
     "a batch of a Kafka producer was refused or timed out",
     "the broker's log names the topic and the error",
 );
+pub(super) static TOPIC_NOT_CREATED: Limit = Limit::new(
+    "topic_not_created",
+    "a Kafka client needs a topic that does not exist and is not created automatically",
+    "the broker's log names the topic; create it, or correct the client",
+);
 pub(super) static SLOW_REQUEST: Limit = Limit::new(
     "slow_request",
     "closing connection: timeout reading a request while others wait for memory",
@@ -94,6 +99,7 @@ pub(super) fn register() {
         &UNSUPPORTED_VERSION,
         &INVALID_REQUEST,
         &PRODUCE,
+        &TOPIC_NOT_CREATED,
         &SLOW_REQUEST,
         &UNREAD_RESPONSES,
         &PENDING_GROUP_REQUEST,

@@ -22,7 +22,13 @@ const SPACE: &str = "settings-2";
 const HOSTS_SPACE: &str = "hosts";
 
 /// What the checksums are of, in their order.
-const PARTS: [&str; 4] = ["mirror", "MQTT", "transform", "topic default"];
+const PARTS: [&str; 5] = [
+    "mirror",
+    "MQTT",
+    "transform",
+    "topic default",
+    "MQTT will or partition",
+];
 
 /// Pause between attempts while the controller has no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

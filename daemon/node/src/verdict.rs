@@ -20,7 +20,7 @@ static REQUESTS: OnceLock<mpsc::Sender<Request>> = OnceLock::new();
 /// Which checks are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Those of this machine, which ask no other node.
+    /// Those of this machine and its view of the cluster, which ask no other node.
     Node,
     /// All of them.
     Site,

@@ -30,7 +30,10 @@ use super::cluster_view::{
 };
 use super::partial_view::may_have_hidden_leader;
 use super::{Reply, RequestContext};
-use crate::KafkaService;
+use crate::{KafkaService, refusals};
+
+/// An invalid name may be as long as the request.
+const LOGGED_NAME_CHARS_MAX: usize = 249;
 
 /// A request, free of its frame.
 #[derive(Debug, PartialEq, Eq)]
@@ -182,6 +185,9 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
     make_room(shard, &reply, bytes).await;
     let catalog = shard.catalog();
     let found = find_topics(&catalog, &question, &faults);
+    if question.may_create {
+        report_not_created(&found);
+    }
     let topics: Vec<Arc<Topic>> = found
         .iter()
         .filter_map(|found| found.topic.as_ref().ok().cloned())
@@ -297,6 +303,21 @@ fn find_topics(catalog: &CatalogSnapshot, question: &Question, faults: &Faults) 
         },
     };
     wanted.iter().map(find).collect()
+}
+
+/// A producer sends no batch to a topic that Metadata does not show, so its records are refused
+/// here. Other causes, such as the limit of partitions, have their own counters.
+fn report_not_created(found: &[Found]) {
+    let first = found.iter().find_map(|one| match one.topic {
+        Err(code @ (ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException)) => {
+            Some((one.name.as_deref()?, code))
+        }
+        _ => None,
+    });
+    if let Some((name, code)) = first {
+        let name: String = name.chars().take(LOGGED_NAME_CHARS_MAX).collect();
+        refusals::TOPIC_NOT_CREATED.reached(format_args!("topic {name:?}: {}", code.name()));
+    }
 }
 
 /// Why there is no topic of that name.

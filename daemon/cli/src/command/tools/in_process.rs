@@ -35,9 +35,9 @@ impl Responses {
         check::to_json(&status::examine(&self.into_snapshot()))
     }
 
-    /// The part of it that concerns only this machine.
+    /// The part of it that needs no other node.
     pub fn node_status(self) -> Value {
-        check::to_json(&status::examine_node(&self.into_snapshot()))
+        check::to_json(&status::examine_for_peers(&self.into_snapshot()))
     }
 
     /// The JSON of `sluice doctor` for the configuration in force. It blocks on the disk and on

@@ -83,6 +83,7 @@ pub(super) fn examine(broker: &Snapshot) -> Vec<Check> {
     }
     let conditions = broker.conditions();
     let mut of_site = Vec::from_iter(cluster::health(broker));
+    let is_cluster_well = !of_site.iter().any(Check::needs_attention);
     of_site.push(listeners::kafka(broker));
     match broker.get_json("/mqtt") {
         Ok(status) => {
@@ -110,7 +111,7 @@ pub(super) fn examine(broker: &Snapshot) -> Vec<Check> {
     if broker.metric("sluice_cluster_nodes").is_none() {
         of_site = on_own_host(broker, of_site);
     }
-    of_site.extend(cluster::other_nodes(broker, conditions));
+    of_site.extend(cluster::other_nodes(broker, conditions, is_cluster_well));
     // The first of the worst checks is the headline, and a cause says more than its effects.
     let effects = checks
         .iter()
@@ -120,8 +121,16 @@ pub(super) fn examine(broker: &Snapshot) -> Vec<Check> {
     checks
 }
 
-/// The checks of this machine alone. The other nodes of a cluster show those that need attention.
-pub(super) fn examine_node(broker: &Snapshot) -> Vec<Check> {
+/// The checks of this machine, and the cluster as it sees it. The other nodes of a cluster show
+/// those that need attention.
+pub(super) fn examine_for_peers(broker: &Snapshot) -> Vec<Check> {
+    let mut checks = examine_node(broker);
+    checks.extend(on_own_host(broker, Vec::from_iter(cluster::health(broker))));
+    checks
+}
+
+/// The checks of this machine alone.
+fn examine_node(broker: &Snapshot) -> Vec<Check> {
     let mut checks = vec![readiness(broker)];
     // Without shards, the reason why it is not ready is all that it knows.
     if broker.driver().is_some() {

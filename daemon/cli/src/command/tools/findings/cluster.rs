@@ -33,7 +33,14 @@ pub(in super::super) fn health(broker: &Snapshot) -> Option<Check> {
 }
 
 /// What needs attention on the other nodes. Here it is only a warning: this node works.
-pub(in super::super) fn other_nodes(broker: &Snapshot, conditions: &Value) -> Vec<Check> {
+///
+/// Their views of the cluster count only if this node's is well, as when the link between two
+/// others is down. Otherwise every node would repeat the same problem.
+pub(in super::super) fn other_nodes(
+    broker: &Snapshot,
+    conditions: &Value,
+    is_cluster_well: bool,
+) -> Vec<Check> {
     let report = broker.get_json("/cluster").unwrap_or_default();
     let mut checks = Vec::new();
     for other in items(conditions, "nodes") {
@@ -44,7 +51,7 @@ pub(in super::super) fn other_nodes(broker: &Snapshot, conditions: &Value) -> Ve
         checks.extend(
             found
                 .into_iter()
-                .filter(Check::needs_attention)
+                .filter(|one| one.needs_attention() && (is_cluster_well || one.name != "cluster"))
                 .map(|one| Check {
                     name: format!("node {}", number(other, "node_id")),
                     verdict: Verdict::Warning,
