@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
 
+use crate::checkpoint::Checkpoint;
 use crate::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{
@@ -460,54 +461,36 @@ fn deleting_records_forgets_no_producer() {
     }
 }
 
-/// Deletes all records of the log until the power fails after `stop` operations. Returns whether
-/// that came too late.
-fn delete_all(disk: &MemoryDisk, stop: u64) -> bool {
-    let mut harness = Harness::open(disk, small_ring());
-    harness.settle();
-    let log = harness.engine.log(key(1)).unwrap();
-    if log.log_end_offset() == 0 {
-        append(&log, produced(9, 0, 10));
-        harness.settle();
-        harness.run(log.write_back()).unwrap();
-        // No commit that a start replays mentions the log any more.
-        let other = new_log(&harness, 2);
-        turn_ring(&mut harness, &other);
-    }
-    disk.stop_after(Some(stop));
-    let is_complete = harness.run(log.set_log_start_offset(2)).is_ok();
-    disk.lose_power();
-    is_complete
-}
-
 #[test]
 fn a_log_takes_records_after_two_crashes_in_the_deletion_of_all_its_records() {
-    for first in 0.. {
-        let mut is_last;
-        let mut second = 0;
-        loop {
-            let disk = MemoryDisk::new();
-            let mut harness = Harness::open(&disk, small_ring());
-            let _log = new_log(&harness, 1);
-            harness.settle();
-            is_last = delete_all(&disk, first);
-            let is_complete = delete_all(&disk, second);
-            let mut harness = Harness::open(&disk, small_ring());
-            let log = harness.engine.log(key(1)).unwrap();
-            append(&log, produced(9, 2, 10));
-            harness.settle();
-            let written = harness.run(log.write_back());
-            assert!(written.is_ok(), "[failure] {first}, {second}: {written:?}");
-            assert_eq!(log.log_end_offset(), 4);
-            if is_complete {
-                break;
-            }
-            second += 1;
-        }
-        if is_last {
-            break;
-        }
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::open(&disk, small_ring());
+    let (log, other) = (new_log(&harness, 1), new_log(&harness, 2));
+    append(&log, produced(9, 0, 10));
+    harness.settle();
+    harness.run(log.write_back()).unwrap();
+    for _ in 0..2 {
+        turn_ring(&mut harness, &other);
     }
+    // A checkpoint has the new start, and the power fails before the journal has it.
+    let shared = harness.engine.shared.clone();
+    let move_start = |checkpoint: &mut Checkpoint| checkpoint.logs[0].log_start_offset = 2;
+    let written = harness.run(shared.checkpoint_with(false, move_start));
+    assert_eq!(written, Ok(true));
+    disk.lose_power();
+
+    let mut harness = Harness::open(&disk, small_ring());
+    let log = harness.engine.log(key(1)).unwrap();
+    harness.run(log.set_log_start_offset(2)).unwrap();
+    disk.lose_power();
+
+    let mut harness = Harness::open(&disk, small_ring());
+    let log = harness.engine.log(key(1)).unwrap();
+    append(&log, produced(9, 2, 10));
+    harness.settle();
+    let written = harness.run(log.write_back());
+    assert!(written.is_ok(), "[failure] {written:?}");
+    assert_eq!((log.log_start_offset(), log.log_end_offset()), (2, 4));
 }
 
 #[test]
