@@ -79,6 +79,8 @@ pub(crate) struct Schedule {
     /// What was written down last, and when.
     written: Usage,
     written_at: Duration,
+    /// That write has failed.
+    is_retry_due: bool,
     /// The rate is kept when nothing is sent before this time.
     clear_at: Duration,
 }
@@ -95,6 +97,7 @@ impl Schedule {
             undated: 0,
             written: usage,
             written_at: Duration::ZERO,
+            is_retry_due: false,
             clear_at: Duration::ZERO,
         }
     }
@@ -193,10 +196,12 @@ impl Schedule {
             Some(most) => is_new_month || new_bytes > most >> USAGE_STEP_SHIFT,
             None => new_bytes > (self.usage.bytes >> UNCAPPED_STEP_SHIFT).max(UNCAPPED_STEP_MIN),
         };
-        let must_write = is_urgent || (is_due && (is_new_month || new_bytes > 0));
+        let is_changed = is_new_month || new_bytes > 0 || self.is_retry_due;
+        let must_write = is_urgent || (is_due && is_changed);
         if !must_write {
             return None;
         }
+        self.is_retry_due = false;
         self.written = self.usage;
         self.written_at = now.monotonic;
         Some(self.usage)
@@ -204,12 +209,12 @@ impl Schedule {
 
     /// When a count that was not written down is due.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
-        (self.usage != self.written).then(|| self.written_at + USAGE_DELAY)
+        (self.usage != self.written || self.is_retry_due).then(|| self.written_at + USAGE_DELAY)
     }
 
     /// The write failed: it is due again after the usual time.
     pub(crate) fn handle_not_written(&mut self) {
-        self.written.bytes = 0;
+        self.is_retry_due = true;
     }
 
     /// Spends the rate on bytes that leave.
@@ -389,6 +394,7 @@ mod tests {
         assert!(schedule.poll_write(&at(60_002, 0)).is_some());
         assert_eq!(schedule.poll_timeout(), None);
         schedule.handle_not_written();
+        assert_eq!(schedule.poll_write(&at(60_003, 0)), None, "not at once");
         assert!(schedule.poll_timeout().is_some());
     }
 
