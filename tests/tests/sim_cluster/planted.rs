@@ -25,7 +25,7 @@ const BUGS: &[Planted] = &[
     (Bug::JointIgnoresOldVoters, "[majority]", 120),
     (Bug::HeartbeatCommitsUnmatched, "[agreement]", 3),
     (Bug::ReadyBeforeFirstCommit, "[loss]", 0),
-    (Bug::RestartCommitsLog, "[agreement]", 11),
+    (Bug::RestartCommitsLog, "[agreement]", 17),
     (Bug::CommitDuringTruncation, "[bounds]", 6),
     (Bug::WaitersOutliveLeadership, "[replica waiters]", 1),
     (Bug::RetryAcknowledgedAtOnce, "[acknowledgement]", 0),
@@ -41,7 +41,7 @@ const BUGS: &[Planted] = &[
     (Bug::CopyResumesWithoutStart, "[loss]", 69),
     (Bug::SleepsWhileFollowerLags, "[agreement]", 8),
     (Bug::SleepsThroughLeaderLoss, NO_FAILOVER, 1),
-    (Bug::SleepsThroughPeerReturn, NO_CONVERGENCE, 13),
+    (Bug::SleepsThroughPeerReturn, NO_CONVERGENCE, 15),
     (Bug::DeafLeaderStaysSilent, NO_FAILOVER, 5),
 ];
 
