@@ -83,7 +83,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
     Ok(pages::overview::render(&visit.context, &overview))
 }
 
-pub(super) async fn doctor(visit: &mut Visit) -> Result<String, Refusal> {
+pub(super) async fn doctor(visit: &Visit) -> Result<String, Refusal> {
     visit
         .caller
         .require(Operation::DescribeConfigs, Resource::CLUSTER)?;
