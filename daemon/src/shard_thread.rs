@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use access::{AccessService, audit};
 use config::limits::SMALL_MEMORY_BYTES;
 use config::plan::ShardPlan;
+use io_uring::IoUring;
 use kafka_server::KafkaService;
 use kafka_server::group_service::GroupService;
 use kafka_server::refusals::IDLE_CONNECTION;
@@ -94,11 +95,18 @@ fn run_thread(start: ShardStart) {
     } else {
         RING_ENTRIES_LARGE
     };
-    let runtime = monoio::RuntimeBuilder::<monoio::FusionDriver>::new()
-        .with_entries(entries)
-        .enable_timer()
-        .build();
-    match runtime {
+    let build = |ring| {
+        monoio::RuntimeBuilder::<monoio::FusionDriver>::new()
+            .with_entries(entries)
+            .uring_builder(ring)
+            .enable_timer()
+            .build()
+    };
+    // Without this flag, every packet that arrives interrupts a busy shard. With it, completions
+    // wait for the shard's next system call. Kernels before 5.19 refuse it.
+    let mut cooperative = IoUring::builder();
+    cooperative.setup_coop_taskrun();
+    match build(cooperative).or_else(|_| build(IoUring::builder())) {
         Ok(mut runtime) => runtime.block_on(run_shard(start)),
         Err(error) => report(
             &start.opened,
