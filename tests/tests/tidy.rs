@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 20] = [
+const ARROWS: [(&str, &[&str]); 24] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -24,6 +24,8 @@ const ARROWS: [(&str, &[&str]); 20] = [
     ("transform", &["kafka-lite"]),
     ("security", &["kafka-lite", "mqtt"]),
     ("web", &["kafka-lite"]),
+    ("schema", &[]),
+    ("tier", &["kafka-lite", "storage"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
     (
         "daemon-config",
@@ -124,17 +126,46 @@ const ARROWS: [(&str, &[&str]); 20] = [
         ],
     ),
     (
+        "daemon-tier",
+        &[
+            "cluster",
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "mirror",
+            "storage",
+            "tier",
+        ],
+    ),
+    (
+        "daemon-http",
+        &[
+            "cluster",
+            "daemon-access",
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "schema",
+            "security",
+            "storage",
+        ],
+    ),
+    (
         "daemon-admin",
         &[
             "cluster",
             "daemon-access",
             "daemon-cli",
             "daemon-config",
+            "daemon-http",
             "daemon-kafka",
             "daemon-mirror",
             "daemon-mqtt",
             "daemon-node",
             "daemon-runtime",
+            "daemon-tier",
             "daemon-transform",
             "kafka-lite",
             "mirror",
@@ -153,11 +184,13 @@ const ARROWS: [(&str, &[&str]); 20] = [
             "daemon-admin",
             "daemon-cli",
             "daemon-config",
+            "daemon-http",
             "daemon-kafka",
             "daemon-mirror",
             "daemon-mqtt",
             "daemon-node",
             "daemon-runtime",
+            "daemon-tier",
             "daemon-transform",
             "kafka-lite",
             "storage",
@@ -166,7 +199,9 @@ const ARROWS: [(&str, &[&str]); 20] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 9] = [
+const CORES: [&str; 11] = [
+    "schema",
+    "tier",
     "security",
     "kafka-lite",
     "storage",
@@ -211,7 +246,7 @@ const DRAWERS: [&str; 7] = [
 
 /// Licences under which the binary may contain what others wrote. Each asks for no more than its
 /// notice.
-const LICENCES: [&str; 10] = [
+const LICENCES: [&str; 11] = [
     "0BSD",
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
@@ -219,6 +254,7 @@ const LICENCES: [&str; 10] = [
     "BSD-3-Clause",
     "ISC",
     "MIT",
+    "MIT-0",
     "Unicode-3.0",
     "Unlicense",
     "Zlib",

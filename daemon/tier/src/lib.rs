@@ -1,0 +1,1 @@
+//! Runs the tiered storage of the Sluice broker.

@@ -1,0 +1,3 @@
+//! The schema registry: formats, compatibility and the REST API. No I/O, no clock.
+
+#![forbid(unsafe_code)]

@@ -1,0 +1,3 @@
+//! Tiered storage: objects, uploads, claims and S3 requests. No I/O, no clock.
+
+#![forbid(unsafe_code)]
