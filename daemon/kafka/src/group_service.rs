@@ -7,6 +7,7 @@ use std::time::Duration;
 use cluster::{GroupCoordinator, GroupHost, StateError};
 use kafka_lite::catalog::{Catalog, OFFSETS_TOPIC, Topic, TopicId};
 use kafka_lite::group::{Coordinator, Now, Options};
+use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::partition::{Leadership, Partition, ShardHost};
 use node::shard::Shard;
@@ -29,6 +30,12 @@ pub struct GroupService {
 pub fn coordinator(shard: &Rc<Shard>) -> &Rc<GroupCoordinator<ShardHost>> {
     let new = || GroupCoordinator::new(group_options(shard), Host(Rc::clone(shard)));
     shard.service::<GroupService>().coordinator.get_or_init(new)
+}
+
+/// A partition of `__consumer_offsets`, if this shard has it.
+pub(crate) fn offsets_partition(shard: &Shard, index: i32) -> Option<Rc<Partition>> {
+    let topic_id = Uuid(shard.catalog().topic(OFFSETS_TOPIC)?.topic_id);
+    shard.state().partitions().get(topic_id, index)
 }
 
 struct Host(Rc<Shard>);

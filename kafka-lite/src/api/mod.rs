@@ -474,6 +474,9 @@ apis! {
     23 OffsetForLeaderEpoch offset_for_leader_epoch
         offset_for_leader_epoch::OffsetForLeaderEpochRequest<'a>,
         offset_for_leader_epoch::OffsetForLeaderEpochResponse<'a>;
+    28 TxnOffsetCommit txn_offset_commit
+        txn_offset_commit::TxnOffsetCommitRequest<'a>,
+        txn_offset_commit::TxnOffsetCommitResponse<'a>;
     29 DescribeAcls describe_acls
         describe_acls::DescribeAclsRequest<'a>,
         describe_acls::DescribeAclsResponse<'a>;

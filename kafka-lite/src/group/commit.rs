@@ -13,6 +13,7 @@ use super::limits::GroupLimit;
 use super::records::{CommittedOffset, offset_record, offset_tombstone};
 use super::request::{
     CommitPartition, OffsetCommitRequest, OffsetDeleteRequest, OffsetsReply, Reply, ReplyToken,
+    TransactionalProducer,
 };
 use super::state::{Group, GroupState};
 use crate::primitive::Uuid;
@@ -50,13 +51,14 @@ impl Group {
         context: &mut Context<'_>,
         token: ReplyToken,
         request: &OffsetCommitRequest,
+        producer: Option<TransactionalProducer>,
     ) {
-        if let Err(error) = self.check_commit(request) {
+        if let Err(error) = self.check_commit(request, producer.is_some()) {
             let reply = Reply::OffsetCommit(commit_error(request, error));
             return context.effects.reply(token, reply);
         }
-        if let Some(member) = self.members.get_mut(&request.member_id) {
-            // A commit is a sign of life.
+        if let (Some(member), None) = (self.members.get_mut(&request.member_id), producer) {
+            // A consumer's own commit is a sign of life.
             Self::reset_session(member, context);
         }
         let mut reply = OffsetsReply::default();
@@ -93,12 +95,17 @@ impl Group {
                 token,
                 reply,
                 offsets: offsets.collect(),
+                producer,
             },
             records,
         );
     }
 
-    fn check_commit(&self, request: &OffsetCommitRequest) -> Result<(), GroupError> {
+    fn check_commit(
+        &self,
+        request: &OffsetCommitRequest,
+        is_transactional: bool,
+    ) -> Result<(), GroupError> {
         if self.state == GroupState::Dead {
             return Err(GroupError::CoordinatorNotAvailable);
         }
@@ -108,13 +115,16 @@ impl Group {
         }
         let instance_id = request.group_instance_id.as_deref();
         if request.generation_id < 0 && request.member_id.is_empty() && instance_id.is_none() {
-            return Err(GroupError::UnknownMemberId);
+            // Before KIP-447 a producer names no member, and only its own epoch fences it.
+            return is_transactional
+                .then_some(())
+                .ok_or(GroupError::UnknownMemberId);
         }
         self.check_member(&request.member_id, instance_id)?;
         if request.generation_id != self.generation_id {
             return Err(GroupError::IllegalGeneration);
         }
-        if self.state == GroupState::CompletingRebalance {
+        if self.state == GroupState::CompletingRebalance && !is_transactional {
             return Err(GroupError::RebalanceInProgress);
         }
         Ok(())
@@ -152,11 +162,14 @@ impl Group {
     pub(super) fn finish_commit(
         &mut self,
         offsets: Vec<(String, i32, CommittedOffset)>,
+        producer_id: Option<i64>,
         durable: bool,
     ) {
         for (topic, partition, committed) in offsets {
-            if durable {
-                self.offsets.set(&topic, partition, committed);
+            match producer_id {
+                _ if !durable => {}
+                Some(id) => self.offsets.set_undecided(id, &topic, partition, committed),
+                None => self.offsets.set(&topic, partition, committed),
             }
             self.offsets.end(&topic, partition);
         }

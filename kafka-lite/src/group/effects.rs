@@ -13,7 +13,9 @@ use bytes::Bytes;
 use super::limits::GroupLimit;
 use super::options::{Now, Options};
 use super::records::CommittedOffset;
-use super::request::{AppendId, OffsetsReply, Output, Record, Reply, ReplyToken};
+use super::request::{
+    AppendId, OffsetsReply, Output, Record, Reply, ReplyToken, TransactionalProducer,
+};
 
 /// Where a held join or sync stands.
 #[derive(Clone, Debug)]
@@ -48,6 +50,8 @@ pub(super) enum Change {
         token: ReplyToken,
         reply: OffsetsReply,
         offsets: Vec<(String, i32, CommittedOffset)>,
+        /// If set, the offsets wait for this producer's marker.
+        producer: Option<TransactionalProducer>,
     },
     /// Offsets are forgotten.
     Forget {
@@ -123,11 +127,17 @@ impl Effects {
         let id = AppendId(self.next_append_id);
         self.next_append_id += 1;
         let partition = pending.partition;
+        let producer = if let Change::Commit { producer, .. } = &pending.change {
+            *producer
+        } else {
+            None
+        };
         self.pending.insert(id, pending);
         self.outputs.push_back(Output::Append {
             id,
             partition,
             records,
+            producer,
         });
         id
     }

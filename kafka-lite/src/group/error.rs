@@ -68,6 +68,12 @@ pub enum GroupError {
     /// A subscribed topic keeps its offsets.
     #[error("the group is subscribed to the topic")]
     GroupSubscribedToTopic,
+    /// The partition has seen a later epoch of the transactional producer.
+    #[error("the producer's epoch is out of date")]
+    InvalidProducerEpoch,
+    /// The transaction ended before its offsets were appended.
+    #[error("the producer has no open transaction for the offsets")]
+    InvalidTxnState,
 }
 
 impl GroupError {
@@ -94,6 +100,8 @@ impl GroupError {
             Self::FencedInstanceId => ErrorCode::FencedInstanceId,
             Self::UnstableOffsetCommit => ErrorCode::UnstableOffsetCommit,
             Self::GroupSubscribedToTopic => ErrorCode::GroupSubscribedToTopic,
+            Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
+            Self::InvalidTxnState => ErrorCode::InvalidTxnState,
         }
     }
 
@@ -122,6 +130,12 @@ pub enum AppendError {
     /// The append was not committed in time, or the disk is full; a retry may succeed.
     #[error("the append failed to commit")]
     Unavailable,
+    /// The partition has seen a later epoch of the batch's producer.
+    #[error("the producer is fenced")]
+    Fenced,
+    /// A marker has ended the batch's transaction.
+    #[error("the transaction has ended")]
+    TransactionEnded,
 }
 
 impl AppendError {
@@ -129,7 +143,9 @@ impl AppendError {
     #[must_use]
     pub const fn for_group(self) -> GroupError {
         match self {
-            Self::TooLarge => GroupError::UnknownServerError,
+            Self::TooLarge | Self::Fenced | Self::TransactionEnded => {
+                GroupError::UnknownServerError
+            }
             Self::NotLeader => GroupError::NotCoordinator,
             Self::Unavailable => GroupError::CoordinatorNotAvailable,
         }
@@ -140,6 +156,8 @@ impl AppendError {
     pub const fn for_commit(self) -> GroupError {
         match self {
             Self::TooLarge => GroupError::InvalidCommitOffsetSize,
+            Self::Fenced => GroupError::InvalidProducerEpoch,
+            Self::TransactionEnded => GroupError::InvalidTxnState,
             Self::NotLeader => GroupError::NotCoordinator,
             Self::Unavailable => GroupError::CoordinatorNotAvailable,
         }

@@ -170,8 +170,7 @@ impl Group {
             }
             for (partition, entry) in partitions {
                 // A change on its way decides by itself what remains.
-                let quiet = entry.pending == 0;
-                if quiet && entry.committed.as_ref().is_some_and(is_expired) {
+                if entry.is_stable() && entry.committed.as_ref().is_some_and(is_expired) {
                     expired.push((topic.to_owned(), *partition));
                 }
             }

@@ -12,6 +12,7 @@ use super::rebalance::{join_error, sync_error};
 use super::request::{
     AppendId, HeartbeatRequest, JoinGroupRequest, LeaveGroupReply, LeaveGroupRequest,
     OffsetCommitRequest, OffsetDeleteRequest, OffsetsReply, Reply, ReplyToken, SyncGroupRequest,
+    TransactionalProducer,
 };
 use super::state::Group;
 use super::{Coordinator, DeleteRequest, Now, limits};
@@ -163,7 +164,22 @@ impl Coordinator {
         token: ReplyToken,
         request: &OffsetCommitRequest,
     ) {
-        let partition = match self.check_commit(request) {
+        self.commit(now, token, request, None);
+    }
+
+    pub(super) fn commit(
+        &mut self,
+        now: Now,
+        token: ReplyToken,
+        request: &OffsetCommitRequest,
+        producer: Option<TransactionalProducer>,
+    ) {
+        let checked = self.check_commit(request).and_then(|partition| {
+            let fits = producer.is_none() || self.fits_transaction(request);
+            fits.then_some(partition)
+                .ok_or(GroupError::CoordinatorNotAvailable)
+        });
+        let partition = match checked {
             Ok(partition) => partition,
             Err(error) => {
                 let reply = commit_error(request, error);
@@ -175,7 +191,7 @@ impl Coordinator {
             self.insert_group(group_id, partition);
         }
         self.with_group(now, group_id, |group, context| {
-            group.handle_commit(context, token, request);
+            group.handle_commit(context, token, request, producer);
         });
     }
 
@@ -340,10 +356,15 @@ impl Coordinator {
                 token,
                 mut reply,
                 offsets,
+                producer,
             } => {
+                let producer_id = producer.map(|producer| producer.id);
                 self.with_group(now, &group_id, |group, _| {
-                    group.finish_commit(offsets, durable)
+                    group.finish_commit(offsets, producer_id, durable)
                 });
+                if let Some(producer_id) = producer_id.filter(|_| durable) {
+                    self.await_marker(producer_id, &group_id);
+                }
                 if let Some(error) = error.map(AppendError::for_commit) {
                     fail_successes(&mut reply, error);
                 }

@@ -71,6 +71,10 @@ pub const MEMBER_OVERHEAD_BYTES: usize = 512;
 /// Bytes counted for an offset besides its metadata.
 pub const OFFSET_OVERHEAD_BYTES: usize = 128;
 
+/// Bytes counted for an offset in an open transaction besides its topic name and metadata. These
+/// may go half above [`MEMORY_BYTES_MAX`], where a commit is answered COORDINATOR_NOT_AVAILABLE.
+pub const UNDECIDED_OFFSET_OVERHEAD_BYTES: usize = 192;
+
 const _: () = assert!(MEMBER_METADATA_BYTES_MAX < MEMORY_BYTES_MAX);
 const _: () = assert!(GROUPS_MAX * GROUP_OVERHEAD_BYTES < MEMORY_BYTES_MAX);
 // A length in Kafka's non-flexible formats is an i16.

@@ -78,7 +78,7 @@ impl Coordinator {
         Ok(())
     }
 
-    fn loading_group(&mut self, group_id: &str, partition: i32) -> &mut Group {
+    pub(super) fn loading_group(&mut self, group_id: &str, partition: i32) -> &mut Group {
         let id: Arc<str> = Arc::from(group_id);
         self.groups
             .entry(Arc::clone(&id))
@@ -121,6 +121,7 @@ impl Coordinator {
         if self.partitions.remove(&partition).is_none() {
             return;
         }
+        self.transactions.retain(|key, _| key.0 != partition);
         let error = GroupError::NotCoordinator;
         let appends: Vec<_> = self
             .effects

@@ -76,7 +76,7 @@ pub struct ListedGroup {
 
 fn fetched(entry: Option<&OffsetEntry>, is_stable_required: bool) -> FetchedOffset<'_> {
     match entry {
-        Some(entry) if is_stable_required && entry.pending > 0 => {
+        Some(entry) if is_stable_required && !entry.is_stable() => {
             Err(GroupError::UnstableOffsetCommit)
         }
         _ => Ok(entry.and_then(|entry| entry.committed.as_ref())),
@@ -169,8 +169,8 @@ impl Coordinator {
     /// partition that is listed twice is answered once.
     ///
     /// A group that does not exist has no offsets; that is no error. With `is_stable_required` a
-    /// partition whose commit is on its way has an error: who takes it over would begin with the
-    /// offset before, and read again what was read (KIP-447; Kafka says so for transactions only).
+    /// partition whose commit is on its way or in an open transaction has an error: its next owner
+    /// would start at the previous offset (KIP-447; Kafka says so for transactions only).
     ///
     /// # Errors
     /// NOT_COORDINATOR or COORDINATOR_LOAD_IN_PROGRESS.

@@ -44,6 +44,7 @@ mod state;
 mod subscription;
 mod sync;
 mod topics;
+mod transactions;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +62,7 @@ pub use self::request::{
     AppendId, CommitPartition, CommitTopic, HeartbeatRequest, JoinGroupReply, JoinGroupRequest,
     JoinedMember, LeaveGroupReply, LeaveGroupRequest, LeavingMember, OffsetCommitRequest,
     OffsetDeleteRequest, OffsetsReply, Output, PartitionResults, Protocol, Record, Reply,
-    ReplyToken, SyncGroupReply, SyncGroupRequest,
+    ReplyToken, SyncGroupReply, SyncGroupRequest, TransactionalProducer,
 };
 pub use self::state::GroupState;
 
@@ -94,6 +95,8 @@ pub struct Coordinator {
     timers: BTreeSet<(u64, Arc<str>)>,
     effects: Effects,
     deletes: BTreeMap<ReplyToken, DeleteRequest>,
+    /// The groups with offsets in an open transaction, by offsets partition and producer id.
+    transactions: BTreeMap<(i32, i64), BTreeSet<Arc<str>>>,
     next_expiry_ms: Option<u64>,
     memory_bytes: usize,
     member_count: usize,
@@ -111,6 +114,7 @@ impl Coordinator {
             timers: BTreeSet::new(),
             effects: Effects::default(),
             deletes: BTreeMap::new(),
+            transactions: BTreeMap::new(),
             next_expiry_ms: None,
             memory_bytes: 0,
             member_count: 0,

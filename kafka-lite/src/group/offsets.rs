@@ -3,10 +3,14 @@
 //! What it is        what is durable per topic and partition, and how many changes are on their
 //!                   way.
 //! What it is not    the rules of who may commit; those are in `commit.rs`.
-//! Invariants        1. an entry holds an offset, or a change of it is on its way.
+//! Invariants        1. an entry holds an offset, or a change of it is on its way or in an open
+//!                      transaction.
 //!                   2. `count` and `bytes` are those of the entries.
+//!                   3. the later record in the log wins, as in compaction: whatever takes effect
+//!                      drops the undecided offsets that precede it.
+//!                   4. `by_producer` lists exactly the undecided offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::limits;
 use super::records::CommittedOffset;
@@ -19,12 +23,22 @@ pub(super) struct OffsetEntry {
     pub(super) committed: Option<CommittedOffset>,
     /// Commits and deletions in the log's queue.
     pub(super) pending: u32,
+    /// Durable offsets of open transactions with their producer ids, in log order.
+    undecided: Vec<(i64, CommittedOffset)>,
+}
+
+impl OffsetEntry {
+    /// Whether nothing is known that could replace `committed`.
+    pub(super) const fn is_stable(&self) -> bool {
+        self.pending == 0 && self.undecided.is_empty()
+    }
 }
 
 /// Offsets by topic and partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offsets {
     topics: BTreeMap<String, BTreeMap<i32, OffsetEntry>>,
+    by_producer: BTreeSet<(i64, String, i32)>,
     count: usize,
     bytes: usize,
 }
@@ -118,6 +132,73 @@ impl Offsets {
 
     /// The commit is durable.
     pub(super) fn set(&mut self, topic: &str, partition: i32, committed: CommittedOffset) {
+        self.take_undecided(topic, partition, |_| true);
+        self.replace(topic, partition, committed);
+    }
+
+    /// A commit in a transaction is durable. It takes effect with the producer's marker.
+    pub(super) fn set_undecided(
+        &mut self,
+        producer_id: i64,
+        topic: &str,
+        partition: i32,
+        offset: CommittedOffset,
+    ) {
+        self.begin(topic, partition);
+        self.take_undecided(topic, partition, |id| id == producer_id);
+        self.bytes += undecided_bytes(topic, &offset.metadata);
+        self.by_producer
+            .insert((producer_id, topic.to_owned(), partition));
+        if let Some(entry) = self.entry_mut(topic, partition) {
+            entry.undecided.reserve_exact(1);
+            entry.undecided.push((producer_id, offset));
+        }
+        self.end(topic, partition);
+    }
+
+    /// Applies or drops the offsets of a producer's transaction.
+    pub(super) fn end_transaction(&mut self, producer_id: i64, is_commit: bool) {
+        let keys = (self.by_producer).range((producer_id, String::new(), i32::MIN)..);
+        let keys: Vec<_> = keys
+            .take_while(|key| key.0 == producer_id)
+            .cloned()
+            .collect();
+        for (_, topic, partition) in keys {
+            let mut is_reached = false;
+            let mut taken = self.take_undecided(&topic, partition, |id| {
+                let is_earlier = !is_reached;
+                is_reached |= id == producer_id;
+                id == producer_id || (is_commit && is_earlier)
+            });
+            match taken.pop().filter(|_| is_commit) {
+                Some(committed) => self.replace(&topic, partition, committed),
+                None => self.drop_if_unused(&topic, partition),
+            }
+        }
+    }
+
+    /// Removes the undecided offsets of the selected producers, and returns them in log order.
+    fn take_undecided(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        mut is_selected: impl FnMut(i64) -> bool,
+    ) -> Vec<CommittedOffset> {
+        let Some(entry) = self.entry_mut(topic, partition) else {
+            return Vec::new();
+        };
+        let taken = entry.undecided.extract_if(.., |(id, _)| is_selected(*id));
+        let taken: Vec<_> = taken.collect();
+        entry.undecided.shrink_to_fit();
+        let release = |(id, offset): (i64, CommittedOffset)| {
+            self.by_producer.remove(&(id, topic.to_owned(), partition));
+            self.bytes -= undecided_bytes(topic, &offset.metadata);
+            offset
+        };
+        taken.into_iter().map(release).collect()
+    }
+
+    fn replace(&mut self, topic: &str, partition: i32, committed: CommittedOffset) {
         self.begin(topic, partition);
         self.bytes += committed.metadata.len();
         let before = self
@@ -129,6 +210,7 @@ impl Offsets {
 
     /// The deletion is durable.
     pub(super) fn clear(&mut self, topic: &str, partition: i32) {
+        self.take_undecided(topic, partition, |_| true);
         let before = self
             .entry_mut(topic, partition)
             .and_then(|entry| entry.committed.take());
@@ -146,7 +228,7 @@ impl Offsets {
         };
         let unused = partitions
             .get(&partition)
-            .is_some_and(|entry| entry.committed.is_none() && entry.pending == 0);
+            .is_some_and(|entry| entry.committed.is_none() && entry.is_stable());
         if unused {
             partitions.remove(&partition);
             self.count -= 1;
@@ -157,6 +239,11 @@ impl Offsets {
             self.bytes -= topic_bytes(topic);
         }
     }
+}
+
+/// Bytes that an offset in an open transaction is counted with.
+pub(super) const fn undecided_bytes(topic: &str, metadata: &str) -> usize {
+    limits::UNDECIDED_OFFSET_OVERHEAD_BYTES + topic.len() + metadata.len()
 }
 
 const fn topic_bytes(topic: &str) -> usize {

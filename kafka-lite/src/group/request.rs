@@ -30,6 +30,15 @@ pub struct Record {
     pub topic_id: Uuid,
 }
 
+/// The producer that commits offsets in its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TransactionalProducer {
+    /// Its id.
+    pub id: i64,
+    /// Its epoch.
+    pub epoch: i16,
+}
+
 /// What the owner has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
@@ -51,6 +60,8 @@ pub enum Output {
         partition: i32,
         /// At least one record.
         records: Vec<Record>,
+        /// Set if the batch belongs to this producer's transaction.
+        producer: Option<TransactionalProducer>,
     },
 }
 

@@ -10,7 +10,7 @@
 use super::error::GroupError;
 use super::limits::GroupLimit;
 use super::member::{Member, protocol_bytes};
-use super::offsets::Offsets;
+use super::offsets::{Offsets, undecided_bytes};
 use super::request::{JoinGroupRequest, OffsetCommitRequest, SyncGroupRequest};
 use super::{Coordinator, limits};
 
@@ -91,6 +91,15 @@ impl Coordinator {
                 (GroupLimit::Memory, fits),
             ],
         )
+    }
+
+    /// Whether the offsets of a commit can be held until their transaction ends.
+    pub(super) fn fits_transaction(&self, request: &OffsetCommitRequest) -> bool {
+        let bytes = request.topics.iter().flat_map(|topic| {
+            (topic.partitions.iter()).map(|one| undecided_bytes(&topic.name, &one.metadata))
+        });
+        let fits = self.fits(bytes.sum(), self.members_bytes_max());
+        self.passes_all(&request.group_id, [(GroupLimit::Memory, fits)])
     }
 
     /// Whether the assignments of a sync fit in place of those that the group has.

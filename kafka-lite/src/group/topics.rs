@@ -81,7 +81,8 @@ impl Coordinator {
 }
 
 impl Group {
-    /// Topic and partition of the durable offsets that match.
+    /// Topic and partition of the durable offsets that match. Those in an open transaction are left
+    /// out: a new record for them would replace the transaction's.
     fn offsets_where(
         &self,
         matches: impl Fn(&str, &CommittedOffset) -> bool,
@@ -89,11 +90,8 @@ impl Group {
         let mut keys = Vec::new();
         for (topic, partitions) in self.offsets.topics() {
             for (index, entry) in partitions {
-                if entry
-                    .committed
-                    .as_ref()
-                    .is_some_and(|one| matches(topic, one))
-                {
+                let committed = entry.committed.as_ref().filter(|_| entry.is_stable());
+                if committed.is_some_and(|one| matches(topic, one)) {
                     keys.push((topic.to_owned(), *index));
                 }
             }

@@ -21,6 +21,7 @@ use kafka_lite::group::{
     AppendError, AppendId, CommitPartition, CommitTopic, Coordinator, HeartbeatRequest,
     JoinGroupRequest, LeaveGroupRequest, LeavingMember, Now, OffsetCommitRequest,
     OffsetDeleteRequest, Options, Output, Protocol, Record, ReplyToken, SyncGroupRequest,
+    TransactionalProducer,
 };
 use kafka_lite::primitive::Uuid;
 
@@ -101,9 +102,37 @@ struct World {
     uuid: u128,
     manual: bool,
     is_clock_agreed: bool,
-    in_flight: BTreeMap<AppendId, Vec<Record>>,
-    log: Vec<Record>,
+    in_flight: BTreeMap<AppendId, Entry>,
+    log: Vec<Entry>,
     shown: String,
+}
+
+/// One batch of the log.
+enum Entry {
+    Records(Option<TransactionalProducer>, Vec<Record>),
+    Marker { producer_id: i64, is_commit: bool },
+}
+
+impl Entry {
+    fn load(&self, core: &mut Coordinator, partition: i32) {
+        let (producer, records) = match self {
+            Self::Records(producer, records) => (producer, records),
+            Self::Marker {
+                producer_id,
+                is_commit,
+            } => {
+                return core.handle_marker(partition, *producer_id, *is_commit);
+            }
+        };
+        for record in records {
+            let (key, value, id) = (&record.key, record.value.as_deref(), record.topic_id);
+            let loaded = match producer {
+                Some(one) => core.load_transactional_record(partition, one.id, key, value, id),
+                None => core.load_record(partition, key, value, id),
+            };
+            loaded.expect("loads");
+        }
+    }
 }
 
 /// `t#2` is the topic `t` with id 2; plain `t` has no id, as in the records of earlier releases.
@@ -150,11 +179,8 @@ impl World {
         for partition in 0..self.partition_count {
             self.coordinator
                 .start_loading(partition, self.partition_count);
-            for record in &self.log {
-                let value = record.value.as_deref();
-                self.coordinator
-                    .load_record(partition, &record.key, value, record.topic_id)
-                    .expect("loads");
+            for entry in &self.log {
+                entry.load(&mut self.coordinator, partition);
             }
             self.coordinator.finish_loading(self.now, partition);
         }
@@ -184,6 +210,14 @@ impl World {
             "heartbeat" => self.heartbeat(command),
             "leave" => self.leave(command),
             "commit" => self.commit(command),
+            "marker" => {
+                let marker = Entry::Marker {
+                    producer_id: command.word(1).parse().unwrap(),
+                    is_commit: command.word(2) == "commit",
+                };
+                marker.load(&mut self.coordinator, 0);
+                self.log.push(marker);
+            }
             "delete-offsets" => self.delete_offsets(command),
             "delete-groups" => {
                 let token = self.token(command.word(1));
@@ -242,15 +276,23 @@ impl World {
                     let line = format!("{label}: {}", show_reply(&reply));
                     self.show(&line);
                 }
-                Output::Append { id, records, .. } => {
+                Output::Append {
+                    id,
+                    records,
+                    producer,
+                    ..
+                } => {
+                    let suffix = producer.map(|one| format!(" producer {}", one.id));
+                    let suffix = suffix.unwrap_or_default();
                     for record in &records {
-                        let line = format!("append {}", show_record(record));
+                        let line = format!("append {}{suffix}", show_record(record));
                         self.show(&line);
                     }
+                    let records = Entry::Records(producer, records);
                     if self.manual {
                         self.in_flight.insert(id, records);
                     } else {
-                        self.log.extend(records);
+                        self.log.push(records);
                         self.coordinator.handle_persisted(self.now, id, Ok(()));
                     }
                 }
@@ -264,13 +306,14 @@ impl World {
             Some("too-large") => Err(AppendError::TooLarge),
             Some("not-leader") => Err(AppendError::NotLeader),
             Some("unavailable") => Err(AppendError::Unavailable),
+            Some("fenced") => Err(AppendError::Fenced),
             Some(other) => panic!("unknown result {other}"),
         };
         let Some((id, records)) = self.in_flight.pop_first() else {
             panic!("nothing in flight")
         };
         if result.is_ok() {
-            self.log.extend(records);
+            self.log.push(records);
         }
         self.coordinator.handle_persisted(self.now, id, result);
     }
@@ -429,8 +472,14 @@ impl World {
                 .map(|value| value.parse().unwrap()),
             topics: topics.collect(),
         };
-        self.coordinator
-            .handle_offset_commit(self.now, token, &request);
+        let core = &mut self.coordinator;
+        match command.value("producer").map(|id| id.parse().unwrap()) {
+            Some(id) => {
+                let producer = TransactionalProducer { id, epoch: 0 };
+                core.handle_transactional_commit(self.now, token, &request, producer);
+            }
+            None => core.handle_offset_commit(self.now, token, &request),
+        }
     }
 
     fn delete_offsets(&mut self, command: &Command) {

@@ -249,6 +249,7 @@ impl Simulation {
                     id,
                     partition,
                     records,
+                    ..
                 } => {
                     assert!(!records.is_empty());
                     for record in records.iter().filter(|record| record.value.is_none()) {

@@ -204,6 +204,7 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
         | Request::Fetch(_)
         | Request::ListOffsets(_)
         | Request::OffsetCommit(_)
+        | Request::TxnOffsetCommit(_)
         | Request::OffsetFetch(_)
         | Request::FindCoordinator(_)
         | Request::JoinGroup(_)

@@ -142,6 +142,7 @@ fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
         ApiKey::Heartbeat => group::heartbeat(shard, request, reply),
         ApiKey::LeaveGroup => group::leave_group(shard, request, reply),
         ApiKey::OffsetCommit => group::offset_commit(shard, request, reply),
+        ApiKey::TxnOffsetCommit => group::txn_offset_commit(shard, request, reply),
         ApiKey::OffsetFetch => group::offset_fetch(shard, request, reply),
         ApiKey::OffsetDelete => group::offset_delete(shard, request, reply),
         ApiKey::DescribeGroups => group::describe_groups(shard, request, reply),

@@ -50,6 +50,7 @@ oracle! {
     ListOffsets ListOffsetsRequest ListOffsetsResponse;
     Metadata MetadataRequest MetadataResponse;
     OffsetCommit OffsetCommitRequest OffsetCommitResponse;
+    TxnOffsetCommit TxnOffsetCommitRequest TxnOffsetCommitResponse;
     OffsetFetch OffsetFetchRequest OffsetFetchResponse;
     FindCoordinator FindCoordinatorRequest FindCoordinatorResponse;
     JoinGroup JoinGroupRequest JoinGroupResponse;

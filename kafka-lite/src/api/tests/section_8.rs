@@ -372,20 +372,3 @@ fn api_versions_requests_of_old_versions_have_no_body() {
     }
     assert!(decode_body::<ApiVersionsRequest<'_>>(3, &[]).is_err());
 }
-
-#[test]
-fn section_8_25_what_is_not_served_is_said_and_not_advertised() {
-    let readme = include_str!("../../../../README.md");
-    let said = [
-        // 65 and 66 are advertised and tell that there is none.
-        ("transactions", vec![24, 25, 26, 28]),
-        // 68 is advertised for the refusal that clients understand.
-        ("KIP-848", vec![69]),
-    ];
-    let not_served = readme.split("Not served:").nth(1).unwrap();
-    let advertised: Vec<i16> = advertised().iter().map(|api| api.api_key).collect();
-    for (word, keys) in said {
-        assert!(not_served.contains(word), "{word}");
-        assert!(keys.iter().all(|key| !advertised.contains(key)), "{word}");
-    }
-}

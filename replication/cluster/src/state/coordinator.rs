@@ -12,12 +12,13 @@ use std::rc::Rc;
 
 use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::records::TOPIC_ID_HEADER;
+use kafka_lite::group::records::{RecordError, TOPIC_ID_HEADER};
 use kafka_lite::group::{
-    AppendError, AppendId, Coordinator, GroupError, Now, Options, Output, Record, Reply, ReplyToken,
+    AppendError, AppendId, Coordinator, GroupError, Now, Options, Output, Record, Reply,
+    ReplyToken, TransactionalProducer,
 };
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::RecordHeader;
+use kafka_lite::record_batch::{self, BatchHeader, BatchProducer, RecordHeader};
 use tracing::{error, warn};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};
@@ -48,6 +49,9 @@ pub struct GroupCoordinator<H: Host> {
     core: RefCell<Coordinator>,
     logs: RefCell<BTreeMap<i32, Rc<StateLog<H>>>>,
     requests: RefCell<BTreeMap<ReplyToken, Request>>,
+    /// Whether a transaction was committed, by partition and producer id, for markers that came
+    /// during a load. They follow everything that it reads.
+    late_markers: RefCell<BTreeMap<(i32, i64), bool>>,
     next_token: Cell<u64>,
     is_draining: Cell<bool>,
 }
@@ -60,6 +64,7 @@ impl<H: Host> GroupCoordinator<H> {
             core: RefCell::new(Coordinator::new(options)),
             logs: RefCell::default(),
             requests: RefCell::default(),
+            late_markers: RefCell::default(),
             next_token: Cell::new(0),
             is_draining: Cell::new(false),
         })
@@ -75,20 +80,17 @@ impl<H: Host> GroupCoordinator<H> {
         let index = log.replica().log().key().partition;
         self.input(|core, _| core.start_loading(index, partition_count));
         self.logs.borrow_mut().insert(index, Rc::clone(&log));
-        let loaded = log.load(OnCorruption::Fail, |record| {
-            let Some(key) = record.key else { return Ok(()) };
-            let mut headers = record.headers;
-            let header = headers.find(|header| header.key == TOPIC_ID_HEADER);
-            let topic_id = header.and_then(|header| header.value?.try_into().ok());
-            let topic_id = topic_id.map_or(Uuid::ZERO, Uuid);
-            let mut core = self.core.borrow_mut();
-            if let Err(error) = core.load_record(index, key, record.value, topic_id) {
+        let loaded = log.load_with_markers(OnCorruption::Fail, |batch, record| {
+            if let Err(error) = load_record(&mut self.core.borrow_mut(), index, batch, record) {
                 warn!(index, offset = record.offset, %error, "skipping invalid group record");
             }
             Ok(())
         });
         match loaded.await {
             Ok(()) => self.input(|core, now| {
+                for (producer_id, is_commit) in self.take_late_markers(index) {
+                    core.handle_marker(index, producer_id, is_commit);
+                }
                 core.finish_loading(now, index);
                 let topic_id = |name: &str| self.host.topic_id(name).map(Uuid);
                 core.forget_missing_topics(now, index, topic_id);
@@ -106,7 +108,33 @@ impl<H: Host> GroupCoordinator<H> {
     /// The leadership of a partition has ended.
     pub fn unload(self: &Rc<Self>, index: i32) {
         self.logs.borrow_mut().remove(&index);
+        self.take_late_markers(index);
         self.input(|core, _| core.unload(index));
+    }
+
+    /// A marker was committed during the leadership of `log`, whose load may not have begun. Calls
+    /// must be in log order with the completions of appends.
+    pub fn handle_marker(self: &Rc<Self>, log: &StateLog<H>, producer_id: i64, is_commit: bool) {
+        let index = log.replica().log().key().partition;
+        match log.check() {
+            Ok(()) => self.input(|core, _| core.handle_marker(index, producer_id, is_commit)),
+            Err(StateError::NotLeader) => {}
+            // No offsets are appended meanwhile, so only a producer's first marker has any.
+            Err(_) => {
+                let mut markers = self.late_markers.borrow_mut();
+                markers.entry((index, producer_id)).or_insert(is_commit);
+            }
+        }
+    }
+
+    fn take_late_markers(&self, index: i32) -> Vec<(i64, bool)> {
+        let mut markers = self.late_markers.borrow_mut();
+        let of_partition = markers.range((index, i64::MIN)..=(index, i64::MAX));
+        let taken = of_partition
+            .map(|(key, is_commit)| (key.1, *is_commit))
+            .collect();
+        markers.retain(|key, _| key.0 != index);
+        taken
     }
 
     /// Gives the coordinator a request about groups of one partition. `respond` gets the reply, now
@@ -180,7 +208,8 @@ impl<H: Host> GroupCoordinator<H> {
                     id,
                     partition,
                     records,
-                }) => self.append(id, partition, &records),
+                    producer,
+                }) => self.append(id, partition, &records, producer),
             }
         }
         self.is_draining.set(false);
@@ -210,7 +239,13 @@ impl<H: Host> GroupCoordinator<H> {
         }));
     }
 
-    fn append(self: &Rc<Self>, id: AppendId, partition: i32, records: &[Record]) {
+    fn append(
+        self: &Rc<Self>,
+        id: AppendId,
+        partition: i32,
+        records: &[Record],
+        producer: Option<TransactionalProducer>,
+    ) {
         let this = Rc::clone(self);
         let done = move |result: Result<i64, StateError>| {
             let result = result.map(drop).map_err(|error| append_error(&error));
@@ -223,10 +258,41 @@ impl<H: Host> GroupCoordinator<H> {
             }),
             ..StateRecord::new(&one.key, one.value.as_deref())
         });
+        // The coordinator appends each batch once, so it needs no sequence number.
+        let producer = producer.map(|TransactionalProducer { id, epoch }| BatchProducer {
+            id,
+            epoch,
+            base_sequence: -1,
+        });
         match self.served_log(partition) {
-            Some(log) => log.append(records, done),
+            Some(log) => log.append_as(producer, records, done),
             None => done(Err(StateError::NotLeader)),
         }
+    }
+}
+
+/// Replays one record of the partition `index`.
+fn load_record(
+    core: &mut Coordinator,
+    index: i32,
+    batch: &BatchHeader,
+    record: &record_batch::Record<'_>,
+) -> Result<(), RecordError> {
+    let Some(key) = record.key else { return Ok(()) };
+    if batch.is_control() {
+        // The key is a version and a type: 0 aborts, 1 commits.
+        if let [_, _, 0, kind @ (0 | 1), ..] = key {
+            core.handle_marker(index, batch.producer_id, *kind == 1);
+        }
+        return Ok(());
+    }
+    let mut headers = record.headers;
+    let header = headers.find(|header| header.key == TOPIC_ID_HEADER);
+    let topic_id = header.and_then(|header| header.value?.try_into().ok());
+    let (value, topic_id) = (record.value, topic_id.map_or(Uuid::ZERO, Uuid));
+    match batch.is_transactional() {
+        true => core.load_transactional_record(index, batch.producer_id, key, value, topic_id),
+        false => core.load_record(index, key, value, topic_id),
     }
 }
 
@@ -244,6 +310,8 @@ fn is_committed(reply: &Reply) -> bool {
 fn append_error(error: &StateError) -> AppendError {
     match error {
         StateError::Append(ErrorCode::MessageTooLarge) => AppendError::TooLarge,
+        StateError::Append(ErrorCode::InvalidProducerEpoch) => AppendError::Fenced,
+        StateError::Append(ErrorCode::InvalidTxnState) => AppendError::TransactionEnded,
         StateError::NotLeader => AppendError::NotLeader,
         StateError::Loading
         | StateError::Disk(_)

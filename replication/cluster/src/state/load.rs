@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use replication::planted;
 use storage::disk::Clock;
 use storage::{AppendError, ReadError, join_parts};
@@ -36,7 +36,7 @@ pub enum OnCorruption {
     Skip(&'static str),
 }
 
-type Apply<'a> = &'a mut dyn FnMut(&Record<'_>) -> Result<(), String>;
+type Apply<'a> = &'a mut dyn FnMut(&BatchHeader, &Record<'_>) -> Result<(), String>;
 
 /// Why a read was not applied to its end.
 enum Interruption {
@@ -56,6 +56,23 @@ impl<H: Host> StateLog<H> {
         &self,
         on_corruption: OnCorruption,
         mut apply: impl FnMut(&Record<'_>) -> Result<(), String>,
+    ) -> Result<(), StateError> {
+        let apply = |batch: &BatchHeader, record: &Record<'_>| match batch.is_control() {
+            true => Ok(()),
+            false => apply(record),
+        };
+        self.load_with_markers(on_corruption, apply).await
+    }
+
+    /// As [`Self::load`], for a log with transactions: `apply` also gets the records of markers,
+    /// and the header of each record's batch.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn load_with_markers(
+        &self,
+        on_corruption: OnCorruption,
+        mut apply: impl FnMut(&BatchHeader, &Record<'_>) -> Result<(), String>,
     ) -> Result<(), StateError> {
         let loaded = self.replay(on_corruption, &mut apply).await;
         if let Err(error @ StateError::Corrupt(_)) = &loaded {
@@ -194,9 +211,6 @@ impl<H: Host> StateLog<H> {
 }
 
 fn apply_batch(batch: &BatchView<'_>, apply: Apply<'_>) -> Result<(), StateError> {
-    if batch.header().is_control() {
-        return Ok(());
-    }
     let base_offset = batch.header().base_offset;
     let invalid =
         |offset: i64, reason: String| StateError::Corrupt(format!("offset {offset}: {reason}"));
@@ -204,7 +218,7 @@ fn apply_batch(batch: &BatchView<'_>, apply: Apply<'_>) -> Result<(), StateError
     let records = batch.records(&DecompressLimits::default(), &mut scratch);
     for record in records.map_err(|error| invalid(base_offset, error.to_string()))? {
         let record = record.map_err(|error| invalid(base_offset, error.to_string()))?;
-        apply(&record).map_err(|reason| invalid(record.offset, reason))?;
+        apply(batch.header(), &record).map_err(|reason| invalid(record.offset, reason))?;
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer, RecordHeader};
 use storage::DiskError;
 use storage::notify::Changes;
 
@@ -162,7 +162,17 @@ impl<H: Host> StateLog<H> {
         records: impl IntoIterator<Item = StateRecord<'a>>,
         done: impl FnOnce(Result<i64, StateError>) + 'static,
     ) {
-        match self.check().and_then(|()| self.encode(records)) {
+        self.append_as(None, records, done);
+    }
+
+    /// As [`Self::append`]. With a producer, the batch belongs to its open transaction.
+    pub fn append_as<'a>(
+        &self,
+        producer: Option<BatchProducer>,
+        records: impl IntoIterator<Item = StateRecord<'a>>,
+        done: impl FnOnce(Result<i64, StateError>) + 'static,
+    ) {
+        match self.check().and_then(|()| self.encode(producer, records)) {
             Ok(batch) => {
                 let done = |result: Result<i64, ErrorCode>| {
                     done(
@@ -207,10 +217,15 @@ impl<H: Host> StateLog<H> {
 
     fn encode<'a>(
         &self,
+        producer: Option<BatchProducer>,
         records: impl IntoIterator<Item = StateRecord<'a>>,
     ) -> Result<Bytes, StateError> {
         let timestamp_ms = self.writer.timestamp_ms();
-        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let mut builder = BatchBuilder::new(BatchOptions {
+            producer,
+            is_transactional: producer.is_some(),
+            ..BatchOptions::default()
+        });
         let added = records.into_iter().try_for_each(|record| {
             let headers = record.header.as_slice();
             builder.append(timestamp_ms, Some(record.key), record.value, headers)

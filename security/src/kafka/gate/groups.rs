@@ -18,13 +18,18 @@ use kafka_lite::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
+use kafka_lite::api::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponsePartition,
+    TxnOffsetCommitResponseTopic,
+};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 
 use super::{GROUP_DENIED, Gate, TOPIC_DENIED, Verdict, owned};
 use crate::access::Resource;
-use crate::acl::Operation::{Delete, Describe, Read};
+use crate::acl::Operation::{Delete, Describe, Read, Write};
+use crate::acl::ResourceType;
 
 /// The key type of FindCoordinator for groups. The handler refuses all others.
 const GROUP_KEY: i8 = 0;
@@ -93,6 +98,27 @@ impl Gate<'_> {
                 .then(|| refused_commit(topic, TOPIC_DENIED))
         });
         append!(OffsetCommit.topics, denied)
+    }
+
+    pub(super) fn txn_offset_commit(&mut self, body: &mut TxnOffsetCommitRequest<'_>) -> Verdict {
+        let id = Resource::new(ResourceType::TransactionalId, &body.transactional_id);
+        let refusal = match self.denies(Write, id) {
+            true => Some(ErrorCode::TransactionalIdAuthorizationFailed),
+            false => (self.denies(Read, Resource::group(&body.group_id))).then_some(GROUP_DENIED),
+        };
+        if let Some(error_code) = refusal {
+            let topics = (body.topics.iter()).map(|topic| refused_txn_commit(topic, error_code));
+            return Verdict::Refuse(Response::TxnOffsetCommit(with!(
+                txn_offset_commit::TxnOffsetCommitResponse {
+                    topics: topics.collect()
+                }
+            )));
+        }
+        let denied = self.remove(&mut body.topics, |gate, topic| {
+            gate.denies(Read, Resource::topic(&topic.name))
+                .then(|| refused_txn_commit(topic, TOPIC_DENIED))
+        });
+        append!(TxnOffsetCommit.topics, denied)
     }
 
     pub(super) fn offset_fetch(&mut self, body: &mut OffsetFetchRequest<'_>) -> Verdict {
@@ -260,6 +286,20 @@ fn refused_commit(
     OffsetCommitResponseTopic {
         name: owned(&topic.name),
         topic_id: topic.topic_id,
+        partitions: partitions.collect(),
+    }
+}
+
+fn refused_txn_commit(
+    topic: &TxnOffsetCommitRequestTopic<'_>,
+    error_code: ErrorCode,
+) -> TxnOffsetCommitResponseTopic<'static> {
+    let partitions = (topic.partitions.iter()).map(|one| TxnOffsetCommitResponsePartition {
+        partition_index: one.partition_index,
+        error_code,
+    });
+    TxnOffsetCommitResponseTopic {
+        name: owned(&topic.name),
         partitions: partitions.collect(),
     }
 }

@@ -138,6 +138,7 @@ impl<'a> Gate<'a> {
             Request::LeaveGroup(body) => self.leave_group(&body.group_id),
             Request::ConsumerGroupHeartbeat(body) => self.consumer_group_heartbeat(&body.group_id),
             Request::OffsetCommit(body) => self.offset_commit(body),
+            Request::TxnOffsetCommit(body) => self.txn_offset_commit(body),
             Request::OffsetFetch(body) => self.offset_fetch(body),
             Request::OffsetDelete(body) => self.offset_delete(body),
             Request::DescribeGroups(body) => self.describe_groups(body),

@@ -11,6 +11,7 @@ mod look;
 mod membership;
 mod offset_fetch;
 mod offsets;
+mod txn_offset_commit;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,6 +26,7 @@ pub(super) use self::look::{describe_groups, list_groups};
 pub(super) use self::membership::{heartbeat, join_group, leave_group, sync_group};
 pub(super) use self::offset_fetch::offset_fetch;
 pub(super) use self::offsets::{delete_groups, offset_commit, offset_delete};
+pub(super) use self::txn_offset_commit::txn_offset_commit;
 use node::controller;
 use node::shard::{Shard, ShardId};
 use runtime::promise::Promise;

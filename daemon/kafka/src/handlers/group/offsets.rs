@@ -228,7 +228,7 @@ fn answer_delete(
     });
 }
 
-fn codes_by_partition(
+pub(super) fn codes_by_partition(
     result: Result<OffsetsReply, GroupError>,
 ) -> BTreeMap<(String, i32), ErrorCode> {
     let mut codes = BTreeMap::new();
