@@ -136,6 +136,8 @@ impl From<ClosedCheckpoint> for ClosedSegment {
             next_offset: segment.next_offset,
             max_timestamp: segment.max_timestamp,
             size_bytes: segment.size_bytes,
+            // The directory shows which are packed.
+            packed_bytes: 0,
         }
     }
 }

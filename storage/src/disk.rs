@@ -136,6 +136,15 @@ pub trait Disk: Clone + 'static {
     /// faster where the system can keep it in one piece. Does nothing by default.
     fn prepare_memory(&self, _memory: &mut [u8]) {}
 
+    /// Whether [`Disk::raise_format`] has completed on this data directory, in this run or an
+    /// earlier one. It does no I/O.
+    fn is_format_raised(&self) -> bool;
+
+    /// Durably marks the data directory so that releases which know only formats 1 and 2 refuse
+    /// it. Call it before the first write that they would misread. It is idempotent, and needs no
+    /// free space.
+    fn raise_format(&self) -> impl Future<Output = Result<(), DiskError>>;
+
     /// Opens a file. Errors: [`DiskError::NotFound`] without `create`.
     fn open(
         &self,

@@ -22,6 +22,7 @@ macro_rules! planted {
 }
 
 pub mod aligned_buffer;
+pub mod block;
 pub mod buffer_pool;
 pub mod cache;
 mod checkpoint;

@@ -237,6 +237,7 @@ mod tests {
             next_offset: number * 10 + 10,
             max_timestamp,
             size_bytes: 100,
+            packed_bytes: 0,
         };
         (0..).zip(timestamps).map(segment).collect()
     }

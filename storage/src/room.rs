@@ -65,7 +65,7 @@ pub fn plan_room(
 ) -> Option<BudgetPlan> {
     let sizes = logs.iter().map(|log| {
         let closed = log.facts.closed.iter().chain(log.facts.active.as_ref());
-        closed.map(|one| u64::from(one.size_bytes)).sum::<u64>()
+        closed.map(ClosedSegment::stored_bytes).sum::<u64>()
     });
     // Closing a segment gives its reserved end back, too.
     let ends = used_bytes.saturating_sub(sizes.sum());
@@ -184,9 +184,7 @@ impl Planning<'_> {
             return;
         };
         let plan = &mut self.plan;
-        plan.unmet_bytes = plan
-            .unmet_bytes
-            .saturating_sub(u64::from(segment.size_bytes));
+        plan.unmet_bytes = plan.unmet_bytes.saturating_sub(segment.stored_bytes());
         *count += 1;
         if *count > log.facts.closed.len() {
             plan.roll.insert(log.slot);
@@ -223,6 +221,7 @@ mod tests {
             next_offset: number * 10 + 10,
             max_timestamp: Some(*max_timestamp),
             size_bytes: 100,
+            packed_bytes: 0,
         };
         (0..).zip(timestamps).map(segment).collect()
     }
@@ -236,6 +235,7 @@ mod tests {
             next_offset: base_offset + 5,
             max_timestamp: Some(1000),
             size_bytes: 50,
+            packed_bytes: 0,
         };
         BudgetLog {
             slot,

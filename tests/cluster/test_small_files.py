@@ -209,7 +209,7 @@ def test_a_newer_format_is_refused_and_nothing_changes(make_cluster):
             (write_checked, "x" * 5000 + "\n"),
             (type(path).write_text, "sha256=00\n"),
         ):
-            write(path, f"{title}format=3\n{rest}")
+            write(path, f"{title}format=5\n{rest}")
             before = contents()
             assert node.try_start() == REFUSED
             assert name in last_line(node)

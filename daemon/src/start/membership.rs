@@ -290,6 +290,7 @@ impl Visitor<'_> {
                         founder: Some(founder.cast_unsigned()),
                         site: Some(site),
                         configured_id: self.cluster.node_id.filter(|named| *named != node_id),
+                        is_format_raised: false,
                     }));
                 }
             }

@@ -73,5 +73,6 @@ fn decode_segment(bytes: &[u8]) -> Option<ClosedSegment> {
         next_offset: i64::from_le_bytes(*next_offset),
         max_timestamp: Some(i64::from_le_bytes(*max_timestamp)).filter(|time| *time != i64::MIN),
         size_bytes: u32::from_le_bytes(rest.try_into().ok()?),
+        packed_bytes: 0,
     })
 }

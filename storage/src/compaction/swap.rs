@@ -92,6 +92,7 @@ pub(crate) async fn switch<D: Disk, C: Clock>(
         next_offset: last.next_offset,
         max_timestamp: cleaned.index.max_timestamp(),
         size_bytes: cleaned.size_bytes,
+        packed_bytes: 0,
     };
     let Some(list) = owner.begin(sources, output, end_offset).await? else {
         return Ok(false);
@@ -120,10 +121,7 @@ pub(crate) async fn switch<D: Disk, C: Clock>(
     steps.complete(rename).await?;
     owner.finish(list, sources, output);
     drop(turn);
-    let before: u64 = sources
-        .iter()
-        .map(|source| u64::from(source.size_bytes))
-        .sum();
+    let before: u64 = sources.iter().map(ClosedSegment::stored_bytes).sum();
     store.budget().give_back(before);
     store.budget().adopt(u64::from(output.size_bytes));
     if let Err(error) = write_index_files(disk, directory, &cleaned.index).await {

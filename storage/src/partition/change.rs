@@ -315,6 +315,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 next_offset: active.next_offset(),
                 max_timestamp: active.max_timestamp(),
                 size_bytes: active.end_position(),
+                packed_bytes: 0,
             }),
             buffered_bytes: state.buffer.bytes() as u64,
             buffered_max_timestamp: state.buffer.max_timestamp(),
@@ -361,7 +362,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let store = &self.shared.store;
         for segment in &segments.closed {
             store.forget(directory, segment.base_offset);
-            store.budget().give_back(u64::from(segment.size_bytes));
+            store.budget().give_back(segment.stored_bytes());
         }
         // Gives back what it had reserved, too.
         if let Some(active) = &segments.active

@@ -204,7 +204,7 @@ impl<D: Disk> Segment<D> {
         options: SegmentOptions,
     ) -> Self {
         store.forget(directory, closed.base_offset);
-        store.budget().give_back(u64::from(closed.size_bytes));
+        store.budget().give_back(closed.stored_bytes());
         let tail = KnownTail {
             end_position: closed.size_bytes,
             next_offset: closed.next_offset,
@@ -322,6 +322,7 @@ impl<D: Disk> Segment<D> {
             next_offset: self.next_offset(),
             max_timestamp: self.max_timestamp(),
             size_bytes: self.end_position(),
+            packed_bytes: 0,
         }
     }
 

@@ -61,8 +61,25 @@ pub struct ClosedSegment {
     pub next_offset: i64,
     /// Largest timestamp of all batches, ms since 1970; `None` without records that have one.
     pub max_timestamp: Option<i64>,
-    /// Length of the log file in bytes.
+    /// Bytes of the batches: the length of the log file, unless the segment is packed.
     pub size_bytes: u32,
+    /// Length of the packed file that has replaced the log file; 0 if there is none.
+    pub packed_bytes: u32,
+}
+
+impl ClosedSegment {
+    /// Whether its batches are in a packed file.
+    pub fn is_packed(&self) -> bool {
+        self.packed_bytes > 0
+    }
+
+    /// Bytes that it takes on the disk.
+    pub fn stored_bytes(&self) -> u64 {
+        u64::from(match self.is_packed() {
+            true => self.packed_bytes,
+            false => self.size_bytes,
+        })
+    }
 }
 
 const _: () = assert!(size_of::<ClosedSegment>() <= 48);
@@ -234,12 +251,13 @@ impl<D: Disk> SegmentStore<D> {
             next_offset: loaded.next_offset,
             max_timestamp: loaded.index.max_timestamp(),
             size_bytes,
+            packed_bytes: 0,
         })
     }
 
     /// Counts a closed segment that a checkpoint knows in the budget, without touching the disk.
     pub fn adopt_closed(&self, segment: &ClosedSegment) {
-        self.0.budget.adopt(u64::from(segment.size_bytes));
+        self.0.budget.adopt(segment.stored_bytes());
     }
 
     /// Removes a closed segment durably: indexes first, so that a crash leaves a log without index
@@ -256,7 +274,7 @@ impl<D: Disk> SegmentStore<D> {
         remove_log_files(&self.0.disk, directory, segment.base_offset).await?;
         // Somebody may have opened it meanwhile; it would keep its blocks.
         self.forget(directory, segment.base_offset);
-        self.0.budget.give_back(u64::from(segment.size_bytes));
+        self.0.budget.give_back(segment.stored_bytes());
         Ok(())
     }
 

@@ -40,6 +40,7 @@ pub(crate) struct MemoryDisk {
     /// Writes that wait for that.
     held_count: Rc<Cell<usize>>,
     read_hold: Rc<Cell<ReadHold>>,
+    is_format_raised: Rc<Cell<bool>>,
 }
 
 /// One read that takes as long as the test wants.
@@ -67,6 +68,7 @@ impl MemoryDisk {
             held: Rc::default(),
             held_count: Rc::default(),
             read_hold: Rc::default(),
+            is_format_raised: Rc::default(),
         }
     }
 
@@ -256,6 +258,18 @@ impl Disk for MemoryDisk {
 
     fn alignment_bytes(&self) -> u32 {
         512
+    }
+
+    fn is_format_raised(&self) -> bool {
+        self.is_format_raised.get()
+    }
+
+    async fn raise_format(&self) -> Result<(), DiskError> {
+        if !self.is_format_raised() {
+            self.begin_change("raise the format", ".")?;
+            self.is_format_raised.set(true);
+        }
+        Ok(())
     }
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<MemoryFile, DiskError> {

@@ -14,6 +14,18 @@ const FORMAT_SINGLE: &str = "1";
 /// replicated logs for its own.
 const FORMAT_MEMBER: &str = "2";
 
+/// The same two once the directory holds transactions, packed segments or a tiered log, which
+/// releases that know only the first two would misread.
+const FORMAT_SINGLE_RAISED: &str = "3";
+const FORMAT_MEMBER_RAISED: &str = "4";
+
+const FORMATS: [&str; 4] = [
+    FORMAT_SINGLE,
+    FORMAT_MEMBER,
+    FORMAT_SINGLE_RAISED,
+    FORMAT_MEMBER_RAISED,
+];
+
 /// Who a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -29,11 +41,13 @@ pub struct Identity {
     pub site: Option<String>,
     /// For a replacement, the `node.id` of its configuration, which an earlier node has used up.
     pub configured_id: Option<u32>,
+    /// The format is 3 or 4 instead of 1 or 2. It is never lowered.
+    pub is_format_raised: bool,
 }
 
 impl Identity {
     /// That of a new directory: a cluster of its own.
-    pub(super) fn new(node_id: u32) -> Self {
+    pub fn new(node_id: u32) -> Self {
         Self {
             cluster_id: url_safe(Uuid::new_v4().as_bytes()),
             node_id,
@@ -41,6 +55,7 @@ impl Identity {
             founder: None,
             site: None,
             configured_id: None,
+            is_format_raised: false,
         }
     }
 
@@ -73,12 +88,16 @@ impl Identity {
             founder,
             site,
             configured_id,
+            is_format_raised,
         } = self;
         let site = site.as_deref().unwrap_or_default();
-        let (format, member) = match founder {
-            Some(founder) => (FORMAT_MEMBER, format!("founder={founder}\nsite={site}\n")),
-            None => (FORMAT_SINGLE, String::new()),
+        let format = match (founder, is_format_raised) {
+            (None, false) => FORMAT_SINGLE,
+            (Some(_), false) => FORMAT_MEMBER,
+            (None, true) => FORMAT_SINGLE_RAISED,
+            (Some(_), true) => FORMAT_MEMBER_RAISED,
         };
+        let member = founder.map_or_else(String::new, |id| format!("founder={id}\nsite={site}\n"));
         let configured =
             configured_id.map_or_else(String::new, |id| format!("configured.id={id}\n"));
         with_checksum(&format!(
@@ -91,7 +110,7 @@ impl Identity {
     pub(super) fn decode(text: &str) -> Result<Self, String> {
         let unknown = |format: &str| {
             format!(
-                "has format {format}, this version reads formats 1 and 2; use the version that \
+                "has format {format}, this version reads formats 1 to 4; use the version that \
                  wrote it"
             )
         };
@@ -107,7 +126,7 @@ impl Identity {
             line.ok_or_else(|| format!("lacks `{name}`"))
         };
         let format = field("format=")?;
-        if ![FORMAT_SINGLE, FORMAT_MEMBER].contains(&format) {
+        if !FORMATS.contains(&format) {
             return Err(unknown(format));
         }
         let cluster_id = field("cluster.id=")?.to_owned();
@@ -116,7 +135,9 @@ impl Identity {
             .parse()
             .map_err(|_| "has no incarnation")?;
         let founder = match format {
-            FORMAT_MEMBER => Some(field("founder=")?.parse().map_err(|_| "has no founder")?),
+            FORMAT_MEMBER | FORMAT_MEMBER_RAISED => {
+                Some(field("founder=")?.parse().map_err(|_| "has no founder")?)
+            }
             _ => None,
         };
         let site = founder.map(|_| field("site=")).transpose()?;
@@ -127,6 +148,7 @@ impl Identity {
             founder,
             site: site.map(str::to_owned),
             configured_id: lines.find_map(|line| line.strip_prefix("configured.id=")?.parse().ok()),
+            is_format_raised: [FORMAT_SINGLE_RAISED, FORMAT_MEMBER_RAISED].contains(&format),
         })
     }
 }
@@ -142,9 +164,9 @@ pub(super) fn corruption(text: &str) -> Option<&'static str> {
 fn newer_format(text: &str) -> Option<&str> {
     let rest = text.strip_prefix(TITLE)?.strip_prefix("\nformat=")?;
     let (format, rest) = rest.split_once('\n')?;
-    let is_newer = format.parse::<u32>().is_ok_and(|number| number > 2);
+    let is_newer = format.parse::<u32>().is_ok_and(|number| number > 4);
     let fits = |known| checked_body(&format!("{TITLE}\nformat={known}\n{rest}")).is_ok();
-    (is_newer && !fits(FORMAT_SINGLE) && !fits(FORMAT_MEMBER)).then_some(format)
+    (is_newer && !FORMATS.into_iter().any(fits)).then_some(format)
 }
 
 /// Appends the line with the checksum.
@@ -185,26 +207,30 @@ mod tests {
 
     #[test]
     fn a_marker_of_a_later_format_says_so() {
-        let text = Identity::new(1).encode().replace("format=1", "format=3");
+        let text = Identity::new(1).encode().replace("format=1", "format=5");
         let body = text.split("crc32c=").next().unwrap();
         let crc = crc32c::crc32c(body.as_bytes());
         let error = Identity::decode(&format!("{body}crc32c={crc:08x}\n")).unwrap_err();
-        assert!(error.contains("has format 3"), "{error}");
+        assert!(error.contains("has format 5"), "{error}");
     }
 
     #[test]
     fn every_flipped_bit_is_corruption_and_a_later_layout_is_not() {
-        let marker = Identity::new(1).into_founder("site").encode();
-        for bit in 0..marker.len() * 8 {
-            let mut bytes = marker.clone().into_bytes();
-            bytes[bit >> 3] ^= 1 << (bit & 7);
-            let text = String::from_utf8_lossy(&bytes);
-            assert!(corruption(&text).is_some(), "{text}");
+        for is_format_raised in [false, true] {
+            let mut identity = Identity::new(1).into_founder("site");
+            identity.is_format_raised = is_format_raised;
+            let marker = identity.encode();
+            for bit in 0..marker.len() * 8 {
+                let mut bytes = marker.clone().into_bytes();
+                bytes[bit >> 3] ^= 1 << (bit & 7);
+                let text = String::from_utf8_lossy(&bytes);
+                assert!(corruption(&text).is_some(), "{text}");
+            }
         }
-        let later = "sluice data directory\nformat=3\nsha256=00\n";
+        let later = "sluice data directory\nformat=5\nsha256=00\n";
         assert_eq!(corruption(later), None);
         let error = Identity::decode(later).unwrap_err();
-        assert!(error.contains("has format 3"), "{error}");
+        assert!(error.contains("has format 5"), "{error}");
     }
 
     #[test]

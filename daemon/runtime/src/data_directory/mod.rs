@@ -10,6 +10,7 @@
 //!                   3. nothing but the lock is written before the marker was read and accepted.
 //!                   4. what is mounted over the directory later is never touched.
 
+mod barrier;
 mod file_identity;
 mod identity;
 mod inspect;
@@ -18,6 +19,7 @@ mod progress;
 mod set_aside;
 mod unused;
 
+pub(crate) use self::barrier::raise_format;
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
 pub use self::member::{mark_outdated, mark_refused};
@@ -30,6 +32,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::IntoRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock};
 use rustix::io::Errno;
@@ -290,6 +293,9 @@ impl LockedDirectory {
         if is_changed {
             replace_file(&root, MARKER_NEW, MARKER, &identity.encode())
                 .map_err(failed(&path, "write sluice.meta"))?;
+        } else if identity.is_format_raised {
+            // The process that raised it may have been killed before it had synced.
+            barrier::sync_marker(&root).map_err(failed(&path, "sync sluice.meta"))?;
         }
         if identity.founder.is_some() && (is_changed || member::is_first_start(&root)) {
             let progress = Progress {
@@ -575,6 +581,9 @@ fn accept_marker(path: &Path, text: &str, owner: Owner) -> Result<Identity, Data
 
 /// Gives the file `name` this content, completely or not at all.
 fn replace_file(root: &Path, temporary: &str, name: &str, text: &str) -> io::Result<()> {
+    // Several files share one temporary name.
+    static TEMPORARY: Mutex<()> = Mutex::new(());
+    let _turn = TEMPORARY.lock().unwrap_or_else(PoisonError::into_inner);
     replace_file_with(root, temporary, name, |_| text.to_owned())
 }
 

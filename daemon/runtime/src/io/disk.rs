@@ -29,7 +29,7 @@ use super::disk_ring::RingFile;
 use super::disk_thread::ThreadFile;
 use super::helper_thread::Helper;
 use super::probe::Abilities;
-use crate::data_directory::Progress;
+use crate::data_directory::{Identity, Progress, raise_format};
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
 use crate::sys::memory::prefer_huge_pages;
@@ -66,6 +66,7 @@ struct Inner {
     abilities: Abilities,
     helper: Helper,
     counters: DiskCounters,
+    is_format_raised: Cell<bool>,
 }
 
 /// An open file; clones share it, the last one closes it.
@@ -115,8 +116,16 @@ impl FileDisk {
                 abilities,
                 helper,
                 counters: DiskCounters::default(),
+                is_format_raised: Cell::new(false),
             }),
         }
+    }
+
+    /// Takes over what the marker said at the start: [`Identity::is_format_raised`].
+    #[must_use]
+    pub fn with_format_of(self, identity: &Identity) -> Self {
+        self.inner.is_format_raised.set(identity.is_format_raised);
+        self
     }
 
     /// How the data of files is read and written.
@@ -254,6 +263,18 @@ impl Disk for FileDisk {
 
     fn prepare_memory(&self, memory: &mut [u8]) {
         prefer_huge_pages(memory);
+    }
+
+    fn is_format_raised(&self) -> bool {
+        self.inner.is_format_raised.get()
+    }
+
+    async fn raise_format(&self) -> Result<(), DiskError> {
+        if !self.is_format_raised() {
+            self.call("write", "sluice.meta", raise_format).await?;
+            self.inner.is_format_raised.set(true);
+        }
+        Ok(())
     }
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<DiskFile, DiskError> {

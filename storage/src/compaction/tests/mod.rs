@@ -271,6 +271,7 @@ fn a_round_is_due_by_ratio_lag_and_commitment() {
         next_offset: number * 10 + 10,
         max_timestamp: Some(max_timestamp),
         size_bytes: 100,
+        packed_bytes: 0,
     };
     let closed = [
         segment(0, 100),

@@ -24,6 +24,7 @@ pub(super) struct World {
     pub(super) is_slow: bool,
     /// Inodes whose reads fail.
     pub(super) unreadable: BTreeSet<u64>,
+    pub(super) is_format_raised: bool,
     pub(super) read_faults: Vec<ReadFault>,
     pub(super) model: Option<DiskModel>,
     /// When a disk with a model has served all requests so far.
@@ -75,6 +76,7 @@ impl World {
             faults: Faults::default(),
             is_slow: false,
             unreadable: BTreeSet::new(),
+            is_format_raised: false,
             read_faults: Vec::new(),
             model: None,
             busy_until: Duration::ZERO,

@@ -1,0 +1,92 @@
+//! Raises the format in the marker while the broker runs, so that older releases refuse the
+//! directory.
+//!
+//! Layout            docs/formats/data-directory.md
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use tracing::info;
+
+use super::{Identity, MARKER, MARKER_NEW, read_marker, replace_file};
+use crate::io::blocking::sync_directory;
+
+/// Bytes that a device writes completely or not at all.
+const SECTOR_BYTES: usize = 512;
+
+/// Raises the marker of the directory at `root` to format 3 or 4, durably.
+///
+/// # Errors
+/// The marker cannot be read or written; it then has the old format or the new one.
+pub(crate) fn raise_format(root: &Path) -> io::Result<()> {
+    // Each shard calls it for itself.
+    static RAISING: Mutex<()> = Mutex::new(());
+    let _turn = RAISING.lock().unwrap_or_else(PoisonError::into_inner);
+    let old = read_marker(root)?.ok_or_else(|| io::Error::other("it is missing"))?;
+    let mut identity =
+        Identity::decode(&old).map_err(|why| io::Error::other(format!("it {why}")))?;
+    if identity.is_format_raised {
+        return sync_marker(root);
+    }
+    identity.is_format_raised = true;
+    let new = identity.encode();
+    let can_overwrite = new.len() == old.len() && new.len() <= SECTOR_BYTES;
+    match replace_file(root, MARKER_NEW, MARKER, &new) {
+        Err(error) if is_full(&error) && can_overwrite => overwrite_marker(root, &new)?,
+        other => other?,
+    }
+    info!("raised the format of the data directory; release 0.1.0 can no longer open it");
+    Ok(())
+}
+
+fn is_full(error: &io::Error) -> bool {
+    [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&error.kind())
+}
+
+/// Needs no new block or inode.
+fn overwrite_marker(root: &Path, text: &str) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(root.join(MARKER))?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    sync_marker(root)
+}
+
+pub(super) fn sync_marker(root: &Path) -> io::Result<()> {
+    File::open(root.join(MARKER))?.sync_all()?;
+    sync_directory(root)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::{Identity, raise_format};
+    use crate::data_directory::{DataDirectory, LockedDirectory, Owner};
+    use crate::test_directory::TestDirectory;
+
+    #[test]
+    fn a_raised_directory_keeps_its_identity_and_stays_raised_in_a_cluster() {
+        let directory = TestDirectory::new("raised");
+        let path = directory.path();
+        let marker = || fs::read_to_string(path.join("sluice.meta")).unwrap();
+        let before = DataDirectory::open(path, 1).unwrap().identity().clone();
+        for _ in 0..2 {
+            raise_format(path).unwrap();
+            assert!(marker().contains("\nformat=3\n"), "{}", marker());
+        }
+        let after = DataDirectory::open(path, 1).unwrap().identity().clone();
+        let expected = Identity {
+            is_format_raised: true,
+            ..before
+        };
+        assert_eq!(after, expected);
+
+        let locked = LockedDirectory::take(path, Owner::Member(None)).unwrap();
+        drop(locked.open(after.into_founder("site")).unwrap());
+        assert!(marker().contains("\nformat=4\n"), "{}", marker());
+        let locked = LockedDirectory::take(path, Owner::Member(None)).unwrap();
+        assert_eq!(locked.identity().unwrap().founder, Some(1));
+    }
+}
