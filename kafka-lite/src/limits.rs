@@ -60,6 +60,11 @@ pub const PRODUCER_BATCHES: usize = 5;
 /// it writes again, any sequence is accepted.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 1_000;
 
+/// Aborted transactions remembered per partition; 32 bytes each, and part of every checkpoint.
+///
+/// At the bound: the oldest is dropped, and readers of that part of the log search for its marker.
+pub const ABORTED_PER_PARTITION_MAX: usize = 256;
+
 /// Time after its last append at which a producer is forgotten: Kafka's
 /// `producer.id.expiration.ms`.
 pub const PRODUCER_EXPIRATION_MS: i64 = 86_400_000;

@@ -114,6 +114,14 @@ pub enum Bug {
     WrongClockNotNamed,
     /// A client may use the producer id of a transform's watermark.
     ClientMovesWatermark,
+    /// A grant that is installed, or on its way, outlives the transaction's marker.
+    GrantSurvivesMarker,
+    /// A delayed marker ends the producer's next transaction.
+    StaleMarkerAccepted,
+    /// The last stable offset passes a marker that is not committed.
+    StableBeforeMarkerCommits,
+    /// A marker counts as final before it is committed, so that a truncation does not undo it.
+    TruncatedMarkerNotUndone,
     /// A witness drops records that a data node still lacks.
     WitnessDropsCommitted,
     /// A witness passes its own log start on to the data nodes.

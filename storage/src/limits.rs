@@ -192,6 +192,15 @@ pub const PRODUCER_SEARCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Offsets in the first step of that search; each further step is twice as long.
 pub const PRODUCER_SEARCH_FIRST_OFFSETS: i64 = 256;
 
+/// Bytes of one read of the search for the markers of old transactions.
+pub const ABORT_SEARCH_READ_BYTES: usize = 128 * 1024;
+
+/// Results of that search that a shard keeps, 48 bytes each. The oldest is dropped.
+pub const TRANSACTION_OUTCOMES_CACHED: usize = 256;
+
+/// Aborted transactions that one round of compaction holds, 64 bytes each. The round ends there.
+pub const COMPACTION_ABORTED_MAX: usize = 4_096;
+
 /// Time between two lines in the log about producers that are forgotten for want of memory.
 pub const FORGOTTEN_TOLD_INTERVAL: Duration = Duration::from_secs(60 * 60);
 

@@ -16,6 +16,12 @@ pub(crate) enum Bug {
     DeletedSegmentReopened,
     /// A checkpoint of a later release counts as corrupt.
     NewerFormatIsCorrupt,
+    /// Compaction removes a marker although batches of its transaction remain.
+    MarkerDroppedEarly,
+    /// Compaction is not told which transactions were aborted.
+    AbortedValueWins,
+    /// A copy lacks the aborted transactions, and does not know that.
+    AbortedLostInCopy,
 }
 
 thread_local! {

@@ -144,7 +144,7 @@ fn check_segment(disk: &SimDisk, loss: Loss, promised: usize, all: &[u8]) {
         };
         let directory: Rc<str> = Rc::from(DIRECTORY);
         let segment = Segment::open(&store, &directory, 0, OPTIONS, tail);
-        let scan = segment.scan_tail(0, |_, _| {}).await.unwrap();
+        let scan = segment.scan_tail(0, |_, _, _| {}).await.unwrap();
         let next = batch(
             scan.next_offset,
             Compression::None,

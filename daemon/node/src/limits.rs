@@ -95,3 +95,9 @@ pub const MQTT_FETCH_BYTES: usize = 64 * 1024;
 /// Reads of one shard that are kept as messages for other subscribers which stand at the same
 /// offset, each [`MQTT_FETCH_BYTES`] of the budget `mqtt_reads`. The oldest one is dropped.
 pub const MQTT_SHARED_READS_MAX: usize = 4;
+
+/// Attempts to append a marker while the log has no room. After them the coordinator retries.
+pub(crate) const MARKER_ATTEMPTS: u32 = 200;
+
+/// Time between those attempts: about one commit of the journal.
+pub(crate) const MARKER_RETRY_PAUSE: Duration = Duration::from_millis(5);

@@ -35,5 +35,8 @@ impl ProducerTable {
         for entry in self.entries.values_mut() {
             entry.last_append_ms = entry.last_append_ms.saturating_add(delta_ms);
         }
+        if let Some(transactions) = &mut self.transactions {
+            transactions.shift_times(delta_ms);
+        }
     }
 }

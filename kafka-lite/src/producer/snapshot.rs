@@ -7,12 +7,17 @@
 
 use thiserror::Error;
 
+use super::aborted::AbortedTransaction;
 use super::table::{Batch, Entry, ProducerTable, ProducerTableOptions};
+use super::transactions::{Ended, Open, Transactions};
 use crate::limits;
 
 /// First bytes of a snapshot.
 const MAGIC: [u8; 4] = *b"SLPS";
-const VERSION: u16 = 1;
+/// Written for a table without transactions.
+const FIRST_VERSION: u16 = 1;
+/// Adds the transactions.
+const VERSION: u16 = 2;
 /// Magic, version, reserved, CRC.
 const PREFIX_BYTES: usize = 12;
 
@@ -32,7 +37,7 @@ pub enum SnapshotError {
     #[error("corrupt producer snapshot: wrong magic number")]
     Magic,
     /// Written by a later release.
-    #[error("unsupported producer snapshot version {got}; this release reads version {VERSION}")]
+    #[error("unsupported producer snapshot version {got}; this release reads up to {VERSION}")]
     Version {
         /// Version found.
         got: u16,
@@ -59,7 +64,11 @@ impl ProducerSnapshot {
     pub fn encode(table: &ProducerTable, next_offset: i64) -> Vec<u8> {
         let mut out = Vec::with_capacity(PREFIX_BYTES + 12 + table.len() * 144);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&VERSION.to_be_bytes());
+        let version = match table.has_transactions() {
+            true => VERSION,
+            false => FIRST_VERSION,
+        };
+        out.extend_from_slice(&version.to_be_bytes());
         out.extend_from_slice(&[0; 2]);
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&next_offset.to_be_bytes());
@@ -68,6 +77,9 @@ impl ProducerSnapshot {
         for (producer_id, entry) in &table.entries {
             out.extend_from_slice(&producer_id.to_be_bytes());
             encode_entry(entry, &mut out);
+        }
+        if let Some(transactions) = &table.transactions {
+            encode_transactions(transactions, &mut out);
         }
         let crc = crc32c::crc32c(out.get(PREFIX_BYTES..).unwrap_or_default());
         if let Some(target) = out.get_mut(PREFIX_BYTES - 4..PREFIX_BYTES) {
@@ -85,9 +97,9 @@ impl ProducerSnapshot {
         if take::<4>(&mut rest, "magic")? != MAGIC {
             return Err(SnapshotError::Magic);
         }
-        let got = u16::from_be_bytes(take(&mut rest, "version")?);
-        if got != VERSION {
-            return Err(SnapshotError::Version { got });
+        let version = u16::from_be_bytes(take(&mut rest, "version")?);
+        if !(FIRST_VERSION..=VERSION).contains(&version) {
+            return Err(SnapshotError::Version { got: version });
         }
         take::<2>(&mut rest, "reserved")?;
         let expected = u32::from_be_bytes(take(&mut rest, "crc")?);
@@ -107,13 +119,13 @@ impl ProducerSnapshot {
                 });
             }
         }
+        if version == VERSION {
+            table.transactions = Some(Box::new(decode_transactions(&mut rest, next_offset)?));
+        }
         if !rest.is_empty() {
             return Err(SnapshotError::Malformed { field: "end" });
         }
-        while table.len() > options.producers_max.max(1) {
-            table.evict_oldest();
-        }
-        table.check_invariants();
+        while table.len() > options.producers_max.max(1) && table.evict_oldest().is_some() {}
         Ok(Self { next_offset, table })
     }
 }
@@ -159,6 +171,93 @@ fn decode_entry(rest: &mut &[u8]) -> Result<Entry, SnapshotError> {
         entry.push(batch);
     }
     Ok(entry)
+}
+
+fn encode_transactions(transactions: &Transactions, out: &mut Vec<u8>) {
+    let put_count = |out: &mut Vec<u8>, count: usize| {
+        out.extend_from_slice(&u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes());
+    };
+    let put = |out: &mut Vec<u8>, producer_id: i64, epoch: i16, fields: &[i64]| {
+        out.extend_from_slice(&producer_id.to_be_bytes());
+        out.extend_from_slice(&epoch.to_be_bytes());
+        out.extend(fields.iter().flat_map(|field| field.to_be_bytes()));
+    };
+    out.extend_from_slice(&transactions.indexed_from.to_be_bytes());
+    put_count(out, transactions.open.len());
+    for (id, open) in &transactions.open {
+        put(out, *id, open.epoch, &[open.first_offset, open.began_ms]);
+    }
+    put_count(out, transactions.ended.len());
+    for ended in &transactions.ended {
+        let open = ended.open;
+        let fields = [open.first_offset, open.began_ms, ended.marker_offset];
+        put(out, ended.producer_id, open.epoch, &fields);
+    }
+    put_count(out, transactions.aborted.len());
+    for one in &transactions.aborted {
+        let fields = [one.first_offset, one.last_offset];
+        put(out, one.producer_id, one.epoch, &fields);
+    }
+    put_count(out, transactions.coordinator_epochs.len());
+    for (id, epoch) in &transactions.coordinator_epochs {
+        out.extend_from_slice(&id.to_be_bytes());
+        out.extend_from_slice(&epoch.to_be_bytes());
+    }
+}
+
+fn decode_transactions(rest: &mut &[u8], end_offset: i64) -> Result<Transactions, SnapshotError> {
+    let count = |rest: &mut &[u8]| take(rest, "transaction count").map(u32::from_be_bytes);
+    let mut all = Transactions {
+        indexed_from: take_offset(rest, end_offset.saturating_add(1))?,
+        ..Transactions::default()
+    };
+    for _ in 0..count(rest)? {
+        let (producer_id, open) = decode_open(rest, end_offset)?;
+        all.open.insert(producer_id, open);
+    }
+    for _ in 0..count(rest)? {
+        let (producer_id, open) = decode_open(rest, end_offset)?;
+        all.ended.push_back(Ended {
+            producer_id,
+            open,
+            marker_offset: take_offset(rest, end_offset)?,
+        });
+    }
+    for _ in 0..count(rest)? {
+        all.aborted.push_back(AbortedTransaction {
+            producer_id: i64::from_be_bytes(take(rest, "producer id")?),
+            epoch: i16::from_be_bytes(take(rest, "producer epoch")?),
+            first_offset: take_offset(rest, end_offset)?,
+            last_offset: take_offset(rest, end_offset)?,
+        });
+    }
+    for _ in 0..count(rest)? {
+        let producer_id = i64::from_be_bytes(take(rest, "producer id")?);
+        let epoch = i32::from_be_bytes(take(rest, "coordinator epoch")?);
+        all.coordinator_epochs.insert(producer_id, epoch);
+    }
+    let is_sorted = all.ended.iter().is_sorted_by_key(|one| one.marker_offset)
+        && all.aborted.iter().is_sorted_by_key(|one| one.last_offset);
+    is_sorted.then_some(all).ok_or(SnapshotError::Malformed {
+        field: "marker order",
+    })
+}
+
+fn decode_open(rest: &mut &[u8], end_offset: i64) -> Result<(i64, Open), SnapshotError> {
+    let producer_id = i64::from_be_bytes(take(rest, "producer id")?);
+    let open = Open {
+        epoch: i16::from_be_bytes(take(rest, "producer epoch")?),
+        first_offset: take_offset(rest, end_offset)?,
+        began_ms: i64::from_be_bytes(take(rest, "transaction time")?),
+    };
+    Ok((producer_id, open))
+}
+
+fn take_offset(rest: &mut &[u8], end_offset: i64) -> Result<i64, SnapshotError> {
+    let field = "transaction offset";
+    let offset = Some(i64::from_be_bytes(take(rest, field)?));
+    let offset = offset.filter(|offset| (0..end_offset).contains(offset));
+    offset.ok_or(SnapshotError::Malformed { field })
 }
 
 fn take<const N: usize>(rest: &mut &[u8], field: &'static str) -> Result<[u8; N], SnapshotError> {

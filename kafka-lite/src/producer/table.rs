@@ -6,7 +6,8 @@
 //!                   disk.
 //! Invariants        1. an entry has at most five batches; their base offsets rise strictly.
 //!                   2. all batches of an entry have the entry's epoch.
-//!                   3. there are at most `producers_max` entries.
+//!                   3. a new producer evicts others down to `producers_max` entries, but never one
+//!                   with an open transaction.
 //! Source            Kafka 4.3 `ProducerAppendInfo.checkSequence`,
 //!                   `ProducerStateEntry.findDuplicateBatch`.
 
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 
+use super::transactions::Transactions;
 use crate::error_code::ErrorCode;
 use crate::limits;
 use crate::record_batch::{BatchHeader, BatchProducer, TimestampType};
@@ -60,6 +62,41 @@ pub enum ProducerFault {
         /// Epoch known.
         current: i16,
     },
+    /// The coordinator has not confirmed that the partition is part of the transaction.
+    #[error("producer {producer_id}: no ongoing transaction of epoch {epoch} has this partition")]
+    NoGrant {
+        /// Producer id.
+        producer_id: i64,
+        /// Epoch of the batch.
+        epoch: i16,
+    },
+    /// A batch outside the producer's open transaction.
+    #[error("producer {producer_id}: the batch is not transactional, but a transaction is open")]
+    TransactionOpen {
+        /// Producer id.
+        producer_id: i64,
+    },
+    /// The marker of the producer's previous transaction has not arrived.
+    #[error("producer {producer_id}: its transaction of epoch {open} has not ended yet")]
+    EarlierTransactionOpen {
+        /// Producer id.
+        producer_id: i64,
+        /// Epoch of the open transaction.
+        open: i16,
+    },
+    /// A marker from a deposed coordinator.
+    #[error("producer {producer_id}: coordinator epoch {got} is older than {current}")]
+    CoordinatorFenced {
+        /// Producer id.
+        producer_id: i64,
+        /// Coordinator epoch of the marker.
+        got: i32,
+        /// Coordinator epoch known.
+        current: i32,
+    },
+    /// The memory for open transactions is used up.
+    #[error("too many open transactions (counted once per partition); raise `memory`")]
+    TooManyTransactions,
 }
 
 impl ProducerFault {
@@ -69,6 +106,11 @@ impl ProducerFault {
         match self {
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
             Self::InvalidProducerEpoch { .. } => ErrorCode::InvalidProducerEpoch,
+            Self::NoGrant { .. } | Self::TransactionOpen { .. } => ErrorCode::InvalidTxnState,
+            Self::EarlierTransactionOpen { .. } => ErrorCode::ConcurrentTransactions,
+            Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
+            // Every client retries it.
+            Self::TooManyTransactions => ErrorCode::NotEnoughReplicas,
         }
     }
 }
@@ -102,6 +144,10 @@ pub struct ProducerDescription {
     pub last_sequence: i32,
     /// Time of the last append, ms since 1970.
     pub last_timestamp: i64,
+    /// The highest coordinator epoch in its markers; -1 for none.
+    pub coordinator_epoch: i32,
+    /// First offset of its open transaction.
+    pub transaction_start: Option<i64>,
 }
 
 /// Whether the table is still right after the log was cut.
@@ -120,6 +166,8 @@ pub enum Truncation {
 pub struct ProducerTable {
     options: ProducerTableOptions,
     pub(super) entries: BTreeMap<i64, Box<Entry>>,
+    /// Only in a partition that has had a transaction.
+    pub(super) transactions: Option<Box<Transactions>>,
 }
 
 impl ProducerTable {
@@ -129,6 +177,7 @@ impl ProducerTable {
         Self {
             options,
             entries: BTreeMap::new(),
+            transactions: None,
         }
     }
 
@@ -164,7 +213,6 @@ impl ProducerTable {
                 log_append_time: log_append_time.unwrap_or(NO_TIME),
             });
         }
-        self.check_invariants();
     }
 
     /// Notes a batch as it stands in the log: [`ProducerTable::record`] for recovery and followers.
@@ -178,15 +226,22 @@ impl ProducerTable {
     pub fn expire(&mut self, now_ms: i64) -> usize {
         let before = self.entries.len();
         let expiration_ms = self.options.expiration_ms;
-        self.entries
-            .retain(|_, entry| !entry.is_expired(now_ms, expiration_ms));
+        let open = self.transactions.as_ref().map(|one| &one.open);
+        self.entries.retain(|id, entry| {
+            !entry.is_expired(now_ms, expiration_ms) || open.is_some_and(|one| one.contains_key(id))
+        });
         before - self.entries.len()
     }
 
     /// Forgets the least recently used producer, for an owner with a budget over many partitions.
-    /// Between equal times, as after a recovery, the order of the log decides.
+    /// Between equal times, as after a recovery, the order of the log decides. One with an open
+    /// transaction stays.
     pub fn evict_oldest(&mut self) -> Option<i64> {
-        let oldest = self.entries.iter().min_by_key(|(_, entry)| {
+        let idle = self
+            .entries
+            .iter()
+            .filter(|one| self.open(*one.0).is_none());
+        let oldest = idle.min_by_key(|(_, entry)| {
             (
                 entry.last_append_ms,
                 entry.last().map(|last| last.base_offset),
@@ -194,11 +249,17 @@ impl ProducerTable {
         });
         let producer_id = *oldest?.0;
         self.entries.remove(&producer_id);
+        if let Some(transactions) = &mut self.transactions {
+            transactions.coordinator_epochs.remove(&producer_id);
+        }
         Some(producer_id)
     }
 
     /// Forgets batches at and above `log_end_offset` (exclusive end), after the log was cut there.
     pub fn handle_truncated(&mut self, log_end_offset: i64) -> Truncation {
+        if let Some(transactions) = &mut self.transactions {
+            transactions.truncate(log_end_offset);
+        }
         let before = self.entries.len();
         self.entries.retain(|_, entry| {
             let had = entry.len;
@@ -227,20 +288,18 @@ impl ProducerTable {
             // Its writer has compared the watermarks.
             return ProducerCheck::Append;
         }
-        let Some(entry) = self.entries.get(&producer.id) else {
-            return ProducerCheck::Append;
-        };
-        if entry.is_expired(now_ms, self.options.expiration_ms) {
-            return ProducerCheck::Append;
-        }
-        if producer.epoch == entry.epoch
+        let open = self.open(producer.id).map(|open| open.epoch);
+        let entry = self.entries.get(&producer.id);
+        let entry = entry
+            .filter(|one| open.is_some() || !one.is_expired(now_ms, self.options.expiration_ms));
+        if let Some(entry) = entry.filter(|entry| entry.epoch == producer.epoch)
             && let Some(duplicate) = entry.find(producer.base_sequence, header)
         {
             return duplicate;
         }
-        entry
-            .check_sequence(producer)
-            .map_or(ProducerCheck::Append, ProducerCheck::Refuse)
+        let fault = open.and_then(|open| check_within_transaction(header, open));
+        let fault = fault.or_else(|| entry?.check_sequence(producer));
+        fault.map_or(ProducerCheck::Append, ProducerCheck::Refuse)
     }
 
     /// Returns how many producers are remembered.
@@ -249,10 +308,10 @@ impl ProducerTable {
         self.entries.len()
     }
 
-    /// Returns whether no producer is remembered.
+    /// Returns whether no producer and no transaction is remembered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.transactions.is_none()
     }
 
     /// Iterates over the producers in the order of their ids, for DescribeProducers.
@@ -264,6 +323,8 @@ impl ProducerTable {
                 producer_epoch: entry.epoch,
                 last_sequence: entry.last_sequence(),
                 last_timestamp: entry.last_append_ms,
+                coordinator_epoch: self.coordinator_epoch(*producer_id),
+                transaction_start: self.open(*producer_id).map(|open| open.first_offset),
             })
     }
 
@@ -277,19 +338,27 @@ impl ProducerTable {
         })
     }
 
-    pub(super) fn check_invariants(&self) {
-        debug_assert!(
-            self.entries.len() <= self.options.producers_max.max(1),
-            "invariant 3"
-        );
-    }
-
     fn make_room(&mut self, producer_id: i64) {
         while self.entries.len() >= self.options.producers_max.max(1)
             && !self.entries.contains_key(&producer_id)
-        {
-            self.evict_oldest();
-        }
+            && self.evict_oldest().is_some()
+        {}
+    }
+}
+
+/// Checks a batch of a producer that has an open transaction of epoch `open`.
+fn check_within_transaction(header: &BatchHeader, open: i16) -> Option<ProducerFault> {
+    let (producer_id, got) = (header.producer_id, header.producer_epoch);
+    if got < open {
+        Some(ProducerFault::InvalidProducerEpoch {
+            producer_id,
+            got,
+            current: open,
+        })
+    } else if !header.is_transactional() {
+        Some(ProducerFault::TransactionOpen { producer_id })
+    } else {
+        (got > open).then_some(ProducerFault::EarlierTransactionOpen { producer_id, open })
     }
 }
 
@@ -392,7 +461,7 @@ impl Entry {
             NO_SEQUENCE
         };
         let next = if last == i32::MAX { 0 } else { last + 1 };
-        (got != next).then_some(ProducerFault::OutOfOrderSequence {
+        (got != next && got != NO_SEQUENCE).then_some(ProducerFault::OutOfOrderSequence {
             producer_id,
             got,
             last,

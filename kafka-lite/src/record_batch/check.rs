@@ -221,10 +221,6 @@ pub enum ProduceFault {
         /// The rule.
         reason: &'static str,
     },
-    /// Transactions are not served: nobody is authorized to write in one, and a reader of
-    /// committed records could not tell.
-    #[error("record batch is transactional, and transactions are not supported")]
-    Transactional,
     /// The client set LogAppendTime.
     #[error("record batch has timestamp type LogAppendTime, which only the broker may set")]
     ClientLogAppendTime,
@@ -265,7 +261,6 @@ impl ProduceFault {
                 ErrorCode::MessageTooLarge
             }
             Self::Compress(_) => ErrorCode::UnknownServerError,
-            Self::Transactional => ErrorCode::TransactionalIdAuthorizationFailed,
             Self::ClientLogAppendTime => ErrorCode::InvalidTimestamp,
             Self::RecordFaults(faults) => match faults.first() {
                 Some(RecordFault::Timestamp { .. }) => ErrorCode::InvalidTimestamp,
@@ -363,13 +358,18 @@ fn check_header(
             reason: "clients must not set a delete horizon",
         });
     }
-    if header.producer_id >= 0 && (header.base_sequence < 0 || header.producer_epoch < 0) {
+    // The group coordinator writes transactional offsets without a sequence.
+    let sequence_min = -i32::from(header.is_transactional());
+    let is_incomplete = header.base_sequence < sequence_min || header.producer_epoch < 0;
+    if header.producer_id >= 0 && is_incomplete {
         return Err(ProduceFault::Header {
             reason: "producer id without sequence or epoch",
         });
     }
-    if header.is_transactional() {
-        return Err(ProduceFault::Transactional);
+    if header.is_transactional() && header.producer_id < 0 {
+        return Err(ProduceFault::Header {
+            reason: "transactional batch without producer id",
+        });
     }
     if header.timestamp_type() == TimestampType::LogAppendTime {
         return Err(ProduceFault::ClientLogAppendTime);

@@ -14,6 +14,7 @@
 mod builder;
 mod check;
 mod compression;
+mod control;
 pub mod field;
 mod header;
 mod patch;
@@ -33,9 +34,11 @@ pub use check::{
     check_produced,
 };
 pub use compression::{Compression, DecompressError, DecompressLimits, compress, decompress};
+pub use control::ControlRecord;
 pub use header::{BatchHeader, BatchProducer, TimestampType};
 pub use patch::{
-    patch_base_offset_and_leader_epoch, set_log_append_time, set_max_timestamp, set_producer,
+    emptied, patch_base_offset_and_leader_epoch, set_log_append_time, set_max_timestamp,
+    set_producer,
 };
 pub use payload::{decode_payload, encode_payload, take_field};
 pub use recompress::{TargetCompression, recompress};

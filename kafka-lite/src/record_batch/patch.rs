@@ -9,7 +9,7 @@
 use super::compression::Compression;
 use super::field;
 use super::header::BatchProducer;
-use super::view::BatchError;
+use super::view::{BatchError, BatchView};
 
 /// Writes base offset and leader epoch into the batch at the start of `bytes`; the CRC stays valid.
 ///
@@ -70,6 +70,16 @@ pub fn set_producer(bytes: &mut [u8], producer: BatchProducer) -> Result<(), Bat
         producer.base_sequence.to_be_bytes(),
     )?;
     recompute_crc(bytes)
+}
+
+/// Returns the batch without its records. It keeps its offsets, flags and producer.
+#[must_use]
+pub fn emptied(batch: &BatchView<'_>) -> [u8; field::HEADER_BYTES] {
+    let mut bytes = *(batch.bytes().first_chunk()).unwrap_or(&[0; field::HEADER_BYTES]);
+    // Neither can fail on a whole header.
+    let _ = put(&mut bytes, field::RECORDS_COUNT.start, [0; 4]);
+    let _ = set_codec_and_length(&mut bytes, Compression::None);
+    bytes
 }
 
 /// Updates the header of `bytes`, exactly one batch, after its records were compressed anew.

@@ -23,8 +23,8 @@ pub use host::{
 };
 pub use message::{GroupFrame, GroupHeader};
 pub use replica::{
-    Admission, CompactionPermit, Conditions, CopyProgress, DeleteError, OpenError, Replica,
-    SuspectStatus, voters_version,
+    Admission, CommittedMarker, CompactionPermit, Conditions, CopyProgress, DeleteError,
+    GrantTicket, MarkerAppend, OpenError, Replica, SuspectStatus, voters_version,
 };
 pub use state::{
     AppendCallback, GroupCoordinator, GroupHost, OnCorruption, StateError, StateLog, StateRecord,

@@ -4,15 +4,19 @@
 //! Invariants        1. a batch that stays whole stays byte for byte.
 //!                   2. a batch that cannot be read stays, and no tombstone after it goes: it may
 //!                   hold an older value of that key.
+//!                   3. a marker stays until its batches have been gone for `delete.retention.ms`:
+//!                   a consumer that has read one of them still needs it.
 //! Source            Kafka 4.3 `Cleaner.shouldRetainRecord`, `MemoryRecords.filterTo`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchView, DecompressLimits, Record};
+use kafka_lite::producer::AbortedSet;
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchHeader, BatchView, DecompressLimits, Record, emptied,
+};
 
 use super::key_map::KeyMap;
-use super::round::AbortedTransaction;
 use crate::retention::WallClock;
 
 /// What becomes of a batch.
@@ -35,7 +39,9 @@ pub(crate) struct Filter<'a> {
     pub(crate) clock: WallClock,
     pub(crate) delete_retention_ms: u64,
     pub(crate) active_producers: &'a BTreeMap<i64, i64>,
-    pub(crate) aborted: &'a [AbortedTransaction],
+    pub(crate) aborted: &'a AbortedSet,
+    /// Producers of which a transactional batch has stayed since their last marker.
+    pub(crate) with_batches: BTreeSet<i64>,
     pub(crate) unreadable_seen: bool,
     pub(crate) records_read: u64,
     pub(crate) records_kept: u64,
@@ -54,9 +60,57 @@ impl Filter<'_> {
     /// Decides about one batch.
     pub(crate) fn apply(&mut self, batch: &BatchView<'_>) -> Outcome {
         let header = *batch.header();
-        if header.next_offset() > self.end_offset || header.is_control() {
+        if header.next_offset() > self.end_offset {
             return Outcome::Verbatim;
         }
+        if header.is_control() {
+            return self.apply_to_marker(batch);
+        }
+        let outcome = match self.aborted.find(&header) {
+            Some(_) => self.apply_to_aborted(batch),
+            None => self.apply_to_records(batch),
+        };
+        if header.is_transactional() && outcome != Outcome::Dropped {
+            self.with_batches.insert(header.producer_id);
+        }
+        outcome
+    }
+
+    fn apply_to_marker(&mut self, batch: &BatchView<'_>) -> Outcome {
+        let header = batch.header();
+        let is_needed = self.with_batches.remove(&header.producer_id);
+        if is_needed && !planted!(MarkerDroppedEarly) || !self.clock.is_synchronised {
+            return Outcome::Verbatim;
+        }
+        let decision = Decision {
+            keep: vec![true],
+            kept: 1,
+            tombstones: true,
+        };
+        if let Some(horizon) = self.horizon_to_set(header, &decision) {
+            let rewritten = self.rewrite(batch, &decision, Some(horizon));
+            return rewritten.unwrap_or(Outcome::Verbatim);
+        }
+        let is_due = (header.delete_horizon()).is_some_and(|horizon| self.clock.now_ms >= horizon);
+        match is_due && !self.must_stay(header) {
+            true => Outcome::Dropped,
+            false => Outcome::Verbatim,
+        }
+    }
+
+    /// Its records go unread, because later rounds no longer know that they were aborted.
+    fn apply_to_aborted(&mut self, batch: &BatchView<'_>) -> Outcome {
+        let header = batch.header();
+        self.records_read += u64::try_from(header.records_count).unwrap_or(0);
+        match (self.must_stay(header), header.records_count) {
+            (false, _) => Outcome::Dropped,
+            (true, 0) => Outcome::Verbatim,
+            (true, _) => Outcome::Rewritten(Bytes::copy_from_slice(&emptied(batch))),
+        }
+    }
+
+    fn apply_to_records(&mut self, batch: &BatchView<'_>) -> Outcome {
+        let header = *batch.header();
         let Some(decision) = self.decide(batch) else {
             self.unreadable_seen = true;
             return Outcome::Verbatim;
@@ -89,7 +143,6 @@ impl Filter<'_> {
         if count > self.map.capacity() {
             return None;
         }
-        let is_aborted = self.is_aborted(header);
         let may_drop_tombstones = !self.unreadable_seen
             && self.clock.is_synchronised
             && header
@@ -103,7 +156,7 @@ impl Filter<'_> {
                 .ok()?
             {
                 let record = record.ok()?;
-                let stays = !is_aborted && self.stays(&record, may_drop_tombstones);
+                let stays = self.stays(&record, may_drop_tombstones);
                 decision.tombstones |= stays && record.value.is_none();
                 decision.kept += usize::from(stays);
                 decision.keep.push(stays);
@@ -123,14 +176,6 @@ impl Filter<'_> {
             .get(key)
             .is_none_or(|latest| record.offset >= latest);
         is_latest && (record.value.is_some() || !may_drop_tombstones)
-    }
-
-    fn is_aborted(&self, header: &BatchHeader) -> bool {
-        header.is_transactional()
-            && self
-                .aborted
-                .iter()
-                .any(|transaction| transaction.contains(header))
     }
 
     /// The delete horizon that a batch with tombstones gets in the first round that keeps them.

@@ -24,10 +24,11 @@ mod stream;
 mod swap;
 mod writer;
 
+pub use kafka_lite::producer::AbortedTransaction;
 pub use pace::Pace;
 pub use plan::{CompactionFacts, CompactionPlan, CompactionRules, plan_compaction};
 pub(crate) use record::SwitchRecord;
-pub use round::{AbortedTransaction, CompactionFigures, CompactionJob, compact_log};
+pub use round::{CompactionFigures, CompactionJob, compact_log};
 pub(crate) use swap::remove_unfinished;
 pub use swap::{SegmentSwitch, recover_interrupted};
 

@@ -6,9 +6,10 @@
 //!                   batch.
 //! Source            Kafka 4.3 `Cleaner.doClean`, `groupSegmentsBySize`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use kafka_lite::producer::{AbortedSet, AbortedTransaction};
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
 
 use super::filter::{Filter, Outcome};
@@ -21,17 +22,6 @@ use super::writer::CleanedWriter;
 use crate::disk::{Clock, Disk, DiskError, Shortage};
 use crate::retention::WallClock;
 use crate::segment::{ClosedSegment, FileKind, SegmentError, SegmentStore, file_path};
-
-/// A transaction that was aborted: its records go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AbortedTransaction {
-    /// Who wrote it.
-    pub producer_id: i64,
-    /// First offset of the transaction, inclusive.
-    pub first_offset: i64,
-    /// Offset of its marker, inclusive.
-    pub last_offset: i64,
-}
 
 /// One round.
 #[derive(Debug)]
@@ -50,7 +40,7 @@ pub struct CompactionJob<'a> {
     pub uses_reserve: bool,
     /// Last data offset of each live producer id; that batch stays, if need be empty.
     pub active_producers: &'a BTreeMap<i64, i64>,
-    /// Aborted transactions that overlap the log.
+    /// Aborted transactions that overlap the dirty part; the clean part has no such records left.
     pub aborted: &'a [AbortedTransaction],
 }
 
@@ -90,7 +80,8 @@ pub async fn compact_log<D: Disk, C: Clock>(
     owner: &impl SegmentSwitch,
 ) -> Result<CompactionFigures, SegmentError> {
     let mut map = KeyMap::new(job.map_bytes);
-    let end_offset = fill_map(store, directory, job, &mut map, pace).await?;
+    let aborted = AbortedSet::new(job.aborted);
+    let end_offset = fill_map(store, directory, (job, &aborted), &mut map, pace).await?;
     let mut figures = CompactionFigures {
         first_dirty_offset: end_offset,
         map_was_full: end_offset < job.plan.end_offset,
@@ -102,7 +93,8 @@ pub async fn compact_log<D: Disk, C: Clock>(
         clock: job.clock,
         delete_retention_ms: job.rules.delete_retention_ms,
         active_producers: job.active_producers,
-        aborted: job.aborted,
+        aborted: &aborted,
+        with_batches: BTreeSet::new(),
         unreadable_seen: false,
         records_read: 0,
         records_kept: 0,
@@ -148,7 +140,7 @@ pub async fn compact_log<D: Disk, C: Clock>(
 async fn fill_map<D: Disk, C: Clock>(
     store: &SegmentStore<D>,
     directory: &Rc<str>,
-    job: &CompactionJob<'_>,
+    (job, aborted): (&CompactionJob<'_>, &AbortedSet),
     map: &mut KeyMap,
     pace: &mut Pace<C>,
 ) -> Result<i64, SegmentError> {
@@ -178,7 +170,7 @@ async fn fill_map<D: Disk, C: Clock>(
             if !fits && count <= map.capacity() {
                 return Ok(header.base_offset);
             }
-            if fits && !header.is_control() && !is_aborted(header, job.aborted) {
+            if fits && !header.is_control() && aborted.find(header).is_none() {
                 note_keys(&batch, map, &mut scratch);
             }
             pace.spend(bytes.len() as u64).await;
@@ -206,21 +198,6 @@ fn note_keys(batch: &BatchView<'_>, map: &mut KeyMap, scratch: &mut Vec<u8>) {
         if let Some(key) = record.key {
             map.put(key, record.offset);
         }
-    }
-}
-
-fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
-    header.is_transactional()
-        && aborted
-            .iter()
-            .any(|transaction| transaction.contains(header))
-}
-
-impl AbortedTransaction {
-    /// Whether the batch is part of this transaction.
-    pub(crate) fn contains(&self, header: &BatchHeader) -> bool {
-        let offsets = self.first_offset..=self.last_offset;
-        self.producer_id == header.producer_id && offsets.contains(&header.base_offset)
     }
 }
 

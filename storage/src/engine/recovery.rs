@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use kafka_lite::producer::SnapshotError;
+use kafka_lite::record_batch::ControlRecord;
 
 use crate::checkpoint::{Checkpoint, LogCheckpoint, checkpoint_path};
 use crate::disk::{Clock, Disk, DiskError};
@@ -312,6 +313,7 @@ async fn build_logs<D: Disk, C: Clock>(
         }
     }
     shared.limit_producers();
+    shared.limit_transactions();
     Ok(Recovered {
         shared: engine,
         logs,
@@ -521,7 +523,7 @@ fn take_candidates<D: Disk>(
             others.insert(base_offset, candidate);
             continue;
         }
-        producers.handle_batch(&header);
+        producers.handle_batch(&header, ControlRecord::decode(&candidate.bytes));
         state.log_end_offset = header.next_offset();
         state.buffer.push(candidate.into());
     }

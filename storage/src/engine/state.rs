@@ -22,6 +22,7 @@ use crate::options::Options;
 use crate::partition::append_buffer::{Freed, SharedBlock};
 use crate::partition::producers::ProducerBudget;
 use crate::partition::state::{Log, LogState};
+use crate::partition::transactions::TransactionBudget;
 use crate::permits::Permits;
 use crate::read_points::ReadPoints;
 use crate::segment::SegmentStore;
@@ -44,6 +45,7 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     pub(crate) next_slot: Cell<u32>,
     pub(crate) block: RefCell<SharedBlock>,
     pub(crate) producers: ProducerBudget,
+    pub(crate) transactions: TransactionBudget,
     pub(crate) early: Early,
     pub(crate) cursors: RefCell<BTreeMap<Vec<u8>, Vec<u8>>>,
     /// Logs with entries that only the journal has: (oldest commit, slot).
@@ -130,6 +132,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             next_slot: Cell::new(0),
             block: RefCell::default(),
             producers,
+            transactions: TransactionBudget::default(),
             early: Early::default(),
             cursors: RefCell::default(),
             dirty: RefCell::default(),

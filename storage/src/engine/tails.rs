@@ -390,7 +390,7 @@ impl<'a, D: Disk> Tails<'a, D> {
         let epoch = side.term_at_offset(tail.next_offset - 1).unwrap_or(0);
         let epoch = i32::try_from(epoch).unwrap_or(i32::MAX);
         let scan = segment
-            .scan_tail(epoch, |position, header| {
+            .scan_tail(epoch, |position, header, control| {
                 let term = u32::try_from(header.partition_leader_epoch).unwrap_or(0);
                 is_journaled &= candidates.contains_key(&header.base_offset);
                 // Below the log start the side table may lack a batch's term.
@@ -400,7 +400,7 @@ impl<'a, D: Disk> Tails<'a, D> {
                     bad = Some((position, header.base_offset));
                 }
                 if bad.is_none() {
-                    producers.handle_batch(header);
+                    producers.handle_batch(header, control);
                 }
             })
             .await?;

@@ -15,8 +15,9 @@ use crate::compaction::{
     SegmentSwitch, SwitchRecord, compact_log, remove_unfinished,
 };
 use crate::disk::{Clock, Disk, DiskError};
-use crate::errors::{AppendError, ChangeError};
+use crate::errors::{AppendError, ChangeError, ReadError};
 use crate::journal::format::JournalEntry;
+use crate::limits::COMPACTION_ABORTED_MAX;
 use crate::notify::GateGuard;
 use crate::partition::PartitionLog;
 use crate::partition::change::remove_log_files;
@@ -34,11 +35,26 @@ pub struct CompactionRequest<'a> {
     pub clock: WallClock,
     /// Memory for the key map in bytes.
     pub map_bytes: usize,
-    /// Aborted transactions that overlap the log.
+    /// From [`PartitionLog::aborted_for_compaction`].
     pub aborted: &'a [AbortedTransaction],
 }
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
+    /// The aborted transactions that a round needs. The plan ends earlier if there are many.
+    ///
+    /// # Errors
+    /// Those of [`PartitionLog::read`].
+    pub async fn aborted_for_compaction(
+        &self,
+        plan: &mut CompactionPlan,
+    ) -> Result<Vec<AbortedTransaction>, ReadError> {
+        let dirty = plan.first_dirty_offset.max(self.log_start_offset())..plan.end_offset;
+        let found = self.aborted_transactions(dirty, COMPACTION_ABORTED_MAX);
+        let (aborted, end_offset) = found.await?;
+        plan.end_offset = end_offset;
+        Ok(aborted)
+    }
+
     /// Runs one round of compaction over the closed segments. One round of a log at a time.
     ///
     /// Appends, reads and retention go on meanwhile; a round that retention or an install overtakes

@@ -1,5 +1,6 @@
 //! The handle of one log: append, read, side table, bounds.
 
+use std::cell::RefMut;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -111,6 +112,12 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         self.shared.has_room(bytes, self.log.uses_reserve())
     }
 
+    /// Whether a transaction marker of `bytes` would find room now. It may use the reserve: an open
+    /// transaction holds back retention and mirrors, and so keeps a full disk full.
+    pub fn has_room_in_reserve(&self, bytes: usize) -> bool {
+        self.shared.has_room(bytes, true)
+    }
+
     /// Waits until an append of `bytes` finds room. Of the logs that wait for the same buffers one
     /// asks at each change, and the others stand behind it.
     ///
@@ -164,12 +171,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         self.shared.check_open()?;
         let mut state = self.log.state.borrow_mut();
         check_next(&state, first_index, term)?;
-        if !self.shared.has_room(bytes.len(), state.config.uses_reserve) {
+        let uses_reserve = state.config.uses_reserve || header.is_control();
+        if !self.shared.has_room(bytes.len(), uses_reserve) {
             return Err(self.shared.no_room());
         }
         let direct = self.shared.is_direct(bytes.len());
         let records = u64::try_from(header.last_offset_delta).unwrap_or(0) + 1;
+        // A commit must not outlive its records, whatever `flush.messages` says.
         let is_early = self.is_early(&state, first_index + records - 1)
+            && !header.is_transactional()
             && !(direct && self.shared.holds_much_bulk(bytes.len()));
         let mut batch = BufferedBatch {
             base_offset: state.log_end_offset,
@@ -200,16 +210,31 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             state.durable.push(last_index, term, awaits);
         }
         self.keep(&mut state, batch);
-        let has_more = self.note_producer(&mut state, &header, base_offset);
-        drop(state);
-        if has_more {
-            self.shared.limit_producers();
-        }
+        self.note_batch(state, (&header, bytes), base_offset);
         Ok(AppendedEntry {
             base_offset,
             log_end_offset: end_offset,
             last_index,
         })
+    }
+
+    /// Notes the producer and the transaction of an appended batch, within the shard's limits.
+    fn note_batch(
+        &self,
+        mut state: RefMut<'_, LogState<D>>,
+        (header, bytes): (&BatchHeader, &[u8]),
+        base_offset: i64,
+    ) {
+        let has_many_aborted = header.is_transactional()
+            && self.note_transactional(&mut state, (header, bytes), base_offset);
+        let has_more = self.note_producer(&mut state, header, base_offset);
+        drop(state);
+        if has_more {
+            self.shared.limit_producers();
+        }
+        if has_many_aborted {
+            self.shared.limit_transactions();
+        }
     }
 
     /// Whether the batch that ends at `last_index` is acknowledged before its flush: fewer than

@@ -90,6 +90,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         };
         manifest.side.truncate_from(index + 1);
         manifest.side.prune(index + 1, manifest.log_start_offset);
+        if producers.indexed_from() > manifest.end_offset {
+            // A transaction that is open at that end may have been aborted and dropped since.
+            return Err(ChangeError::Closed);
+        }
         let lost = producers.lost_by_truncation(manifest.end_offset);
         producers.handle_truncated(manifest.end_offset);
         let shared = &self.shared;
@@ -97,6 +101,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let (batches, now_ms) = (batches.await?, shared.producer_now_ms());
         for header in &batches {
             producers.record_stored(header, now_ms);
+        }
+        if planted!(AbortedLostInCopy) && producers.open_count() == 0 {
+            producers.forget_transactions();
         }
         producers.shift_times(now_ms.saturating_neg());
         manifest.producers = encode_producers(&producers, manifest.end_offset);

@@ -24,6 +24,7 @@ mod replica;
 pub(crate) mod segments;
 pub(crate) mod state;
 mod timestamps;
+pub(crate) mod transactions;
 mod upkeep;
 
 pub use change::SegmentFacts;

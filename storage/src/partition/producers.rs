@@ -18,7 +18,7 @@ use kafka_lite::producer::{
     ProducerCheck, ProducerDescription, ProducerSnapshot, ProducerTable, ProducerTableOptions,
     SnapshotError,
 };
-use kafka_lite::record_batch::{BatchHeader, TimestampType};
+use kafka_lite::record_batch::{BatchHeader, ControlRecord, TimestampType};
 
 use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
@@ -163,15 +163,22 @@ impl ProducerReplay {
     }
 
     fn skip_to(&mut self, offset: i64) {
-        if let Some(options) = self.after_gap.filter(|_| offset > self.next_offset) {
-            self.table = ProducerTable::new(options);
+        if offset <= self.next_offset {
+            return;
+        }
+        match self.after_gap {
+            Some(options) => self.table = ProducerTable::new(options),
+            // Their markers may have been in the gap, and their batches are deleted.
+            None => self.table.forget_transactions(),
         }
     }
 
     /// Takes a batch of the log; batches come in offset order, some of them known already.
-    pub(crate) fn handle_batch(&mut self, header: &BatchHeader) {
+    /// `control` is the record of a marker.
+    pub(crate) fn handle_batch(&mut self, header: &BatchHeader, control: Option<ControlRecord>) {
         if header.base_offset >= self.next_offset {
             self.skip_to(header.base_offset);
+            (self.table).record_transactional(header, header.base_offset, control, self.now_ms);
             self.table.record_stored(header, self.now_ms);
             self.next_offset = header.next_offset();
         }
@@ -214,7 +221,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let mut ages = Vec::with_capacity(self.producers.count());
         for (place, log) in logs.iter().enumerate() {
             let state = log.state.borrow();
-            let times = state.producers.describe().map(|one| one.last_timestamp);
+            let idle = (state.producers.describe()).filter(|one| one.transaction_start.is_none());
+            let times = idle.map(|one| one.last_timestamp);
             let mut times: Vec<_> = times.collect();
             times.sort_unstable();
             // A recovery gives many the same time: then the last ones of each log stay.
@@ -222,6 +230,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             ages.extend(ranked.map(|(later_count, at_ms)| (at_ms, Reverse(later_count), place)));
         }
         ages.sort_unstable();
+        let surplus = surplus.min(ages.len());
         self.producers.note_forgotten(surplus, self.clock.now());
         let oldest = ages.into_iter().take(surplus);
         for log in oldest.filter_map(|(.., place)| logs.get(place)) {
@@ -234,7 +243,12 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     pub(crate) fn expire_producers(&self) -> usize {
         let now_ms = self.producer_now_ms();
         let logs = self.logs.borrow();
-        let expire = |log: &Rc<Log<D>>| log.state.borrow_mut().producers.expire(now_ms);
+        let expire = |log: &Rc<Log<D>>| {
+            let state = &mut *log.state.borrow_mut();
+            let count = state.producers.expire(now_ms);
+            (state.producers).prune_transactions(state.durable_start_offset);
+            count
+        };
         let expired = logs.values().map(expire).sum();
         self.producers.remove(expired);
         expired

@@ -8,13 +8,16 @@
 //!                   is the end of the last batch reported.
 //! Source            KIP-101 for the leader epoch rule.
 
-use kafka_lite::record_batch::{BatchHeader, field};
+use kafka_lite::record_batch::{BatchHeader, ControlRecord, field};
 
 use crate::disk::{Disk, DiskError};
 use crate::limits::{SCAN_WINDOW_BYTES, SEGMENT_BYTES_MAX};
 use crate::segment::Segment;
 use crate::segment::error::SegmentError;
 use crate::segment::source::{Source, Window, after};
+
+/// More than any transaction marker has.
+const MARKER_BYTES_MAX: usize = 256;
 
 /// Why a tail scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,16 +64,16 @@ impl<D: Disk> Segment<D> {
     /// Walks the batches after the end that [`Segment::open`] was given and takes each that fits
     /// into the segment.
     ///
-    /// `on_batch` gets position and header of each, in order. Afterwards the segment ends at
-    /// [`TailScan::valid_end`]; the rest of the file is cut before the next append. To give up
-    /// more, call [`Segment::truncate`].
+    /// `on_batch` gets position, header and, for a marker, the record of each, in order. Afterwards
+    /// the segment ends at [`TailScan::valid_end`]; the rest of the file is cut before the next
+    /// append. To give up more, call [`Segment::truncate`].
     ///
     /// # Errors
     /// [`SegmentError::Disk`].
     pub async fn scan_tail(
         &self,
         leader_epoch_min: i32,
-        mut on_batch: impl FnMut(u32, &BatchHeader),
+        mut on_batch: impl FnMut(u32, &BatchHeader, Option<ControlRecord>),
     ) -> Result<TailScan, SegmentError> {
         let _turn = self.writing.acquire().await;
         self.check_usable()?;
@@ -80,7 +83,7 @@ impl<D: Disk> Segment<D> {
             leader_epoch_min,
         };
         let source = self.source().await?;
-        let scan = scan_source(&source, start, |position, header| {
+        let scan = scan_source(&source, start, |position, header, control| {
             self.index.borrow_mut().note_batch(position, header);
             self.store
                 .active_indexes()
@@ -89,7 +92,7 @@ impl<D: Disk> Segment<D> {
             state.note_batch(header);
             state.end_position = after(position, header);
             drop(state);
-            on_batch(position, header);
+            on_batch(position, header, control);
         })
         .await?;
         let mut state = self.state.borrow_mut();
@@ -103,7 +106,7 @@ impl<D: Disk> Segment<D> {
 pub(crate) async fn scan_source<D: Disk>(
     source: &Source<D>,
     start: TailScanStart,
-    mut on_batch: impl FnMut(u32, &BatchHeader),
+    mut on_batch: impl FnMut(u32, &BatchHeader, Option<ControlRecord>),
 ) -> Result<TailScan, DiskError> {
     let mut window = source.window(SCAN_WINDOW_BYTES);
     let mut scan = TailScan {
@@ -115,7 +118,13 @@ pub(crate) async fn scan_source<D: Disk>(
     loop {
         match next_batch(&mut window, &scan, source.base_offset).await? {
             Ok(header) => {
-                on_batch(scan.valid_end, &header);
+                let mut control = None;
+                if header.is_control() {
+                    let size_bytes = header.size_bytes.min(MARKER_BYTES_MAX);
+                    let bytes = window.at(u64::from(scan.valid_end), size_bytes).await?;
+                    control = ControlRecord::decode(bytes);
+                }
+                on_batch(scan.valid_end, &header, control);
                 scan.valid_end = after(scan.valid_end, &header);
                 scan.next_offset = header.next_offset();
                 scan.leader_epoch = header.partition_leader_epoch;

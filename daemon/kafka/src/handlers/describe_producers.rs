@@ -1,7 +1,6 @@
 //! DescribeProducers: the idempotent producers that replicas remember. Followers answer too.
 //!
-//! Source            KIP-664; Kafka 4.3 `ReplicaManager.activeProducerState`. Without transactions
-//!                   no producer has a coordinator or an open transaction.
+//! Source            KIP-664; Kafka 4.3 `ReplicaManager.activeProducerState`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -78,7 +77,7 @@ fn state(producer: &ProducerDescription) -> ProducerState {
         producer_epoch: i32::from(producer.producer_epoch),
         last_sequence: (producer.last_sequence >= 0).then_some(producer.last_sequence),
         last_timestamp: Some(producer.last_timestamp),
-        coordinator_epoch: -1,
-        current_txn_start_offset: None,
+        coordinator_epoch: producer.coordinator_epoch,
+        current_txn_start_offset: producer.transaction_start,
     }
 }

@@ -16,11 +16,12 @@ use kafka_lite::api::list_offsets::{
     ListOffsetsTopicResponse,
 };
 use kafka_lite::error_code::ErrorCode;
-use node::partition::Partition;
+use node::partition::{Isolation, Partition};
 use node::shard::Shard;
 use storage::ReadError;
 
 use super::fan_out::{ByTopic, Question, ask_partitions, ask_replicas, find};
+use super::fetch::READ_COMMITTED;
 use super::{Reply, RequestContext};
 
 /// With this replica id, a follower answers too, from what it knows to be committed.
@@ -43,6 +44,7 @@ enum Wanted {
 #[derive(Clone, Copy, Debug)]
 struct Search {
     wanted: Wanted,
+    isolation: Isolation,
     current_leader_epoch: Option<i32>,
 }
 
@@ -61,13 +63,17 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         Err(error) => return reply.close_undecodable(&error),
     };
     let repeated = repeated(&body);
+    let isolation = match body.isolation_level == READ_COMMITTED {
+        true => Isolation::ReadCommitted,
+        false => Isolation::ReadUncommitted,
+    };
     let topics = body.topics.iter().map(|topic| {
         let name: &str = &topic.name;
         let searches = topic.partitions.iter().map(|partition| {
             let index = partition.partition_index;
             let search = match repeated.contains(&(name, index)) {
                 true => Err(ErrorCode::InvalidRequest),
-                false => search(shard, request.version, name, partition),
+                false => search(shard, (request.version, isolation), name, partition),
             };
             (index, search)
         });
@@ -116,7 +122,7 @@ fn repeated<'a>(body: &'a ListOffsetsRequest<'_>) -> BTreeSet<(&'a str, i32)> {
 
 fn search(
     shard: &Shard,
-    version: i16,
+    (version, isolation): (i16, Isolation),
     topic: &str,
     partition: &ListOffsetsPartition,
 ) -> Question<Search> {
@@ -126,6 +132,7 @@ fn search(
         place,
         Search {
             wanted,
+            isolation,
             current_leader_epoch: partition.current_leader_epoch,
         },
     ))
@@ -150,12 +157,12 @@ impl Wanted {
 async fn look(partition: Rc<Partition>, search: Search) -> Result<Found, ErrorCode> {
     partition.check_leader_epoch(search.current_leader_epoch)?;
     let log = partition.log();
-    let high_watermark = partition.high_watermark();
+    let end_offset = partition.readable_end(search.isolation);
     let found = match search.wanted {
         Wanted::Latest => {
             let leader_epoch = Some(partition.leader_epoch());
             return Ok(Found {
-                offset: Some(high_watermark),
+                offset: Some(end_offset),
                 timestamp: None,
                 leader_epoch,
             });
@@ -170,8 +177,8 @@ async fn look(partition: Rc<Partition>, search: Search) -> Result<Found, ErrorCo
             });
         }
         Wanted::LatestTiered => return Ok(Found::default()),
-        Wanted::At(timestamp) => log.offset_for_timestamp(timestamp, high_watermark).await,
-        Wanted::MaxTimestamp => log.offset_of_max_timestamp(high_watermark).await,
+        Wanted::At(timestamp) => log.offset_for_timestamp(timestamp, end_offset).await,
+        Wanted::MaxTimestamp => log.offset_of_max_timestamp(end_offset).await,
     };
     let found = found.map_err(|error| match partition.replica().awaits_repair() {
         true => ErrorCode::NotLeaderOrFollower,

@@ -109,9 +109,16 @@ impl Cleaner {
             let plan = self.plan(partition, permit.end_offset())?;
             Some((Rc::new(permit), plan))
         });
-        let Some((permit, plan)) = planned else {
+        let Some((permit, mut plan)) = planned else {
             // A copy reads or replaces the log.
             return self.pause(key, COMPACTION_CHECK_INTERVAL);
+        };
+        let aborted = match partition.log().aborted_for_compaction(&mut plan).await {
+            Ok(aborted) => aborted,
+            Err(error) => {
+                warn!(?partition, %error, "compaction failed to read aborted transactions");
+                return self.pause(key, COMPACTION_RETRY_PAUSE);
+            }
         };
         let map_bytes = self.shard.budgets().plan.compaction_bytes;
         let request = CompactionRequest {
@@ -119,7 +126,7 @@ impl Cleaner {
             rules: rules(partition),
             clock: wall_clock(&self.shard),
             map_bytes: usize::try_from(map_bytes).unwrap_or(usize::MAX),
-            aborted: &[],
+            aborted: &aborted,
         };
         let mut pace = Pace::new(self.shard.clock(), COMPACTION_BYTES_PER_SECOND);
         if !self.interrupted.remove(&key) {

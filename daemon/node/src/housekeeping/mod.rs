@@ -90,6 +90,14 @@ impl Bounds {
             hold_from: holds::hold_from(shard, partition),
         }
     }
+
+    /// For retention, which waits for open transactions. Only a lack of space passes them.
+    fn stable(shard: &Shard, partition: &Partition) -> Self {
+        Self {
+            high_watermark: partition.last_stable_offset(),
+            ..Self::of(shard, partition)
+        }
+    }
 }
 
 /// What `storage`'s rules want to know of a partition.

@@ -195,7 +195,7 @@ impl Keeper {
         has_grown: bool,
     ) -> Result<(), ChangeError> {
         let segments = partition.log().segments();
-        let facts = log_facts(Bounds::of(&self.shard, partition), &segments);
+        let facts = log_facts(Bounds::stable(&self.shard, partition), &segments);
         if facts.active_size_bytes == 0 {
             return Ok(());
         }

@@ -89,6 +89,7 @@ impl Partition {
             return observer.handle_append(place, Err(AppendFault::of_refusal(&refusal)));
         }
         let must_wait = !self.queue.borrow().is_empty()
+            || self.needs_newer_format(&request.batch)
             || !self.log().has_room(request.batch.len()) && !request.batch.is_empty();
         let append = QueuedAppend {
             stored_bytes: request.batch.len(),

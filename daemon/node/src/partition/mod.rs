@@ -13,6 +13,7 @@ mod queue;
 mod read;
 mod remote_waits;
 pub mod set;
+mod transactions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

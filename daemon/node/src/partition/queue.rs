@@ -61,6 +61,12 @@ impl Partition {
 
     async fn drain_queue(self: Rc<Self>) {
         while let Some(size_bytes) = self.first_bytes() {
+            if self.first_needs_newer_format() {
+                if let Err(error) = self.replica.raise_format().await {
+                    self.refuse_queue(&AppendFault::of_log(&error));
+                }
+                continue;
+            }
             let room = monoio::select! {
                 room = self.log().wait_room(size_bytes) => room,
                 () = self.refuse_messages() => continue,
@@ -84,6 +90,11 @@ impl Partition {
         }
         self.queue.borrow_mut().shrink_to_fit();
         self.is_draining.set(false);
+    }
+
+    fn first_needs_newer_format(&self) -> bool {
+        let queue = self.queue.borrow();
+        (queue.front()).is_some_and(|first| self.needs_newer_format(&first.append.request.batch))
     }
 
     /// Size of the batch that is the next one.

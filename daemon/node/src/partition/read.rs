@@ -14,7 +14,8 @@ use super::Partition;
 pub enum Isolation {
     /// All below the high watermark.
     ReadUncommitted,
-    /// Only those below the last stable offset. Services that pass records on read these.
+    /// Only those below the last stable offset, aborted ones included: services that pass records
+    /// on use [`Partition::read_stable`].
     ReadCommitted,
 }
 
@@ -22,8 +23,8 @@ impl Partition {
     /// First offset that a reader does not get.
     pub fn readable_end(&self, isolation: Isolation) -> i64 {
         match isolation {
-            // Without transactions the last stable offset is the high watermark.
-            Isolation::ReadUncommitted | Isolation::ReadCommitted => self.high_watermark(),
+            Isolation::ReadUncommitted => self.high_watermark(),
+            Isolation::ReadCommitted => self.last_stable_offset(),
         }
     }
 

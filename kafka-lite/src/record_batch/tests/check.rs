@@ -164,8 +164,8 @@ fn header_rules_are_invalid_record() {
     assert_eq!(code(&transactional, &rules()), 0);
     transactional[22] = 0x10;
     patch::recompute_crc(&mut transactional).unwrap();
-    assert_eq!(code(&transactional, &rules()), 53);
-    assert_eq!(code(&with(field::ATTRIBUTES, &[0, 0x10]), &rules()), 53);
+    assert_eq!(code(&transactional, &rules()), 0);
+    assert_eq!(code(&with(field::ATTRIBUTES, &[0, 0x10]), &rules()), 87);
 }
 
 #[test]

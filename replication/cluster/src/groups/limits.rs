@@ -88,3 +88,7 @@ pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_millis(300);
 /// Time for which a suspect replica waits for a voter that is down and is being removed, or for a
 /// standby. That node may only be starting too.
 pub(crate) const LEAVING_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Grants that a leader keeps for one partition. At the bound, those without an open transaction
+/// are dropped, and their producers are verified again.
+pub(crate) const GRANTS_MAX: usize = 4_096;

@@ -8,7 +8,7 @@
 //! 5. No `RefCell` is borrowed while the host or the observer is called.
 //!
 //! Reading order: this file, `propose`, `send`, `receive`, `write`, `lead`, `moving`, `trim`,
-//! `copy_send`, `copy_receive`, `repair`, `suspect`.
+//! `copy_send`, `copy_receive`, `repair`, `suspect`, `transactions`.
 
 mod confirm;
 mod copy_receive;
@@ -24,6 +24,7 @@ mod send;
 mod standby;
 mod suspect;
 mod timers;
+mod transactions;
 mod trim;
 mod witness;
 mod write;
@@ -48,6 +49,8 @@ use self::recover::stored_term;
 use self::repair::Repair;
 use self::suspect::Suspect;
 pub use self::suspect::SuspectStatus;
+use self::transactions::Grants;
+pub use self::transactions::{CommittedMarker, GrantTicket, MarkerAppend};
 use self::trim::Trimming;
 pub use self::trim::{CompactionPermit, DeleteError};
 use self::write::{Write, Writes};
@@ -91,6 +94,8 @@ pub struct Replica<H: Host> {
     /// The last term in which a producer's sequence had a gap that no refusal explains.
     gap_term: Cell<u32>,
     waiters: RefCell<VecDeque<Waiting<H>>>,
+    /// Only in a leadership that has seen a transaction.
+    grants: RefCell<Option<Box<Grants>>>,
     /// Only while Raft leads and has peers.
     leading: RefCell<Option<Box<Leading>>>,
     /// Only while writes wait.
@@ -161,6 +166,7 @@ impl<H: Host> Replica<H> {
             gap_term: Cell::new(0),
             // Not the four of a first push: most partitions never have more than one.
             waiters: RefCell::new(VecDeque::with_capacity(1)),
+            grants: RefCell::new(None),
             leading: RefCell::new(None),
             writes: RefCell::new(None),
             receiving: RefCell::new(None),
@@ -318,6 +324,7 @@ impl<H: Host> Replica<H> {
         if self.has_peers.get() {
             self.log.note_commit_index(self.durable_index());
         }
+        self.release_markers();
         self.follow_log_start();
         is_readable
     }
@@ -351,6 +358,7 @@ impl<H: Host> Replica<H> {
             && Some(old.term) != ready_term
         {
             self.leadership.set(None);
+            self.grants.replace(None);
             self.fail_waiters(&self.refusal());
             self.emit(Event::LeadershipLost(old));
             self.emit(Event::StatusChanged);

@@ -10,6 +10,7 @@ use storage::{AppendError, AppendedEntry, Entry, SideKind};
 
 use super::Replica;
 use super::recover::stored_term;
+use super::transactions::CommittedMarker;
 use crate::groups::limits::SEQUENCE_GAP_WINDOW;
 use crate::host::{Host, Leadership, Outcome, Refusal};
 use crate::message::{Note, encode_side};
@@ -46,7 +47,13 @@ pub enum Admission {
 pub(super) struct Waiting<H: Host> {
     pub(super) last_index: u64,
     pub(super) copies: usize,
-    waiter: H::Waiter,
+    waiter: Waiter<H>,
+}
+
+enum Waiter<H: Host> {
+    Host(H::Waiter),
+    /// The marker listener.
+    Marker(CommittedMarker),
 }
 
 impl<H: Host> Replica<H> {
@@ -77,6 +84,11 @@ impl<H: Host> Replica<H> {
             return Err(Refusal::NotLeader);
         }
         match check {
+            ProducerCheck::Append if header.is_transactional() => {
+                let granted = self.check_grant(header, conditions.is_client);
+                granted.map_err(Refusal::Producer)?;
+                self.check_format().map(|()| Admission::New)
+            }
             ProducerCheck::Append => Ok(Admission::New),
             ProducerCheck::Duplicate { base_offset, .. }
                 if planted!(RetryAppendedAfterFailover) && base_offset < leadership.own_offset =>
@@ -155,8 +167,7 @@ impl<H: Host> Replica<H> {
                 sequence > 0 && !is_known(id) && self.defers(id, sequence, is_recent)
             }),
             ProducerCheck::Refuse(ProducerFault::OutOfOrderSequence { .. }) => is_recent,
-            ProducerCheck::Refuse(ProducerFault::InvalidProducerEpoch { .. })
-            | ProducerCheck::Duplicate { .. } => false,
+            ProducerCheck::Refuse(_) | ProducerCheck::Duplicate { .. } => false,
         }
     }
 
@@ -270,9 +281,27 @@ impl<H: Host> Replica<H> {
     /// Has the host finish `waiter` when the entry at `last_index` is committed and flushed on
     /// `copies` replicas, or when that can no longer be known. That may be during this call.
     pub fn wait(&self, last_index: u64, copies: usize, waiter: H::Waiter) {
+        self.add_waiter(last_index, copies, Waiter::Host(waiter));
+    }
+
+    pub(super) fn wait_for_marker(&self, last_index: u64, marker: CommittedMarker) {
+        self.add_waiter(last_index, 1, Waiter::Marker(marker));
+    }
+
+    fn finish(&self, waiter: Waiter<H>, outcome: Outcome) {
+        match waiter {
+            Waiter::Host(waiter) => self.shared.host.finish(waiter, outcome),
+            Waiter::Marker(marker) if outcome == Outcome::Committed => {
+                self.handle_marker_committed(marker);
+            }
+            Waiter::Marker(_) => {}
+        }
+    }
+
+    fn add_waiter(&self, last_index: u64, copies: usize, waiter: Waiter<H>) {
         if self.leadership.get().is_none() {
             let outcome = Outcome::Unknown(self.refusal());
-            return self.shared.host.finish(waiter, outcome);
+            return self.finish(waiter, outcome);
         }
         let waiting = Waiting {
             last_index,
@@ -280,7 +309,7 @@ impl<H: Host> Replica<H> {
             waiter,
         };
         if let Some(outcome) = self.outcome(&waiting) {
-            return self.shared.host.finish(waiting.waiter, outcome);
+            return self.finish(waiting.waiter, outcome);
         }
         let mut waiters = self.waiters.borrow_mut();
         // A duplicate may wait for an older index than the newest waiter.
@@ -303,7 +332,7 @@ impl<H: Host> Replica<H> {
             let first = waiters.pop_front();
             drop(waiters);
             if let Some(first) = first {
-                self.shared.host.finish(first.waiter, outcome);
+                self.finish(first.waiter, outcome);
             }
         }
     }
@@ -314,7 +343,7 @@ impl<H: Host> Replica<H> {
         }
         for waiting in self.waiters.take() {
             let outcome = Outcome::Unknown(cause.clone());
-            self.shared.host.finish(waiting.waiter, outcome);
+            self.finish(waiting.waiter, outcome);
         }
     }
 

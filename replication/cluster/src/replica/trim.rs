@@ -150,6 +150,8 @@ impl<H: Host> Replica<H> {
             permit.end_offset = self.log.log_end_offset();
             return Some(permit);
         }
+        // A record that may yet be aborted must not replace an older value.
+        let stable_end = self.last_stable_offset();
         if planted!(AppendsCompactedRange) {
             permit.end_offset = self.compactable_end();
         } else if self.has_peers.get() {
@@ -166,6 +168,7 @@ impl<H: Host> Replica<H> {
                 self.log.set_dense_start(index + 1).await.ok()?;
             }
         }
+        permit.end_offset = permit.end_offset.min(stable_end);
         Some(permit)
     }
 
@@ -183,9 +186,10 @@ impl<H: Host> Replica<H> {
 
     /// The offset below which this replica may compact now.
     pub fn compactable_end(&self) -> i64 {
+        let stable_end = self.last_stable_offset();
         match self.has_peers.get() {
-            true => self.end_offset_of(self.compactable_index()),
-            false => self.high_watermark(),
+            true => self.end_offset_of(self.compactable_index()).min(stable_end),
+            false => stable_end,
         }
     }
 

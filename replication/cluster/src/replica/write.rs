@@ -115,6 +115,7 @@ impl<H: Host> Replica<H> {
         }
         let appended = match self.log.failure() {
             Some(error) => Err(error),
+            None if self.needs_newer_format(entry) => return false,
             None if self.is_next(entry) => self.log.append(entry.clone()).map(drop),
             None => {
                 let index = first_index(entry);
@@ -133,6 +134,14 @@ impl<H: Host> Replica<H> {
                 true
             }
         }
+    }
+
+    /// Whether this is the first transactional batch in the data directory.
+    fn needs_newer_format(&self, entry: &Entry) -> bool {
+        let is_transactional =
+            |bytes| BatchHeader::decode(bytes).is_ok_and(|one| one.is_transactional());
+        !self.log.is_format_raised()
+            && matches!(entry, Entry::Batch { bytes, .. } if is_transactional(bytes))
     }
 
     /// Whether an entry gets the index and the offsets here that it has on the leader.
@@ -168,6 +177,11 @@ impl<H: Host> Replica<H> {
 
     /// Appends an entry, or puts it back and waits for space.
     async fn append_or_wait(&self, entry: Entry) {
+        if self.needs_newer_format(&entry)
+            && let Err(error) = self.raise_format().await
+        {
+            return self.fail(&error);
+        }
         if self.try_append(&entry) {
             self.with_writes(|writes| writes.blocked_since = None);
             return;

@@ -208,6 +208,7 @@ fn records_of_aborted_transactions_go_and_shadow_nothing() {
     let (closed, producers) = (log.closed.clone(), BTreeMap::new());
     let mut job = log.job(&closed, &producers);
     let aborted = [AbortedTransaction {
+        epoch: 0,
         producer_id: 9,
         first_offset: 1,
         last_offset: 2,

@@ -223,7 +223,7 @@ fn what_was_promised_survives_a_power_cut_at_any_operation() {
             continue;
         }
         let segment = world.reopen(0, 0, 0);
-        let scan = block_on(segment.scan_tail(0, |_, _| {})).unwrap();
+        let scan = block_on(segment.scan_tail(0, |_, _, _| {})).unwrap();
         let end = scan.valid_end as usize;
         assert!(
             end >= promised,

@@ -28,7 +28,8 @@ fn a_reopened_segment_scans_its_tail_and_completes_its_index() {
         world.disk.lose_power();
         let segment = world.reopen(0, position, next_offset);
         let mut seen = Vec::new();
-        let scan = block_on(segment.scan_tail(0, |at, header| seen.push((at, *header)))).unwrap();
+        let scan =
+            block_on(segment.scan_tail(0, |at, header, _| seen.push((at, *header)))).unwrap();
         assert_eq!(seen, batches[known_batches..]);
         assert_eq!(scan.stop, TailStop::Zeroes);
         assert_eq!(scan.valid_end as usize, bytes.len());
@@ -81,7 +82,7 @@ fn a_tail_scan_says_why_it_stops() {
             .disk
             .set_content("logs/t-0/00000000000000000010.log", &bytes);
         let segment = world.reopen(10, 0, 10);
-        let scan = block_on(segment.scan_tail(0, |_, _| {})).unwrap();
+        let scan = block_on(segment.scan_tail(0, |_, _, _| {})).unwrap();
         assert_eq!(
             scan.stop,
             expected,
@@ -135,7 +136,7 @@ fn hostile_tails_never_yield_a_batch_with_a_wrong_crc() {
             .set_content("logs/t-0/00000000000000000000.log", &bytes);
         let segment = world.reopen(0, 0, 0);
         let mut expected_offset = 0;
-        let scan = block_on(segment.scan_tail(0, |position, header| {
+        let scan = block_on(segment.scan_tail(0, |position, header, _| {
             let view = BatchView::new(&bytes[position as usize..]).unwrap();
             view.check_crc().unwrap();
             assert_eq!(header.base_offset, expected_offset);

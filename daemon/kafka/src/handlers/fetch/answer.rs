@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::api::fetch::{
-    EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
-    PartitionData,
+    AbortedTransaction, EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
+    NodeEndpoint, PartitionData,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_session::{FetchPartition, PartitionAnswer, TopicKey};
@@ -136,7 +136,7 @@ fn partition_answer(read: &PartitionRead) -> PartitionAnswer {
         error_code: read.error_code,
         records_bytes: read.byte_count(),
         high_watermark: read.high_watermark,
-        last_stable_offset: read.high_watermark,
+        last_stable_offset: read.last_stable_offset,
         log_start_offset: read.log_start_offset,
         has_redirection: read.diverging.is_some(),
     }
@@ -176,15 +176,19 @@ fn partition_data(
             epoch: Some(epoch),
             end_offset: Some(end),
         });
+    let aborted = read.aborted.iter().map(|one| AbortedTransaction {
+        producer_id: one.producer_id,
+        first_offset: one.first_offset,
+    });
     PartitionData {
         partition_index,
         error_code: read.error_code,
         high_watermark: read.high_watermark,
-        last_stable_offset: read.high_watermark,
+        last_stable_offset: read.last_stable_offset,
         log_start_offset: read.log_start_offset,
         diverging_epoch,
-        // Without transactions none was aborted; null is for those who did not ask.
-        aborted_transactions: fetch.wants_committed.then(Vec::new),
+        // Null is for those who did not ask.
+        aborted_transactions: fetch.wants_committed.then(|| aborted.collect()),
         records: Some(RecordData::Pieces(read.pieces)),
         ..PartitionData::default()
     }

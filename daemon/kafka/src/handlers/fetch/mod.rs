@@ -50,7 +50,7 @@ use crate::limits::{FETCH_WAIT_MAX, FETCH_WAIT_SLACK_MAX, FETCH_WAIT_STEPS_SHARE
 use crate::refusals;
 
 /// Isolation level of a client that reads only what is committed.
-const READ_COMMITTED: i8 = 1;
+pub(super) const READ_COMMITTED: i8 = 1;
 
 /// A fetch on its way.
 struct Fetch {

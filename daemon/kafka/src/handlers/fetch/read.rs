@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use kafka_lite::producer::AbortedTransaction;
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::{Shard, ShardId};
 use storage::ReadError;
@@ -40,10 +41,13 @@ impl ReadOrder {
 pub(super) struct PartitionRead {
     pub(super) error_code: ErrorCode,
     pub(super) high_watermark: i64,
+    pub(super) last_stable_offset: i64,
     pub(super) log_start_offset: i64,
     /// Epoch and end offset where the reader's log and this one part (Fetch 12).
     pub(super) diverging: Option<(i32, i64)>,
     pub(super) pieces: Vec<Bytes>,
+    /// For `read_committed`, those with a batch in `pieces`. Each adds 17 bytes to at least 61.
+    pub(super) aborted: Vec<AbortedTransaction>,
     pub(super) progress: Progress,
 }
 
@@ -53,6 +57,8 @@ impl PartitionRead {
         Self {
             error_code,
             high_watermark: -1,
+            last_stable_offset: -1,
+            aborted: Vec::new(),
             log_start_offset: -1,
             diverging: None,
             pieces: Vec::new(),
@@ -123,10 +129,12 @@ async fn read_partition(
     if let Err(code) = partition.check_leader_epoch(order.current_leader_epoch) {
         return PartitionRead::error(code);
     }
-    let high_watermark = partition.high_watermark();
+    let end_offset = partition.readable_end(order.isolation);
     let mut read = PartitionRead {
         error_code: ErrorCode::None,
-        high_watermark,
+        high_watermark: partition.high_watermark(),
+        last_stable_offset: partition.last_stable_offset(),
+        aborted: Vec::new(),
         log_start_offset: partition.log().log_start_offset(),
         diverging: diverging(partition, order),
         pieces: Vec::new(),
@@ -141,7 +149,7 @@ async fn read_partition(
             Err(code) => PartitionRead::error(code),
         };
     }
-    if order.offset >= high_watermark {
+    if order.offset >= end_offset {
         return read;
     }
     if left == 0 && !at_least_one {
@@ -149,18 +157,28 @@ async fn read_partition(
         return read;
     }
     let bounds = ReadBounds {
-        high_watermark,
+        end_offset,
         max_bytes: left.min(order.max_bytes),
         at_least_one,
     };
     match read_ahead::read(shard, partition, order, bounds).await {
         Ok((found, progress)) => (read.pieces, read.progress) = (found.pieces, progress),
-        Err(_) if partition.replica().awaits_repair() => {
-            return PartitionRead::error(ErrorCode::NotLeaderOrFollower);
+        Err(error) => return failed(partition, &error),
+    }
+    if order.isolation == Isolation::ReadCommitted {
+        match partition.aborted_in(&read.pieces).await {
+            Ok(aborted) => read.aborted = aborted,
+            Err(error) => return failed(partition, &error),
         }
-        Err(error) => return PartitionRead::error(error_code(&error)),
     }
     read
+}
+
+fn failed(partition: &Partition, error: &ReadError) -> PartitionRead {
+    PartitionRead::error(match partition.replica().awaits_repair() {
+        true => ErrorCode::NotLeaderOrFollower,
+        false => error_code(error),
+    })
 }
 
 /// Where the reader's log ends in the epoch it last read, if that is before what it has (KIP-595).
@@ -187,6 +205,7 @@ pub(super) fn cut_to(reads: &mut [PartitionRead], max_bytes: usize) {
         let found = read.byte_count();
         if total > 0 && found > 0 && total + found > max_bytes {
             read.pieces.clear();
+            read.aborted.clear();
             // Its consumer does not come to where the read has ended.
             read.progress = Progress::CaughtUp;
         } else {

@@ -61,8 +61,8 @@ struct AheadRead {
 /// Bounds of one read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadBounds {
-    /// Exclusive.
-    pub(super) high_watermark: i64,
+    /// Exclusive: the high watermark, or the last stable offset.
+    pub(super) end_offset: i64,
     pub(super) max_bytes: usize,
     pub(super) at_least_one: bool,
 }
@@ -79,21 +79,24 @@ pub(super) async fn read(
 ) -> Result<(LogRead, Progress), ReadError> {
     let ahead = &shard.service::<KafkaService>().read_ahead;
     let ReadBounds {
-        high_watermark,
+        end_offset,
         max_bytes,
         at_least_one,
     } = bounds;
     let key = (order.topic_id, order.index, order.offset);
-    let read = match ahead.take(key, max_bytes, at_least_one).await {
+    // It may have been read for a consumer that reads past the last stable offset.
+    let is_readable = |read: &LogRead| read.next_offset.is_none_or(|next| next <= end_offset);
+    let taken = ahead.take(key, max_bytes, at_least_one).await;
+    let read = match taken.filter(is_readable) {
         Some(read) => read,
         None => {
-            let offsets = order.offset..high_watermark;
+            let offsets = order.offset..end_offset;
             (partition.read_parts(offsets, order.isolation, max_bytes, at_least_one)).await?
         }
     };
     let full_bytes = ahead.answer_bytes(order.max_bytes);
     let is_full = read.byte_count() >= READ_AHEAD_BYTES_MIN.max(full_bytes >> 1);
-    let progress = match read.next_offset.filter(|next| *next < high_watermark) {
+    let progress = match read.next_offset.filter(|next| *next < end_offset) {
         Some(next) if is_full => Progress::Served(next),
         Some(next) => Progress::PassedOver(next),
         None if read.pieces.is_empty() => Progress::PassedOver(order.offset),
@@ -205,8 +208,8 @@ impl ReadAhead {
         let Some(offset) = self.end_of_chain(start, bytes >> 1) else {
             return;
         };
-        let high_watermark = partition.high_watermark();
-        if offset >= high_watermark || self.is_paused() {
+        let end_offset = partition.readable_end(order.isolation);
+        if offset >= end_offset || self.is_paused() {
             return;
         }
         let Some(memory) = self.reserve(bytes) else {
@@ -222,8 +225,7 @@ impl ReadAhead {
         self.reads.borrow_mut().insert(key, Rc::clone(&read));
         let isolation = order.isolation;
         drop(monoio::spawn(async move {
-            let found =
-                (partition.read_parts(offset..high_watermark, isolation, bytes, false)).await;
+            let found = (partition.read_parts(offset..end_offset, isolation, bytes, false)).await;
             read.found.replace(Some(found.unwrap_or_default()));
             read.done.notify();
         }));
