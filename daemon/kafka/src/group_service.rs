@@ -131,6 +131,7 @@ impl Service for GroupService {
     ) -> Option<Loading> {
         if &**partition.topic() == OFFSETS_TOPIC {
             let log = state::open(shard, partition, leadership, Acks::All);
+            coordinator(shard).follow_markers(&log);
             drop(monoio::spawn(load(Rc::clone(shard), log)));
         }
         None

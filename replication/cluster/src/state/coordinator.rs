@@ -112,9 +112,18 @@ impl<H: Host> GroupCoordinator<H> {
         self.input(|core, _| core.unload(index));
     }
 
-    /// A marker was committed during the leadership of `log`, whose load may not have begun. Calls
-    /// must be in log order with the completions of appends.
-    pub fn handle_marker(self: &Rc<Self>, log: &StateLog<H>, producer_id: i64, is_commit: bool) {
+    /// Applies the markers that are committed during the leadership of `log`. To be called when
+    /// that begins, because markers do not wait for the load.
+    pub fn follow_markers(self: &Rc<Self>, log: &Rc<StateLog<H>>) {
+        let (this, weak_log) = (Rc::downgrade(self), Rc::downgrade(log));
+        log.replica().set_marker_listener(Rc::new(move |marker| {
+            if let (Some(this), Some(log)) = (this.upgrade(), weak_log.upgrade()) {
+                this.handle_marker(&log, marker.producer_id, marker.is_commit);
+            }
+        }));
+    }
+
+    fn handle_marker(self: &Rc<Self>, log: &StateLog<H>, producer_id: i64, is_commit: bool) {
         let index = log.replica().log().key().partition;
         match log.check() {
             Ok(()) => self.input(|core, _| core.handle_marker(index, producer_id, is_commit)),
