@@ -19,6 +19,8 @@ mod transactions;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transaction_tests;
 mod watermark;
 
 pub use aborted::{

@@ -18,6 +18,7 @@ pub(crate) mod segments;
 mod shards;
 mod terms;
 mod timestamps;
+mod transactions;
 mod upkeep;
 mod walking;
 

@@ -165,7 +165,9 @@ fn header_rules_are_invalid_record() {
     transactional[22] = 0x10;
     patch::recompute_crc(&mut transactional).unwrap();
     assert_eq!(code(&transactional, &rules()), 0);
-    assert_eq!(code(&with(field::ATTRIBUTES, &[0, 0x10]), &rules()), 87);
+    transactional[field::PRODUCER_ID].fill(0xff);
+    patch::recompute_crc(&mut transactional).unwrap();
+    assert_eq!(code(&transactional, &rules()), 87);
 }
 
 #[test]
