@@ -195,7 +195,7 @@ impl Keeper {
         has_grown: bool,
     ) -> Result<(), ChangeError> {
         let segments = partition.log().segments();
-        let facts = log_facts(Bounds::stable(&self.shard, partition), &segments);
+        let facts = log_facts(Bounds::of(&self.shard, partition), &segments);
         if facts.active_size_bytes == 0 {
             return Ok(());
         }
@@ -275,7 +275,7 @@ impl Keeper {
             rolled = segments.active;
             let facts = LogFacts {
                 hold_from: holds::keep_from(&self.shard, partition),
-                ..log_facts(Bounds::of(&self.shard, partition), &segments)
+                ..log_facts(Bounds::stable(&self.shard, partition), &segments)
             };
             let plan = plan_retention(&facts, &rules, wall_clock(&self.shard));
             if plan.log_start_offset > facts.log_start_offset || !plan.remove.is_empty() {
