@@ -50,17 +50,20 @@ pub(crate) fn start(
 fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listener: Arc<Listener>) {
     let id = shard.next_connection_id();
     let shard = Rc::clone(shard);
-    let framing = match ticket.protocol {
-        Protocol::Kafka => None,
-        Protocol::Mqtt => Some(Framing::Plain),
-        Protocol::MqttWebSocket => Some(Framing::WebSocket),
-    };
-    // A task for the entrance, then one of two kinds: in one task the smaller kind would take the
-    // memory of the larger.
+    // A task for the entrance, then one for the protocol: in one task the smaller kinds would take
+    // the memory of the largest.
     drop(monoio::spawn(async move {
         let admitted = entrance::admit(&shard, socket, listener, ticket.protocol);
         let Some((stream, session)) = admitted.await else {
             return;
+        };
+        let framing = match ticket.protocol {
+            Protocol::Kafka => None,
+            Protocol::Mqtt => Some(Framing::Plain),
+            Protocol::MqttWebSocket => Some(Framing::WebSocket),
+            Protocol::Http | Protocol::Schemas => {
+                return http_server::spawn(shard, stream, session, id, ticket);
+            }
         };
         match framing {
             None => drop(monoio::spawn(async move {

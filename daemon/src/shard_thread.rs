@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use access::{AccessService, audit};
 use config::limits::SMALL_MEMORY_BYTES;
 use config::plan::ShardPlan;
+use http_server::HttpService;
 use io_uring::IoUring;
 use kafka_server::KafkaService;
 use kafka_server::group_service::GroupService;
@@ -186,6 +187,7 @@ fn services(shard: &Shard) -> Services {
         .with(KafkaService::new(shard))
         .with(Rc::new(GroupService::default()))
         .with(MqttService::new(shard))
+        .with(HttpService::new(shard))
         .with(Rc::new(MirrorService::default()))
         .with(Rc::new(TransformService::default()))
 }
@@ -250,13 +252,17 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     }
     let mqtt = Rc::clone(shard.service::<MqttService>());
     mqtt.begin_stop(&shard);
+    let http = shard.service::<HttpService>();
     let deadline = Instant::now() + STOP_DRAIN_TIMEOUT;
-    while (!shard.service::<KafkaService>().connections().is_empty() || !mqtt.is_empty())
+    while (!shard.service::<KafkaService>().connections().is_empty()
+        || !mqtt.is_empty()
+        || !http.is_empty())
         && Instant::now() < deadline
     {
         monoio::time::sleep(Duration::from_millis(5)).await;
     }
     mqtt.close_all(&shard);
+    http.close_all();
     for connection in shard.service::<KafkaService>().connections() {
         connection.close("broker is shutting down");
     }

@@ -182,6 +182,10 @@ pub const CHECKPOINT_BYTES_MAXIMUM: u64 = 256 * 1024 * 1024;
 /// recently used are forgotten; what they send next is taken with any sequence.
 pub const PRODUCERS_GATEWAY: usize = 1_000;
 
+/// HTTP devices of a shard that are remembered like other producers. At the bound on all producers,
+/// those above this count are evicted first, so that one-time keys displace no Kafka producer.
+pub(crate) const DEVICES_KEPT: usize = 2_000;
+
 /// Idempotent producers that a server's shard remembers: 22 MB at most.
 pub const PRODUCERS_SERVER: usize = 100_000;
 

@@ -41,6 +41,8 @@ LISTENERS = {
     "websocket": ("mqtt-websocket", "sasl", True),
     "admin": ("admin", "sasl", True),
     "admin-mtls": ("admin", "mtls", True),
+    "http": ("http", "sasl", True),
+    "http-mtls": ("http", "mtls", True),
 }
 
 

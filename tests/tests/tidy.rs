@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 24] = [
+const ARROWS: [(&str, &[&str]); 25] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -23,6 +23,7 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite"]),
     ("security", &["kafka-lite", "mqtt"]),
+    ("http-api", &["kafka-lite"]),
     ("web", &["kafka-lite"]),
     ("schema", &[]),
     ("tier", &["kafka-lite", "storage"]),
@@ -146,10 +147,12 @@ const ARROWS: [(&str, &[&str]); 24] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "http-api",
             "kafka-lite",
             "schema",
             "security",
             "storage",
+            "web",
         ],
     ),
     (
@@ -199,7 +202,8 @@ const ARROWS: [(&str, &[&str]); 24] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 11] = [
+const CORES: [&str; 12] = [
+    "http-api",
     "schema",
     "tier",
     "security",

@@ -7,7 +7,7 @@ import pytest
 from support.kafka import Connection, batch
 from support.transforms import deploy, produce, read, read_until, records_of
 
-FIRST_RESERVED_ID, INVALID_RECORD = 1 << 62, 87
+FIRST_RESERVED_ID, INVALID_RECORD = 1 << 61, 87
 PRODUCER_ID_POSITION = 43
 
 
@@ -31,7 +31,7 @@ def test_a_client_that_repeats_a_transforms_producer_id_makes_it_skip_nothing(br
     produce(broker, "raw", ["b", "c", "d"])
     assert read_until(broker, "out", "d") == ["a", "b", "c", "d"]
     assert response.error_code == INVALID_RECORD
-    assert "2^62" in response.error_message
+    assert "2^61" in response.error_message
 
 
 @pytest.mark.parametrize("is_transformed", [False, True])

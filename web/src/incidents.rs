@@ -48,6 +48,7 @@ const LIMITS: &[(&str, Kind)] = &[
     ("transform_skipped", Kind::Harmless),
     ("audit_append", Kind::Repeated),
     ("client_denied", Kind::Repeated),
+    ("http_request", Kind::Repeated),
     ("invalid_request", Kind::Repeated),
     ("login_failed", Kind::Repeated),
     ("login_queue", Kind::Repeated),

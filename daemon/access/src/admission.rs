@@ -1,4 +1,4 @@
-//! The places of Kafka and MQTT clients that have not logged in, and the end of their wait.
+//! The places of clients that have not logged in, and the end of their wait.
 //!
 //! Invariants        1. each protocol has its own places, which all shards share.
 //!                   2. they cover half of its connections at most, and give way at the limit, so
@@ -22,6 +22,7 @@ use super::{AccessService, Session};
 
 static KAFKA: LazyLock<SharedPlaces> = LazyLock::new(SharedPlaces::default);
 static MQTT: LazyLock<SharedPlaces> = LazyLock::new(SharedPlaces::default);
+static HTTP: LazyLock<SharedPlaces> = LazyLock::new(SharedPlaces::default);
 
 /// The login slots of one shard.
 pub(super) fn of_shard(shard_count: u16) -> Arc<Admission> {
@@ -35,14 +36,14 @@ pub(super) fn of_shard(shard_count: u16) -> Arc<Admission> {
 
 /// The descriptors that places hold in addition to their connections.
 pub(super) fn descriptor_count() -> u64 {
-    u64::try_from(KAFKA.count() + MQTT.count()).unwrap_or(u64::MAX)
+    u64::try_from(KAFKA.count() + MQTT.count() + HTTP.count()).unwrap_or(u64::MAX)
 }
 
-/// The places of a protocol, then those of the other one.
-fn places(protocol: Protocol) -> [&'static SharedPlaces; 2] {
+fn places(protocol: Protocol) -> &'static SharedPlaces {
     match protocol {
-        Protocol::Kafka => [&KAFKA, &MQTT],
-        Protocol::Mqtt | Protocol::MqttWebSocket => [&MQTT, &KAFKA],
+        Protocol::Kafka => &KAFKA,
+        Protocol::Mqtt | Protocol::MqttWebSocket => &MQTT,
+        Protocol::Http | Protocol::Schemas => &HTTP,
     }
 }
 
@@ -51,6 +52,7 @@ fn capacity(shard: &Shard, protocol: Protocol) -> usize {
     let connections_max = match protocol {
         Protocol::Kafka => process.connections_max,
         Protocol::Mqtt | Protocol::MqttWebSocket => process.mqtt_connections_max,
+        Protocol::Http | Protocol::Schemas => process.http_connections_max,
     };
     let places = (connections_max >> 1).min(process.open_files >> 3);
     usize::try_from(places.max(PLACES_MIN)).unwrap_or(usize::MAX)
@@ -74,12 +76,15 @@ pub async fn issue_ticket(
 ) -> Result<ConnectionTicket, (&'static Limit, u64)> {
     let issue = || ConnectionTicket::issue(shard.process(), address, protocol, target);
     let mut issued = issue();
-    let [own, other] = places(protocol);
+    let own = places(protocol);
     let evicted = match &issued {
         Ok(_) => None,
         Err((limit, _)) if limit.name == MAX_CONNECTIONS_PER_IP.name => None,
-        Err((limit, _)) if limit.name == OPEN_FILES.name && other.count() > own.count() => {
-            other.handle_connection_limit()
+        Err((limit, _)) if limit.name == OPEN_FILES.name => {
+            // Of equal counts the last one is taken.
+            let all = [&*KAFKA, &*MQTT, &*HTTP, own];
+            let fullest = all.into_iter().max_by_key(|places| places.count());
+            fullest.and_then(SharedPlaces::handle_connection_limit)
         }
         Err(_) => own.handle_connection_limit(),
     };
@@ -101,16 +106,15 @@ pub async fn issue_ticket(
 impl Session {
     /// Whether a client of this protocol is checked against `mqtt.password.file`.
     pub fn uses_password_file(&self, shard: &Shard, protocol: Protocol) -> bool {
-        protocol != Protocol::Kafka
+        matches!(protocol, Protocol::Mqtt | Protocol::MqttWebSocket)
             && !self.listener.is_table()
             && shard.config().mqtt_password_file.is_some()
     }
 
     /// Takes a place until the login ends. Another connection may be closed for it.
     pub fn take_place(&self, shard: &Rc<Shard>, protocol: Protocol, socket: RawFd) {
-        let [own, _] = places(protocol);
         let admission = &shard.service::<AccessService>().admission;
-        let places = (own, capacity(shard, protocol));
+        let places = (places(protocol), capacity(shard, protocol));
         let (applicant, evicted) = admission.accept_shared(places, shard.id(), self.peer, socket);
         self.applicant.replace(Some(Arc::new(applicant)));
         if let Some(evicted) = evicted {

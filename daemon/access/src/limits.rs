@@ -20,6 +20,9 @@ pub(crate) const LOGINS_PER_ORIGIN_MAX: usize = 32;
 /// client opens several at once. Above it, one is evicted.
 pub(crate) const PLACES_MIN: u64 = 16;
 
+/// HTTP connections that are allowed even if MQTT clients have taken the budget that both share.
+pub(crate) const HTTP_CONNECTIONS_MIN: u64 = 16;
+
 /// Pause while a new connection waits for an evicted one to end.
 pub(crate) const EVICTION_WAIT: Duration = Duration::from_millis(1);
 
@@ -101,7 +104,7 @@ pub static CHANGE_WITHOUT_QUORUM: Limit = Limit::new(
 );
 pub(super) static CLIENT_DENIED: Limit = Limit::new(
     "client_denied",
-    "no ACL allows an operation of a Kafka or MQTT client",
+    "no ACL allows an operation of a Kafka, MQTT or HTTP client",
     "the broker's log names the user; if it is legitimate, allow it with `sluice acl create`",
 );
 pub(super) static AUDIT_APPEND: Limit = Limit::new(

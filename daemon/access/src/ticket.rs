@@ -6,8 +6,11 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
+use config::plan::{HTTP_CONNECTION_BYTES, MQTT_CONNECTION_BYTES};
 use node::limit_events::Limit;
 use node::shard::{AddressCounts, Process, Protocol, Shard, ShardId};
+
+use super::limits::HTTP_CONNECTIONS_MIN;
 
 static MAX_CONNECTIONS: Limit = Limit::new(
     "max_connections",
@@ -18,6 +21,11 @@ static MQTT_CONNECTIONS_MAX: Limit = Limit::new(
     "mqtt_connections_max",
     "connection refused: too many MQTT connections",
     "raise mqtt.connections.max or `memory`",
+);
+static HTTP_CONNECTIONS_MAX: Limit = Limit::new(
+    "http_connections_max",
+    "connection refused: too many HTTP connections",
+    "raise http.connections.max or `memory`",
 );
 pub(crate) static MAX_CONNECTIONS_PER_IP: Limit = Limit::new(
     "max_connections_per_ip",
@@ -53,13 +61,28 @@ pub fn register_limits(process: &Process, protocol: Protocol) {
 
 /// The limit on all connections of a protocol, with its value.
 pub(super) fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
+    // MQTT and HTTP connections share one budget, which is counted in MQTT connections.
+    const HTTP_WEIGHT: u64 = HTTP_CONNECTION_BYTES.div_ceil(MQTT_CONNECTION_BYTES);
+    let config = &process.config;
+    let shared = (process.transform_share.get()).rest_of(process.mqtt_connections_max);
     match protocol {
         Protocol::Kafka => (&MAX_CONNECTIONS, process.connections_max),
         Protocol::Mqtt | Protocol::MqttWebSocket => {
-            let planned = process.mqtt_connections_max;
-            let left = process.transform_share.get().rest_of(planned);
-            let configured = process.config.mqtt_connections_max;
-            (&MQTT_CONNECTIONS_MAX, configured.unwrap_or(left))
+            let left =
+                shared.saturating_sub(process.connection_count(Protocol::Http) * HTTP_WEIGHT);
+            (
+                &MQTT_CONNECTIONS_MAX,
+                config.mqtt_connections_max.unwrap_or(left),
+            )
+        }
+        Protocol::Http | Protocol::Schemas => {
+            let left = shared.saturating_sub(process.connection_count(Protocol::Mqtt));
+            let left = left.div_euclid(HTTP_WEIGHT).max(HTTP_CONNECTIONS_MIN);
+            let limit = match config.http_connections_max.or(config.mqtt_connections_max) {
+                Some(_) => process.http_connections_max,
+                None => process.http_connections_max.min(left),
+            };
+            (&HTTP_CONNECTIONS_MAX, limit)
         }
     }
 }
@@ -94,11 +117,12 @@ impl ConnectionTicket {
             return Err((limit, total_max));
         }
         // The other half of the descriptors is for the logs.
-        let [kafka, mqtt] =
-            [Protocol::Kafka, Protocol::Mqtt].map(|one| process.connection_count(one));
+        let [kafka, mqtt, http] = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http]
+            .map(|one| process.connection_count(one));
         // In a cluster an MQTT client may need a second socket, to the home node.
         let relayed = mqtt * u64::from(process.endpoint.is_some());
-        if kafka + mqtt + relayed + super::admission::descriptor_count() >= process.open_files >> 1
+        if kafka + mqtt + http + relayed + super::admission::descriptor_count()
+            >= process.open_files >> 1
         {
             return Err((&OPEN_FILES, process.open_files));
         }

@@ -11,6 +11,7 @@ use super::ticket::total_limit;
 
 static KAFKA: Mutex<Counts> = Mutex::new(Counts::NONE);
 static MQTT: Mutex<Counts> = Mutex::new(Counts::NONE);
+static HTTP: Mutex<Counts> = Mutex::new(Counts::NONE);
 
 #[derive(Debug)]
 struct Counts {
@@ -36,6 +37,7 @@ fn counts(protocol: Protocol) -> &'static Mutex<Counts> {
     match protocol {
         Protocol::Kafka => &KAFKA,
         Protocol::Mqtt | Protocol::MqttWebSocket => &MQTT,
+        Protocol::Http | Protocol::Schemas => &HTTP,
     }
 }
 

@@ -66,6 +66,8 @@ fn check_listeners(config: &Config) -> Result<(), Fault> {
             config.mqtt_websocket_listen.as_ref(),
         ),
         ("admin.listen", config.admin_listen.as_ref()),
+        ("http.listen", config.http_listen.as_ref()),
+        ("schemas.listen", config.schemas_listen.as_ref()),
         ("rpc.listen", config.cluster.as_ref().map(|one| &one.listen)),
     ];
     let mut taken: Vec<(&str, &HostPort)> = Vec::new();

@@ -208,6 +208,7 @@ pub(crate) fn reduce_to_witness(config: &mut Config) {
         port: 0,
     };
     (config.mqtt_listen, config.mqtt_websocket_listen) = (None, None);
+    (config.http_listen, config.schemas_listen) = (None, None);
     let is_admin = |one: &ListenerConfig| one.protocol == ListenerProtocol::Admin;
     config.listeners.retain(is_admin);
     config.mirrors.clear();

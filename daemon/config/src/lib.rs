@@ -128,6 +128,12 @@ pub struct Config {
     pub mqtt_connections_max: Option<u64>,
     /// `mqtt.sessions.per.user.max`; `None` is a share of the limit on all sessions.
     pub mqtt_sessions_per_user_max: Option<u64>,
+    /// `http.listen`; `None` is off.
+    pub http_listen: Option<HostPort>,
+    /// `http.connections.max`; `None` chooses by memory.
+    pub http_connections_max: Option<u64>,
+    /// `schemas.listen`; `None` is off.
+    pub schemas_listen: Option<HostPort>,
     /// `admin.listen`; `None` is off.
     pub admin_listen: Option<HostPort>,
     /// `socket.request.max.bytes`
@@ -209,6 +215,20 @@ impl Config {
     pub fn serves_mqtt(&self) -> bool {
         let has_table = self.listeners.iter().any(|one| one.protocol.is_mqtt());
         has_table || self.mqtt_listen.is_some() || self.mqtt_websocket_listen.is_some()
+    }
+
+    /// Whether there is a listener for HTTP ingest.
+    pub fn serves_http(&self) -> bool {
+        self.http_listen.is_some() || self.has_listener(listener::ListenerProtocol::Http)
+    }
+
+    /// Whether there is a listener for the schema registry.
+    pub fn serves_schemas(&self) -> bool {
+        self.schemas_listen.is_some() || self.has_listener(listener::ListenerProtocol::Schemas)
+    }
+
+    fn has_listener(&self, protocol: listener::ListenerProtocol) -> bool {
+        self.listeners.iter().any(|one| one.protocol == protocol)
     }
 
     /// Whether some listener authenticates. Then there are ACLs and an audit trail.

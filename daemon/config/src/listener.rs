@@ -58,6 +58,10 @@ pub enum ListenerProtocol {
     MqttWebSocket,
     /// Admin HTTP.
     Admin,
+    /// HTTP ingest.
+    Http,
+    /// The schema registry.
+    Schemas,
 }
 
 /// How the clients of a listener prove who they are.
@@ -97,7 +101,14 @@ pub struct ListenerConfig {
 }
 
 impl ListenerProtocol {
-    const ALL: [Self; 4] = [Self::Kafka, Self::Mqtt, Self::MqttWebSocket, Self::Admin];
+    const ALL: [Self; 6] = [
+        Self::Kafka,
+        Self::Mqtt,
+        Self::MqttWebSocket,
+        Self::Admin,
+        Self::Http,
+        Self::Schemas,
+    ];
 
     /// The value of the key.
     pub const fn name(self) -> &'static str {
@@ -106,6 +117,8 @@ impl ListenerProtocol {
             Self::Mqtt => "mqtt",
             Self::MqttWebSocket => "mqtt-websocket",
             Self::Admin => "admin",
+            Self::Http => "http",
+            Self::Schemas => "schemas",
         }
     }
 
@@ -270,6 +283,8 @@ fn keyed_listeners(config: &Config) -> impl Iterator<Item = (&'static str, &Host
             config.mqtt_websocket_listen.as_ref(),
         ),
         ("admin.listen", config.admin_listen.as_ref()),
+        ("http.listen", config.http_listen.as_ref()),
+        ("schemas.listen", config.schemas_listen.as_ref()),
     ];
     all.into_iter()
         .filter_map(|(key, address)| Some((key, address?)))

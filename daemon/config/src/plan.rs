@@ -291,10 +291,18 @@ impl ShardPlan {
     pub fn mqtt_connections_max(&self) -> u64 {
         self.mqtt_bytes.div_euclid(MQTT_CONNECTION_BYTES)
     }
+
+    /// HTTP connections that fit three quarters of MQTT's budget: [`HTTP_CONNECTION_BYTES`] each.
+    pub fn http_connections_max(&self) -> u64 {
+        percent_of(self.mqtt_bytes, 75).div_euclid(HTTP_CONNECTION_BYTES)
+    }
 }
 
 /// Memory of one Kafka connection in bytes while nothing is in flight, with the small read buffer.
 pub const CONNECTION_BYTES: u64 = 8 * 1024;
+
+/// Memory of one HTTP connection in bytes: its buffers, its task and a small body.
+pub const HTTP_CONNECTION_BYTES: u64 = 32 * 1024;
 
 /// Memory of one partition of a fetch session in bytes.
 pub const FETCH_SESSION_PARTITION_BYTES: u64 = 200;

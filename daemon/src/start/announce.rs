@@ -52,6 +52,12 @@ pub(super) fn announce(
     if let Some(websocket) = address(&listeners.mqtt_websocket) {
         text.push_str(&format!("  MQTT    ws://{websocket}\n"));
     }
+    if let Some(http) = address(&listeners.http) {
+        text.push_str(&format!("  HTTP    http://{http}/topics/TOPIC\n"));
+    }
+    if let Some(schemas) = address(&listeners.schemas) {
+        text.push_str(&format!("  Schemas http://{schemas}\n"));
+    }
     if let Some(admin) = address(&listeners.admin) {
         text.push_str(&format!("  Admin   http://{admin}/metrics\n"));
         text.push_str(&format!("  Page    http://{}/\n", dialable(admin)));

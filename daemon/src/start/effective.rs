@@ -26,6 +26,8 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
     let others = [
         ("mqtt.listen", &listeners.mqtt),
         ("mqtt.websocket.listen", &listeners.mqtt_websocket),
+        ("http.listen", &listeners.http),
+        ("schemas.listen", &listeners.schemas),
         ("admin.listen", &listeners.admin),
     ];
     for (key, listener) in others {
@@ -43,6 +45,7 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
     set_effective("shards", sizes.shards);
     set_effective("max.connections", process.connections_max);
     set_effective("mqtt.connections.max", process.mqtt_connections_max);
+    set_effective("http.connections.max", process.http_connections_max);
     set_effective("mqtt.anonymous", config.allows_anonymous_mqtt());
     set_effective("storage.discard", config.storage_discard);
     if let Some(interval) = config.storage_commit_interval {

@@ -95,6 +95,8 @@ pub(super) async fn serve(
             ListenerProtocol::Kafka => Protocol::Kafka,
             ListenerProtocol::Mqtt => Protocol::Mqtt,
             ListenerProtocol::MqttWebSocket => Protocol::MqttWebSocket,
+            ListenerProtocol::Http => Protocol::Http,
+            ListenerProtocol::Schemas => Protocol::Schemas,
             ListenerProtocol::Admin => {
                 admin::start(socket, listener, admin).map_err(failure("listener.listen"))?;
                 continue;

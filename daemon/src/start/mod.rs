@@ -253,6 +253,10 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         mailboxes,
         connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
         mqtt_connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
+        http_connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
+        http_connections_max: config
+            .http_connections_max
+            .unwrap_or_else(|| of_all(plan.http_connections_max())),
         connections_max: config
             .max_connections
             .unwrap_or_else(|| of_all(plan.connections_max())),
@@ -423,6 +427,8 @@ async fn accept(
                 Protocol::MqttWebSocket,
                 "mqtt.websocket.listen",
             ),
+            (listeners.http, Protocol::Http, "http.listen"),
+            (listeners.schemas, Protocol::Schemas, "schemas.listen"),
         ];
         for (listener, protocol, key) in others {
             if let Some(listener) = listener {
@@ -432,9 +438,7 @@ async fn accept(
         Ok(())
     });
     let accepting = accepting.await.map_err(no_answer)?;
-    accepting.map_err(failure(
-        "kafka.listen, mqtt.listen or mqtt.websocket.listen",
-    ))
+    accepting.map_err(failure("failed to accept clients"))
 }
 
 /// Stops all shards. If `signal` completes first, the process ends at once.

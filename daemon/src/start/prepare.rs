@@ -66,6 +66,8 @@ pub(super) struct Prepared {
 pub(super) struct Listeners {
     pub(super) mqtt: Option<TcpListener>,
     pub(super) mqtt_websocket: Option<TcpListener>,
+    pub(super) http: Option<TcpListener>,
+    pub(super) schemas: Option<TcpListener>,
     pub(super) admin: Option<TcpListener>,
     /// The `[[listener]]` tables.
     pub(super) tables: Vec<Bound>,
@@ -207,6 +209,8 @@ impl Listeners {
         Ok(Self {
             mqtt: bind_if_on("mqtt.listen", &config.mqtt_listen)?,
             mqtt_websocket: bind_if_on("mqtt.websocket.listen", &config.mqtt_websocket_listen)?,
+            http: bind_if_on("http.listen", &config.http_listen)?,
+            schemas: bind_if_on("schemas.listen", &config.schemas_listen)?,
             admin: bind_if_on("admin.listen", &config.admin_listen)?,
             tables: listeners::bind_all(config, signals)?,
         })

@@ -19,7 +19,7 @@ use kafka_lite::api::ApiKey;
 const COMMAND: &str = "UPDATE_DOCS=1 cargo test -p sluice --test reference";
 
 /// Headings of the metrics page with their name prefixes. The longest matching prefix wins.
-const METRIC_SECTIONS: [(&str, &[&str]); 7] = [
+const METRIC_SECTIONS: [(&str, &[&str]); 8] = [
     ("Broker", &["sluice_"]),
     ("Memory", &["sluice_memory_", "sluice_resident_"]),
     (
@@ -27,6 +27,7 @@ const METRIC_SECTIONS: [(&str, &[&str]); 7] = [
         &["sluice_disk_", "sluice_journal_", "sluice_storage_"],
     ),
     ("MQTT", &["sluice_mqtt_"]),
+    ("HTTP", &["sluice_http_"]),
     ("Mirror", &["sluice_mirror_"]),
     ("Fleet", &["sluice_fleet_"]),
     ("Downlink", &["sluice_mirror_downlink_"]),

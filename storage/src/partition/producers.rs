@@ -218,6 +218,12 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             return;
         }
         let logs: Vec<Rc<Log<D>>> = self.logs.borrow().values().map(Rc::clone).collect();
+        let devices = super::devices::evict(&logs, surplus);
+        self.producers.remove(devices);
+        let surplus = surplus - devices;
+        if surplus == 0 {
+            return;
+        }
         let mut ages = Vec::with_capacity(self.producers.count());
         for (place, log) in logs.iter().enumerate() {
             let state = log.state.borrow();

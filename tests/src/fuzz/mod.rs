@@ -15,6 +15,7 @@
 )]
 
 pub mod host_calls;
+pub mod http_bodies;
 mod image;
 pub mod links;
 pub mod mqtt_packets;
@@ -39,7 +40,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
     Target {
         name: "requests",
         check: requests::check,
@@ -74,6 +75,12 @@ pub const TARGETS: [Target; 8] = [
         name: "websocket",
         check: websocket::check,
         corpus: websocket::corpus,
+        input_bytes_max: 2 * 1024,
+    },
+    Target {
+        name: "http_bodies",
+        check: http_bodies::check,
+        corpus: http_bodies::corpus,
         input_bytes_max: 2 * 1024,
     },
     Target {

@@ -8,6 +8,7 @@
 
 mod broker;
 mod cluster;
+mod http;
 mod mqtt;
 mod network;
 mod process;
@@ -86,6 +87,7 @@ pub fn areas() -> impl Iterator<Item = (&'static str, &'static [Key])> {
         ("Network", network::KEYS),
         ("Cluster", cluster::KEYS),
         ("MQTT", mqtt::KEYS),
+        ("HTTP", http::KEYS),
         ("Storage", storage::KEYS),
         ("Topics and consumer groups", broker::KEYS),
         ("Process and logging", process::KEYS),

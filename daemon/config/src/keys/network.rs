@@ -97,8 +97,8 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "auto",
         value: "N",
-        help: "Maximum number of Kafka connections of one user, and of MQTT ones; auto is nine \
-               tenths of what other users leave",
+        help: "Maximum number of Kafka connections of one user, and of MQTT and of HTTP ones; \
+               auto is nine tenths of what other users leave",
         apply: |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.max_connections_per_user, parsed)

@@ -56,6 +56,16 @@ pub enum Author {
     MqttClient,
     /// The broker itself, which waits however long that takes.
     Broker,
+    /// An HTTP client, which waits like an MQTT client. The broker has built its batch, so that may
+    /// carry a watermark. From protocol version 3.
+    HttpClient,
+}
+
+impl Author {
+    /// Whether its batches are refused when the disk stays full.
+    pub(super) const fn gives_up_on_full_disk(self) -> bool {
+        matches!(self, Self::MqttClient | Self::HttpClient)
+    }
 }
 
 /// Where a batch stands.
@@ -134,7 +144,7 @@ impl Partition {
 
     /// Whether a batch that finds no room is not to wait for some.
     fn is_refused(&self, request: &AppendRequest) -> bool {
-        let is_message = request.author == Author::MqttClient;
+        let is_message = request.author.gives_up_on_full_disk();
         let full_since = self.replica.engine().full_since();
         self.log().is_reserve_spent(request.batch.len())
             || is_message && full_since.is_some() && full_since == self.stays_full.get()
@@ -184,7 +194,7 @@ impl Partition {
         let conditions = Conditions {
             term: request.term,
             copies: self.copies(request),
-            is_client: request.author != Author::Broker,
+            is_client: !matches!(request.author, Author::Broker | Author::HttpClient),
         };
         match self.replica.admit(&summary.header, conditions) {
             Ok(Admission::New) => {
@@ -207,7 +217,7 @@ impl Partition {
                 Ok(Checked::Duplicate(appended, last_index))
             }
             Err(Refusal::ReservedProducerId) => Err(self.refuse_batch(&ProduceFault::Header {
-                reason: "producer ids from 2^62 are reserved; get an id with InitProducerId",
+                reason: "producer ids from 2^61 are reserved; get an id with InitProducerId",
             })),
             Err(refusal) => Err(AppendFault::of_refusal(&refusal)),
         }

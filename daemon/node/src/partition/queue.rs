@@ -106,7 +106,7 @@ impl Partition {
     /// Refuses the messages of MQTT clients when the disk is full and the first batch has waited
     /// for long; returns when there were some.
     async fn refuse_messages(&self) {
-        let is_message = |one: &WaitingAppend| one.append.request.author == Author::MqttClient;
+        let is_message = |one: &WaitingAppend| one.append.request.author.gives_up_on_full_disk();
         loop {
             monoio::time::sleep(MQTT_ROOM_PATIENCE).await;
             let full_since = self.replica.engine().full_since();

@@ -72,6 +72,10 @@ pub enum Protocol {
     Mqtt,
     /// MQTT in WebSocket frames; counted with MQTT.
     MqttWebSocket,
+    /// HTTP ingest.
+    Http,
+    /// The schema registry; counted with HTTP ingest.
+    Schemas,
 }
 
 /// What one thread sends to a shard: run it there.
@@ -98,6 +102,8 @@ pub struct Process {
     pub connections: Vec<AtomicU32>,
     /// Open MQTT connections per shard.
     pub mqtt_connections: Vec<AtomicU32>,
+    /// Open HTTP connections per shard, without those of admin listeners.
+    pub http_connections: Vec<AtomicU32>,
     /// The address that clients are told to use.
     pub advertised: HostPort,
     /// Memory limit of the process in bytes, without what bridges hold.
@@ -114,6 +120,8 @@ pub struct Process {
     pub connections_max: u64,
     /// MQTT connections that are open at once at most.
     pub mqtt_connections_max: u64,
+    /// HTTP connections that are open at once at most.
+    pub http_connections_max: u64,
     /// What transforms take from the limits on partitions and MQTT connections.
     pub transform_share: share::CurrentShare,
     /// Whether `mqtt.topics.max` was reached when an MQTT client last wanted another topic.
@@ -568,6 +576,7 @@ impl Process {
         match protocol {
             Protocol::Kafka => &self.connections,
             Protocol::Mqtt | Protocol::MqttWebSocket => &self.mqtt_connections,
+            Protocol::Http | Protocol::Schemas => &self.http_connections,
         }
     }
 

@@ -92,6 +92,7 @@ pub(super) fn examine(broker: &Snapshot) -> Vec<Check> {
         }
         Err(error) => of_site.push(Check::failed("mqtt", error)),
     }
+    of_site.extend(listeners::http(broker));
     of_site.extend(listeners::others(broker));
     of_site.extend(items(conditions, "site").iter().map(Check::from_json));
     match broker.get_json("/mirrors") {

@@ -24,6 +24,8 @@ pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Check> 
             config.mqtt_websocket_listen.as_ref(),
         ),
         ("admin.listen", config.admin_listen.as_ref()),
+        ("http.listen", config.http_listen.as_ref()),
+        ("schemas.listen", config.schemas_listen.as_ref()),
         ("rpc.listen", config.cluster.as_ref().map(|one| &one.listen)),
     ];
     let check = |(key, address): (&str, Option<&HostPort>)| {

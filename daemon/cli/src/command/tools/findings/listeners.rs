@@ -63,6 +63,14 @@ pub(in super::super) fn mqtt(broker: &Snapshot, status: &Value) -> Check {
     Check::ok("mqtt", detail)
 }
 
+/// The listeners for HTTP ingest and the schema registry, if there are any.
+pub(in super::super) fn http(broker: &Snapshot) -> Option<Check> {
+    let connections = count(broker.metric("sluice_http_connections")?, "connection");
+    let keys = ["http.listen", "schemas.listen"];
+    let on = on(&addresses(broker, &keys, &["http", "schemas"]));
+    Some(Check::ok("http", format!("{connections}{on}")))
+}
+
 /// The listeners for operators and for other nodes.
 pub(in super::super) fn others(broker: &Snapshot) -> impl Iterator<Item = Check> {
     let is_clustered = broker.metric("sluice_cluster_nodes").is_some();

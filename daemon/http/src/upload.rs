@@ -1,0 +1,219 @@
+//! The body of a request, and the memory for it and its batches.
+//!
+//! A small body is read into the connection's own memory. A large one of known length waits for its
+//! memory before it is read. One that grows is refused instead: requests that wait for more while
+//! they hold some could wait for each other.
+
+use std::time::{Duration, Instant};
+
+use http_api::limits::BODY_BYTES_MAX;
+use http_api::{Refusal, body};
+use http_body_util::BodyExt;
+use hyper::HeaderMap;
+use hyper::body::{Body, Incoming};
+use hyper::header::CONTENT_ENCODING;
+use monoio::time::timeout;
+use runtime::memory_budget::Reservation;
+
+use crate::connection::Connection;
+use crate::dispatch::header;
+use crate::limits::{BODY_PAUSE_MAX, BODY_TIMEOUT, MEMORY_TIMEOUT, SMALL_BODY_BYTES};
+
+/// Time for which the small body of a refused request is awaited, to keep the connection.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A body that has not been read to its end.
+pub(crate) struct Upload {
+    body: Incoming,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Unread,
+    Begun,
+    Complete,
+}
+
+/// The reservations of one request.
+#[derive(Default)]
+pub(crate) struct Memory {
+    /// From the shard's budget for requests, or for the responses of reads.
+    shared: Option<Reservation>,
+    /// From [`crate::HttpService::uploads`], for a large request.
+    own: Option<Reservation>,
+    bytes: usize,
+}
+
+impl Upload {
+    pub(crate) fn new(body: Incoming) -> Self {
+        Self {
+            body,
+            state: State::Unread,
+        }
+    }
+
+    /// The whole body, inflated. The memory covers a large body twice, for its batches.
+    pub(crate) async fn read(
+        &mut self,
+        connection: &Connection,
+        headers: &HeaderMap,
+    ) -> Result<(Vec<u8>, Memory), Refusal> {
+        let is_gzip = body::is_gzip(header(headers, CONTENT_ENCODING)?)?;
+        let announced = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
+        let mut memory = Memory::default();
+        if announced > BODY_BYTES_MAX {
+            return Err(body::too_large());
+        } else if announced > SMALL_BODY_BYTES {
+            Box::pin(memory.wait_for(connection, 2 * announced)).await?;
+        }
+        self.state = State::Begun;
+        let mut bytes = Vec::with_capacity(announced);
+        let deadline = Instant::now() + BODY_TIMEOUT / connection.shard.config().timeout_divisor();
+        while let Some(data) = self.next_data(connection, &memory, deadline).await? {
+            let length = bytes.len() + data.len();
+            if length > BODY_BYTES_MAX {
+                return Err(body::too_large());
+            } else if length > SMALL_BODY_BYTES {
+                memory.grow_to(connection, 2 * length)?;
+            }
+            bytes.extend_from_slice(&data);
+        }
+        self.state = State::Complete;
+        if is_gzip {
+            bytes = body::inflate(&bytes)?;
+        }
+        if bytes.len() > SMALL_BODY_BYTES {
+            memory.grow_to(connection, 2 * bytes.len())?;
+        }
+        Ok((bytes, memory))
+    }
+
+    async fn next_data(
+        &mut self,
+        connection: &Connection,
+        memory: &Memory,
+        deadline: Instant,
+    ) -> Result<Option<bytes::Bytes>, Refusal> {
+        while !self.body.is_end_stream() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Err(Refusal::new(
+                    408,
+                    format!("the body took more than {BODY_TIMEOUT:?}"),
+                ));
+            }
+            match timeout(left.min(BODY_PAUSE_MAX), self.body.frame()).await {
+                Ok(None) => break,
+                Ok(Some(Ok(frame))) => return Ok(Some(frame.into_data().unwrap_or_default())),
+                Ok(Some(Err(error))) => {
+                    let cause = std::error::Error::source(&error).unwrap_or(&error);
+                    return Err(Refusal::malformed(format!(
+                        "the body is incomplete: {cause}"
+                    )));
+                }
+                Err(_) if memory.own.is_some() && connection.service().uploads.is_waited_for() => {
+                    let message = "the body paused while other requests needed its memory";
+                    return Err(Refusal::new(408, message));
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Skips a small body that no handler has read. False if the connection has to end.
+    pub(crate) async fn discard(&mut self) -> bool {
+        if self.state == State::Complete || self.body.is_end_stream() {
+            return true;
+        }
+        let length = self.body.size_hint().exact();
+        if self.state == State::Begun || length.is_none_or(|one| one > SMALL_BODY_BYTES as u64) {
+            return false;
+        }
+        let discarding = async { while let Some(Ok(_)) = self.body.frame().await {} };
+        let _late: Result<(), _> = Box::pin(timeout(DISCARD_TIMEOUT, discarding)).await;
+        self.body.is_end_stream()
+    }
+}
+
+impl From<Reservation> for Memory {
+    fn from(reservation: Reservation) -> Self {
+        Self {
+            shared: Some(reservation),
+            ..Self::default()
+        }
+    }
+}
+
+impl Memory {
+    /// Makes sure that `bytes` are reserved until this is dropped.
+    pub(crate) async fn hold(
+        &mut self,
+        connection: &Connection,
+        bytes: usize,
+    ) -> Result<(), Refusal> {
+        if self.shared.is_some() || bytes > 2 * SMALL_BODY_BYTES {
+            return self.grow_to(connection, bytes);
+        }
+        let budgets = connection.shard.budgets();
+        let bytes = bytes as u64 + access::limits::REQUEST_OVERHEAD_BYTES;
+        self.shared = budgets.requests.try_reserve(bytes);
+        if self.shared.is_none() {
+            let reserved = Box::pin(timeout(
+                MEMORY_TIMEOUT,
+                budgets.small_requests.reserve(bytes),
+            ));
+            self.shared = Some(reserved.await.map_err(|_| no_memory())?);
+        }
+        Ok(())
+    }
+
+    async fn wait_for(&mut self, connection: &Connection, bytes: usize) -> Result<(), Refusal> {
+        let reserving = async {
+            self.own = Some(connection.service().uploads.reserve(bytes as u64).await);
+            self.shared = Some(
+                connection
+                    .shard
+                    .budgets()
+                    .requests
+                    .reserve(bytes as u64)
+                    .await,
+            );
+            self.bytes = bytes;
+        };
+        timeout(MEMORY_TIMEOUT, reserving)
+            .await
+            .map_err(|_| no_memory())
+    }
+
+    fn grow_to(&mut self, connection: &Connection, bytes: usize) -> Result<(), Refusal> {
+        if bytes <= self.bytes {
+            return Ok(());
+        }
+        let budgets = [
+            (&mut self.own, &connection.service().uploads),
+            (&mut self.shared, &connection.shard.budgets().requests),
+        ];
+        for (reservation, budget) in budgets {
+            // As in `reserve`, a request that is larger than the budget takes most of it.
+            let limit = budget.limit_bytes();
+            let wanted = (bytes as u64).min(limit - (limit >> 3));
+            if reservation.is_none() {
+                *reservation = budget.try_reserve(wanted);
+            }
+            if !reservation
+                .as_mut()
+                .is_some_and(|one| one.try_grow_to(wanted))
+            {
+                return Err(no_memory());
+            }
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+}
+
+pub(crate) fn no_memory() -> Refusal {
+    Refusal::new(503, "the memory for requests or responses is used up")
+}

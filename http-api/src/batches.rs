@@ -1,0 +1,155 @@
+//! Collects the records of a request into one batch for each partition.
+
+use std::collections::BTreeMap;
+
+use kafka_lite::partitioner::partition_of;
+use kafka_lite::producer::Watermark;
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchOptions, BuildError, RecordHeader, set_producer,
+};
+
+use crate::Refusal;
+use crate::limits::{BATCHES_BYTES_MAX, RECORDS_MAX};
+use crate::route::Write;
+
+/// What the broker knows about a write.
+#[derive(Clone, Copy, Debug)]
+pub struct Context<'a> {
+    /// Partitions of the topic; at least 1.
+    pub partition_count: i32,
+    /// The topic's `max.message.bytes`.
+    pub batch_bytes_max: usize,
+    /// Selects the partition of records that nothing else places.
+    pub connection_id: u64,
+    /// The client's name; empty without a login.
+    pub user: &'a str,
+    /// The timestamp of records that have none, ms since 1970.
+    pub now_ms: i64,
+}
+
+/// The batches of a request.
+#[derive(Debug, Default)]
+pub struct Batches {
+    /// By partition.
+    pub batches: BTreeMap<i32, Vec<u8>>,
+    /// For each record, in the order of the body: its partition and its index in that batch.
+    pub records: Vec<(i32, i32)>,
+    /// What the response to a v3 record repeats.
+    pub echo: Echo,
+}
+
+/// The timestamp of a v3 record, and type and size of its key and its value.
+#[derive(Debug, Default)]
+pub struct Echo {
+    pub(crate) timestamp_ms: i64,
+    pub(crate) key: Option<(&'static str, usize)>,
+    pub(crate) value: Option<(&'static str, usize)>,
+}
+
+/// A record of a body.
+#[derive(Default)]
+pub(crate) struct NewRecord<'a> {
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: Option<&'a [u8]>,
+    pub(crate) headers: &'a [RecordHeader<'a>],
+    pub(crate) partition: Option<i32>,
+    pub(crate) timestamp_ms: Option<i64>,
+}
+
+pub(crate) struct Collector<'a> {
+    write: &'a Write,
+    context: Context<'a>,
+    builders: BTreeMap<i32, BatchBuilder>,
+    records: Vec<(i32, i32)>,
+    total_bytes: usize,
+}
+
+impl<'a> Collector<'a> {
+    pub(crate) fn new(write: &'a Write, context: Context<'a>) -> Self {
+        Self {
+            write,
+            context,
+            builders: BTreeMap::new(),
+            records: Vec::new(),
+            total_bytes: 0,
+        }
+    }
+
+    pub(crate) fn add(&mut self, record: &NewRecord<'_>) -> Result<(), Refusal> {
+        if self.records.len() >= RECORDS_MAX {
+            return Err(too_large(format!(
+                "a request may have {RECORDS_MAX} records"
+            )));
+        }
+        let partition = self.partition(record)?;
+        let new = || BatchBuilder::new(BatchOptions::default());
+        let builder = self.builders.entry(partition).or_insert_with(new);
+        let bytes_before = builder.uncompressed_bytes();
+        self.records.push((partition, builder.records_count()));
+        let timestamp = record.timestamp_ms.unwrap_or(self.context.now_ms);
+        (builder.append(timestamp, record.key, record.value, record.headers)).map_err(not_built)?;
+        let (bytes, bytes_max) = (builder.uncompressed_bytes(), self.context.batch_bytes_max);
+        self.total_bytes += bytes - bytes_before;
+        if bytes > bytes_max {
+            return Err(too_large(format!(
+                "the batch for partition {partition} exceeds the topic's max.message.bytes of \
+                 {bytes_max}"
+            )));
+        }
+        if self.total_bytes > BATCHES_BYTES_MAX {
+            return Err(too_large(format!(
+                "the records with their keys exceed {BATCHES_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// A retry with an idempotency key must find the same partition on any connection and node.
+    fn partition(&self, record: &NewRecord<'_>) -> Result<i32, Refusal> {
+        let count = self.context.partition_count;
+        let device = self.write.idempotency_key.as_ref();
+        let hashed = record
+            .key
+            .or_else(|| device.map(|key| key.device.as_bytes()));
+        let partition = match (record.partition, self.write.partition, hashed) {
+            (Some(own), Some(all), _) if own != all => {
+                let message = format!("it names partition {own}, but the URL names {all}");
+                return Err(Refusal::malformed(message));
+            }
+            (Some(partition), ..) | (_, Some(partition), _) => partition,
+            (None, None, Some(hashed)) => partition_of(hashed, count),
+            (None, None, None) => partition_of(&self.context.connection_id.to_be_bytes(), count),
+        };
+        match partition < count {
+            true => Ok(partition),
+            false => Err(Refusal::unknown_partition(partition, count)),
+        }
+    }
+
+    pub(crate) fn finish(self, echo: Echo) -> Result<Batches, Refusal> {
+        let key = self.write.idempotency_key.as_ref();
+        let mark = key.map(|key| (key.producer_id(self.context.user), key.counter));
+        let finish = |(partition, builder): (i32, BatchBuilder)| {
+            let count = builder.records_count();
+            let mut batch = builder.finish()?;
+            if let Some((producer_id, counter)) = mark {
+                set_producer(&mut batch, Watermark::fields(producer_id, counter, count))?;
+            }
+            Ok((partition, batch))
+        };
+        let batches: Result<_, BuildError> = self.builders.into_iter().map(finish).collect();
+        Ok(Batches {
+            batches: batches.map_err(not_built)?,
+            records: self.records,
+            echo,
+        })
+    }
+}
+
+fn too_large(message: String) -> Refusal {
+    Refusal::new(413, message)
+}
+
+fn not_built(error: BuildError) -> Refusal {
+    Refusal::new(413, error)
+}

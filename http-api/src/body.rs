@@ -1,0 +1,249 @@
+//! From the body of a write to its records, for each [`Format`].
+
+use std::borrow::Cow;
+use std::io::Read;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use flate2::bufread::MultiGzDecoder;
+use kafka_lite::record_batch::RecordHeader;
+
+use crate::batches::{Batches, Collector, Context, Echo, NewRecord};
+use crate::json::{self, Json};
+use crate::limits::{BODY_BYTES_MAX, RECORD_HEADERS_MAX};
+use crate::query::number;
+use crate::refusal::quoted;
+use crate::render::Encoding;
+use crate::route::{Format, Write};
+use crate::{Refusal, influx};
+
+/// The record header with the unit of an InfluxDB line's timestamp.
+const PRECISION_HEADER: &[u8] = b"precision";
+
+/// The error for a body above [`BODY_BYTES_MAX`].
+#[must_use]
+pub fn too_large() -> Refusal {
+    Refusal::new(413, format!("a body may have {BODY_BYTES_MAX} bytes"))
+}
+
+/// Whether a body with this `Content-Encoding` has to be inflated.
+///
+/// # Errors
+/// 415 for another coding than gzip.
+pub fn is_gzip(content_encoding: Option<&str>) -> Result<bool, Refusal> {
+    let coding = content_encoding.unwrap_or_default().to_ascii_lowercase();
+    match coding.as_str() {
+        "" | "identity" => Ok(false),
+        "gzip" | "x-gzip" => Ok(true),
+        _ => {
+            let message = format!("Content-Encoding must be gzip, not {}", quoted(&coding));
+            Err(Refusal::new(415, message))
+        }
+    }
+}
+
+/// Decompresses a body.
+///
+/// # Errors
+/// 400 if it is not gzip, 413 if it grows above [`BODY_BYTES_MAX`].
+pub fn inflate(compressed: &[u8]) -> Result<Vec<u8>, Refusal> {
+    let mut body = Vec::new();
+    let mut decoder = MultiGzDecoder::new(compressed).take(BODY_BYTES_MAX as u64 + 1);
+    match decoder.read_to_end(&mut body) {
+        Err(error) => Err(Refusal::malformed(format!("invalid gzip: {error}"))),
+        Ok(bytes) if bytes > BODY_BYTES_MAX => Err(too_large().at("after gzip")),
+        Ok(_) => Ok(body),
+    }
+}
+
+/// Parses a body.
+///
+/// # Errors
+/// 400, 404 for a partition, or 413, with the line or the record.
+pub fn parse(write: &Write, body: &[u8], context: Context<'_>) -> Result<Batches, Refusal> {
+    let (mut collector, mut echo) = (Collector::new(write, context), Echo::default());
+    let keyed = |value| NewRecord {
+        key: write.key.as_deref(),
+        value: Some(value),
+        ..NewRecord::default()
+    };
+    match write.format {
+        Format::Plain => collector.add(&keyed(body))?,
+        Format::Ndjson => {
+            for (index, line) in text(body)?.lines().enumerate() {
+                if !line.trim_ascii().is_empty() {
+                    let added =
+                        check_line(line).and_then(|()| collector.add(&keyed(line.as_bytes())));
+                    added.map_err(|refusal| refusal.at(format_args!("line {}", index + 1)))?;
+                }
+            }
+        }
+        Format::Envelope(encoding) => {
+            envelope(Json::parse(text(body)?)?, encoding, &mut collector)?
+        }
+        Format::Record => echo = record(Json::parse(text(body)?)?, context, &mut collector)?,
+        Format::Influx(precision) => influx_lines(body, precision, &mut collector)?,
+    }
+    let batches = collector.finish(echo)?;
+    // InfluxDB's clients flush empty buffers.
+    if batches.records.is_empty() && !matches!(write.format, Format::Influx(_)) {
+        return Err(Refusal::malformed("the body has no records"));
+    }
+    Ok(batches)
+}
+
+/// The body as text, without the byte order mark that Windows tools write.
+fn text(body: &[u8]) -> Result<&str, Refusal> {
+    let text = str::from_utf8(body).map_err(|error| {
+        let before = body.iter().take(error.valid_up_to());
+        let line = before.filter(|byte| **byte == b'\n').count() + 1;
+        Refusal::malformed(format!("line {line}: invalid UTF-8"))
+    })?;
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
+}
+
+fn check_line(line: &str) -> Result<(), Refusal> {
+    json::check(line).map_err(|error| {
+        let cause = error
+            .to_string()
+            .replace(" at line 1 column ", " at column ");
+        Refusal::malformed(format!("invalid JSON: {cause}"))
+    })
+}
+
+fn influx_lines(
+    body: &[u8],
+    precision: Option<&str>,
+    collector: &mut Collector<'_>,
+) -> Result<(), Refusal> {
+    let header = precision.map(|unit| RecordHeader {
+        key: PRECISION_HEADER,
+        value: Some(unit.as_bytes()),
+    });
+    influx::for_each_line(text(body)?.as_bytes(), |line| {
+        collector.add(&NewRecord {
+            key: Some(line.series),
+            value: Some(line.text),
+            headers: header.as_slice(),
+            ..NewRecord::default()
+        })
+    })
+}
+
+/// `{"records": [{"key": K, "value": V, "partition": N}]}`
+fn envelope(
+    body: Json<'_>,
+    encoding: Encoding,
+    collector: &mut Collector<'_>,
+) -> Result<(), Refusal> {
+    let [records] = body.members("the body", ["records"])?;
+    let records = records.ok_or_else(|| Refusal::malformed("the body has no records"))?;
+    let mut add = |record: Json<'_>| {
+        let [key, value, partition] = record.members("it", ["key", "value", "partition"])?;
+        let key = key.map(|key| decode(key, encoding, "key")).transpose()?;
+        let value = value
+            .map(|one| decode(one, encoding, "value"))
+            .transpose()?;
+        collector.add(&NewRecord {
+            key: key.as_deref(),
+            value: value.as_deref(),
+            partition: partition
+                .map(|one| number("partition", one.0))
+                .transpose()?,
+            ..NewRecord::default()
+        })
+    };
+    for (index, record) in records.elements("records")?.enumerate() {
+        add(record).map_err(|refusal| refusal.at(format_args!("record {}", index + 1)))?;
+    }
+    Ok(())
+}
+
+fn decode<'a>(data: Json<'a>, encoding: Encoding, what: &str) -> Result<Cow<'a, [u8]>, Refusal> {
+    match encoding {
+        Encoding::Json => Ok(data.0.as_bytes().into()),
+        Encoding::Binary => (BASE64.decode(data.text(what)?).map(Cow::Owned))
+            .map_err(|error| Refusal::malformed(format!("{what} is not base64: {error}"))),
+    }
+}
+
+/// The key or the value of a v3 record, with the name of its type.
+type Typed<'a> = Option<(&'static str, Cow<'a, [u8]>)>;
+
+/// `{"partition_id": N, "headers": [], "key": {}, "value": {}, "timestamp": T}`
+fn record(
+    body: Json<'_>,
+    context: Context<'_>,
+    collector: &mut Collector<'_>,
+) -> Result<Echo, Refusal> {
+    let names = ["partition_id", "headers", "key", "value", "timestamp"];
+    let [partition, headers, key, value, time] = body.members("the body", names)?;
+    let (key, value) = (typed(key, "key")?, typed(value, "value")?);
+    let owned = headers.map(record_headers).transpose()?.unwrap_or_default();
+    let headers = owned.iter().map(|(name, value)| RecordHeader {
+        key: name.as_bytes(),
+        value: value.as_deref(),
+    });
+    let timestamp_ms = time.map(timestamp).transpose()?.unwrap_or(context.now_ms);
+    collector.add(&NewRecord {
+        key: key.as_ref().map(|(_, bytes)| &**bytes),
+        value: value.as_ref().map(|(_, bytes)| &**bytes),
+        headers: &headers.collect::<Vec<_>>(),
+        partition: (partition.map(|one| number("partition_id", one.0))).transpose()?,
+        timestamp_ms: Some(timestamp_ms),
+    })?;
+    let size = |typed: Typed<'_>| typed.map(|(name, bytes)| (name, bytes.len()));
+    Ok(Echo {
+        timestamp_ms,
+        key: size(key),
+        value: size(value),
+    })
+}
+
+/// `{"type": "JSON", "data": D}`
+fn typed<'a>(object: Option<Json<'a>>, what: &str) -> Result<Typed<'a>, Refusal> {
+    let Some(object) = object else {
+        return Ok(None);
+    };
+    let [name, data] = object.members(what, ["type", "data"])?;
+    let Some(data) = data else { return Ok(None) };
+    let name = name.map(|name| name.text("type")).transpose()?;
+    Ok(Some(match name.as_deref() {
+        None | Some("JSON") => ("JSON", decode(data, Encoding::Json, what)?),
+        Some("BINARY") => ("BINARY", decode(data, Encoding::Binary, what)?),
+        Some("STRING") => ("STRING", data.text(what)?.into_bytes().into()),
+        Some(other) => {
+            return Err(Refusal::malformed(format!(
+                "the type of the {what} must be JSON, STRING or BINARY, not {}",
+                quoted(other)
+            )));
+        }
+    }))
+}
+
+/// The name and the value of a record header.
+type Header<'a> = (String, Option<Cow<'a, [u8]>>);
+
+/// `[{"name": N, "value": BASE64}]`
+fn record_headers(array: Json<'_>) -> Result<Vec<Header<'_>>, Refusal> {
+    let mut headers = Vec::new();
+    for header in array.elements("headers")? {
+        if headers.len() >= RECORD_HEADERS_MAX {
+            let message = format!("a record may have {RECORD_HEADERS_MAX} headers");
+            return Err(Refusal::new(413, message));
+        }
+        let [name, value] = header.members("a header", ["name", "value"])?;
+        let name = name.unwrap_or(Json("null")).text("a header's name")?;
+        let value = value.map(|value| decode(value, Encoding::Binary, "a header's value"));
+        headers.push((name, value.transpose()?));
+    }
+    Ok(headers)
+}
+
+fn timestamp(time: Json<'_>) -> Result<i64, Refusal> {
+    let parsed = time.text("timestamp")?.parse().ok();
+    let time_ms = parsed.map(jiff::Timestamp::as_millisecond);
+    time_ms.filter(|time_ms| *time_ms >= 0).ok_or_else(|| {
+        Refusal::malformed("timestamp must be like 2026-05-01T14:30:00Z, and not before 1970")
+    })
+}

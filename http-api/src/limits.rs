@@ -1,0 +1,31 @@
+//! Bounds of a request: unit, reason, and what happens when one is reached.
+
+/// Bytes of a body, before and after gzip: about a topic's default `max.message.bytes`. Above it
+/// the response is 413.
+pub const BODY_BYTES_MAX: usize = 1024 * 1024;
+
+/// Records of one request, so that it is parsed within one turn of the shard. Above it: 413.
+pub const RECORDS_MAX: usize = 10_000;
+
+/// Headers of one record, which take more memory than their JSON. Above it: 413.
+pub const RECORD_HEADERS_MAX: usize = 1_000;
+
+/// Bytes of the batches of one request. They exceed the body where each record repeats a key.
+/// Above it: 413.
+pub const BATCHES_BYTES_MAX: usize = 3 * BODY_BYTES_MAX;
+
+/// Bytes of an `Idempotency-Key`, as in other APIs that have one. Above it: 400.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+
+/// Bytes of a read's response without `max_bytes`, and of one read for an event stream. The first
+/// record is returned whatever its size.
+pub const READ_BYTES_DEFAULT: usize = 64 * 1024;
+
+/// Bytes of a read's response at most. A larger `max_bytes` counts as this.
+pub const READ_BYTES_MAX: usize = 1024 * 1024;
+
+/// Time that a read waits for records at most, in ms. A longer `timeout` counts as this.
+pub const READ_TIMEOUT_MS_MAX: u64 = 60_000;
+
+/// Characters of a client's text that an error message repeats. The rest is left out.
+pub(crate) const QUOTED_CHARS_MAX: usize = 60;

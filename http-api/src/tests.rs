@@ -1,0 +1,375 @@
+//! Requests from their head and body to batches, and batches back to text.
+
+use std::io::Write as _;
+
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::partitioner::partition_of;
+use kafka_lite::producer::{ProducerTable, ProducerTableOptions, Watermark};
+use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
+use serde_json::{Value, json};
+
+use crate::batches::{Batches, Context};
+use crate::idempotency::{Admission, IdempotencyKey, admit};
+use crate::limits::{BODY_BYTES_MAX, RECORDS_MAX};
+use crate::outcome::{self, Outcome, Outcomes};
+use crate::render::{Encoding, Renderer, Style};
+use crate::route::{self, Head, Route, Start};
+use crate::{Refusal, body};
+
+const NDJSON: &str = "application/x-ndjson; charset=utf-8";
+const V2: &str = "application/vnd.kafka.json.v2+json";
+const V2_BINARY: &str = "application/vnd.kafka.binary.v2+json";
+const V3: &str = "/v3/clusters/c/topics/t/records";
+const LIMITS: DecompressLimits = DecompressLimits {
+    output_bytes_max: 1 << 20,
+};
+const CONTEXT: Context<'_> = Context {
+    partition_count: 4,
+    batch_bytes_max: 4 << 20,
+    connection_id: 0,
+    user: "ada",
+    now_ms: 7,
+};
+
+fn head<'a>(method: &'a str, url: &'a str) -> Head<'a> {
+    let (path, query) = url.split_once('?').unwrap_or((url, ""));
+    Head {
+        method,
+        path,
+        query,
+        ..Head::default()
+    }
+}
+
+fn parse(head: &Head<'_>, bytes: &[u8]) -> Result<Batches, Refusal> {
+    let Route::Write(write) = route::parse(head)? else {
+        panic!("not a write");
+    };
+    body::parse(&write, bytes, CONTEXT)
+}
+
+fn post(url: &str, content_type: &str, bytes: impl AsRef<[u8]>) -> Result<Batches, Refusal> {
+    let content_type = Some(content_type);
+    parse(
+        &Head {
+            content_type,
+            ..head("POST", url)
+        },
+        bytes.as_ref(),
+    )
+}
+
+fn render(batch: &[u8], offset: i64, is_stream: bool, bytes_max: usize) -> (String, i64) {
+    let encoding = Encoding::Json;
+    let mut renderer = Renderer::new(
+        "t",
+        0,
+        offset,
+        Style {
+            encoding,
+            is_stream,
+        },
+        bytes_max,
+    );
+    renderer.handle_batches(batch, &LIMITS).unwrap();
+    let next_offset = renderer.next_offset();
+    (renderer.finish(), next_offset)
+}
+
+/// The records in the order of the body.
+fn records(batches: &Batches) -> Vec<Value> {
+    let record = |(partition, index): &(i32, i32)| {
+        let (text, _) = render(&batches.batches[partition], i64::from(*index), false, 1);
+        serde_json::from_str::<Value>(&text).unwrap()[0].clone()
+    };
+    batches.records.iter().map(record).collect()
+}
+
+#[test]
+fn a_plain_body_is_one_record_with_the_bytes_of_its_key() {
+    let batches = post("/topics/t?key=a+b%ff", "text/plain", "21.5 C").unwrap();
+    assert_eq!(batches.records, [(partition_of(b"a b\xff", 4), 0)]);
+    let expected = json!({
+        "topic": "t", "partition": 0, "offset": 0, "timestamp": 7,
+        "key": "YSBi/w==", "key_encoding": "base64", "value": "21.5 C", "value_encoding": "text",
+    });
+    assert_eq!(records(&batches), [expected]);
+}
+
+#[test]
+fn json_values_keep_their_spelling() {
+    let value = r#"{"b": 1.10, "a": [123456789012345678901234567890, "]}"]}"#;
+    let v2 = format!(r#" {{"records" : [ {{"value":{value},"partition":2}} ]}} "#);
+    let v3 = format!(r#"{{"partition_id":2,"value":{{"data":{value},"type":"JSON"}}}}"#);
+    for batches in [
+        post("/topics/t", V2, v2),
+        post(V3, "application/json", v3),
+        post(
+            "/topics/t/partitions/2",
+            NDJSON,
+            format!("\u{feff}\r\n{value}\r\n"),
+        ),
+    ] {
+        let batches = batches.unwrap();
+        assert_eq!(batches.records, [(2, 0)]);
+        assert!(batches.batches[&2].ends_with(format!("{value}\0").as_bytes()));
+    }
+}
+
+#[test]
+fn a_v3_record_has_headers_a_timestamp_and_may_be_a_tombstone() {
+    let text = r#"{"key":{"type":"STRING","data":"k\u00e9"},"value":null,
+        "headers":[{"name":"h","value":"AAE="},{"name":"n"}],"timestamp":"1970-01-01T01:00:01+01:00"}"#;
+    let record = &records(&post(V3, "", text).unwrap())[0];
+    assert_eq!(
+        (&record["key"], &record["value"]),
+        (&json!("ké"), &Value::Null)
+    );
+    assert_eq!(record["timestamp"], 1000);
+    let headers = json!([
+        {"name": "h", "value": "AAE=", "value_encoding": "base64"}, {"name": "n", "value": null},
+    ]);
+    assert_eq!(record["headers"], headers);
+}
+
+#[test]
+fn influx_lines_are_stored_verbatim_under_their_series() {
+    let lines = [
+        ("cpu", "cpu v=1"),
+        (
+            r"my\ m,t\=1=a\,b\ c",
+            r"my\ m,t\=1=a\,b\ c f\ 1=-1.5e3,g=2i,h=3u,i=T -12",
+        ),
+        (
+            "log,é=ü",
+            "log,é=ü text=\"a \\\" b,\nc\\\\\",n=1 1700000000",
+        ),
+    ];
+    let text = format!("# note\n{}\r\n\n{}\n{}", lines[0].1, lines[1].1, lines[2].1);
+    let stored = records(&post("/api/v2/write?org=o&bucket=t&precision=s", "", text).unwrap());
+    assert_eq!(stored.len(), 3);
+    for (record, (series, line)) in stored.iter().zip(lines) {
+        assert_eq!(
+            (&record["key"], &record["value"]),
+            (&json!(series), &json!(line))
+        );
+        assert_eq!(record["headers"][0]["value"], "s");
+    }
+    assert!(post("/write?db=t", "", "\n").unwrap().batches.is_empty());
+}
+
+#[test]
+fn a_bad_request_gets_its_status_and_the_place_of_the_fault() {
+    let many = "1\n".repeat(RECORDS_MAX + 1);
+    let long_key = format!("/topics/t?key={}", "k".repeat(4000));
+    let deep = "[".repeat(500_000);
+    for (url, content_type, text, status, cause) in [
+        (
+            "/topics/t",
+            NDJSON,
+            "1\n\n{\"a\":}\n",
+            400,
+            "line 3: invalid JSON: expected value at column 6",
+        ),
+        ("/topics/t", NDJSON, "\n", 400, "no records"),
+        ("/topics/t", NDJSON, &deep, 400, "line 1"),
+        ("/topics/t", NDJSON, &many, 413, "line 10001"),
+        (
+            &long_key,
+            NDJSON,
+            many.split_at(4000).0,
+            413,
+            "with their keys",
+        ),
+        (
+            "/topics/t?partiton=1",
+            "",
+            "",
+            400,
+            "unknown parameter \"partiton\"",
+        ),
+        ("/topics/t?key=a&key=b", "", "", 400, "repeated"),
+        ("/topics/t?key=%f", "", "", 400, "percent"),
+        ("/topics/t?partition=-1", "", "", 400, "whole number"),
+        ("/topics/t?partition=4", "", "", 404, "0 to 3"),
+        ("/topics/a%22b", "", "", 400, "invalid topic name"),
+        ("/topics", "", "", 404, "no such route"),
+        ("/topics/t/partitions/0/records", "", "", 405, "GET"),
+        (
+            "/topics/t",
+            "application/vnd.kafka.avro.v2+json",
+            "",
+            415,
+            "not supported",
+        ),
+        (
+            "/topics/t",
+            V2,
+            "{\"records\":[{},\n{\"valu\":1}]}",
+            400,
+            "record 2: it has the unsupported",
+        ),
+        ("/topics/t", V2, "{\"records\":[\n{]}", 400, "line 2"),
+        ("/topics/t?key=k", V2, "", 400, "unknown parameter"),
+        (
+            "/topics/t/partitions/1",
+            V2,
+            r#"{"records":[{"partition":2}]}"#,
+            400,
+            "the URL names 1",
+        ),
+        (
+            "/topics/t",
+            V2_BINARY,
+            r#"{"records":[{"key":"!"}]}"#,
+            400,
+            "key is not base64",
+        ),
+        (
+            V3,
+            "",
+            r#"{"value":{"type":"AVRO","data":1}}"#,
+            400,
+            "JSON, STRING or BINARY",
+        ),
+        (V3, "", "{}\n{}", 400, "trailing"),
+        ("/write", "", "", 400, "db is missing"),
+        ("/write?db=t&precision=d", "", "", 400, "precision"),
+        (
+            "/write?db=t",
+            "",
+            "a v=\"x\ny\"\nb\n",
+            400,
+            "line 3: expected a field",
+        ),
+        ("/write?db=t", "", "a,t v=1", 400, "a tag"),
+        ("/write?db=t", "", "a v=NaN", 400, "must be a number"),
+        ("/write?db=t", "", "a v=\"x", 400, "closing quote"),
+        ("/write?db=t", "", "a v=1 12 13", 400, "timestamp"),
+    ] {
+        let refusal = post(url, content_type, text).unwrap_err();
+        assert!(
+            refusal.status == status && refusal.message.contains(cause),
+            "{cause}: {refusal:?}"
+        );
+    }
+}
+
+#[test]
+fn gzip_is_bounded_by_its_output() {
+    let compress = |length| {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(&vec![0; length]).unwrap();
+        encoder.finish().unwrap()
+    };
+    let status = |bytes: &[u8]| {
+        body::inflate(bytes)
+            .map(|body| body.len())
+            .map_err(|one| one.status)
+    };
+    assert_eq!(status(&compress(BODY_BYTES_MAX)), Ok(BODY_BYTES_MAX));
+    assert_eq!(status(&compress(BODY_BYTES_MAX + 1)), Err(413));
+    assert_eq!(status(&[compress(2), compress(3)].concat()), Ok(5));
+    assert_eq!(status(&compress(9)[..15]), Err(400));
+}
+
+#[test]
+fn a_counter_survives_the_producer_fields_of_its_batch() {
+    for counter in [0, 1, (1 << 31) - 1, 1 << 31, Watermark::OFFSET_MAX] {
+        let text = format!("boiler:{counter}");
+        let head = Head {
+            content_type: Some(NDJSON),
+            idempotency_key: Some(&text),
+            ..head("POST", "/topics/t")
+        };
+        let batches = parse(&head, b"1\n2\n3").unwrap();
+        let header = BatchHeader::decode(&batches.batches[&partition_of(b"boiler", 4)]).unwrap();
+        let mut table = ProducerTable::new(ProducerTableOptions::default());
+        table.record(&header, 10, None, 0);
+        let stored = table.watermark(header.producer_id);
+        assert_eq!(table.devices().count(), 1);
+        assert_eq!(admit(counter, stored, 12), Admission::Pending);
+        assert_eq!(admit(counter, stored, 13), Admission::Duplicate);
+        assert_eq!(admit(counter - 1, stored, 13), Admission::Stale(counter));
+        assert_eq!(admit(counter + 1, stored, 0), Admission::Append);
+    }
+}
+
+#[test]
+fn a_key_without_a_counter_is_a_device_of_its_own() {
+    let key = |text: &str| {
+        text.parse::<IdempotencyKey>()
+            .map(|key| (key.device, key.counter))
+    };
+    assert_eq!(key("\"a:b:7\""), Ok(("a:b".to_owned(), 7)));
+    for other in ["4f1c-9a", "a:", "a:-1", "a:1700000000000000000"] {
+        assert_eq!(key(other), Ok((other.to_owned(), 1)));
+    }
+    assert!(key("").is_err() && key(&"k".repeat(256)).is_err());
+    let id = |user, text: &str| text.parse::<IdempotencyKey>().unwrap().producer_id(user);
+    assert_ne!(id("ab", "c:1"), id("a", "bc:1"));
+    assert_eq!(id("ada", "boiler:9"), 4_480_375_393_887_683_380);
+}
+
+#[test]
+fn only_a_request_that_stored_nothing_gets_503() {
+    let text = r#"{"records":[{"partition":0},{"partition":1}]}"#;
+    let batches = post("/topics/t", V2, text).unwrap();
+    let refused = |code: ErrorCode| Outcome::Refused(code.code(), String::new());
+    let (busy, unknown) = (
+        refused(ErrorCode::NotEnoughReplicas),
+        Outcome::Unknown(String::new()),
+    );
+    for (first, second, status) in [
+        (Outcome::Stored(0), Outcome::Duplicate(3), None),
+        (busy.clone(), busy.clone(), Some(503)),
+        (Outcome::Stored(0), busy.clone(), Some(504)),
+        (unknown, busy, Some(504)),
+        (
+            Outcome::Stored(0),
+            refused(ErrorCode::InvalidRecord),
+            Some(422),
+        ),
+        (Outcome::Stale(4), Outcome::Stale(4), Some(409)),
+    ] {
+        let outcomes = Outcomes::from([(0, first), (1, second)]);
+        let refusal = outcome::refusal(&batches, &outcomes);
+        assert_eq!(refusal.map(|one| one.status), status, "{outcomes:?}");
+    }
+}
+
+#[test]
+fn an_event_is_one_line_and_a_read_continues_where_it_was_cut() {
+    let text = r#"{"records":[{"value":"e30="},{"value":"WzEsDQoyXQ=="},{"value":"bnVsbA=="}]}"#;
+    let batch = &post("/topics/t/partitions/0", V2_BINARY, text)
+        .unwrap()
+        .batches[&0];
+    let event = "id: 1\ndata: {\"topic\":\"t\",\"partition\":0,\"offset\":1,\"timestamp\":7,\
+                 \"key\":null,\"value\":[1,2]}\n\n";
+    assert_eq!(render(batch, 1, true, 100), (event.to_owned(), 2));
+    // The text `null` is no tombstone.
+    let (last, next_offset) = render(batch, 2, false, 100);
+    assert!(last.contains(r#""value":"null","value_encoding":"text""#) && next_offset == 3);
+    assert_eq!(render(batch, 3, false, 100), (String::new(), 3));
+}
+
+#[test]
+fn a_stream_begins_at_the_end_unless_it_resumes() {
+    let start = |query, accept, last_event_id| {
+        let url = format!("/topics/t/partitions/0/records?{query}");
+        match route::parse(&Head {
+            accept,
+            last_event_id,
+            ..head("GET", &url)
+        }) {
+            Ok(Route::Read(read)) => read.start,
+            other => panic!("{other:?}"),
+        }
+    };
+    let stream = Some("text/event-stream");
+    assert_eq!(start("", None, None), Start::Earliest);
+    assert_eq!(start("", stream, None), Start::Latest);
+    assert_eq!(start("offset=2", stream, None), Start::Offset(2));
+    assert_eq!(start("offset=2", stream, Some("8")), Start::Offset(9));
+    assert_eq!(start("", stream, Some("-1")), Start::Offset(0));
+}
