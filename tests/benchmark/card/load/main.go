@@ -1,4 +1,4 @@
-// The load generator of the card benchmark: many connections with one request in flight each.
+// The load generator of the card and HTTP benchmarks: connections with one request in flight each.
 //
 // It encodes requests itself, because 2,000 instances of a client library would use more CPU than
 // the broker. It prints one JSON object. Any refused record ends it with exit code 1.
@@ -25,7 +25,7 @@ import (
 const patience = 90 * time.Second
 
 var (
-	protocol  = flag.String("protocol", "kafka", "kafka, mqtt or nats")
+	protocol  = flag.String("protocol", "kafka", "kafka, mqtt, nats, http or http-idempotent")
 	leaders   = flag.String("leaders", "", "the address for each partition, separated by commas")
 	topic     = flag.String("topic", "events", "the topic")
 	producers = flag.Int("producers", 1, "connections")
@@ -92,6 +92,8 @@ func connect(index int, addresses []string, deadline time.Time) (client, error) 
 		return &kafkaClient{connection: c}, nil
 	case "mqtt":
 		return connectMQTT(c)
+	case "http", "http-idempotent":
+		return &httpClient{connection: c}, nil
 	case "nats":
 		return connectNATS(c)
 	}

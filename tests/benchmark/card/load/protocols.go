@@ -1,4 +1,4 @@
-// The least of Kafka, MQTT and NATS that stores a record and reads its acknowledgement.
+// The least of Kafka, MQTT, HTTP and NATS that stores a record and reads its acknowledgement.
 package main
 
 import (
@@ -9,6 +9,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"strconv"
 	"time"
 )
 
@@ -136,6 +137,43 @@ func (c *mqttClient) produce() error {
 	c.body = big.AppendUint16(appendString(c.body[:0], c.topic), c.packetID)
 	c.body = append(c.body, c.nextPayload()...)
 	return c.exchange(0x32, [4]byte{0x40, 2, byte(c.packetID >> 8), byte(c.packetID)})
+}
+
+// An httpClient posts one record at a time, with a key of its own, and keeps its connection.
+type httpClient struct {
+	*connection
+	head    []byte
+	counter int64
+}
+
+func (c *httpClient) produce() error {
+	payload := c.nextPayload()
+	if c.head == nil {
+		const format = "POST /topics/%s?key=%[1]s/%d HTTP/1.1\r\nHost: gateway\r\n"
+		c.head = fmt.Appendf(nil, format, *topic, c.index)
+		if *protocol == "http-idempotent" {
+			c.head = fmt.Appendf(c.head, "Idempotency-Key: %d-%d:", os.Getpid(), c.index)
+		}
+	}
+	c.request = append(c.request[:0], c.head...)
+	if *protocol == "http-idempotent" {
+		c.counter++
+		c.request = append(strconv.AppendInt(c.request, c.counter, 10), "\r\n"...)
+	}
+	c.request = strconv.AppendInt(append(c.request, "Content-Length: "...), int64(len(payload)), 10)
+	c.request = append(append(c.request, "\r\n\r\n"...), payload...)
+	if _, err := c.Write(c.request); err != nil {
+		return err
+	}
+	line, err := c.reader.ReadSlice('\n')
+	if err == nil && !bytes.HasPrefix(line, []byte("HTTP/1.1 200")) {
+		return fmt.Errorf("HTTP: %s", line)
+	}
+	// The body is one line of JSON.
+	for err == nil && line[0] != '{' {
+		line, err = c.reader.ReadSlice('\n')
+	}
+	return err
 }
 
 // A natsClient publishes to JetStream, where each partition is a stream.
