@@ -4,7 +4,7 @@
 //!                   down and sent. [`crate::Mirror`] carries it out.
 //! What it is not    the tail check (`tail`), nor the choice between lanes.
 //! Reading order     here what it holds, then `sending`, `refusal`, `recovery`, `inheritance`,
-//!                   `oversize`, `due`.
+//!                   `oversize`, `replay`, `due`.
 //! Invariants        1. `batches` and `progress.in_flight` have the same length and order. 2.
 //!                   batches are sent in their order, a batch only when its intent is durable. 3.
 //!                   nothing is sent again before everything sent was answered or its connection is
@@ -31,6 +31,7 @@ mod oversize;
 mod recovery;
 mod refusal;
 mod replacement;
+mod replay;
 mod sending;
 
 pub(crate) use inheritance::Inheritance;
@@ -149,6 +150,7 @@ pub(crate) struct Lane {
     pub(crate) dead_letter_batch: Option<Bytes>,
     pub(crate) is_dead_letter_sent: bool,
     pub(crate) inheritance: Inheritance,
+    replaying: Option<Box<replay::Replaying>>,
     /// What is left after a tail check is cut anew.
     pub(crate) must_recut: bool,
     /// Tail checks since the last acknowledgement that came of a refusal.
@@ -219,6 +221,7 @@ impl Lane {
             dead_letter_batch: None,
             is_dead_letter_sent: false,
             inheritance: Inheritance::default(),
+            replaying: None,
             must_recut: false,
             checks: 0,
             is_asking: false,

@@ -32,6 +32,7 @@ mod backoff;
 pub mod batching;
 mod dead_letter;
 pub mod downlink;
+pub mod handover;
 mod lane;
 pub mod limits;
 mod link;
@@ -64,11 +65,11 @@ pub use origin::{Origin, Site, incarnation_of};
 pub use output::{Address, ConnectionId, Output, SourceKey, WriteId};
 pub use progress::{
     Admitted, Claimed, Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress,
-    ProgressError, ProgressTable, Sender, StateKeeper, StateKey, StateRecord, StateRequest,
+    ProgressError, ProgressTable, Replay, Sender, StateKeeper, StateKey, StateRecord, StateRequest,
     StateResponse, Target, WriterId,
 };
 pub use schedule::{Share, Usage};
 pub use selection::SourceKind;
-pub use status::{Counters, LaneStatus, LinkState, MirrorStatus};
+pub use status::{Counters, LaneStatus, LinkState, MirrorStatus, ReplayStatus};
 pub use time::Now;
 pub use warnings::Limit;

@@ -89,10 +89,31 @@ pub const FETCH_WAIT_DEFAULT: Duration = Duration::from_secs(60);
 /// Time for a connection to open and to answer the first question.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time without a sign of life of a broker that owes an answer; bytes that arrive are one. Then the
-/// connection is closed. Long, because on a thin link what is sent takes a while; a dead link is
-/// found by TCP: it gives up what is not acknowledged, and asks for a peer that owes an answer.
+/// Time for which a broker that owes a response may send no byte, after the request has had its
+/// time to cross the link. Then the connection is closed. A little above [`PRODUCE_TIMEOUT`].
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// The most that [`SILENCE_TIMEOUT`] grows to, with the size of the requests and with each timeout
+/// in a row.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// Time for which a response shows that this node has an uplink.
+pub const LINK_PROOF_TIME: Duration = Duration::from_secs(10);
+
+/// Time for which a leader is without a connection before it looks for a replica that has one, and
+/// the most that this grows to when it has handed over again and again.
+pub const HANDOVER_DELAY: (Duration, Duration) =
+    (Duration::from_secs(10), Duration::from_secs(160));
+
+/// Time without a handover after which [`HANDOVER_DELAY`] is the shortest again.
+pub const HANDOVER_CALM_TIME: Duration = Duration::from_secs(600);
+
+/// Time that a node has to reach the centre when its uplink is checked.
+pub const LINK_CHECK_TIME: Duration = Duration::from_secs(5);
+
+/// Time for which another node's report of its uplink decides whether it gets leaderships back.
+/// Longer than the interval at which an idle leader considers that.
+pub const RETURN_REPORT_TIME: Duration = Duration::from_secs(120);
 
 /// Time that the centre may take to acknowledge a batch with all its replicas, in its own words.
 pub const PRODUCE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -19,8 +19,8 @@ use kafka_lite::header::decode_response_header;
 
 use crate::backoff::Backoff;
 use crate::limits::{
-    ANSWER_TIMEOUT, CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE,
-    REQUESTS_PER_CONNECTION_MAX, SLOWEST_LINK_BYTES,
+    CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE, REQUESTS_PER_CONNECTION_MAX,
+    SLOWEST_LINK_BYTES,
 };
 use crate::options::Login;
 use crate::output::{Address, ConnectionId, Output, SourceKey};
@@ -35,10 +35,12 @@ pub(crate) mod creation;
 mod identity;
 mod leadership;
 pub(crate) mod metadata;
+mod silence;
 
 use authentication::{Logins, Session};
 use identity::Clusters;
 use metadata::{Metadata, Selection};
+use silence::Silence;
 
 /// The name that we give ourselves.
 const CLIENT_ID: &str = "sluice-mirror";
@@ -87,6 +89,7 @@ struct Pending {
     api: ApiKey,
     version: i16,
     purpose: Purpose,
+    sent_at: Duration,
 }
 
 /// An answer for the lanes.
@@ -145,8 +148,7 @@ pub(crate) struct Link {
     dials: BTreeMap<Address, Dial>,
     next_connection: u64,
     logins: Option<Logins>,
-    /// Time that a broker may take beyond [`ANSWER_TIMEOUT`]: it was asked to wait for records.
-    patience: Duration,
+    silence: Silence,
     pub(crate) clusters: Clusters,
     pub(crate) metadata: Metadata,
     pub(crate) outputs: VecDeque<Output>,
@@ -172,7 +174,7 @@ impl Link {
             dials: BTreeMap::new(),
             next_connection: 0,
             logins: login.map(Logins::new),
-            patience: Duration::ZERO,
+            silence: Silence::new(Duration::ZERO),
             clusters: Clusters::new(own_cluster_id),
             metadata: Metadata::new(creates_topics, None),
             outputs: VecDeque::new(),
@@ -193,7 +195,7 @@ impl Link {
         patience: Duration,
     ) -> Self {
         Self {
-            patience,
+            silence: Silence::new(patience),
             metadata: Metadata::new(false, Some(selection)),
             ..Self::new(bootstrap, own_cluster_id, false, login)
         }
@@ -268,7 +270,8 @@ impl Link {
         self.received_bytes = self.received_bytes.saturating_add(bytes);
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.arrived_bytes = connection.arrived_bytes.saturating_add(bytes);
-            connection.deadline = Some(now.monotonic + ANSWER_TIMEOUT + self.patience);
+            connection.deadline = Some(self.silence.deadline(now, &connection.pending));
+            self.silence.handle_heard(now, connection.is_ready);
         }
     }
 
@@ -341,8 +344,9 @@ impl Link {
             .pop_front()
             .ok_or("received a response without a request")?;
         let has_more = !connection.pending.is_empty();
-        let limit = ANSWER_TIMEOUT + self.patience;
-        connection.deadline = has_more.then(|| now.monotonic + limit);
+        self.silence.handle_heard(now, connection.is_ready);
+        self.silence.handle_response(now, &pending);
+        connection.deadline = has_more.then(|| self.silence.deadline(now, &connection.pending));
         if !has_more {
             connection.sending_until = Duration::ZERO;
         }
@@ -409,9 +413,10 @@ impl Link {
     }
 
     /// Requests may go to the broker from now on.
-    fn handle_ready(&mut self, id: ConnectionId) {
-        if let Some(connection) = self.connections.get_mut(&id) {
+    fn handle_ready(&mut self, now: &Now, id: ConnectionId) {
+        if let Some(connection) = self.connections.get_mut(&id).filter(|one| !one.is_ready) {
             connection.is_ready = true;
+            self.silence.handle_heard(now, true);
             self.connects += 1;
             if let Some(dial) = self.dials.get_mut(&connection.address) {
                 dial.backoff.reset();
@@ -583,13 +588,17 @@ impl Link {
             }
         };
         connection.next_correlation_id = correlation_id.wrapping_add(1);
-        connection.deadline = Some(now.monotonic + ANSWER_TIMEOUT + self.patience);
         connection.pending.push_back(Pending {
             correlation_id,
             api: Q::API.key,
             version,
             purpose,
+            sent_at: now.monotonic,
         });
+        // A later request gives the first one no more time.
+        if connection.pending.len() == 1 {
+            connection.deadline = Some(self.silence.deadline(now, &connection.pending));
+        }
         let size = u64::try_from(frame.byte_count()).unwrap_or(0);
         self.sent_bytes = self.sent_bytes.saturating_add(size);
         self.outputs.push_back(Output::Send {
@@ -612,16 +621,18 @@ impl Link {
         connections.any(|one| one.sending_until > now.monotonic)
     }
 
-    /// Connections whose time is over.
-    pub(crate) fn overdue(&self, now: &Now) -> Vec<ConnectionId> {
+    /// Connections whose time is over; the caller closes them.
+    pub(crate) fn overdue(&mut self, now: &Now) -> Vec<ConnectionId> {
         let is_over = |connection: &Connection| {
             let deadline = connection.deadline();
             deadline.is_some_and(|deadline| deadline <= now.monotonic)
         };
         let all = self.connections.iter();
-        all.filter(|(_, connection)| is_over(connection))
-            .map(|(id, _)| *id)
-            .collect()
+        let overdue = all.filter(|(_, connection)| is_over(connection));
+        if overdue.clone().any(|(_, one)| !one.pending.is_empty()) {
+            self.silence.handle_timeout();
+        }
+        overdue.map(|(id, _)| *id).collect()
     }
 
     /// Every connection.

@@ -32,6 +32,8 @@ mod drive;
 mod heartbeat;
 mod place;
 mod range;
+mod reach;
+mod replay;
 mod report;
 mod send;
 mod start;
@@ -240,6 +242,9 @@ impl Mirror {
             lane.priority = start.priority;
             lane.kind = start.kind;
             lane.take_over(start.own_offset, shared_end);
+            if let Some(replay) = start.replays.get(&number) {
+                lane.resume_replay(*replay);
+            }
             lane.marks = start.marks.get(&number).cloned().unwrap_or_default();
             lane.marks.begin(now, start.leader_epoch);
             lane.handle_source(

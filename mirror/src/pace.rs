@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::limits::{PACE_BYTES, PASSING_TIME, PASSING_TIME_URGENT};
+use crate::limits::{PACE_BYTES, PASSING_TIME, PASSING_TIME_URGENT, SLOWEST_LINK_BYTES};
 use crate::time::Now;
 
 /// A bound up to here begins anew after so many answers: it may be the centre that has become slow.
@@ -40,6 +40,8 @@ pub(crate) struct Passage {
     /// What had to pass until it was answered, with itself.
     until_answered: u64,
     sent_at: Duration,
+    /// Time that those bytes may take, by what the link has carried so far.
+    pub(crate) expected_time: Duration,
 }
 
 impl Pace {
@@ -85,7 +87,10 @@ impl Pace {
     /// A request leaves.
     pub(crate) fn handle_sent(&mut self, now: &Now, bytes: u64) -> Passage {
         self.under_way = self.under_way.saturating_add(bytes);
+        let rate = self.bytes_max.div_euclid(self.passing_time().as_secs());
+        let seconds = self.under_way.div_euclid(rate.max(SLOWEST_LINK_BYTES));
         Passage {
+            expected_time: Duration::from_secs(seconds),
             bytes,
             until_answered: self.under_way,
             sent_at: now.monotonic,

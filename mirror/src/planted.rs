@@ -26,6 +26,10 @@ pub enum Bug {
     SkipsBacklogSearch,
     /// The backlog of a deleted topic is not counted.
     DeletedBacklogNotCounted,
+    /// A replay builds batches before its request is marked as rewound.
+    SendsBeforeRewindIsMarked,
+    /// A replay keeps the offset at the target from before the centre lost its records.
+    ReplayKeepsTargetOffset,
     /// A wildcard matches the topic of a schema registry.
     WildcardMatchesSchemas,
     /// The downlink continues at its offset without checking the record before it.

@@ -21,6 +21,7 @@ mod found;
 mod keeper;
 mod key;
 mod marks;
+mod replay;
 mod usage;
 
 pub use cursor::{Anchor, Cursor, Identity};
@@ -31,6 +32,7 @@ pub use keeper::{
 use key::{KIND_DOWNLINK, KIND_LANE, KIND_MARKS};
 pub use key::{LaneKey, StateKey};
 pub use marks::Marks;
+pub use replay::Replay;
 
 /// Version of keys and values.
 const VERSION: u8 = 1;

@@ -100,6 +100,19 @@ pub struct LaneStatus {
     pub possible_duplicates: u64,
     /// What keeps it, if something does.
     pub fault: Option<String>,
+    /// A replay that is not complete.
+    pub replay: Option<ReplayStatus>,
+}
+
+/// How far the replay of a lane is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplayStatus {
+    /// First offset that is sent again.
+    pub first_offset: i64,
+    /// First offset that the centre has not acknowledged again.
+    pub next_offset: i64,
+    /// Exclusive end of the offsets that had been sent before.
+    pub end_offset: i64,
 }
 
 impl LaneStatus {

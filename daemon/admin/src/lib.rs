@@ -12,6 +12,7 @@ pub mod degraded;
 mod group_lag;
 mod limits;
 mod listener;
+mod mirror_replay;
 mod mirrors;
 mod moves;
 mod mqtt;
@@ -120,6 +121,10 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
         .route("/mirrors/{name}/resume", post(mirrors::resume))
         .route("/mirrors/{name}/retry", post(mirrors::retry))
         .route("/mirrors/{name}/retry/{topic}", post(mirrors::retry_topic))
+        .route(
+            "/mirrors/{name}/replay/{topic}",
+            post(mirror_replay::replay),
+        )
         .route(
             "/transforms",
             get(transforms::list).post(transforms::deploy),

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::Admin;
 
 /// An HTTP status and a line.
-type Refusal = (StatusCode, String);
+pub(super) type Refusal = (StatusCode, String);
 
 /// Everything about all mirrors, of all nodes.
 pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
@@ -112,7 +112,7 @@ async fn retry_on(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, Refusal> {
     control::retry(shard, retry).await.map_err(unavailable)
 }
 
-fn check_known(shard: &Shard, name: &str) -> Result<(), Refusal> {
+pub(super) fn check_known(shard: &Shard, name: &str) -> Result<(), Refusal> {
     if shard.config().mirrors.iter().any(|one| one.name == name) {
         return Ok(());
     }

@@ -41,7 +41,7 @@ pub(crate) struct DownlinkRunner {
     uplink: Rc<Runner>,
     downlink: RefCell<Downlink>,
     links: Links,
-    sources: Sources,
+    pub(super) sources: Sources,
     /// Memory of answers whose records are not appended yet.
     reserved: RefCell<Vec<Reservation>>,
     /// Bytes of the link that the way up has counted.
@@ -67,6 +67,11 @@ impl DownlinkRunner {
             is_draining: Cell::new(false),
             timer_changed: Notify::default(),
         })
+    }
+
+    /// Whether it has partitions to fill, and no connection.
+    pub(super) fn is_cut_off(&self) -> bool {
+        !self.sources.is_empty() && !self.downlink.borrow().is_connected()
     }
 
     pub(super) fn status(&self) -> DownlinkStatus {

@@ -66,6 +66,7 @@ impl Runner {
             kind,
             progress: claimed.progress,
             marks: claimed.marks,
+            replays: claimed.replays,
             ..SourceStart::default()
         };
         Some(start.with_epoch_ends(|epoch| source.end_of_epoch(epoch)))

@@ -12,11 +12,13 @@ pub mod control;
 mod downlink;
 mod fleet;
 mod forward;
+mod handover;
 mod holds;
 pub(crate) mod limits;
 mod lookup;
 pub(crate) mod metrics;
 mod naming;
+pub mod replay;
 mod replies;
 pub mod report;
 pub mod retry;
@@ -68,6 +70,8 @@ pub(crate) struct MirrorReport {
     pub(crate) lag_bytes: u64,
     /// Dead letters that were queued to be sent again since the start.
     pub(crate) retried_letters: u64,
+    /// Leaderships that were handed to a node with an uplink since the start.
+    pub(crate) handovers: u64,
 }
 
 /// The mirrors of a shard.
@@ -87,6 +91,8 @@ impl Service for MirrorService {
         state::serve(shard);
         control::serve(shard);
         replies::serve(shard);
+        replay::serve(shard);
+        handover::serve(shard);
         drop(monoio::spawn(Self::run(Rc::clone(shard))));
     }
 
@@ -107,6 +113,10 @@ impl Service for MirrorService {
         if &**partition.topic() == MIRROR_TOPIC {
             self.state.resign();
         }
+    }
+
+    fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
+        self.may_return(shard, partition, node)
     }
 
     /// A downlink creates its topic again once it sees that the partitions are gone.
@@ -144,14 +154,15 @@ impl MirrorService {
                         runner.input(|mirror, now| mirror.handle_paused(now, true));
                     }
                     drop(monoio::spawn(Rc::clone(&runner).run_timers()));
-                    if shard.is_clustered() {
-                        drop(monoio::spawn(poll(Rc::clone(&shard), Rc::clone(&runner))));
-                    }
                     if let Some(interval) = config.status_interval.filter(|_| shard.id() == 0) {
                         let reports = fleet::run(Rc::clone(&shard), Rc::clone(&runner), interval);
                         drop(monoio::spawn(reports));
                     }
                     service.start_downlink(&shard, &runner, spelling, is_paused);
+                    if shard.is_clustered() {
+                        drop(monoio::spawn(poll(Rc::clone(&shard), Rc::clone(&runner))));
+                        drop(monoio::spawn(handover::run(Rc::clone(&runner))));
+                    }
                     service.runners.borrow_mut().push(runner);
                 }
                 Err(reason) => error!(mirror = %config.name, reason, "failed to start a mirror"),
@@ -286,6 +297,13 @@ impl MirrorService {
                 downlink.fill(&partition);
             }
         }
+    }
+
+    /// The mirror of this name, once it has started.
+    fn runner(&self, name: &str) -> Option<Rc<Runner>> {
+        let runners = self.runners.borrow();
+        let found = runners.iter().find(|one| one.config().name == name);
+        found.cloned()
     }
 
     /// What there is to say of every mirror of this shard.

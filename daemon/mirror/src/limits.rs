@@ -70,3 +70,9 @@ pub(crate) const MIRROR_TOKEN_RETRY: Duration = Duration::from_secs(2);
 /// Time that the operator's request waits for a mirror that is still loading its state; it is then
 /// refused. Below the admin API's own timeout.
 pub(crate) const MIRROR_LOADING_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Pause between two looks at an uplink that is being checked for another node.
+pub(crate) const MIRROR_LINK_CHECK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Time for the leader of a partition to store a replay; below the admin API's own timeout.
+pub(crate) const MIRROR_REPLAY_TIMEOUT: Duration = Duration::from_secs(4);

@@ -46,6 +46,8 @@ fn collect(collector: &mut Collector, report: &MirrorReport, now_ms: i64) {
         (&GAPS, sum(status, |lane| lane.gaps)),
         (&DEAD_LETTERS, sum(status, |lane| lane.dead_letters)),
         (&RETRIED, report.retried_letters),
+        (&HANDOVERS, report.handovers),
+        (&REPLAY, sum(status, replay_records_left)),
         (&DUPLICATES, sum(status, |lane| lane.possible_duplicates)),
         (&LAG, lag_records(status)),
         (&LAG_BYTES, report.lag_bytes),
@@ -105,6 +107,13 @@ fn sum(status: &MirrorStatus, of: impl Fn(&LaneStatus) -> u64) -> u64 {
     status.lanes.iter().map(of).sum()
 }
 
+fn replay_records_left(lane: &LaneStatus) -> u64 {
+    let left = lane
+        .replay
+        .map_or(0, |one| one.end_offset - one.next_offset);
+    u64::try_from(left).unwrap_or(0)
+}
+
 /// Records that the centre does not have.
 pub(crate) fn lag_records(status: &MirrorStatus) -> u64 {
     sum(status, LaneStatus::lag_records)
@@ -159,6 +168,8 @@ families! {
     GAPS Counter "sluice_mirror_gaps_total" "Gaps announced to the centre.";
     DEAD_LETTERS Counter "sluice_mirror_dead_letters_total" "Records written to a dead-letter topic because they could not be delivered.";
     RETRIED Counter "sluice_mirror_dead_letters_retried_total" "Dead letters that were queued to be sent again.";
+    HANDOVERS Counter "sluice_mirror_handovers_total" "Leaderships that this node handed over because it had no uplink.";
+    REPLAY Gauge "sluice_mirror_replay_remaining_records" "Records that a replay has yet to send again.";
     DUPLICATES Counter "sluice_mirror_possible_duplicate_batches_total" "Batches that may be duplicated at the centre.";
     LAG Gauge "sluice_mirror_lag_records" "Records that the centre does not have yet.";
     LAG_BYTES Gauge "sluice_mirror_lag_bytes" "Stored bytes of records that the centre does not have yet.";

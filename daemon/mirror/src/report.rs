@@ -264,6 +264,11 @@ fn lane_json(lane: &LaneStatus) -> Value {
         "mirrored_records": lane.mirrored_records,
         "missing_records": lane.missing_records,
         "fault": lane.fault,
+        "replay": lane.replay.map(|replay| json!({
+            "first_offset": replay.first_offset,
+            "next_offset": replay.next_offset,
+            "end_offset": replay.end_offset,
+        })),
     })
 }
 

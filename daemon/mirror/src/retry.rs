@@ -56,11 +56,7 @@ impl MirrorService {
     ///
     /// Errors: why not, for the operator.
     pub(super) async fn retry(&self, shard: &Rc<Shard>, retry: &Retry) -> Result<Retried, String> {
-        let runner = wait_for_loading(|| {
-            let runners = self.runners.borrow();
-            let runner = runners.iter().find(|one| one.config().name == retry.mirror);
-            runner.cloned()
-        });
+        let runner = wait_for_loading(|| self.runner(&retry.mirror));
         let runner = runner.await.ok_or("the mirror has not started yet")?;
         let mut retried = Retried::default();
         for partition in shard.state().partitions().all() {
@@ -179,7 +175,7 @@ impl Runner {
 }
 
 /// Waits for state that a shard loads in the background after a start or a new leadership.
-async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Option<T> {
+pub(super) async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Option<T> {
     let polling = async {
         loop {
             match loaded() {

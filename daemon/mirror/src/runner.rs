@@ -14,6 +14,7 @@ use config::mirror::MirrorConfig;
 use config::security::Security;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
+use mirror::handover::Handover;
 use mirror::{
     Claimed, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
     StateResponse,
@@ -49,6 +50,9 @@ pub(crate) struct Runner {
     /// By the id of each dead-letter topic that this shard leads and has claimed.
     pub(super) retries: RefCell<BTreeMap<Uuid, Rc<Retries>>>,
     pub(super) retried_letters: Cell<u64>,
+    pub(super) handover: RefCell<Handover>,
+    /// Leaderships that were handed to a node with an uplink.
+    pub(super) handovers: Cell<u64>,
     is_draining: Cell<bool>,
     /// At the last input: whether the wall clock was set, and its distance to the monotonic one.
     clock: Cell<Option<(bool, i64)>>,
@@ -77,6 +81,8 @@ impl Runner {
             sources: Sources::default(),
             retries: RefCell::default(),
             retried_letters: Cell::new(0),
+            handover: RefCell::default(),
+            handovers: Cell::new(0),
             is_draining: Cell::new(false),
             clock: Cell::default(),
             has_told_mappings: Cell::new(false),
@@ -123,6 +129,7 @@ impl Runner {
             kept_bytes: u64::try_from(mirror.kept_bytes()).unwrap_or(u64::MAX),
             lag_bytes: self.lag_bytes(&mirror),
             retried_letters: self.retried_letters.get(),
+            handovers: self.handovers.get(),
         }
     }
 
@@ -165,6 +172,11 @@ impl Runner {
     /// Until when the link may not be used, if it may not.
     pub(super) fn gate(&self, now: &Now) -> Option<Duration> {
         self.mirror.borrow().closed_until(now)
+    }
+
+    /// Reads something of the mirror.
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&Mirror, &Now) -> T) -> T {
+        read(&self.mirror.borrow(), &now(&self.shard))
     }
 
     /// Gives the mirror an input and does what follows.

@@ -113,6 +113,17 @@ impl Sources {
         sources.get(&key).filter(|one| one.is_active.get()).cloned()
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
+    }
+
+    /// The partitions of the active sources.
+    pub(super) fn partitions(&self) -> Vec<Rc<Partition>> {
+        let sources = self.0.borrow();
+        let active = sources.values().filter(|one| one.is_active.get());
+        active.map(|one| Rc::clone(&one.partition)).collect()
+    }
+
     /// The sum of a number over the active sources.
     pub(super) fn sum(&self, of_source: impl Fn(&Source) -> Option<u64>) -> u64 {
         let sources = self.0.borrow();

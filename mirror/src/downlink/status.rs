@@ -80,6 +80,12 @@ impl InletStatus {
 }
 
 impl Downlink {
+    /// Whether a broker of the centre is connected.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.link.is_up()
+    }
+
     /// Everything that an operator may want to know.
     #[must_use]
     pub fn status(&self) -> DownlinkStatus {

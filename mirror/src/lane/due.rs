@@ -13,7 +13,7 @@ use crate::time::Now;
 impl Lane {
     /// The progress to write down now, if it is time.
     pub(crate) fn poll_write(&mut self, now: &Now) -> Option<u64> {
-        let must_wait = self.writing.is_some() || self.write_not_before > now.monotonic;
+        let must_wait = self.is_writing() || self.write_not_before > now.monotonic;
         if must_wait || self.written == self.version {
             return None;
         }
@@ -33,7 +33,7 @@ impl Lane {
     /// A write ended; a failed one is tried again after a pause.
     pub(crate) fn handle_written(&mut self, now: &Now, is_durable: bool) {
         let Some((version, cursor)) = self.writing.take() else {
-            return;
+            return self.handle_replay_written(now, is_durable);
         };
         if is_durable {
             self.written = version;
@@ -49,7 +49,8 @@ impl Lane {
 
     /// First offset that a crash may need: nothing from here on may be removed.
     pub(crate) fn hold_from(&self) -> i64 {
-        self.persisted_cursor
+        let replayed = self.replay_hold().unwrap_or(i64::MAX);
+        self.persisted_cursor.min(replayed)
     }
 
     /// First offset that was mirrored less than `keep` ago, or that a crash may need.

@@ -114,7 +114,9 @@ impl Lane {
     /// there is one: the centre would not recognise what another copy has sent of it.
     pub(crate) fn begin_search(&mut self) -> bool {
         let has_backlog = self.batches.is_empty() && self.waits_from() < self.own_offset;
-        if !has_backlog || self.inheritance.is_searched || planted!(SkipsBacklogSearch) {
+        // The target is expected to have records of a replay.
+        let is_searched = self.inheritance.is_searched || self.replay().is_some();
+        if !has_backlog || is_searched || planted!(SkipsBacklogSearch) {
             return false;
         }
         self.phase = Phase::Checking(Tail::of_backlog(&self.progress));

@@ -38,6 +38,7 @@ impl Lane {
             && !self.has_failed()
             && !self.has_passed_over()
             && !self.has_spent_producer()
+            && !self.awaits_rewind()
     }
 
     /// Records that need no sending were seen behind the last batch. Before more is read it must

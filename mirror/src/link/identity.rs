@@ -101,7 +101,7 @@ impl Link {
             self.metadata.mark_stale();
         }
         self.clusters.centre = Some(found.to_owned());
-        self.handle_ready(id);
+        self.handle_ready(now, id);
         Ok(())
     }
 

@@ -74,6 +74,11 @@ impl Mirror {
     }
 
     fn write_lane(&mut self, now: &Now, lane: &mut Lane) {
+        lane.advance_replay(now);
+        if let Some(replay) = lane.poll_replay_write(now) {
+            let key = StateKey::Replay(self.options.name.clone(), lane.key);
+            self.write(Some(lane.key), &key, replay.encode());
+        }
         if lane.poll_write(now).is_some() {
             let key = StateKey::Lane(self.options.name.clone(), lane.key);
             self.write(Some(lane.key), &key, lane.progress.encode());

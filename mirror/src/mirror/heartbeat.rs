@@ -49,6 +49,10 @@ pub(super) struct Heartbeat {
 }
 
 impl Heartbeat {
+    pub(super) fn is_pending(&self) -> bool {
+        self.waiting.is_some() || self.sent.is_some()
+    }
+
     pub(super) fn wants_link(&self) -> bool {
         self.waiting.is_some() && self.retry_at.is_none()
     }

@@ -2,7 +2,7 @@
 
 use super::Mirror;
 use crate::lane::Lane;
-use crate::status::{LaneStatus, LinkState, MirrorStatus};
+use crate::status::{LaneStatus, LinkState, MirrorStatus, ReplayStatus};
 
 impl Mirror {
     /// Everything that an operator may want to know.
@@ -12,10 +12,11 @@ impl Mirror {
         counters.sent_bytes = self.link.sent_bytes;
         counters.received_bytes = self.link.received_bytes;
         counters.connects = self.link.connects;
+        let link_fault = self.link.last_fault.clone().filter(|_| self.needs_link());
         MirrorStatus {
             name: self.options.name.clone(),
             link: self.link_state(),
-            link_fault: self.link.last_fault.clone().or_else(|| self.first_fault()),
+            link_fault: link_fault.or_else(|| self.first_fault()),
             limits_reached: self.link.warnings.limits_reached.clone(),
             counters,
             deleted_records: self.deleted_records,
@@ -33,10 +34,15 @@ impl Mirror {
         match self.is_wanted() {
             true if is_shut => LinkState::Waiting,
             _ if self.link.is_up() => LinkState::Up,
-            _ if self.link.is_failing() => LinkState::Down,
+            _ if self.link.is_failing() && self.needs_link() => LinkState::Down,
             true => LinkState::Connecting,
             false => LinkState::Idle,
         }
+    }
+
+    /// False on a node that has handed all its partitions over: its missing uplink is no fault.
+    fn needs_link(&self) -> bool {
+        !self.lanes.is_empty() || !self.unplaced.is_empty() || self.heartbeat.is_pending()
     }
 
     /// Why some partition does not advance although the link works.
@@ -65,5 +71,13 @@ fn lane_status(lane: &Lane) -> LaneStatus {
         dead_letters: progress.dead_letters,
         possible_duplicates: progress.possible_duplicates,
         fault: lane.last_fault.clone(),
+        replay: lane.replay().map(|replay| ReplayStatus {
+            first_offset: replay.first_offset,
+            next_offset: match lane.awaits_rewind() {
+                true => replay.first_offset,
+                false => lane.waits_from().max(replay.first_offset),
+            },
+            end_offset: replay.end_offset,
+        }),
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::progress::{Marks, Progress};
+use crate::progress::{Marks, Progress, Replay};
 use crate::selection::SourceKind;
 
 /// A source partition to forward.
@@ -35,6 +35,8 @@ pub struct SourceStart {
     pub progress: BTreeMap<i32, Progress>,
     /// Marks of its lanes as they were written down.
     pub marks: BTreeMap<i32, Marks>,
+    /// The stored replays of its lanes.
+    pub replays: BTreeMap<i32, Replay>,
 }
 
 impl SourceStart {

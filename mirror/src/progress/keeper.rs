@@ -17,7 +17,7 @@ use kafka_lite::primitive::Uuid;
 use serde::{Deserialize, Serialize};
 
 use super::key::KIND_DOWNLINK;
-use super::{Cursor, Found, LaneKey, Marks, Progress, ProgressTable, StateKey, VERSION};
+use super::{Cursor, Found, LaneKey, Marks, Progress, ProgressTable, Replay, StateKey, VERSION};
 use crate::limits::ACTIVE_WRITER_TIMEOUT;
 use crate::naming::SiteSpelling;
 use crate::output::SourceKey;
@@ -253,6 +253,10 @@ impl StateKeeper {
                 let epoch = Marks::decode(value).map(|one| one.leader_epoch);
                 (mirror, epoch.map(|epoch| (lane.source, epoch)))
             }
+            Ok(StateKey::Replay(mirror, lane)) => {
+                let epoch = Replay::decode(value).map(|one| one.leader_epoch);
+                (mirror, epoch.map(|epoch| (lane.source, epoch)))
+            }
             Ok(StateKey::Downlink(mirror, _, partition)) => {
                 let writer = Cursor::decode(value).map(|cursor| {
                     let source = source_key((cursor.local_topic_id.0, partition));
@@ -286,6 +290,7 @@ impl StateKeeper {
         let of_lanes = [
             StateKey::Lane(name(), first),
             StateKey::Marks(name(), first),
+            StateKey::Replay(name(), first),
         ];
         let of_lanes = of_lanes.into_iter().flat_map(|key| {
             let mut prefix = key.encode();
@@ -364,6 +369,8 @@ pub struct Claimed {
     pub progress: BTreeMap<i32, Progress>,
     /// By lane.
     pub marks: BTreeMap<i32, Marks>,
+    /// By lane.
+    pub replays: BTreeMap<i32, Replay>,
     /// For a dead-letter topic: the offset below which it is to be sent again.
     pub retry_end: Option<i64>,
     /// For a partition that a downlink fills.
@@ -402,6 +409,9 @@ impl Claimed {
             let marks = Marks::decode(value);
             let marks = marks.map_err(|one| failed("the retention marks of a partition", &one))?;
             self.marks.insert(lane.lane, marks);
+        } else if let StateKey::Replay(_, lane) = key {
+            let replay = Replay::decode(value).map_err(|one| failed("a replay request", &one))?;
+            self.replays.insert(lane.lane, replay);
         } else if let StateKey::Downlink(..) = key {
             let cursor = Cursor::decode(value).map_err(|one| failed("a downlink cursor", &one))?;
             self.cursor = Some(cursor);

@@ -18,6 +18,7 @@ const KIND_RETRY: u8 = 6;
 const KIND_SPELLING: u8 = 7;
 const KIND_CLAIM: u8 = 8;
 const KIND_NODE_USAGE: u8 = 9;
+const KIND_REPLAY: u8 = 10;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +52,8 @@ pub enum StateKey {
     Claim(String, SourceKey),
     /// Bytes that a node and shard of a cluster has sent for this mirror in a month.
     NodeUsage(String, i32, u16),
+    /// The latest replay of a lane of this mirror.
+    Replay(String, LaneKey),
 }
 
 impl LaneKey {
@@ -102,6 +105,11 @@ impl StateKey {
             }
             Self::Marks(mirror, lane) => {
                 out.number(&[KIND_MARKS]);
+                out.text(mirror);
+                lane.encode(&mut out);
+            }
+            Self::Replay(mirror, lane) => {
+                out.number(&[KIND_REPLAY]);
                 out.text(mirror);
                 lane.encode(&mut out);
             }
@@ -163,6 +171,7 @@ impl StateKey {
         let key = match kind {
             KIND_LANE => Self::Lane(mirror, LaneKey::decode(&mut reader)?),
             KIND_MARKS => Self::Marks(mirror, LaneKey::decode(&mut reader)?),
+            KIND_REPLAY => Self::Replay(mirror, LaneKey::decode(&mut reader)?),
             KIND_CONTROL => Self::Control(mirror),
             KIND_USAGE => Self::Usage(mirror, u16::from_be_bytes(reader.take("shard")?)),
             KIND_DOWNLINK => {
@@ -208,6 +217,7 @@ mod tests {
         for key in [
             StateKey::Lane("m".to_owned(), lane),
             StateKey::Marks("m".to_owned(), lane),
+            StateKey::Replay("m".to_owned(), lane),
             StateKey::Control("m".to_owned()),
             StateKey::Retry("m".to_owned(), Uuid([2; 16])),
             StateKey::Usage("m".to_owned(), 3),

@@ -177,3 +177,54 @@ fn a_link_that_was_shut_by_its_windows_is_not_taken_for_a_dead_one() {
     );
     assert_eq!(seen, (20, 1, 0));
 }
+
+#[test]
+fn a_connection_that_carries_nothing_is_given_up_within_40_seconds() {
+    let mut world = World::new(13, 1, Weather::CALM, |_| {});
+    world.append(0, 10);
+    world.run_until(10_000);
+    world.is_silent = true;
+    // Further requests do not put the timeout off.
+    for turn in 1..=5 {
+        world.append(0, 10);
+        world.run_until(10_000 + turn * 8_000);
+    }
+    assert_eq!(world.mirror.status().link, LinkState::Down);
+    assert!(world.mirror.is_cut_off(&world.now()));
+    world.is_silent = false;
+    world.finish(200_000);
+    assert_eq!(world.judge(&BTreeSet::new()), 60);
+}
+
+#[test]
+fn a_link_that_is_slower_than_the_first_timeout_still_delivers() {
+    let mut world = World::new(14, 1, Weather::CALM, |options| {
+        options.compression = kafka_lite::record_batch::Compression::None;
+    });
+    world.append(0, 10);
+    world.run_until(10_000);
+    // A batch takes two minutes.
+    world.weather.bytes_per_second = 70;
+    world.append(0, 60);
+    world.finish(3_600_000);
+    assert_eq!(world.judge(&BTreeSet::new()), 70);
+    assert!(world.mirror.status().counters.connects <= 4);
+}
+
+#[test]
+fn an_uplink_is_checked_on_request_and_an_idle_connection_proves_nothing() {
+    let mut world = World::new(15, 1, Weather::CALM, |_| {});
+    let check = |world: &mut World| {
+        world.run_until(world.now_ms + 60_000);
+        let now = world.now();
+        assert!(!world.mirror.has_uplink(&now));
+        world.mirror.check_uplink(&now);
+        world.carry_out();
+        world.run_until(world.now_ms + 1_000);
+        world.mirror.has_uplink(&world.now())
+    };
+    assert!(check(&mut world) && check(&mut world));
+    assert_eq!(world.mirror.status().counters.connects, 1);
+    world.is_silent = true;
+    assert!(!check(&mut world));
+}

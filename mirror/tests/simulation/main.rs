@@ -23,6 +23,7 @@ mod origin;
 mod past;
 mod random;
 mod refusal;
+mod replay;
 mod replication;
 mod retention;
 mod scan;

@@ -131,6 +131,10 @@ pub(crate) struct World {
     pub(crate) kept_bytes_most: usize,
     /// The most records in an append of [`World::start_appends`].
     pub(crate) append_records_max: u64,
+    /// Connections stay open, and what is sent on them is lost.
+    pub(crate) is_silent: bool,
+    /// Whether the write of a key to the journal fails.
+    pub(crate) fails_write: fn(&[u8]) -> bool,
 }
 
 impl World {
@@ -184,6 +188,8 @@ impl World {
             is_synchronised: true,
             kept_bytes_most: 0,
             append_records_max: 40,
+            is_silent: false,
+            fails_write: |_| false,
         };
         for partition in 0..partitions {
             world.sources.insert(
@@ -247,6 +253,7 @@ impl World {
         for partition in 0..partitions {
             let source = &self.sources[&partition];
             let (mut progress, mut marks) = (BTreeMap::new(), BTreeMap::new());
+            let mut replays = BTreeMap::new();
             for (key, value) in &self.journal {
                 match StateKey::decode(key) {
                     Ok(StateKey::Lane(_, lane)) if lane.source == Self::key(partition) => {
@@ -254,6 +261,9 @@ impl World {
                     }
                     Ok(StateKey::Marks(_, lane)) if lane.source == Self::key(partition) => {
                         marks.insert(lane.lane, Marks::decode(value).expect("marks"));
+                    }
+                    Ok(StateKey::Replay(_, lane)) if lane.source == Self::key(partition) => {
+                        replays.insert(lane.lane, mirror::Replay::decode(value).expect("a replay"));
                     }
                     _ => {}
                 }
@@ -268,6 +278,7 @@ impl World {
                 priority: u8::try_from(partition).expect("few") & 1,
                 progress,
                 marks,
+                replays,
                 ..SourceStart::default()
             };
             let start = start.with_epoch_ends(|epoch| source.stored.end_of(epoch));
@@ -278,7 +289,7 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self) {
+    pub(crate) fn carry_out(&mut self) {
         while let Some(output) = self.mirror.poll_output() {
             self.carry_out_one(output);
         }
@@ -333,9 +344,9 @@ impl World {
                     Event::Written {
                         life,
                         lane,
+                        is_applied: !(self.fails_write)(&key),
                         key,
                         value,
-                        is_applied: true,
                     },
                 );
             }
@@ -348,7 +359,7 @@ impl World {
 
     /// Sends a frame on its way; frames of one direction keep their order.
     fn travel(&mut self, connection: ConnectionId, to_centre: bool, frame: Vec<u8>) {
-        if !self.open.contains(&connection) {
+        if !self.open.contains(&connection) || self.is_silent {
             return;
         }
         let way = (self.life, connection, to_centre);

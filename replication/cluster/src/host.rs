@@ -74,6 +74,11 @@ pub trait Observer {
     fn hold_from(&self) -> Option<i64> {
         None
     }
+
+    /// Whether the leadership may return by itself to `node`, its preferred replica.
+    fn may_return_to(&self, _node: NodeId) -> bool {
+        true
+    }
 }
 
 /// What a replica reports. Gained and lost leaderships alternate.

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
+use super::mirror_replay::{self, ReplayArguments};
 use super::output::{Format, Output, Report, Table};
 
 const EXAMPLES: &str = "\
@@ -13,7 +14,8 @@ Examples:
   sluice mirror status
   sluice mirror status --output json
   sluice mirror pause headquarters
-  sluice mirror retry headquarters --topic images";
+  sluice mirror retry headquarters --topic images
+  sluice mirror replay headquarters --topic sensors --from -2h";
 
 /// What is shown of a mirror.
 const MIRROR_HEADINGS: &[&str] = &[
@@ -105,6 +107,8 @@ pub enum MirrorCommand {
     Resume(NameArguments),
     /// Send dead letters again, after the cause of their rejection is fixed
     Retry(RetryArguments),
+    /// Send a topic again from a time or offset, after the remote cluster has lost records
+    Replay(ReplayArguments),
 }
 
 /// Arguments of commands that print.
@@ -149,7 +153,7 @@ pub struct RetryArguments {
     output: Format,
 }
 
-fn topic_name(text: &str) -> Result<String, String> {
+pub(super) fn topic_name(text: &str) -> Result<String, String> {
     let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     match !text.is_empty() && text.chars().all(is_legal) {
         true => Ok(text.to_owned()),
@@ -157,7 +161,7 @@ fn topic_name(text: &str) -> Result<String, String> {
     }
 }
 
-fn mirror_name(text: &str) -> Result<String, String> {
+pub(super) fn mirror_name(text: &str) -> Result<String, String> {
     name(text).map_err(Option::unwrap_or_default)
 }
 
@@ -169,6 +173,7 @@ impl MirrorCommand {
             Self::Pause(arguments) => arguments.set("pause"),
             Self::Resume(arguments) => arguments.set("resume"),
             Self::Retry(arguments) => arguments.retry(),
+            Self::Replay(arguments) => arguments.run(),
         }
     }
 }
@@ -218,6 +223,10 @@ impl TableArguments {
         report = report
             .table("MIRRORS", mirrors.fitted(1))
             .table("PARTITIONS", partitions.fitted(3));
+        let replays = mirror_replay::table(&status);
+        if !replays.is_empty() {
+            report = report.table("REPLAYS", replays.fitted(3));
+        }
         if !downlinks.is_empty() {
             report = report
                 .table("DOWNLINKS", downlinks.fitted(1))

@@ -20,6 +20,7 @@ mod habit;
 mod interrupt;
 mod login;
 pub mod mirror;
+mod mirror_replay;
 pub mod mqtt;
 mod output;
 pub mod produce;

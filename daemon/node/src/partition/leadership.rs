@@ -9,6 +9,20 @@ use crate::shard::Shard;
 use crate::shard::service::Loading;
 
 impl Partition {
+    /// Whether `node` could take this leadership over now.
+    pub fn can_hand_over_to(&self, node: i32) -> bool {
+        let is_node = |other: replication::NodeId| other.0.cast_signed() == node;
+        self.replica().undrained_successor(is_node).is_some()
+    }
+
+    /// Starts to transfer this leadership to the best of `nodes`, and returns it.
+    pub fn hand_over_to(&self, nodes: &[i32]) -> Option<i32> {
+        let replica = self.replica();
+        let heir = replica.undrained_successor(|node| nodes.contains(&node.0.cast_signed()))?;
+        replica.transfer_leadership(heir).ok()?;
+        Some(heir.0.cast_signed())
+    }
+
     /// The current leadership of this replica.
     pub fn leadership(&self) -> Option<Leadership> {
         self.replica.leadership()

@@ -86,6 +86,13 @@ impl Observer for Partition {
         crate::housekeeping::holds::hold_from(&*self.shard.upgrade()?, self)
     }
 
+    fn may_return_to(&self, node: replication::NodeId) -> bool {
+        self.shard.upgrade().is_none_or(|shard| {
+            let mut services = shard.services();
+            services.all(|one| one.may_return_leadership(&shard, self, node.0.cast_signed()))
+        })
+    }
+
     fn handle_event(&self, event: Event) {
         match event {
             Event::Readable => {}

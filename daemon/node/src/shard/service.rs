@@ -60,6 +60,11 @@ pub trait Service: 'static {
     /// be running.
     fn handle_leadership_lost(&self, _shard: &Rc<Shard>, _partition: &Partition) {}
 
+    /// Whether a leadership may return by itself to `node`, the preferred leader.
+    fn may_return_leadership(&self, _shard: &Shard, _partition: &Partition, _node: i32) -> bool {
+        true
+    }
+
     /// A topic was created, or has more partitions.
     fn handle_topic_created(&self, _shard: &Rc<Shard>, _topic: &Arc<Topic>) {}
 

@@ -242,6 +242,15 @@ impl<H: Host> Replica<H> {
 
     /// The voter that would best take over from this leader.
     pub(crate) fn successor(&self) -> Option<NodeId> {
+        self.successor_among(|_| true)
+    }
+
+    /// The best successor that `is_eligible` accepts, unless it is drained.
+    pub fn undrained_successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        self.successor_among(|node| is_eligible(node) && !self.shared.is_drained(node))
+    }
+
+    fn successor_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let wanted = self.wanted.borrow();
         let mut best: Option<(bool, usize, NodeId)> = None;
         self.for_each_in_sync(|follower| {
@@ -249,7 +258,7 @@ impl<H: Host> Replica<H> {
             if follower.is_full || !self.shared.is_up(node) || self.shared.is_peer_draining(node) {
                 return;
             }
-            if self.shared.is_witness(node) || self.shared.is_standby(node) {
+            if self.shared.is_witness(node) || self.shared.is_standby(node) || !is_eligible(node) {
                 return;
             }
             let rank = wanted.voters.iter().position(|one| *one == node);
@@ -287,7 +296,8 @@ impl<H: Host> Replica<H> {
         let is_due = self.wanted.borrow().voters.first() == Some(&successor)
             && (leading.is_return_due
                 || has_lasted(leading.stable_since, delay)
-                    && has_lasted(self.shared.up_since(successor)?, delay));
+                    && has_lasted(self.shared.up_since(successor)?, delay)
+                    && (self.observer()).is_none_or(|one| one.may_return_to(successor)));
         is_due.then(|| {
             (leading.stable_since, leading.is_return_due) = (now, false);
             successor

@@ -1,0 +1,135 @@
+//! `POST /mirrors/NAME/replay/TOPIC?offset=N|timestamp=MS[&partition=N][&dry_run=true]`
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use mirror_service::replay::{self, PROTOCOL_VERSION, Queued, Replay, ReplayStart};
+use node::shard::Shard;
+use serde_json::{Value, json};
+
+use super::Admin;
+use super::mirrors::{Refusal, axum_json, check_known, failed};
+
+const USAGE: &str = "expected offset=N or timestamp=MS, and optionally partition=N and \
+                     dry_run=true, each once and not negative\n";
+
+#[derive(Clone, Copy)]
+struct Parameters {
+    from: ReplayStart,
+    partition: Option<i32>,
+    is_dry_run: bool,
+}
+
+impl Parameters {
+    fn parse(query: &str) -> Option<Self> {
+        let (mut from, mut partition, mut dry_run) = (None, None, None);
+        for pair in query.split('&') {
+            let (name, value) = pair.split_once('=')?;
+            let number = value.parse::<i64>().ok().filter(|number| *number >= 0);
+            let is_repeated = match name {
+                "offset" => from.replace(ReplayStart::Offset(number?)).is_some(),
+                "timestamp" => from.replace(ReplayStart::Timestamp(number?)).is_some(),
+                "partition" => partition.replace(i32::try_from(number?).ok()?).is_some(),
+                "dry_run" => dry_run.replace(value.parse().ok()?).is_some(),
+                _ => return None,
+            };
+            if is_repeated {
+                return None;
+            }
+        }
+        Some(Self {
+            from: from?,
+            partition,
+            is_dry_run: dry_run == Some(true),
+        })
+    }
+}
+
+/// Sends the records of a topic again.
+pub(super) async fn replay(
+    State(admin): State<Arc<Admin>>,
+    Path((name, topic)): Path<(String, String)>,
+    uri: Uri,
+) -> Response {
+    let Some(parameters) = uri.query().and_then(Parameters::parse) else {
+        return (StatusCode::BAD_REQUEST, USAGE).into_response();
+    };
+    let queued = admin.control.ask_async(0, move |shard| async move {
+        let requests = plan(&shard, &name, &topic, parameters)?;
+        let partitions = summarise(replay::queue(&shard, requests).await)?;
+        Ok::<_, Refusal>(json!({ "name": name, "topic": topic, "partitions": partitions }))
+    });
+    match queued.await {
+        Err(no_answer) => failed(&no_answer),
+        Ok(Err(refusal)) => refusal.into_response(),
+        Ok(Ok(body)) => axum_json(&body),
+    }
+}
+
+fn plan(
+    shard: &Rc<Shard>,
+    mirror: &str,
+    name: &str,
+    parameters: Parameters,
+) -> Result<Vec<Replay>, Refusal> {
+    check_known(shard, mirror)?;
+    let catalog = shard.catalog();
+    let missing = |what: String| (StatusCode::NOT_FOUND, format!("there is no {what}\n"));
+    let topic = (catalog.topic(name)).ok_or_else(|| missing(format!("topic {name}")))?;
+    let mut mirrors = shard.config().mirrors.iter();
+    if !mirrors.any(|one| one.name == mirror && one.priority_of(name).is_some()) {
+        let line = format!("mirror {mirror} does not forward topic {name}\n");
+        return Err((StatusCode::CONFLICT, line));
+    }
+    if shard.is_clustered() && catalog.protocol_version() < PROTOCOL_VERSION {
+        let line = "a replay needs this release on all nodes; finish the upgrade\n";
+        return Err((StatusCode::CONFLICT, line.to_owned()));
+    }
+    if let Some(index) = (parameters.partition).filter(|one| topic.partition(*one).is_none()) {
+        return Err(missing(format!("partition {index} of topic {name}")));
+    }
+    let request = |partition| Replay {
+        mirror: mirror.to_owned(),
+        topic_id: topic.topic_id,
+        partition,
+        from: parameters.from,
+        is_dry_run: parameters.is_dry_run,
+    };
+    let all = (0..).take(topic.partitions.len());
+    let wanted = all.filter(|index| parameters.partition.is_none_or(|only| only == *index));
+    Ok(wanted.map(request).collect())
+}
+
+/// One object for each partition, or the partitions that failed.
+fn summarise(outcomes: Vec<(i32, Result<Queued, String>)>) -> Result<Vec<Value>, Refusal> {
+    let (mut rows, mut failures, mut first_reason) = (Vec::new(), Vec::new(), None);
+    for (partition, outcome) in outcomes {
+        match outcome {
+            Ok(queued) => rows.push(json!({
+                "partition": partition,
+                "log_start_offset": queued.log_start_offset,
+                "first_offset": queued.first_offset,
+                "end_offset": queued.end_offset,
+                "records": queued.end_offset - queued.first_offset,
+                "bytes": queued.bytes,
+            })),
+            Err(reason) => {
+                failures.push(partition.to_string());
+                first_reason.get_or_insert(reason);
+            }
+        }
+    }
+    let Some(reason) = first_reason else {
+        return Ok(rows);
+    };
+    let line = format!(
+        "failed for partition {}: {reason}; {} other partitions succeeded, so repeat it with \
+         --partition (partition=N)\n",
+        failures.join(", "),
+        rows.len()
+    );
+    Err((StatusCode::SERVICE_UNAVAILABLE, line))
+}

@@ -1,0 +1,244 @@
+//! `sluice mirror replay`, and the progress of replays in `sluice mirror status`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::admin_client::{AdminOptions, cells};
+use super::client::CommandError;
+use super::mirror::{mirror_name, topic_name};
+use super::output::{Format, Output, Table};
+use super::progress::{size, write_to_terminal};
+use super::time::{now_ms, parse_time};
+
+const EXAMPLES: &str = "\
+Examples:
+  sluice mirror replay headquarters --topic sensors --from -2h --dry-run
+  sluice mirror replay headquarters --topic sensors --from 2026-11-23T10:00:00Z --wait
+  sluice mirror replay headquarters --topic sensors --partition 2 --from 15000";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An offset has fewer digits in practice, and seconds since 1970 have this many.
+const TIMESTAMP_DIGITS: usize = 10;
+
+const HEADINGS: &[&str] = &[
+    "PARTITION",
+    "LOG-START",
+    "FIRST-OFFSET",
+    "END-OFFSET",
+    "RECORDS",
+    "BYTES",
+];
+
+const FIELDS: &[&str] = &[
+    "partition",
+    "log_start_offset",
+    "first_offset",
+    "end_offset",
+    "records",
+    "bytes",
+];
+
+/// Arguments of `replay`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct ReplayArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Name of the mirror
+    #[arg(value_parser = mirror_name)]
+    name: String,
+    /// The local topic
+    #[arg(long, value_parser = topic_name)]
+    topic: String,
+    /// Where to start: an offset, `start`, or a time such as -2h or 2026-11-23T10:00:00Z
+    #[arg(long, value_name = "TIME|OFFSET", allow_hyphen_values = true, value_parser = start)]
+    from: String,
+    /// Only this partition
+    #[arg(long, value_parser = clap::value_parser!(i32).range(0..))]
+    partition: Option<i32>,
+    /// Only say how much would be sent
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    /// Show the progress until the remote cluster has acknowledged everything
+    #[arg(long)]
+    wait: bool,
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+/// The query parameter for `--from`.
+fn start(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    if ["start", "earliest", "beginning"].contains(&text) {
+        return Ok("offset=0".to_owned());
+    }
+    if let Some(offset) = text.strip_prefix("offset:") {
+        let offset = offset.parse::<i64>().ok().filter(|offset| *offset >= 0);
+        return Ok(format!(
+            "offset={}",
+            offset.ok_or("expected offset:NUMBER")?
+        ));
+    }
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return match text.len() < TIMESTAMP_DIGITS {
+            true => Ok(format!("offset={text}")),
+            false => Err(format!("write @{text} for a time, or offset:{text}")),
+        };
+    }
+    let timestamp = parse_time(text.strip_prefix('@').unwrap_or(text), now_ms())?;
+    Ok(format!("timestamp={timestamp}"))
+}
+
+impl ReplayArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let (name, topic) = (&self.name, &self.topic);
+        let mut path = format!("/mirrors/{name}/replay/{topic}?{}", self.from);
+        if let Some(partition) = self.partition {
+            let _infallible: std::fmt::Result = write!(path, "&partition={partition}");
+        }
+        if self.dry_run {
+            path += "&dry_run=true";
+        }
+        let response = self.admin.ask("POST", &path)?;
+        let response: Value = serde_json::from_str(&response).unwrap_or_default();
+        let (partitions, mut table) = (items(&response, "partitions"), Table::new(HEADINGS));
+        for partition in partitions {
+            table.push(cells(partition, FIELDS));
+        }
+        Output::new(self.output).table(&table)?;
+        let sum = |field| partitions.iter().map(|one| number(one, field)).sum::<u64>();
+        let amount = format!("{} records ({})", sum("records"), size(sum("bytes")));
+        let summary = match (sum("records"), self.dry_run, self.wait) {
+            (0, ..) => "nothing to replay: no stored record from there on has been sent".to_owned(),
+            (_, true, _) => format!("{amount} would be sent again"),
+            (_, _, true) => format!("replaying {amount}"),
+            _ => format!("replaying {amount}; `sluice mirror status` shows the progress"),
+        };
+        write_to_terminal(&format!("{summary}\n"));
+        match self.wait {
+            true => self.follow(partitions),
+            false => Ok(()),
+        }
+    }
+
+    /// Prints a line for each change until the replay is complete.
+    fn follow(&self, partitions: &[Value]) -> Result<(), CommandError> {
+        let total: u64 = partitions.iter().map(|one| number(one, "records")).sum();
+        let mut shown = String::new();
+        loop {
+            let status = self.admin.ask_json("/mirrors")?;
+            let mut mirrors = items(&status, "mirrors").iter();
+            let mirror = mirrors.find(|one| one.get("name") == Some(&json!(self.name)));
+            let mirror = mirror.unwrap_or(&Value::Null);
+            // A partition between two leaders is missing from the status.
+            let left = partitions.iter().map(|one| self.records_left(mirror, one));
+            if let Some(left) = left.sum::<Option<u64>>() {
+                let (sent, link) = (total.saturating_sub(left), mirror.get("link"));
+                let link = link.and_then(Value::as_str).unwrap_or("unknown");
+                let line = format!("{sent} of {total} records acknowledged, link {link}\n");
+                if line != shown {
+                    write_to_terminal(&line);
+                    shown = line;
+                }
+                if left == 0 {
+                    return Ok(());
+                }
+            } else {
+                // Fails if the topic or the mirror is gone.
+                let (name, topic) = (&self.name, &self.topic);
+                let path = format!("/mirrors/{name}/replay/{topic}?offset=0&dry_run=true");
+                self.admin.ask("POST", &path)?;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn records_left(&self, mirror: &Value, queued: &Value) -> Option<u64> {
+        if number(queued, "records") == 0 {
+            return Some(0);
+        }
+        let lanes = items(mirror, "lanes").iter().filter(|lane| {
+            lane.get("topic").and_then(Value::as_str) == Some(&self.topic)
+                && lane.get("partition") == queued.get("partition")
+        });
+        let left = |lane: &Value| lane.get("replay").map_or(0, remaining);
+        lanes.map(left).max()
+    }
+}
+
+/// The partitions of all mirrors that are being replayed.
+pub(super) fn table(status: &Value) -> Table {
+    // Of several lanes of a partition, the slowest counts.
+    let mut slowest: BTreeMap<(String, u64), (u64, Vec<Value>)> = BTreeMap::new();
+    for mirror in items(status, "mirrors") {
+        for lane in items(mirror, "lanes") {
+            let Some(replay) = lane.get("replay").filter(|one| one.is_object()) else {
+                continue;
+            };
+            let mut row = cells(mirror, &["name"]);
+            row.append(&mut cells(lane, &["topic"]));
+            let key = (json!(row).to_string(), number(lane, "partition"));
+            let total = number(replay, "end_offset").saturating_sub(number(replay, "first_offset"));
+            let (left, known) = (remaining(replay), slowest.entry(key).or_default());
+            row.append(&mut cells(lane, &["partition"]));
+            row.append(&mut cells(replay, &["first_offset", "end_offset"]));
+            row.extend([json!(total.saturating_sub(left)), json!(left)]);
+            if left >= known.0 {
+                *known = (left, row);
+            }
+        }
+    }
+    let mut table = Table::new(&[
+        "MIRROR",
+        "TOPIC",
+        "PARTITION",
+        "FIRST-OFFSET",
+        "END-OFFSET",
+        "SENT",
+        "REMAINING",
+    ]);
+    for (_, row) in slowest.into_values() {
+        table.push(row);
+    }
+    table
+}
+
+fn remaining(replay: &Value) -> u64 {
+    number(replay, "end_offset").saturating_sub(number(replay, "next_offset"))
+}
+
+fn items<'a>(value: &'a Value, name: &str) -> &'a [Value] {
+    let items = value.get(name).and_then(Value::as_array);
+    items.map_or(&[], Vec::as_slice)
+}
+
+fn number(value: &Value, name: &str) -> u64 {
+    value.get(name).and_then(Value::as_u64).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::start;
+
+    #[test]
+    fn a_number_is_an_offset_unless_it_could_be_a_time() {
+        for (text, query) in [
+            ("15000", "offset=15000"),
+            ("start", "offset=0"),
+            ("offset:1795428000", "offset=1795428000"),
+            ("@1795428000", "timestamp=1795428000000"),
+            ("2026-11-23T10:00:00Z", "timestamp=1795428000000"),
+        ] {
+            assert_eq!(start(text).as_deref(), Ok(query), "{text}");
+        }
+        for (text, cause) in [("1795428000", "@1795428000"), ("-5", "unit"), ("", "time")] {
+            assert!(start(text).unwrap_err().contains(cause), "{text}");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Hands the partitions of a mirror to a replica with an uplink. The rule is `mirror::handover`.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mirror::Mirror;
+use mirror::handover::{Step, Uplink};
+use mirror::limits::LINK_CHECK_TIME;
+use node::partition::Partition;
+use node::peers::{self, Call, CallError};
+use node::shard::Shard;
+use serde::{Deserialize, Serialize};
+use storage::disk::Clock;
+use tracing::warn;
+
+use super::connection::Host;
+use super::downlink::DownlinkRunner;
+use super::limits::{MIRROR_CONTROL_TIMEOUT, MIRROR_LINK_CHECK_PAUSE, MIRROR_POLL_INTERVAL};
+use super::runner::{Runner, now};
+use super::{MirrorService, source_key};
+
+/// Asks a node whether it reaches the centre of a mirror. The response is `None` without one.
+#[derive(Clone, Serialize, Deserialize)]
+struct CheckUplink {
+    mirror: String,
+}
+
+impl Call for CheckUplink {
+    const ID: u16 = 68;
+    type Response = Option<bool>;
+}
+
+/// Registers the handler of that call on this shard.
+pub(super) fn serve(shard: &Shard) {
+    peers::serve(shard, |shard, _from, call: CheckUplink, _| async move {
+        let is_configured = (shard.config().mirrors.iter()).any(|one| one.name == call.mirror);
+        let has_uplink = match shard.service::<MirrorService>().runner(&call.mirror) {
+            Some(runner) => check_uplink(&runner).await,
+            None => false,
+        };
+        (is_configured.then_some(has_uplink), Bytes::new())
+    });
+}
+
+async fn check_uplink(runner: &Rc<Runner>) -> bool {
+    let deadline = runner.shard().clock().now() + LINK_CHECK_TIME;
+    while runner.shard().clock().now() < deadline {
+        runner.input(Mirror::check_uplink);
+        if runner.inspect(Mirror::has_uplink) {
+            return true;
+        }
+        monoio::time::sleep(MIRROR_LINK_CHECK_PAUSE).await;
+    }
+    false
+}
+
+/// Watches the uplink of a mirror on a member of a cluster, for ever.
+pub(super) async fn run(runner: Rc<Runner>) {
+    let shard = Rc::clone(runner.shard());
+    let downlink = shard.service::<MirrorService>().downlink(&runner);
+    loop {
+        monoio::time::sleep(MIRROR_POLL_INTERVAL).await;
+        let is_cut_off = is_cut_off(&runner, downlink.as_deref());
+        let step = (runner.handover.borrow_mut()).poll(shard.clock().now(), is_cut_off);
+        let mut nodes = runner.handover.borrow_mut().take_preferred();
+        if step != Step::Wait {
+            let mut partitions = runner.sources.partitions();
+            partitions.extend(downlink.iter().flat_map(|one| one.sources.partitions()));
+            nodes.extend(possible_heirs(&shard, &partitions));
+            match step {
+                Step::Redial => runner.input(Mirror::redial),
+                Step::HandOver(heirs) => hand_over(&runner, &partitions, &heirs),
+                Step::Wait | Step::Ask => {}
+            }
+        }
+        for node in nodes {
+            if (runner.handover.borrow_mut()).poll_ask(shard.clock().now(), node) {
+                drop(monoio::spawn(ask(Rc::clone(&runner), node)));
+            }
+        }
+    }
+}
+
+fn is_cut_off(runner: &Runner, downlink: Option<&DownlinkRunner>) -> bool {
+    let is_downlink_cut_off = downlink.is_some_and(DownlinkRunner::is_cut_off);
+    runner.inspect(|mirror, now| {
+        let is_needed = mirror.is_cut_off(now) || (is_downlink_cut_off && mirror.may_connect(now));
+        is_needed && !mirror.has_uplink(now)
+    })
+}
+
+/// Only these are asked, since a check costs bytes on the other node's link.
+fn possible_heirs(shard: &Shard, partitions: &[Rc<Partition>]) -> BTreeSet<i32> {
+    let could_lead = |node: &i32| partitions.iter().any(|one| one.can_hand_over_to(*node));
+    let catalog = shard.catalog();
+    catalog.nodes().keys().copied().filter(could_lead).collect()
+}
+
+async fn ask(runner: Rc<Runner>, node: i32) {
+    let (shard, mirror) = (runner.shard(), runner.config().name.clone());
+    let timeout = LINK_CHECK_TIME + MIRROR_CONTROL_TIMEOUT;
+    let called = peers::call(shard, node, CheckUplink { mirror }, Bytes::new(), timeout);
+    let uplink = match called.await {
+        Ok((Some(true), _)) => Uplink::Up,
+        Ok((None, _)) => Uplink::Unknown,
+        Err(CallError::NotSent) if peers::is_up(shard, node) => Uplink::Unknown,
+        Ok((Some(false), _)) | Err(_) => Uplink::Down,
+    };
+    (runner.handover.borrow_mut()).handle_report(shard.clock().now(), node, uplink);
+}
+
+fn hand_over(runner: &Runner, partitions: &[Rc<Partition>], heirs: &[i32]) {
+    let moved = partitions.iter().filter_map(|one| one.hand_over_to(heirs));
+    let moved: Vec<i32> = moved.collect();
+    if !moved.is_empty() {
+        runner.handovers.update(|count| count + moved.len() as u64);
+        warn!(
+            mirror = %runner.config().name,
+            partitions = moved.len(),
+            nodes = ?BTreeSet::from_iter(moved),
+            "this node cannot reach the centre; handing its partitions to nodes that can"
+        );
+    }
+}
+
+impl MirrorService {
+    /// Whether `node` reaches the centres of all mirrors that forward or fill a partition.
+    pub(super) fn may_return(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
+        let (runners, key) = (self.runners.borrow(), source_key(partition));
+        let is_filled = |runner| {
+            let downlink = self.downlink(runner);
+            downlink.is_some_and(|one| one.sources.active(key).is_some())
+        };
+        let concerned = runners
+            .iter()
+            .filter(|one| one.sources.active(key).is_some() || is_filled(one));
+        let now = now(shard).monotonic;
+        // Each one has to note the node, so none is skipped.
+        let refusals = concerned.filter(|one| !one.handover.borrow_mut().may_return(now, node));
+        refusals.count() == 0
+    }
+
+    fn downlink(&self, runner: &Runner) -> Option<Rc<DownlinkRunner>> {
+        let (downlinks, name) = (self.downlinks.borrow(), &runner.config().name);
+        let found = downlinks.iter().find(|one| one.config().name == *name);
+        found.cloned()
+    }
+}

@@ -1,0 +1,157 @@
+//! `sluice mirror replay`: the leader of each partition sets its lanes back.
+//!
+//! Invariants        1. a partition is reported as queued only when its request is durable.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::catalog::{CatalogSnapshot, TopicId};
+use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
+use node::partition::Partition;
+use node::peers::Call;
+use node::shard::Shard;
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+use tracing::info;
+
+use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT};
+use super::retry::wait_for_loading;
+use super::{MirrorService, source_key};
+
+/// The first protocol version whose nodes all know a stored replay.
+pub const PROTOCOL_VERSION: u16 = 3;
+
+const UNKNOWN_OUTCOME: &str =
+    "no confirmation in time; `sluice mirror status` shows whether it has started";
+
+/// Where a replay starts in each partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum ReplayStart {
+    /// At this offset, or at the log start if that is higher.
+    Offset(i64),
+    /// At the first record with at least this timestamp, ms since 1970.
+    Timestamp(i64),
+}
+
+/// The request for one partition.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Replay {
+    /// The name of the mirror.
+    pub mirror: String,
+    /// The source topic.
+    pub topic_id: TopicId,
+    /// Its partition.
+    pub partition: i32,
+    /// Where it starts.
+    pub from: ReplayStart,
+    /// Only the amount is wanted.
+    pub is_dry_run: bool,
+}
+
+/// What a request adds to the records that the mirror sends.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Queued {
+    /// First offset that the gateway still has.
+    pub log_start_offset: i64,
+    /// First offset that is sent again.
+    pub first_offset: i64,
+    /// Exclusive end of those.
+    pub end_offset: i64,
+    /// Their stored size, estimated.
+    pub bytes: u64,
+}
+
+impl Call for Replay {
+    const ID: u16 = 67;
+    type Response = Result<Queued, String>;
+}
+
+impl LeaderCall for Replay {
+    const LEADER_TIMEOUT: Duration = MIRROR_LEADER_TIMEOUT;
+    const RESPONSE_TIMEOUT: Duration = MIRROR_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = false;
+
+    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        Some(LogKey {
+            topic_id: self.topic_id,
+            partition: self.partition,
+        })
+    }
+
+    async fn handle(self, shard: &Rc<Shard>, led: &Rc<Partition>, _: Bytes) -> Answered<Self> {
+        (self.queue(shard, led).await, Vec::new())
+    }
+}
+
+impl Replay {
+    async fn queue(self, shard: &Rc<Shard>, partition: &Partition) -> Result<Queued, String> {
+        let first_offset = self.first_offset(partition).await?;
+        let (service, key) = (shard.service::<MirrorService>(), source_key(partition));
+        let forwarding = wait_for_loading(|| {
+            let runner = service.runner(&self.mirror)?;
+            let source = runner.sources.active(key)?;
+            let range = runner.inspect(|mirror, _| mirror.replay_range(key, first_offset))?;
+            Some((runner, source.leadership, range))
+        });
+        let forwarding = forwarding.await;
+        let (runner, leadership, range) = forwarding.ok_or("its leader does not forward it")?;
+        let log = partition.log();
+        let queued = Queued {
+            log_start_offset: log.log_start_offset(),
+            first_offset: range.start,
+            end_offset: range.end,
+            bytes: (log.bytes_from(range.start)).saturating_sub(log.bytes_from(range.end)),
+        };
+        if self.is_dry_run || range.is_empty() {
+            return Ok(queued);
+        }
+        info!(mirror = %self.mirror, ?partition, offsets = ?range, "replaying");
+        runner.input(|mirror, now| mirror.handle_replay(now, key, range.start));
+        let stored = wait_for_loading(|| {
+            let is_stored = runner.inspect(|mirror, _| mirror.is_replay_stored(key));
+            (is_stored && partition.leadership() == Some(leadership)).then_some(queued)
+        });
+        stored.await.ok_or_else(|| UNKNOWN_OUTCOME.to_owned())
+    }
+
+    async fn first_offset(&self, partition: &Partition) -> Result<i64, String> {
+        let (log, end) = (partition.log(), partition.high_watermark());
+        match self.from {
+            ReplayStart::Offset(offset) => Ok(offset.min(end)),
+            ReplayStart::Timestamp(timestamp) => {
+                match log.offset_for_timestamp(timestamp, end).await {
+                    Ok(found) => Ok(found.map_or(end, |found| found.offset)),
+                    Err(error) => Err(format!("failed to search the log: {error}")),
+                }
+            }
+        }
+    }
+}
+
+/// Serves the requests of other nodes.
+pub(super) fn serve(shard: &Shard) {
+    serve_leader::<Replay>(shard);
+}
+
+/// Sends the requests to their leaders at once; returns each partition and its outcome.
+pub async fn queue(shard: &Rc<Shard>, requests: Vec<Replay>) -> Vec<(i32, Result<Queued, String>)> {
+    let start = |request: Replay| {
+        let (shard, partition) = (Rc::clone(shard), request.partition);
+        monoio::spawn(async move {
+            let called = node::call_leader(&shard, request, Bytes::new());
+            let outcome = match monoio::time::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
+                Ok(Ok((queued, _))) => queued,
+                Ok(Err(LeaderError::Unknown(_))) | Err(_) => Err(UNKNOWN_OUTCOME.to_owned()),
+                Ok(Err(error)) => Err(error.to_string()),
+            };
+            (partition, outcome)
+        })
+    };
+    let calls: Vec<_> = requests.into_iter().map(start).collect();
+    let mut outcomes = Vec::new();
+    for call in calls {
+        outcomes.push(call.await);
+    }
+    outcomes
+}

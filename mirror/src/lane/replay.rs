@@ -1,0 +1,166 @@
+//! A lane that sends again what the centre has acknowledged, because the operator asks for it.
+//!
+//! The request is stored. The batches in flight are completed, the cursor is set back and stored,
+//! and the request is marked as rewound. Only then are batches built, under a new producer id.
+//!
+//! Invariants        1. nothing is sent between the rewind and its mark, so a leader that finds an
+//!                      unmarked request may rewind again. 2. retention keeps the range from the
+//!                      request on.
+
+use super::{Lane, Phase};
+use crate::limits::WRITE_PAUSE;
+use crate::progress::Replay;
+use crate::time::Now;
+
+/// A replay, and how much of it is durable.
+#[derive(Debug)]
+pub(crate) struct Replaying {
+    replay: Replay,
+    /// The version of the progress that has the cursor set back, once this process has done that.
+    rewind_version: Option<u64>,
+    stored: Option<Replay>,
+    writing: Option<Replay>,
+}
+
+impl Lane {
+    /// Continues the replay of an earlier leadership.
+    pub(crate) fn resume_replay(&mut self, mut replay: Replay) {
+        replay.leader_epoch = self.progress.leader_epoch;
+        let is_complete = replay.is_rewound && self.progress.cursor >= replay.end_offset;
+        self.replaying = (!is_complete).then(|| {
+            Box::new(Replaying {
+                replay,
+                rewind_version: None,
+                stored: Some(replay),
+                writing: None,
+            })
+        });
+    }
+
+    /// Exclusive end of the offsets that the lane would not send again by itself.
+    pub(crate) fn replayable_end(&self) -> i64 {
+        let pending = self.replay().filter(|replay| !replay.is_rewound);
+        let next_offset = self.progress.next_offset();
+        pending.map_or(next_offset, |replay| replay.first_offset.min(next_offset))
+    }
+
+    /// Asks for the records from `first_offset` on. Those of a replay in progress stay included.
+    pub(crate) fn request_replay(&mut self, first_offset: i64) {
+        if first_offset >= self.replayable_end() {
+            return;
+        }
+        let earlier_end = self.replay().map_or(0, |replay| replay.end_offset);
+        let replay = Replay {
+            leader_epoch: self.progress.leader_epoch,
+            first_offset,
+            end_offset: self.progress.next_offset().max(earlier_end),
+            is_rewound: false,
+        };
+        let earlier = self.replaying.take();
+        self.replaying = Some(Box::new(Replaying {
+            replay,
+            rewind_version: None,
+            stored: None,
+            writing: earlier.and_then(|earlier| earlier.writing),
+        }));
+    }
+
+    /// The replay, until the centre has acknowledged all of it.
+    pub(crate) fn replay(&self) -> Option<Replay> {
+        let replay = self.replaying.as_ref()?.replay;
+        let end_offset = replay.end_offset.min(self.high_watermark);
+        (self.awaits_rewind() || self.waits_from() < end_offset).then_some(replay)
+    }
+
+    /// Whether a replay keeps the lane from building batches.
+    pub(crate) fn awaits_rewind(&self) -> bool {
+        self.replaying.as_ref().is_some_and(|one| {
+            let is_marked = one.stored == Some(one.replay) || planted!(SendsBeforeRewindIsMarked);
+            !(one.replay.is_rewound && is_marked)
+        })
+    }
+
+    /// Whether a crash would leave the last request undone.
+    pub(crate) fn has_unstored_replay(&self) -> bool {
+        let replaying = self.replaying.as_ref();
+        replaying.is_some_and(|one| one.stored.is_none())
+    }
+
+    /// The first offset that a replay needs, while the stored cursor does not hold it.
+    pub(super) fn replay_hold(&self) -> Option<i64> {
+        let replay = self.replaying.as_ref()?.replay;
+        (!replay.is_rewound).then_some(replay.first_offset)
+    }
+
+    /// Takes the next step towards the rewind, if it is possible now.
+    pub(crate) fn advance_replay(&mut self, now: &Now) {
+        let is_settled = self.batches.is_empty()
+            && self.reading.is_none()
+            && self.writing.is_none()
+            && self.dead_letter.is_none()
+            && !self.is_asking
+            && !matches!(self.phase, Phase::Checking(_));
+        let Some(replaying) = self.replaying.as_deref_mut() else {
+            return;
+        };
+        let replay = &mut replaying.replay;
+        match replaying.rewind_version {
+            _ if replay.is_rewound || replaying.stored.is_none() => {}
+            Some(version) => replay.is_rewound = self.written >= version,
+            None if is_settled => {
+                replay.end_offset = replay.end_offset.max(self.progress.cursor);
+                replaying.rewind_version = Some(self.version + 1);
+                let first_offset = replay.first_offset;
+                self.rewind(now, first_offset);
+            }
+            None => {}
+        }
+    }
+
+    fn rewind(&mut self, now: &Now, first_offset: i64) {
+        let cursor = first_offset.min(self.progress.cursor);
+        self.progress.cursor = cursor;
+        self.persisted_cursor = self.persisted_cursor.min(cursor);
+        self.progress.producer = None;
+        // A restored target may end below the acknowledged offset, where tail checks would start.
+        if !planted!(ReplayKeepsTargetOffset) {
+            self.progress.acknowledged_offset = None;
+        }
+        self.narrow = None;
+        self.first_timestamp = None;
+        self.lagging_since_ms.get_or_insert(now.wall_ms);
+        self.recut(now);
+        self.enter_placing();
+    }
+
+    /// The replay record to store now. It shares the lane's one write with the progress.
+    pub(crate) fn poll_replay_write(&mut self, now: &Now) -> Option<Replay> {
+        if self.is_writing() || self.write_not_before > now.monotonic {
+            return None;
+        }
+        let replaying = self.replaying.as_deref_mut()?;
+        let is_changed = |stored: Replay| stored.is_rewound != replaying.replay.is_rewound;
+        let is_due = replaying.stored.is_none_or(is_changed);
+        replaying.writing = is_due.then_some(replaying.replay);
+        replaying.writing
+    }
+
+    /// Whether a write of the progress or of the replay record is under way.
+    pub(super) fn is_writing(&self) -> bool {
+        let replaying = self.replaying.as_ref();
+        self.writing.is_some() || replaying.is_some_and(|one| one.writing.is_some())
+    }
+
+    /// A write has ended, which may be that of the replay record.
+    pub(super) fn handle_replay_written(&mut self, now: &Now, is_durable: bool) {
+        let Some(replaying) = self.replaying.as_deref_mut() else {
+            return;
+        };
+        match replaying.writing.take() {
+            Some(_) if !is_durable => self.write_not_before = now.monotonic + WRITE_PAUSE,
+            Some(written) if written == replaying.replay => replaying.stored = Some(written),
+            // A new request has replaced it meanwhile.
+            Some(_) | None => {}
+        }
+    }
+}

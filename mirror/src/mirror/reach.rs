@@ -1,0 +1,43 @@
+//! Whether this node reaches the centre: the inputs of [`crate::handover`].
+
+use super::Mirror;
+use crate::time::Now;
+
+impl Mirror {
+    /// Whether there is something to send, and no connection although one is allowed.
+    #[must_use]
+    pub fn is_cut_off(&self, now: &Now) -> bool {
+        self.may_connect(now) && !self.link.is_up() && self.is_wanted()
+    }
+
+    /// Whether the centre has responded a moment ago.
+    #[must_use]
+    pub fn has_uplink(&self, now: &Now) -> bool {
+        self.link.is_proven(now)
+    }
+
+    /// Contacts the centre, unless [`Mirror::has_uplink`] is true. It obeys the pause, the windows,
+    /// the monthly cap and the backoff, so it may be called often.
+    pub fn check_uplink(&mut self, now: &Now) {
+        if self.may_connect(now) && !self.has_uplink(now) {
+            self.link.probe(now);
+            self.drive(now);
+        }
+    }
+
+    /// As [`Mirror::check_uplink`], without waiting for the backoff or for an earlier attempt.
+    pub fn redial(&mut self, now: &Now) {
+        for id in self.link.unready() {
+            let lost = self.link.close(now, &mut self.random, id, "no response");
+            self.handle_lost(lost);
+        }
+        self.link.end_backoff();
+        self.check_uplink(now);
+    }
+
+    /// False during a pause, outside the windows, and when the month's bytes are used up.
+    #[must_use]
+    pub fn may_connect(&self, now: &Now) -> bool {
+        !self.is_paused && self.schedule.shut_until(now).is_none()
+    }
+}
