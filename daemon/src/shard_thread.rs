@@ -23,6 +23,7 @@ use io_uring::IoUring;
 use kafka_server::KafkaService;
 use kafka_server::group_service::GroupService;
 use kafka_server::refusals::IDLE_CONNECTION;
+use kafka_server::transaction_service::TransactionService;
 use mirror_service::MirrorService;
 use monoio::io::AsyncReadRent;
 use mqtt_server::MqttService;
@@ -186,6 +187,7 @@ fn services(shard: &Shard) -> Services {
         .with(AccessService::new(shard))
         .with(KafkaService::new(shard))
         .with(Rc::new(GroupService::default()))
+        .with(Rc::new(TransactionService::default()))
         .with(MqttService::new(shard))
         .with(HttpService::new(shard))
         .with(Rc::new(MirrorService::default()))

@@ -23,4 +23,5 @@ pub mod producer;
 pub mod record_batch;
 pub mod sasl;
 pub mod topic_config;
+pub mod transaction;
 pub mod wall_clock;

@@ -74,6 +74,12 @@ impl<'a> Resource<'a> {
     pub const fn group(name: &'a str) -> Self {
         Self::new(ResourceType::Group, name)
     }
+
+    /// A transactional id.
+    #[must_use]
+    pub const fn transactional_id(name: &'a str) -> Self {
+        Self::new(ResourceType::TransactionalId, name)
+    }
 }
 
 impl fmt::Display for Resource<'_> {

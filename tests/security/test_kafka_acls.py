@@ -11,7 +11,7 @@ import pytest
 from support import free_port, wait_until
 from support.kafka import Connection, Record, batch, checked
 from support.secure import PASSWORD, SecureConnection, Site
-from wire import message_class
+from wire import ATTRIBUTES, TRANSACTIONAL, changed, message_class
 
 TOPIC, GROUP, CLUSTER, TRANSACTION = 2, 3, 4, 5
 READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE = 3, 4, 5, 6, 7, 8
@@ -27,10 +27,16 @@ OPEN = {
     36: "SaslAuthenticate",
     16: "ListGroups: test_lists_show_only_what_may_be_described",
     60: "DescribeCluster: test_lists_show_only_what_may_be_described",
-    66: "ListTransactions: there are none",
+    66: "ListTransactions: test_transactions_show_only_what_may_be_described",
 }
 
 RECORDS = batch([Record(None, b"v", 1_700_000_000_000)])
+PRODUCER = {"transactional_id": "x", "producer_id": 10**9, "producer_epoch": 0}
+FLAGGED = changed(
+    batch([Record(None, b"v", 1_700_000_000_000)], producer=(10**9, 0, 0)),
+    [(ATTRIBUTES, ">h", TRANSACTIONAL)],
+)
+IN_TRANSACTION = [{"name": "t", "partition_data": [{"index": 0, "records": FLAGGED}]}]
 SALTED = hashlib.pbkdf2_hmac("sha256", PASSWORD.encode(), b"salt", 4096)
 
 
@@ -40,6 +46,10 @@ def on_topic(operation, name="t"):
 
 def on_group(operation, name="g"):
     return GROUP, name, operation, GROUP_DENIED
+
+
+def on_transaction(operation):
+    return TRANSACTION, "x", operation, TRANSACTION_DENIED
 
 
 def on_cluster(operation):
@@ -238,6 +248,40 @@ CASES = [
         {"deletions": [], "upsertions": [credential("other")]},
         [on_cluster(ALTER)],
     ),
+    ("FindCoordinator", (3,), {"key": "x", "key_type": 1}, [on_transaction(DESCRIBE)]),
+    (
+        "FindCoordinator",
+        (4,),
+        {"coordinator_keys": ["x"], "key_type": 1},
+        [on_transaction(DESCRIBE)],
+    ),
+    (
+        "InitProducerId",
+        (4,),
+        {"transactional_id": "x", "transaction_timeout_ms": 60_000},
+        [on_transaction(WRITE)],
+    ),
+    (
+        "Produce",
+        (9,),
+        produce("t") | {"transactional_id": "x", "topic_data": IN_TRANSACTION},
+        [on_transaction(WRITE), on_topic(WRITE)],
+    ),
+    (
+        "AddPartitionsToTxn",
+        (0, 3),
+        {f"v3_and_below_{name}": value for name, value in PRODUCER.items()}
+        | {"v3_and_below_topics": topics_with(0)},
+        [on_transaction(WRITE), on_topic(WRITE)],
+    ),
+    (
+        "AddOffsetsToTxn",
+        (3,),
+        PRODUCER | {"group_id": "g"},
+        [on_transaction(WRITE), on_group(READ)],
+    ),
+    ("EndTxn", (3, 5), PRODUCER | {"committed": True}, [on_transaction(WRITE)]),
+    ("WriteTxnMarkers", (1,), {"markers": [{"topics": INDEXES}]}, [on_cluster(ALTER)]),
     ("DescribeProducers", (0,), {"topics": INDEXES}, [on_topic(READ)]),
     (
         "DescribeTransactions",
@@ -342,7 +386,8 @@ def codes(message):
     if isinstance(message, list):
         return set().union(*map(codes, message))
     if isinstance(message, dict):
-        return ({message.get("error_code") or 0} | codes(list(message.values()))) - {0}
+        code = message.get("error_code") or message.get("partition_error_code") or 0
+        return ({code} | codes(list(message.values()))) - {0}
     return set()
 
 
@@ -413,6 +458,36 @@ def test_a_topic_id_is_no_way_around_its_name(broker):
         ]
     assert [codes(one) for one in responses] == [{TOPIC_DENIED}] * 4
     assert "hidden" not in str(responses)
+
+
+def test_transactions_show_only_what_may_be_described(broker):
+    operator = broker.operator
+    for name in ("seen", "unseen"):
+        wait_until(
+            lambda key=name: not codes(operator.ask("FindCoordinator", 3, key=key, key_type=1)),
+            "the coordinator",
+        )
+        fields = {"transactional_id": name, "transaction_timeout_ms": 60_000}
+        started = wait_until(
+            lambda f=fields: not codes(one := operator.ask("InitProducerId", 4, **f)) and [one],
+            "a producer id",
+        )[0]
+        added = operator.ask(
+            "AddPartitionsToTxn",
+            3,
+            v3_and_below_transactional_id=name,
+            v3_and_below_producer_id=started.producer_id,
+            v3_and_below_producer_epoch=started.producer_epoch,
+            v3_and_below_topics=topics_with(0, names=("t", "hidden")),
+        )
+        assert not codes(added)
+    broker.add_user("watcher")
+    broker.add_rules(rule("watcher", TRANSACTION, "seen", WRITE), rule("watcher", TOPIC, "t", READ))
+    with broker.connect("watcher") as client:
+        listed = client.ask("ListTransactions", 0, state_filters=[], producer_id_filters=[])
+        assert [one.transactional_id for one in listed.transaction_states] == ["seen"]
+        described = client.ask("DescribeTransactions", 0, transactional_ids=["seen"])
+        assert [one.topic for one in described.transaction_states[0].topics] == ["t"]
 
 
 def test_lists_show_only_what_may_be_described(broker):

@@ -24,7 +24,7 @@ const FIXED_SHARD_BYTES: u64 = 6 * 1024 * 1024;
 const SHARD_BUDGETS_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// Share of each budget in per cent of a shard's part, with what happens when it is used up.
-const REQUESTS_PERCENT: u64 = 17; // sockets are not read
+const REQUESTS_PERCENT: u64 = 16; // sockets are not read
 const RESPONSES_PERCENT: u64 = 9; // fetches return less
 const APPEND_BUFFERS_PERCENT: u64 = 12; // buffers are written back early, produce waits
 const BATCH_CACHE_PERCENT: u64 = 2; // the oldest is evicted
@@ -32,6 +32,7 @@ const INDEXES_PERCENT: u64 = 2; // closed segments' indexes are read from disk
 const PARTITIONS_PERCENT: u64 = 30; // topic creation is refused
 const CONNECTIONS_PERCENT: u64 = 4; // further connections keep a small read buffer
 const GROUPS_PERCENT: u64 = 2; // joining is refused
+const TRANSACTIONAL_IDS_PERCENT: u64 = 1; // idle ids are evicted, then new ones refused
 const FETCH_SESSIONS_PERCENT: u64 = 2; // fetches name all their partitions each time
 const PRODUCERS_PERCENT: u64 = 1; // the least recently used producer id is forgotten
 const MQTT_PERCENT: u64 = 17; // new MQTT connections are refused
@@ -46,6 +47,7 @@ const _: () = assert!(
         + PARTITIONS_PERCENT
         + CONNECTIONS_PERCENT
         + GROUPS_PERCENT
+        + TRANSACTIONAL_IDS_PERCENT
         + FETCH_SESSIONS_PERCENT
         + PRODUCERS_PERCENT
         + MQTT_PERCENT
@@ -114,6 +116,8 @@ pub struct ShardPlan {
     idle_connections_bytes: u64,
     /// Groups and their members.
     pub groups_bytes: u64,
+    /// Transactional ids and their partitions.
+    pub transactional_ids_bytes: u64,
     /// Partitions in fetch sessions.
     pub fetch_sessions_bytes: u64,
     /// Producer ids.
@@ -172,6 +176,7 @@ impl ShardPlan {
                 IDLE_CONNECTIONS_PERCENT,
             ),
             groups_bytes: share(GROUPS_PERCENT),
+            transactional_ids_bytes: share(TRANSACTIONAL_IDS_PERCENT),
             fetch_sessions_bytes: share(FETCH_SESSIONS_PERCENT),
             producers_bytes: share(PRODUCERS_PERCENT),
             mqtt_bytes: share(MQTT_PERCENT),
@@ -271,7 +276,7 @@ impl ShardPlan {
     }
 
     /// The shares that their users account for themselves, with their names.
-    pub fn self_accounted(&self) -> [(&'static str, u64); 11] {
+    pub fn self_accounted(&self) -> [(&'static str, u64); 12] {
         [
             ("append_buffers", self.append_buffers_bytes),
             ("batch_cache", self.batch_cache_bytes),
@@ -279,6 +284,7 @@ impl ShardPlan {
             ("partitions", self.partitions_bytes),
             ("connections", self.connections_bytes),
             ("groups", self.groups_bytes),
+            ("transactional_ids", self.transactional_ids_bytes),
             ("fetch_sessions", self.fetch_sessions_bytes),
             ("producers", self.producers_bytes),
             ("mqtt", self.mqtt_bytes),
@@ -406,6 +412,7 @@ mod tests {
                 + plan.partitions_bytes
                 + plan.connections_bytes
                 + plan.groups_bytes
+                + plan.transactional_ids_bytes
                 + plan.fetch_sessions_bytes
                 + plan.producers_bytes
                 + plan.mqtt_bytes

@@ -1,6 +1,6 @@
-//! The Kafka front end: connections, request handlers and the group coordinator.
+//! The Kafka front end: connections, request handlers and the coordinators.
 //!
-//! Reading order     [`connection`], [`handlers`], [`group_service`].
+//! Reading order     [`connection`], [`handlers`], [`group_service`], [`transaction_service`].
 
 pub mod connection;
 pub mod group_service;
@@ -12,6 +12,7 @@ mod relay;
 mod test_batch;
 #[cfg(test)]
 mod test_waker;
+pub mod transaction_service;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

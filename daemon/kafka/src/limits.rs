@@ -133,6 +133,18 @@ pub(crate) const TRANSFERS_PER_CALL: usize = 256;
 /// made: it asks again, and what it sends meanwhile on the connection stands behind the answer.
 pub(crate) const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long a partition's leader looks for a transaction coordinator. Then the producer retries.
+pub(crate) const TRANSACTION_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for a verification or for one attempt at a marker; both include a flush.
+pub(crate) const TRANSACTION_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time between checks for open transactions that no coordinator knows.
+pub(crate) const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Age from which an open transaction is checked. Most have ended long before.
+pub(crate) const ORPHAN_AGE_MIN: Duration = Duration::from_secs(5);
+
 /// Longest time for an administrative request, whatever the client asks for.
 pub(crate) const ADMIN_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 

@@ -61,13 +61,26 @@ structs! {
     }
 }
 
+/// The features (KIP-584), each with its lowest supported level and the level in force. Tools
+/// expect `metadata.version`; 25 is Kafka's 4.0-IV3, which made the other two generally available.
+const FEATURES: [(&str, i16, i16); 3] =
+    [("group.version", 0, 1), ("metadata.version", 25, 25), ("transaction.version", 0, 2)];
+
+/// Returns whether an API is served only when the features are: those of transactions, and
+/// ConsumerGroupDescribe.
+#[must_use]
+pub const fn needs_features(api_key: i16) -> bool {
+    matches!(api_key, 24..=28 | 69)
+}
+
 /// Returns the advertised range of every supported API, in ascending order of key.
 #[must_use]
 pub fn advertised() -> Vec<ApiVersion> {
     ApiKey::ALL.iter().map(|key| advertised_range(key.table())).collect()
 }
 
-/// Builds the response to a request of any version.
+/// Builds the response to a request of any version. `features_epoch` is `None` while a node of
+/// the cluster cannot serve the features.
 ///
 /// # Errors
 /// If the body is not well formed.
@@ -75,6 +88,7 @@ pub fn respond(
     correlation_id: i32,
     version: i16,
     body: &[u8],
+    features_epoch: Option<i64>,
 ) -> Result<Result<EncodedFrame, EncodeError>, DecodeError> {
     if !API.is_accepted(version) {
         return Ok(encode_unsupported_version(correlation_id));
@@ -87,7 +101,30 @@ pub fn respond(
         Err(error_code) if version >= 3 => response.error_code = error_code,
         Ok(()) | Err(_) => response.api_keys = advertised(),
     }
+    match features_epoch {
+        Some(epoch) => add_features(&mut response, version, epoch),
+        None => response.api_keys.retain(|api| !needs_features(api.api_key)),
+    }
     Ok(encode_response(correlation_id, version, &response))
+}
+
+fn add_features(response: &mut ApiVersionsResponse<'_>, version: i16, epoch: i64) {
+    response.finalized_features_epoch = Some(epoch);
+    for (name, min_version, level) in FEATURES {
+        // Older clients fail on a range that starts at 0 (KAFKA-17011).
+        if min_version > 0 || version >= 4 {
+            response.supported_features.push(SupportedFeatureKey {
+                name: name.into(),
+                min_version,
+                max_version: level,
+            });
+        }
+        response.finalized_features.push(FinalizedFeatureKey {
+            name: name.into(),
+            max_version_level: level,
+            min_version_level: level,
+        });
+    }
 }
 
 /// Encodes the answer to an ApiVersions request in an unknown version: error 35 and only the

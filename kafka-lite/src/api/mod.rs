@@ -474,6 +474,18 @@ apis! {
     23 OffsetForLeaderEpoch offset_for_leader_epoch
         offset_for_leader_epoch::OffsetForLeaderEpochRequest<'a>,
         offset_for_leader_epoch::OffsetForLeaderEpochResponse<'a>;
+    24 AddPartitionsToTxn add_partitions_to_txn
+        add_partitions_to_txn::AddPartitionsToTxnRequest<'a>,
+        add_partitions_to_txn::AddPartitionsToTxnResponse<'a>;
+    25 AddOffsetsToTxn add_offsets_to_txn
+        add_offsets_to_txn::AddOffsetsToTxnRequest<'a>,
+        add_offsets_to_txn::AddOffsetsToTxnResponse;
+    26 EndTxn end_txn
+        end_txn::EndTxnRequest<'a>,
+        end_txn::EndTxnResponse;
+    27 WriteTxnMarkers write_txn_markers
+        write_txn_markers::WriteTxnMarkersRequest<'a>,
+        write_txn_markers::WriteTxnMarkersResponse<'a>;
     28 TxnOffsetCommit txn_offset_commit
         txn_offset_commit::TxnOffsetCommitRequest<'a>,
         txn_offset_commit::TxnOffsetCommitResponse<'a>;

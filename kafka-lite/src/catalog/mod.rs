@@ -38,5 +38,6 @@ pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
 pub use topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
-    OFFSETS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key, is_bookkeeping, is_internal,
+    OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key,
+    is_bookkeeping, is_internal,
 };

@@ -21,6 +21,9 @@ const ROLES_SPACE: &str = "roles";
 /// The version of a cluster that has agreed on no other.
 const FIRST_PROTOCOL_VERSION: u16 = 1;
 
+/// The protocol version from which every member knows transactions and KIP-848 groups.
+const FEATURES_PROTOCOL_VERSION: u16 = 3;
+
 /// How a node differs from an ordinary member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeRole {
@@ -80,6 +83,14 @@ impl CatalogSnapshot {
         let stored = self.entry(CLUSTER_SPACE, PROTOCOL_KEY);
         let stored = stored.and_then(|bytes| bytes.try_into().ok());
         stored.map_or(FIRST_PROTOCOL_VERSION, u16::from_be_bytes)
+    }
+
+    /// Returns the epoch of the features that ApiVersions names, transactions and the consumer
+    /// group protocol; `None` while a member cannot serve them.
+    #[must_use]
+    pub fn features_epoch(&self, is_clustered: bool) -> Option<i64> {
+        let is_enabled = !is_clustered || self.protocol_version() >= FEATURES_PROTOCOL_VERSION;
+        is_enabled.then(|| i64::try_from(self.version()).unwrap_or(i64::MAX))
     }
 
     /// Returns whether all members can apply these commands, in their order.

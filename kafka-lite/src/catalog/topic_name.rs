@@ -26,7 +26,9 @@ pub const TRANSFORMS_TOPIC: &str = "__sluice_transforms";
 /// The audit trail, with one partition. Unlike the other internal topics it is not compacted.
 pub const AUDIT_TOPIC: &str = "__sluice_audit";
 
-pub(super) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+/// The topic of the transaction coordinator.
+pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+
 const NAME_BYTES_MAX: usize = 249;
 
 /// Checks a topic name.

@@ -30,3 +30,7 @@ pub use state::{
     AppendCallback, GroupCoordinator, GroupHost, OnCorruption, StateError, StateLog, StateRecord,
     StateWriter,
 };
+pub use state::{
+    GrantError, HostTask, Permit, TransactionCoordinator, TransactionHost, Verifier, VerifierHost,
+    Writer, marker_of,
+};

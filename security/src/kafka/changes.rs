@@ -64,6 +64,7 @@ pub const fn is_administrative(key: ApiKey) -> bool {
             | ApiKey::DeleteGroups
             | ApiKey::OffsetDelete
             | ApiKey::ElectLeaders
+            | ApiKey::WriteTxnMarkers
             | ApiKey::AlterPartitionReassignments
             | ApiKey::CreateAcls
             | ApiKey::DeleteAcls
@@ -177,6 +178,10 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
             let topics = body.topics.iter().map(|topic| topic.name.to_string());
             vec![change("Cluster", "replicas", join(topics))]
         }
+        Request::WriteTxnMarkers(body) => each(&body.markers, |marker| {
+            let topics = marker.topics.iter().map(|topic| topic.name.to_string());
+            change("Producer", marker.producer_id, format!("abort in {}", join(topics)))
+        }),
         Request::CreateAcls(body) => {
             each(&body.creations, |one| change("Acl", acls::creation(one), ""))
         }
@@ -216,6 +221,9 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
         | Request::SaslHandshake(_)
         | Request::ApiVersions(_)
         | Request::InitProducerId(_)
+        | Request::AddPartitionsToTxn(_)
+        | Request::AddOffsetsToTxn(_)
+        | Request::EndTxn(_)
         | Request::OffsetForLeaderEpoch(_)
         | Request::DescribeAcls(_)
         | Request::DescribeConfigs(_)
@@ -310,6 +318,11 @@ pub fn settle(changes: &mut Vec<Change>, response: &Response<'_>) {
         }),
         Response::AlterUserScramCredentials(body) => each(&body.results, |one| {
             named("User", &one.user, one.error_code)
+        }),
+        Response::WriteTxnMarkers(body) => each(&body.markers, |marker| {
+            let partitions = marker.topics.iter().flat_map(|topic| &topic.partitions);
+            let code = best(partitions.map(|one| one.error_code));
+            named("Producer", &marker.producer_id.to_string(), code)
         }),
         _ => return settle_in_order(changes, response),
     };

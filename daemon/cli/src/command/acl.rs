@@ -85,13 +85,16 @@ pub struct RuleArguments {
     /// A consumer group, or * for all
     #[arg(long = "group", value_name = "NAME")]
     groups: Vec<String>,
+    /// A transactional id, or * for all
+    #[arg(long = "transactional-id", value_name = "ID")]
+    transactional_ids: Vec<String>,
     /// An MQTT topic filter, in which %u is the user and %c the client identifier
     #[arg(long = "mqtt", value_name = "FILTER")]
     filters: Vec<String>,
     /// The cluster: users, ACLs, quotas, broker configs and the admin listener
     #[arg(long)]
     cluster: bool,
-    /// The names of --topic and --group are prefixes
+    /// The names of --topic, --group and --transactional-id are prefixes
     #[arg(long)]
     prefixed: bool,
     /// Only for clients at this IP address
@@ -197,7 +200,7 @@ impl RuleArguments {
 
     fn resources(&self) -> Vec<(ResourceType, PatternType, String)> {
         use PatternType::{Literal, Prefixed};
-        use ResourceType::{Cluster, Group, Topic};
+        use ResourceType::{Cluster, Group, Topic, TransactionalId};
         let pattern = if self.prefixed { Prefixed } else { Literal };
         let topics = self
             .topics
@@ -207,6 +210,8 @@ impl RuleArguments {
             .groups
             .iter()
             .map(|name| (Group, pattern, name.clone()));
+        let ids = self.transactional_ids.iter();
+        let ids = ids.map(|id| (TransactionalId, pattern, id.clone()));
         let filters = self
             .filters
             .iter()
@@ -214,7 +219,8 @@ impl RuleArguments {
         let cluster = self
             .cluster
             .then(|| (Cluster, Literal, CLUSTER_NAME.to_owned()));
-        topics.chain(groups).chain(filters).chain(cluster).collect()
+        let named = topics.chain(groups).chain(ids);
+        named.chain(filters).chain(cluster).collect()
     }
 
     /// Every combination of user, operation and resource.
@@ -245,7 +251,8 @@ impl RuleArguments {
         rules.iter().try_for_each(Acl::check).map_err(usage)?;
         match rules.is_empty() {
             true => Err(usage(
-                "a rule needs --user, --allow or --deny, and --topic, --group, --mqtt or --cluster",
+                "a rule needs --user, --allow or --deny, and --topic, --group, --mqtt, \
+                 --transactional-id or --cluster",
             )),
             false => Ok(rules),
         }

@@ -132,6 +132,18 @@ pub(super) static KEYS: &[Key] = &[
         "Time that the first rebalance of a group waits for more members"
     ),
     broker_key!(
+        "transaction.max.timeout.ms",
+        "900000",
+        "DURATION",
+        "Largest transaction.timeout.ms that a producer may request"
+    ),
+    broker_key!(
+        "transactional.id.expiration.ms",
+        "604800000",
+        "DURATION",
+        "Time after which an unused transactional id is forgotten"
+    ),
+    broker_key!(
         "leader.replication.throttled.rate",
         "50000000",
         "BYTES",

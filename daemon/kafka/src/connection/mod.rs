@@ -27,6 +27,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -51,6 +52,8 @@ pub(crate) use stall::end_stalled_connections;
 #[derive(Debug)]
 pub struct Connection {
     id: ConnectionId,
+    /// Higher for a connection that was opened later, on any shard.
+    serial: u64,
     session: Session,
     /// The client has exceeded a quota: no request is taken before this time.
     throttled_until: Cell<Option<Instant>>,
@@ -119,8 +122,10 @@ impl Connection {
     }
 
     fn of_session(id: ConnectionId, session: Session, descriptor: RawFd) -> Rc<Self> {
+        static NEXT_SERIAL: AtomicU64 = AtomicU64::new(1);
         Rc::new(Self {
             id,
+            serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             session,
             throttled_until: Cell::new(None),
             throttled_for: Cell::new(None),
@@ -144,6 +149,11 @@ impl Connection {
     /// Number of the connection on its shard.
     pub(crate) fn id(&self) -> ConnectionId {
         self.id
+    }
+
+    /// Its place among all connections of the process, in the order of their opening.
+    pub(crate) fn serial(&self) -> u64 {
+        self.serial
     }
 
     /// Address of the client.

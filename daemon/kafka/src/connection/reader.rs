@@ -176,7 +176,10 @@ impl<'a> Reader<'a> {
 
     /// Waits until the request may be taken in: quotas, answers in flight, other shards, memory.
     async fn wait_for_room(&self, frame_bytes: usize) -> Result<Reservation, End> {
-        if self.connection.throttled_until.get().is_some() {
+        // An open transaction delays every committed reader of its partitions.
+        if self.connection.throttled_until.get().is_some()
+            && peek_key(&self.buffer) != Some(ApiKey::EndTxn)
+        {
             Box::pin(self.wait_while_throttled()).await;
         }
         if peek_key(&self.buffer) == Some(ApiKey::Produce) {

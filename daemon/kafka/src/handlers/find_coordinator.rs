@@ -1,7 +1,7 @@
-//! FindCoordinator: who serves a group.
+//! FindCoordinator: who serves a group or a transactional id.
 //!
-//! What it is        for a group, the leader of its partition of `__consumer_offsets`; an error
-//!                   for everything that is not served.
+//! What it is        the leader of the key's partition of `__consumer_offsets` or
+//!                   `__transaction_state`.
 //! Source            Kafka 4.3 `KafkaApis.handleFindCoordinatorRequest`; FindCoordinator 0–3 one
 //!                   key, from 4 many (KIP-699).
 
@@ -10,7 +10,7 @@ use std::rc::Rc;
 use kafka_lite::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
-use kafka_lite::catalog::OFFSETS_TOPIC;
+use kafka_lite::catalog::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::partition_for;
 use node::shard::Shard;
@@ -20,6 +20,7 @@ use super::cluster_view::{Broker, broker};
 use super::{Reply, RequestContext, measured};
 use crate::connection::Connection;
 use crate::limits::COORDINATOR_TIMEOUT;
+use crate::transaction_service;
 
 /// Key types of the request.
 const GROUP: i8 = 0;
@@ -34,56 +35,70 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
-    if let Some(fault) = key_type_fault(body.key_type) {
-        return answer(shard, request, reply, Some(fault));
-    }
-    // The topic of the groups is made for the first one that asks.
-    let exists = controller::ensure_offsets_topic(shard);
+    let topic = match state_topic(body.key_type, transaction_service::is_served(shard)) {
+        Ok(topic) => topic,
+        Err(fault) => return answer(shard, request, reply, Err(fault)),
+    };
+    // The topic is created for the first client that asks.
+    let exists = controller::ensure_internal_topic(shard, topic);
     let made = monoio::time::timeout(COORDINATOR_TIMEOUT, exists);
     let (shard, kept) = (Rc::clone(shard), request.clone());
     request.connection.spawn(async move {
         let made = made.await.unwrap_or(Err(ErrorCode::RequestTimedOut));
-        let fault = made.err().map(not_available);
-        answer(&shard, &kept, reply, fault);
+        answer(
+            &shard,
+            &kept,
+            reply,
+            made.map(|()| topic).map_err(not_available),
+        );
     });
 }
 
-fn answer(shard: &Rc<Shard>, request: &RequestContext, reply: Reply, fault: Option<Fault>) {
+fn answer(
+    shard: &Rc<Shard>,
+    request: &RequestContext,
+    reply: Reply,
+    topic: Result<&'static str, Fault>,
+) {
     measured::answer(shard, request, reply, async move |shard, request| {
         let body: FindCoordinatorRequest<'_> = request.decode(shard)?;
         let keys: Vec<&str> = body.coordinator_keys.iter().map(AsRef::as_ref).collect();
-        let locate = |group_id: &str| {
-            fault.map_or_else(|| coordinator(shard, &request.connection, group_id), Err)
-        };
+        let locate = |key: &str| coordinator(shard, &request.connection, topic?, key);
         Ok(request.encode(&response(request.version, &body.key, &keys, locate)))
     });
 }
 
-fn coordinator(shard: &Shard, client: &Connection, group_id: &str) -> Result<Broker, Fault> {
+fn coordinator(
+    shard: &Shard,
+    client: &Connection,
+    topic: &str,
+    key: &str,
+) -> Result<Broker, Fault> {
     let catalog = shard.catalog();
-    let leader = catalog.topic(OFFSETS_TOPIC).and_then(|topic| {
+    let leader = catalog.topic(topic).and_then(|topic| {
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        route::leader(shard, topic, partition_for(group_id, count))
+        route::leader(shard, topic, partition_for(key, count))
     });
     leader
         .and_then(|leader| broker(shard, client, leader.node))
         .ok_or((
             ErrorCode::CoordinatorNotAvailable,
-            "The group's partition of __consumer_offsets has no leader; retry later.",
+            "The coordinator's partition has no leader; retry later.",
         ))
 }
 
-/// What cannot be served at all.
-fn key_type_fault(key_type: i8) -> Option<Fault> {
+/// The topic whose leaders coordinate keys of a type.
+fn state_topic(key_type: i8, serves_transactions: bool) -> Result<&'static str, Fault> {
     match key_type {
-        GROUP => None,
-        TRANSACTION => Some((
+        GROUP => Ok(OFFSETS_TOPIC),
+        TRANSACTION if serves_transactions => Ok(TRANSACTIONS_TOPIC),
+        TRANSACTION => Err((
             ErrorCode::TransactionalIdAuthorizationFailed,
-            "Transactions are not supported by this broker.",
+            "Transactions need the cluster's protocol version 3; upgrade all nodes.",
         )),
-        _ => Some((
+        _ => Err((
             ErrorCode::InvalidRequest,
-            "Only groups have coordinators on this broker.",
+            "Only groups and transactions have coordinators on this broker.",
         )),
     }
 }
@@ -92,7 +107,7 @@ fn key_type_fault(key_type: i8) -> Option<Fault> {
 fn not_available(_reason: ErrorCode) -> Fault {
     (
         ErrorCode::CoordinatorNotAvailable,
-        "Failed to create __consumer_offsets; retry later.",
+        "Failed to create the coordinator's topic; retry later.",
     )
 }
 
@@ -142,7 +157,7 @@ fn response<'a>(
 mod tests {
     use kafka_lite::error_code::ErrorCode;
 
-    use super::{Broker, key_type_fault, response};
+    use super::{Broker, response, state_topic};
 
     fn own() -> Broker {
         Broker {
@@ -177,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn transactions_and_share_groups_have_no_coordinator() {
-        let refuse = |_: &str| Err(key_type_fault(1).unwrap());
-        let code = |key_type| key_type_fault(key_type).map(|(code, _)| code);
+    fn share_groups_and_transactions_in_a_mixed_cluster_have_no_coordinator() {
+        let refuse = |_: &str| Err(state_topic(1, false).unwrap_err());
+        let code = |key_type| state_topic(key_type, false).err().map(|(code, _)| code);
         assert_eq!(code(0), None);
         assert_eq!(code(1), Some(ErrorCode::TransactionalIdAuthorizationFailed));
         assert_eq!(code(2), Some(ErrorCode::InvalidRequest));

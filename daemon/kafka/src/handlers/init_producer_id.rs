@@ -1,6 +1,5 @@
-//! InitProducerId: an id that no producer ever had, for idempotent writes.
+//! InitProducerId: an identity for an idempotent or a transactional producer.
 //!
-//! What it is not    the start of a transaction: no transactional id is authorised.
 //! Source            Kafka 4.3 `KafkaApis.handleInitProducerIdRequest`; InitProducerId 0–5. Without
 //!                   a transactional id the id is always new and the epoch 0, whatever the client
 //!                   had.
@@ -9,10 +8,12 @@ use std::rc::Rc;
 
 use kafka_lite::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::transaction::{Producer, Request};
 use node::controller;
 use node::shard::Shard;
 
-use super::{Reply, RequestContext};
+use super::{Reply, RequestContext, transactions};
+use crate::transaction_service;
 
 /// Answers InitProducerId.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
@@ -23,10 +24,28 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     if let Some(error_code) = fault(&body) {
         return reply.send(&response(Err(error_code)));
     }
+    if let Some(id) = &body.transactional_id {
+        if !transaction_service::is_served(shard) {
+            return reply.send(&response(Err(
+                ErrorCode::TransactionalIdAuthorizationFailed,
+            )));
+        }
+        let current = body.producer_id.zip(body.producer_epoch);
+        let init = Request::Init {
+            timeout_ms: body.transaction_timeout_ms,
+            current: current.map(|(id, epoch)| Producer { id, epoch }),
+        };
+        let (result, knows_fenced) = (transactions::submit(shard, id, init), request.version >= 4);
+        return request.connection.spawn(async move {
+            let result = result.await.map_err(|error| error.error_code(knows_fenced));
+            reply.send(&response(result));
+        });
+    }
     let shard = Rc::clone(shard);
     request.connection.spawn(async move {
         // Producers ask again on this code; what the controller says might end them.
         let allocated = controller::next_producer_id(&shard).await;
+        let allocated = allocated.map(|id| Producer { id, epoch: 0 });
         reply.send(&response(
             allocated.map_err(|_reason| ErrorCode::CoordinatorNotAvailable),
         ));
@@ -34,21 +53,19 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 }
 
 fn fault(body: &InitProducerIdRequest<'_>) -> Option<ErrorCode> {
-    match &body.transactional_id {
-        Some(id) if id.is_empty() => return Some(ErrorCode::InvalidRequest),
-        Some(_) => return Some(ErrorCode::TransactionalIdAuthorizationFailed),
-        None => {}
+    if body.transactional_id.as_deref() == Some("") {
+        return Some(ErrorCode::InvalidRequest);
     }
     // An epoch without an id, or the reverse, means nothing.
     let is_half = body.producer_id.is_some() != body.producer_epoch.is_some();
     is_half.then_some(ErrorCode::InvalidRequest)
 }
 
-fn response(allocated: Result<i64, ErrorCode>) -> InitProducerIdResponse {
+fn response(allocated: Result<Producer, ErrorCode>) -> InitProducerIdResponse {
     match allocated {
-        Ok(producer_id) => InitProducerIdResponse {
-            producer_id: Some(producer_id),
-            producer_epoch: 0,
+        Ok(producer) => InitProducerIdResponse {
+            producer_id: Some(producer.id),
+            producer_epoch: producer.epoch,
             ..InitProducerIdResponse::default()
         },
         Err(error_code) => InitProducerIdResponse {
@@ -81,21 +98,23 @@ mod tests {
     }
 
     #[test]
-    fn only_producers_without_transactions_are_served() {
-        let denied = Some(ErrorCode::TransactionalIdAuthorizationFailed);
+    fn an_empty_transactional_id_or_half_an_identity_is_invalid() {
         let wrong = Some(ErrorCode::InvalidRequest);
         assert_eq!(fault(&request(None, None, None)), None);
         assert_eq!(fault(&request(None, Some(7), Some(2))), None);
         assert_eq!(fault(&request(None, Some(7), None)), wrong);
         assert_eq!(fault(&request(None, None, Some(2))), wrong);
         assert_eq!(fault(&request(Some(""), None, None)), wrong);
-        assert_eq!(fault(&request(Some("orders"), None, None)), denied);
-        assert_eq!(fault(&request(Some("orders"), Some(7), Some(2))), denied);
+        assert_eq!(fault(&request(Some("orders"), None, None)), None);
+        assert_eq!(fault(&request(Some("orders"), Some(7), None)), wrong);
     }
 
     #[test]
-    fn a_new_id_starts_at_epoch_0_and_a_failure_has_no_id() {
-        let new = response(Ok(4_000));
+    fn a_response_has_id_and_epoch_and_a_failure_has_no_id() {
+        let new = response(Ok(super::Producer {
+            id: 4_000,
+            epoch: 0,
+        }));
         assert_eq!((new.producer_id, new.producer_epoch), (Some(4_000), 0));
         let failed = response(Err(ErrorCode::CoordinatorNotAvailable));
         assert_eq!((failed.producer_id, failed.producer_epoch), (None, -1));

@@ -134,7 +134,7 @@ pub(super) struct Reply {
 /// Takes one request. Phase one happens before it returns; the answer may come later.
 fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     match request.key {
-        ApiKey::ApiVersions => api_versions::handle(request, reply),
+        ApiKey::ApiVersions => api_versions::handle(shard, request, reply),
         ApiKey::Produce => produce::handle(shard, request, reply),
         ApiKey::Fetch => fetch::handle(shard, request, reply),
         ApiKey::JoinGroup => group::join_group(shard, request, reply),
@@ -188,6 +188,10 @@ fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
         | ApiKey::AlterUserScramCredentials
         | ApiKey::AlterClientQuotas => management::alter(shard, request, reply),
         ApiKey::ConsumerGroupHeartbeat => consumer_group_heartbeat::handle(shard, request, reply),
+        ApiKey::AddPartitionsToTxn => transactions::add_partitions(shard, request, reply),
+        ApiKey::AddOffsetsToTxn => transactions::add_offsets(shard, request, reply),
+        ApiKey::EndTxn => transactions::end(shard, request, reply),
+        ApiKey::WriteTxnMarkers => transactions::write_markers(shard, request, reply),
         ApiKey::ListTransactions => transactions::list(shard, request, reply),
         ApiKey::DescribeTransactions => transactions::describe(shard, request, reply),
     }

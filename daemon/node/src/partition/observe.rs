@@ -56,7 +56,7 @@ impl AppendFault {
     }
 
     /// The error for a client when the replica takes no append.
-    pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
+    pub fn of_refusal(refusal: &Refusal) -> Self {
         match refusal {
             Refusal::NotLeader => Self::code(ErrorCode::NotLeaderOrFollower),
             Refusal::Closed => Self::code(ErrorCode::UnknownTopicOrPartition),

@@ -94,6 +94,10 @@ oracle! {
         AlterPartitionReassignmentsResponse;
     AlterReplicaLogDirs AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse;
     DescribeQuorum DescribeQuorumRequest DescribeQuorumResponse;
+    AddPartitionsToTxn AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+    AddOffsetsToTxn AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+    EndTxn EndTxnRequest EndTxnResponse;
+    WriteTxnMarkers WriteTxnMarkersRequest WriteTxnMarkersResponse;
     DescribeTransactions DescribeTransactionsRequest DescribeTransactionsResponse;
     ListTransactions ListTransactionsRequest ListTransactionsResponse;
 }

@@ -77,6 +77,11 @@ fn section_8_01_only_implemented_ranges_are_advertised() {
         (21, 0, 2),
         (22, 0, 5),
         (23, 2, 4),
+        (24, 0, 3),
+        (25, 0, 4),
+        (26, 0, 5),
+        (27, 1, 1),
+        (28, 0, 5),
         (29, 1, 3),
         (30, 1, 3),
         (31, 1, 3),
@@ -371,4 +376,27 @@ fn api_versions_requests_of_old_versions_have_no_body() {
         assert_eq!(request, Ok(ApiVersionsRequest::default()));
     }
     assert!(decode_body::<ApiVersionsRequest<'_>>(3, &[]).is_err());
+}
+
+#[test]
+fn features_and_their_apis_are_advertised_only_when_all_nodes_serve_them() {
+    use crate::api::api_versions::{ApiVersionsResponse, respond};
+    let ask = |version, features_epoch| {
+        let frame = respond(1, version, b"\x02a\x021\0", features_epoch);
+        frame.unwrap().unwrap().to_vec().split_off(8)
+    };
+    // A cluster with a node of an older release.
+    let bytes = ask(4, None);
+    let response: ApiVersionsResponse<'_> = decode_body(4, &bytes).unwrap();
+    let is_new = |key| matches!(key, 24..=28 | 69);
+    assert!(!response.api_keys.iter().any(|api| is_new(api.api_key)));
+    assert!(response.supported_features.is_empty() && response.finalized_features.is_empty());
+    for (version, supported) in [(3, 1), (4, 3)] {
+        let bytes = ask(version, Some(7));
+        let response: ApiVersionsResponse<'_> = decode_body(version, &bytes).unwrap();
+        assert_eq!(response.api_keys, advertised());
+        assert_eq!(response.supported_features.len(), supported);
+        assert_eq!(response.finalized_features.len(), 3);
+        assert_eq!(response.finalized_features_epoch, Some(7));
+    }
 }

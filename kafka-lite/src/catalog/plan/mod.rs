@@ -24,7 +24,8 @@ use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::{Catalog, CatalogFault, config_bytes};
 use super::topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
-    OFFSETS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key, is_internal,
+    OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key,
+    is_internal,
 };
 use crate::error_code::ErrorCode;
 use crate::limits;
@@ -193,6 +194,10 @@ impl<'a> Planner<'a> {
         name: &str,
         topic_id: TopicId,
     ) -> Result<Command, CatalogFault> {
+        // Only the first transactional producer creates it, once all nodes can serve it.
+        if name == TRANSACTIONS_TOPIC {
+            return Err(CatalogFault::unknown_topic());
+        }
         if is_internal(name) {
             return self.create_internal_topic(name, topic_id);
         }
@@ -224,6 +229,7 @@ impl<'a> Planner<'a> {
         let number = |name| self.layers.broker_number(name);
         let count = match name {
             OFFSETS_TOPIC => number("offsets.topic.num.partitions"),
+            TRANSACTIONS_TOPIC => crate::transaction::limits::PARTITION_COUNT.into(),
             MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | MQTT_RETAINED_TOPIC | TRANSFORMS_TOPIC => 1,
             AUDIT_TOPIC => 1,
             _ => return Err(CatalogFault::unknown_topic()),

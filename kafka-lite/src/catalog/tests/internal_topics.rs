@@ -1,6 +1,6 @@
 //! The topics that belong to the broker.
 
-use super::super::topic_name::TRANSACTIONS_TOPIC;
+use super::super::TRANSACTIONS_TOPIC;
 use super::*;
 
 #[test]
@@ -75,7 +75,7 @@ fn the_offsets_topic_is_the_brokers() {
             ErrorCode::InvalidConfig
         );
         assert_eq!(
-            code(planner.create_internal_topic("__transaction_state", id(2))),
+            code(planner.create_internal_topic("__other", id(2))),
             ErrorCode::UnknownTopicOrPartition
         );
     });

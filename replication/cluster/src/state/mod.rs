@@ -11,6 +11,8 @@
 
 mod coordinator;
 mod load;
+mod transactions;
+mod verifier;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,6 +25,8 @@ use storage::notify::Changes;
 
 pub use self::coordinator::{GroupCoordinator, GroupHost};
 pub use self::load::OnCorruption;
+pub use self::transactions::{HostTask, TransactionCoordinator, TransactionHost};
+pub use self::verifier::{GrantError, Permit, Verifier, VerifierHost, Writer, marker_of};
 use crate::host::{Host, Leadership};
 use crate::replica::Replica;
 

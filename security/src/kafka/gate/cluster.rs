@@ -3,19 +3,17 @@
 use kafka_lite::api::alter_configs::AlterConfigsRequest;
 use kafka_lite::api::alter_replica_log_dirs::AlterReplicaLogDirsRequest;
 use kafka_lite::api::describe_configs::DescribeConfigsRequest;
-use kafka_lite::api::describe_transactions::DescribeTransactionsRequest;
 use kafka_lite::api::elect_leaders::{ElectLeadersRequest, ReplicaElectionResult};
 use kafka_lite::api::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use kafka_lite::api::init_producer_id::InitProducerIdRequest;
 use kafka_lite::api::{Request, Response};
 use kafka_lite::error_code::ErrorCode;
 
-use super::{CLUSTER_DENIED, GROUP_DENIED, Gate, TOPIC_DENIED, Verdict, owned};
+use super::{CLUSTER_DENIED, GROUP_DENIED, Gate, TOPIC_DENIED, TRANSACTION_DENIED, Verdict, owned};
 use crate::access::Resource;
 use crate::acl::Operation::{
-    self, Alter, AlterConfigs, Describe, DescribeConfigs, IdempotentWrite,
+    self, Alter, AlterConfigs, Describe, DescribeConfigs, IdempotentWrite, Write,
 };
-use crate::acl::ResourceType;
 use crate::kafka::management;
 
 /// The resource that guards a set of configs, and the error of a denial.
@@ -57,32 +55,17 @@ impl Gate<'_> {
     }
 
     pub(super) fn init_producer_id(&mut self, body: &InitProducerIdRequest<'_>) -> Verdict {
-        // The handler refuses every transactional id.
-        if body.transactional_id.is_some() || self.access.may_write_some_topic() {
-            return Verdict::Pass;
-        }
-        self.require(IdempotentWrite, Resource::CLUSTER, || {
+        let (operation, resource, error_code) = match &body.transactional_id {
+            Some(id) => (Write, Resource::transactional_id(id), TRANSACTION_DENIED),
+            None if self.access.may_write_some_topic() => return Verdict::Pass,
+            None => (IdempotentWrite, Resource::CLUSTER, CLUSTER_DENIED),
+        };
+        self.require(operation, resource, || {
             Response::InitProducerId(with!(init_producer_id::InitProducerIdResponse {
-                error_code: CLUSTER_DENIED,
+                error_code,
                 producer_epoch: -1,
             }))
         })
-    }
-
-    pub(super) fn describe_transactions(
-        &mut self,
-        body: &mut DescribeTransactionsRequest<'_>,
-    ) -> Verdict {
-        let denied = self.remove(&mut body.transactional_ids, |gate, id| {
-            gate.denies(Describe, Resource::new(ResourceType::TransactionalId, id))
-                .then(|| {
-                    with!(describe_transactions::TransactionState {
-                        transactional_id: owned(id),
-                        error_code: ErrorCode::TransactionalIdAuthorizationFailed,
-                    })
-                })
-        });
-        append!(DescribeTransactions.transaction_states, denied)
     }
 
     pub(super) fn list_config_resources(&mut self) -> Verdict {

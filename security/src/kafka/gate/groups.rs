@@ -31,8 +31,9 @@ use crate::access::Resource;
 use crate::acl::Operation::{Delete, Describe, Read, Write};
 use crate::acl::ResourceType;
 
-/// The key type of FindCoordinator for groups. The handler refuses all others.
+/// The key types of FindCoordinator. The handler refuses all others.
 const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
 
 /// The method for an API that only a member calls, and whose response has one error code.
 macro_rules! member_apis {
@@ -55,23 +56,25 @@ impl Gate<'_> {
     }
 
     pub(super) fn find_coordinator(&mut self, body: &mut FindCoordinatorRequest<'_>) -> Verdict {
-        if body.key_type != GROUP_KEY {
-            return Verdict::Pass;
-        }
+        let (kind, error_code) = match body.key_type {
+            GROUP_KEY => (ResourceType::Group, GROUP_DENIED),
+            TRANSACTION_KEY => (ResourceType::TransactionalId, super::TRANSACTION_DENIED),
+            _ => return Verdict::Pass,
+        };
         if self.version < 4 {
-            return self.require(Describe, Resource::group(&body.key), || {
+            return self.require(Describe, Resource::new(kind, &body.key), || {
                 Response::FindCoordinator(with!(find_coordinator::FindCoordinatorResponse {
-                    error_code: GROUP_DENIED,
+                    error_code,
                     node_id: -1,
                     port: -1,
                 }))
             });
         }
         let denied = self.remove(&mut body.coordinator_keys, |gate, key| {
-            gate.denies(Describe, Resource::group(key)).then(|| {
+            gate.denies(Describe, Resource::new(kind, key)).then(|| {
                 with!(find_coordinator::Coordinator {
                     key: owned(key),
-                    error_code: GROUP_DENIED,
+                    error_code,
                     node_id: -1,
                     port: -1,
                 })

@@ -45,6 +45,7 @@ mod cluster;
 mod groups;
 mod metadata;
 mod topics;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -60,6 +61,7 @@ use crate::limits::DENIALS_PER_REQUEST_MAX;
 
 const TOPIC_DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
 const GROUP_DENIED: ErrorCode = ErrorCode::GroupAuthorizationFailed;
+const TRANSACTION_DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
 const CLUSTER_DENIED: ErrorCode = ErrorCode::ClusterAuthorizationFailed;
 
 /// Changes the response of a handler.
@@ -111,11 +113,10 @@ impl<'a> Gate<'a> {
     /// Decides, and removes from the request what is denied.
     pub fn check(&mut self, request: &mut Request<'_>) -> Verdict {
         match request {
-            // These reveal and change nothing; ListTransactions has nothing to list.
-            Request::ApiVersions(_)
-            | Request::SaslHandshake(_)
-            | Request::SaslAuthenticate(_)
-            | Request::ListTransactions(_) => Verdict::Pass,
+            // These reveal and change nothing.
+            Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
+                Verdict::Pass
+            }
             // Checked for each topic by their handlers.
             Request::Produce(_) | Request::Fetch(_) => Verdict::Pass,
 
@@ -146,7 +147,13 @@ impl<'a> Gate<'a> {
             Request::DeleteGroups(body) => self.delete_groups(body),
 
             Request::InitProducerId(body) => self.init_producer_id(body),
+            Request::AddPartitionsToTxn(body) => self.add_partitions_to_txn(body),
+            Request::AddOffsetsToTxn(body) => self.add_offsets_to_txn(body),
+            Request::EndTxn(body) => self.end_txn(&body.transactional_id),
+            Request::WriteTxnMarkers(body) => self.write_txn_markers(body),
             Request::DescribeTransactions(body) => self.describe_transactions(body),
+            Request::ListTransactions(_) => self.list_transactions(),
+
             Request::DescribeConfigs(body) => self.describe_configs(body),
             Request::AlterConfigs(body) => self.alter_configs(body),
             Request::IncrementalAlterConfigs(body) => self.incremental_alter_configs(body),

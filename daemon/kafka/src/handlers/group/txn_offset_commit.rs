@@ -15,12 +15,12 @@ use kafka_lite::group::{
     TransactionalProducer,
 };
 use kafka_lite::primitive::Uuid;
-use node::partition::Partition;
 use node::shard::Shard;
 
 use super::offsets::codes_by_partition;
 use super::{Reply, RequestContext, owner_of};
 use crate::group_service::{coordinator, offsets_partition};
+use crate::transaction_service::{Writer, with_grant};
 
 /// First version that adds the offsets partition to the transaction by itself.
 const IMPLICIT_ADD_VERSION: i16 = 5;
@@ -158,30 +158,4 @@ fn respond(reply: Reply, version: i16, requested: &[(String, Vec<i32>)], outcome
         topics: topics.collect(),
         ..TxnOffsetCommitResponse::default()
     });
-}
-
-#[expect(dead_code, reason = "there is no transaction coordinator to ask")]
-struct Writer {
-    transactional_id: String,
-    producer_id: i64,
-    epoch: i16,
-    adds_partition: bool,
-}
-
-enum Permit {}
-
-impl Permit {
-    fn when_registered(self, _then: impl FnOnce(Result<(), ErrorCode>)) {
-        match self {}
-    }
-}
-
-/// No producer has a transaction.
-fn with_grant(
-    _shard: &Rc<Shard>,
-    _partition: &Rc<Partition>,
-    _writer: Writer,
-    then: impl FnOnce(Result<Permit, ErrorCode>),
-) {
-    then(Err(ErrorCode::InvalidProducerIdMapping));
 }

@@ -6,11 +6,12 @@
 //!                   other shard. 3. the answer leaves when every partition has told its outcome,
 //!                   or the time that the client gives is over.
 //! Source            Kafka 4.x Produce 3–13; acks=0 has no answer, its faults close the connection.
-//! Reading order     [`handle`], [`outcomes`], [`pending`].
+//! Reading order     [`handle`], [`outcomes`], [`pending`], [`transactional`].
 
 mod mqtt_topics;
 mod outcomes;
 mod pending;
+mod transactional;
 
 use std::rc::Rc;
 
@@ -55,7 +56,7 @@ fn append_all(
     outcomes: &Rc<Outcomes>,
 ) {
     let now_ms = shard.wall_clock_ms();
-    let fault = request_fault(body);
+    let fault = request_fault(shard, request, body);
     let mut appends = Appends::new(shard, Rc::clone(outcomes) as Rc<dyn AppendObserver>);
     let topics = body.topic_data.iter();
     let partitions =
@@ -86,7 +87,13 @@ fn append_all(
                     has_gaps: false,
                     fence: None,
                 };
-                appends.add(place, location, append);
+                match transactional::header(&append.batch) {
+                    None => appends.add(place, location, append),
+                    Some(header) => {
+                        let (batch, result) = ((location, append), (outcomes, place));
+                        transactional::append(shard, body, &header, batch, result);
+                    }
+                }
             }
         }
     }
@@ -94,9 +101,13 @@ fn append_all(
 }
 
 /// What is wrong with the request as a whole.
-fn request_fault(body: &ProduceRequest<'_>) -> Option<ErrorCode> {
-    if body.transactional_id.is_some() {
-        // Transactions are not served: no transactional id is authorised to write.
+fn request_fault(
+    shard: &Rc<Shard>,
+    request: &RequestContext,
+    body: &ProduceRequest<'_>,
+) -> Option<ErrorCode> {
+    let (id, session) = (body.transactional_id.as_ref(), request.connection.session());
+    if id.is_some_and(|id| !transactional::is_allowed(shard, session, id)) {
         return Some(ErrorCode::TransactionalIdAuthorizationFailed);
     }
     (!matches!(body.acks, -1..=1)).then_some(ErrorCode::InvalidRequiredAcks)

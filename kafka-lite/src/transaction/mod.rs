@@ -1,0 +1,378 @@
+//! The transaction coordinator for one partition of `__transaction_state`, during one leadership.
+//!
+//! What it is        turns requests, time and completions into responses, appends and markers.
+//! What it is not    I/O, or a partition's side of a transaction.
+//! Invariants        1. a response leaves only when the state that it shows is committed. The one
+//!                      exception is an early verification, which allows no acknowledgement.
+//!                   2. markers are ordered only for a committed decision, and those of one id one
+//!                      decision at a time.
+//!                   3. an unknown outcome gets a retriable error.
+//!                   4. only monotonic time aborts a transaction, counted from its start or load.
+//! Source            Apache Kafka 4.3; KIP-98, KIP-360, KIP-664, KIP-890.
+//! Reading order     `request`, `state`, `rules`, `entry`, this file.
+
+mod entry;
+mod filter;
+pub mod limits;
+pub mod records;
+mod request;
+mod rules;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use self::entry::{Context, Entry};
+pub use self::filter::Filter;
+use self::limits::{EVICTION_IDLE_MS, EXPIRY_INTERVAL_MS, ID_BYTES_MAX, WAITING_REQUESTS_MAX};
+pub use self::request::{
+    Append, AppendId, Event, MarkerOrder, Output, Producer, Reply, Request, Token, TopicPartition,
+    TransactionError, Verification, Verified,
+};
+pub use self::state::{Decision, Partitions, STATE_NAMES, Status, TopicPartitions, Transaction};
+use crate::error::DecodeError;
+use crate::group::Now;
+use crate::wall_clock;
+
+/// Settings of a [`Coordinator`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// The term of the leadership.
+    pub coordinator_epoch: i32,
+    /// `transaction.max.timeout.ms`.
+    pub timeout_max_ms: i32,
+    /// `transactional.id.expiration.ms`.
+    pub id_expiration_ms: i64,
+    /// Memory for ids and their partitions. New ids leave an eighth of it for partitions.
+    pub memory_bytes_max: usize,
+}
+
+/// The transactional ids of one partition.
+pub struct Coordinator {
+    context: Context,
+    entries: BTreeMap<Arc<str>, Box<Entry>>,
+    timers: BTreeSet<(u64, Arc<str>)>,
+    /// The ids for which [`Self::poll_append`] has a record.
+    changed: BTreeSet<Arc<str>>,
+    tombstones: VecDeque<Arc<str>>,
+    expiry_at_ms: u64,
+}
+
+impl Coordinator {
+    /// A coordinator without ids.
+    #[must_use]
+    pub const fn new(options: Options, now: Now) -> Self {
+        Self {
+            context: Context {
+                options,
+                now,
+                outputs: VecDeque::new(),
+                spare_producer_id: None,
+                memory_bytes: 0,
+                waiting_count: 0,
+            },
+            entries: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            tombstones: VecDeque::new(),
+            expiry_at_ms: now.monotonic_ms + EXPIRY_INTERVAL_MS,
+        }
+    }
+
+    /// Applies a record of the log, before [`Self::finish_loading`].
+    ///
+    /// # Errors
+    /// The record is not understood. Nothing may be served then: it may hold a decision.
+    pub fn load_record(
+        &mut self,
+        offset: i64,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), DecodeError> {
+        let id = records::decode_key(key)?;
+        let stored = value.map(records::decode_value).transpose()?;
+        self.remove(&id);
+        if let Some(stored) = stored {
+            self.insert(Entry::new(Arc::from(&*id), stored, offset, &self.context));
+        }
+        Ok(())
+    }
+
+    /// Starts the timeouts anew and resends outstanding markers.
+    pub fn finish_loading(&mut self, now: Now) {
+        let ids: Vec<_> = self.entries.keys().cloned().collect();
+        for id in ids {
+            self.update(now, &id, |entry, context| {
+                entry.started_ms = now.monotonic_ms;
+                entry.send_markers(context);
+            });
+        }
+    }
+
+    /// Whether the request may use up a producer id, which [`Self::handle_producer_id`] supplies.
+    #[must_use]
+    pub fn needs_producer_id(&self, id: &str, request: &Request) -> bool {
+        let is_init = matches!(request, Request::Init { .. });
+        let is_nearly_exhausted = |entry: &Entry| entry.stored.producer.epoch >= i16::MAX - 2;
+        self.context.spare_producer_id.is_none()
+            && (is_init || matches!(request, Request::End { .. }))
+            && (self.entries.get(id)).map_or(is_init, |entry| is_nearly_exhausted(entry))
+    }
+
+    /// Supplies an id that no producer ever had.
+    pub const fn handle_producer_id(&mut self, producer_id: i64) {
+        self.context.spare_producer_id = Some(producer_id);
+    }
+
+    /// Takes a request, which gets exactly one [`Output::Reply`].
+    pub fn handle_request(&mut self, now: Now, token: Token, id: &str, request: Request) {
+        self.context.now = now;
+        match self.admit(id, request) {
+            Ok(request) => self.update(now, id, |entry, context| {
+                entry.handle_request(context, token, request);
+            }),
+            Err(error) => self.context.reply(token, Err(error), true),
+        }
+    }
+
+    /// Checks a request and makes sure that its id has an entry.
+    fn admit(&mut self, id: &str, request: Request) -> Result<Request, TransactionError> {
+        if id.is_empty() || id.len() > ID_BYTES_MAX {
+            return Err(TransactionError::InvalidId);
+        }
+        if self.context.waiting_count >= WAITING_REQUESTS_MAX {
+            self.context.report(&id.into(), Event::Backpressure);
+            return Err(TransactionError::Unavailable);
+        }
+        let is_known = self.entries.contains_key(id);
+        match request {
+            Request::Init { timeout_ms, .. }
+                if !(1..=self.context.options.timeout_max_ms).contains(&timeout_ms) =>
+            {
+                Err(TransactionError::InvalidTimeout)
+            }
+            _ if is_known => Ok(request),
+            Request::Init { timeout_ms, .. } => {
+                self.create(id.into())?;
+                let current = None;
+                Ok(Request::Init {
+                    timeout_ms,
+                    current,
+                })
+            }
+            Request::Add { .. } | Request::Verify(_) | Request::End { .. } => {
+                Err(TransactionError::UnknownProducer)
+            }
+        }
+    }
+
+    /// Adds an id whose first epoch is yet to be given out.
+    fn create(&mut self, id: Arc<str>) -> Result<(), TransactionError> {
+        let bytes_max = self.context.options.memory_bytes_max;
+        while self.context.memory_bytes + id.len() > bytes_max - bytes_max.div_euclid(8) {
+            if !self.evict_one() {
+                self.context.report(&id, Event::OutOfMemory);
+                return Err(TransactionError::Unavailable);
+            }
+        }
+        let producer_id = self.context.spare_producer_id.take();
+        let stored = Transaction {
+            producer: Producer {
+                id: producer_id.ok_or(TransactionError::Unavailable)?,
+                epoch: -1,
+            },
+            previous: None,
+            is_v2: false,
+            timeout_ms: 0,
+            status: Status::Empty,
+            partitions: Partitions::default(),
+            decision: None,
+            start_timestamp_ms: -1,
+            update_timestamp_ms: -1,
+        };
+        self.insert(Entry::new(id, stored, -1, &self.context));
+        Ok(())
+    }
+
+    fn evict_one(&mut self) -> bool {
+        let now_ms = self.context.now.monotonic_ms;
+        let entries = self.entries.values();
+        let idle =
+            entries.filter(|one| one.is_idle() && now_ms - one.changed_ms >= EVICTION_IDLE_MS);
+        let oldest = idle.min_by_key(|one| (one.changed_ms, one.offset));
+        let Some(id) = oldest.map(|one| Arc::clone(&one.id)) else {
+            return false;
+        };
+        self.remove(&id);
+        self.context.report(&id, Event::Evicted);
+        self.tombstones.push_back(id);
+        true
+    }
+
+    /// Takes the offset at which a record was committed, or `None` if that is not known. Commits
+    /// are reported in the order of the log.
+    pub fn handle_appended(&mut self, now: Now, append: &AppendId, offset: Option<i64>) {
+        self.update(now, &append.id, |entry, context| {
+            entry.handle_appended(context, append.version, offset);
+        });
+    }
+
+    /// The markers of an [`Output::Markers`] are committed in all its partitions.
+    pub fn handle_markers_written(&mut self, now: Now, id: &str) {
+        self.update(now, id, Entry::handle_markers_written);
+    }
+
+    /// Whether this coordinator will see to the end of a transaction that a partition has open. If
+    /// none does, the partition aborts it. The answer needs a confirmation of the leadership.
+    pub fn claim(&mut self, now: Now, producer: Producer, partition: &TopicPartition) -> bool {
+        let has_producer = |stored: &Transaction| {
+            let decided = stored.decision.as_ref().map(|one| one.producer);
+            let known = [Some(stored.producer), stored.previous, decided];
+            known.iter().flatten().any(|one| one.id == producer.id)
+        };
+        let Some(entry) = self.entries.values().find(|one| has_producer(&one.stored)) else {
+            return false;
+        };
+        let (id, stored) = (Arc::clone(&entry.id), &entry.stored);
+        let is_decided = (stored.decision.iter()).any(|one| one.partitions.contains(partition));
+        if !entry.is_epoch_committed() || is_decided {
+            return true;
+        }
+        if stored.producer != producer || !stored.is_v2 {
+            return stored.producer == producer && stored.partitions.contains(partition);
+        }
+        // An early verification whose addition was lost. The producer may still retry the batch.
+        self.update(now, &id, |entry, context| {
+            let _asked_again: Result<(), _> = entry.add(context, std::slice::from_ref(partition));
+        });
+        true
+    }
+
+    /// The monotonic time at which [`Self::handle_timeout`] is due.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<u64> {
+        let first = self.timers.first().map(|one| one.0);
+        let expiry = (!self.entries.is_empty()).then_some(self.expiry_at_ms);
+        first.into_iter().chain(expiry).min()
+    }
+
+    /// Does what is due. Ids expire only if the wall clock `is_trusted`.
+    pub fn handle_timeout(&mut self, now: Now, is_trusted: bool) {
+        while let Some((due_ms, id)) = self.timers.first().cloned()
+            && due_ms <= now.monotonic_ms
+        {
+            self.update(now, &id, Entry::handle_timeout);
+        }
+        if self.expiry_at_ms <= now.monotonic_ms {
+            self.expiry_at_ms = now.monotonic_ms + EXPIRY_INTERVAL_MS;
+            if is_trusted {
+                self.expire(now);
+            }
+        }
+    }
+
+    fn expire(&mut self, now: Now) {
+        let expiration_ms = self.context.options.id_expiration_ms;
+        // An id that was just in use survives a clock that jumps ahead.
+        let idle_min_ms = EXPIRY_INTERVAL_MS.min(expiration_ms.unsigned_abs());
+        let is_expired = |entry: &Entry| {
+            let age_ms = wall_clock::elapsed_ms(entry.stored.update_timestamp_ms, now.timestamp_ms);
+            let idle_ms = now.monotonic_ms - entry.changed_ms;
+            let is_old = age_ms.is_some_and(|age_ms| age_ms >= expiration_ms);
+            entry.is_idle()
+                && (is_old && idle_ms >= idle_min_ms || idle_ms >= expiration_ms.unsigned_abs())
+        };
+        let expired = self.entries.values().filter(|one| is_expired(one));
+        let expired: Vec<_> = expired.map(|one| Arc::clone(&one.id)).collect();
+        for id in expired {
+            self.remove(&id);
+            self.tombstones.push_back(id);
+        }
+    }
+
+    /// The next thing to do, apart from appends.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.context.outputs.pop_front()
+    }
+
+    /// Whether [`Self::poll_append`] has a record.
+    #[must_use]
+    pub fn has_appends(&self) -> bool {
+        !self.changed.is_empty() || !self.tombstones.is_empty()
+    }
+
+    /// The next record to append. It covers all changes of its id so far, so it pays to take all
+    /// requests that are at hand first.
+    pub fn poll_append(&mut self) -> Option<Append> {
+        if let Some(id) = self.tombstones.pop_front() {
+            let (key, id, value) = (records::encode_key(&id), None, None);
+            return Some(Append { id, key, value });
+        }
+        let id = self.changed.pop_first()?;
+        let entry = self.entries.get_mut(&id)?;
+        entry.appended_version = entry.version;
+        entry.appends_in_flight += 1;
+        Some(Append {
+            key: records::encode_key(&id),
+            value: Some(records::encode_value(&entry.stored)),
+            id: Some(AppendId {
+                id,
+                version: entry.version,
+            }),
+        })
+    }
+
+    /// The state of an id, which may not be committed yet.
+    #[must_use]
+    pub fn get(&self, id: &str) -> Option<&Transaction> {
+        self.entries.get(id).map(|entry| &entry.stored)
+    }
+
+    /// All ids with their states, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Transaction)> {
+        self.entries.iter().map(|(id, one)| (&**id, &one.stored))
+    }
+
+    /// The memory that counts against the budget.
+    #[must_use]
+    pub const fn memory_bytes(&self) -> usize {
+        self.context.memory_bytes
+    }
+
+    /// Changes an entry, and keeps the timers and the totals in step.
+    fn update(&mut self, now: Now, id: &str, change: impl FnOnce(&mut Entry, &mut Context)) {
+        let (context, Some(entry)) = (&mut self.context, self.entries.get_mut(id)) else {
+            return;
+        };
+        context.now = now;
+        let (bytes, waiting_count) = (entry.memory_bytes(), entry.waiting_count());
+        if let Some(due_ms) = entry.due_ms() {
+            self.timers.remove(&(due_ms, Arc::clone(&entry.id)));
+        }
+        change(entry, context);
+        context.memory_bytes = context.memory_bytes - bytes + entry.memory_bytes();
+        context.waiting_count = context.waiting_count - waiting_count + entry.waiting_count();
+        if let Some(due_ms) = entry.due_ms() {
+            self.timers.insert((due_ms, Arc::clone(&entry.id)));
+        }
+        if entry.wants_append() {
+            self.changed.insert(Arc::clone(&entry.id));
+        }
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        self.context.memory_bytes += entry.memory_bytes();
+        self.entries.insert(Arc::clone(&entry.id), Box::new(entry));
+    }
+
+    fn remove(&mut self, id: &str) {
+        if let Some(entry) = self.entries.remove(id) {
+            self.context.memory_bytes -= entry.memory_bytes();
+            if let Some(due_ms) = entry.due_ms() {
+                self.timers.remove(&(due_ms, entry.id));
+            }
+        }
+    }
+}
