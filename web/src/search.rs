@@ -9,7 +9,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use kafka_lite::producer::AbortedTransaction;
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -54,6 +55,34 @@ pub struct Excerpt {
     pub length: usize,
 }
 
+/// Why a record of a transaction does not count as committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Uncommitted {
+    /// Its transaction was aborted.
+    Aborted,
+    /// It is not below the last stable offset.
+    Pending,
+}
+
+/// What is known about the transactions in the batches of one read.
+#[derive(Clone, Copy, Debug)]
+pub struct Transactions<'a> {
+    /// As it was before the read.
+    pub last_stable_offset: i64,
+    /// Those that have a batch in the read.
+    pub aborted: &'a [AbortedTransaction],
+}
+
+impl Transactions<'_> {
+    fn label(&self, header: &BatchHeader) -> Option<Uncommitted> {
+        if self.aborted.iter().any(|one| one.contains(header)) {
+            return Some(Uncommitted::Aborted);
+        }
+        let is_pending = header.is_transactional() && header.base_offset >= self.last_stable_offset;
+        is_pending.then_some(Uncommitted::Pending)
+    }
+}
+
 /// A record that was found.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
@@ -71,6 +100,9 @@ pub struct Row {
     pub header_count: usize,
     /// The value of [`Filter::field`].
     pub number: Option<f64>,
+    /// Between nodes it follows the whole result, where older releases ignore it.
+    #[serde(skip)]
+    pub uncommitted: Option<Uncommitted>,
 }
 
 /// The result of a search.
@@ -116,7 +148,7 @@ impl Excerpt {
 }
 
 impl Filter {
-    fn select(&self, record: &Record<'_>) -> Option<Row> {
+    fn select(&self, record: &Record<'_>, uncommitted: Option<Uncommitted>) -> Option<Row> {
         if let Some(wanted) = self.key.as_ref().filter(|key| !key.is_empty()) {
             record
                 .key?
@@ -124,6 +156,8 @@ impl Filter {
                 .find(|part| *part == wanted.as_bytes())?;
         }
         let number = match &self.field {
+            // A plot has no labels.
+            Some(_) if uncommitted.is_some() => return None,
             Some(path) => Some(number_at(record.value?, path)?),
             None => None,
         };
@@ -143,6 +177,7 @@ impl Filter {
                 .collect(),
             header_count: record.headers.count_left(),
             number,
+            uncommitted,
         })
     }
 }
@@ -202,13 +237,17 @@ impl Search {
     }
 
     /// Takes the whole batches that the read has returned.
-    pub fn handle_batches<'a>(&mut self, pieces: impl Iterator<Item = &'a [u8]>) {
+    pub fn handle_batches<'a>(
+        &mut self,
+        pieces: impl Iterator<Item = &'a [u8]>,
+        transactions: Transactions<'_>,
+    ) {
         let asked = self.next_offset;
         for mut rest in pieces {
             while let Ok(Some((batch, after))) = BatchView::split_first(rest) {
                 rest = after;
                 if self.poll_read().is_some() {
-                    self.examine(&batch);
+                    self.examine(&batch, transactions.label(batch.header()));
                 }
             }
         }
@@ -240,7 +279,7 @@ impl Search {
         self.filter.count - self.found.rows.len()
     }
 
-    fn examine(&mut self, batch: &BatchView<'_>) {
+    fn examine(&mut self, batch: &BatchView<'_>, uncommitted: Option<Uncommitted>) {
         let header = batch.header();
         self.next_offset = self
             .next_offset
@@ -256,7 +295,7 @@ impl Search {
         }
         self.window_bytes += batch.bytes().len();
         self.examined_bytes += batch.bytes().len();
-        if let Err(reason) = self.collect(batch) {
+        if let Err(reason) = self.collect(batch, uncommitted) {
             let fault = format!(
                 "the batch at offset {} is not shown: {reason}",
                 header.base_offset
@@ -265,14 +304,21 @@ impl Search {
         }
     }
 
-    fn collect(&mut self, batch: &BatchView<'_>) -> Result<(), String> {
+    fn collect(
+        &mut self,
+        batch: &BatchView<'_>,
+        uncommitted: Option<Uncommitted>,
+    ) -> Result<(), String> {
         batch.check_crc().map_err(|error| error.to_string())?;
         let mut scratch = Vec::new();
         let records = batch.records(&self.limits, &mut scratch);
         for record in records.map_err(|error| error.to_string())? {
             let record = record.map_err(|error| error.to_string())?;
             let is_wanted = self.window.contains(&record.offset) && self.missing() > 0;
-            match is_wanted.then(|| self.filter.select(&record)).flatten() {
+            match is_wanted
+                .then(|| self.filter.select(&record, uncommitted))
+                .flatten()
+            {
                 Some(row) if self.is_backward => {
                     if self.window_rows.len() == self.missing() {
                         self.window_rows.pop_front();
@@ -307,7 +353,7 @@ impl Search {
 mod tests {
     use kafka_lite::record_batch::{BatchBuilder, BatchOptions, DecompressLimits};
 
-    use super::{Filter, Found, Search, number_at};
+    use super::{Filter, Found, Search, Transactions, number_at};
 
     /// Batches of three records; those from 30 to 299 are compacted away, and 0 is trimmed.
     fn log() -> Vec<(i64, Vec<u8>)> {
@@ -347,7 +393,11 @@ mod tests {
                 break;
             };
             let later = log.iter().filter(|(end, _)| *end > offset);
-            search.handle_batches(later.take(2).map(|(_, bytes)| bytes.as_slice()));
+            let none = Transactions {
+                last_stable_offset: 0,
+                aborted: &[],
+            };
+            search.handle_batches(later.take(2).map(|(_, bytes)| bytes.as_slice()), none);
         }
         search.finish()
     }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
-use node::partition::{Isolation, Partition, ReadSignal};
+use node::partition::{Partition, ReadSignal};
 use tracing::info;
 
 use super::connection::Host;
@@ -59,7 +59,7 @@ impl Runner {
             topic: partition.topic().to_string(),
             partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
             log_start_offset: partition.log().log_start_offset(),
-            high_watermark: partition.high_watermark(),
+            high_watermark: partition.last_stable_offset(),
             own_offset: source.leadership.own_offset,
             leader_epoch: source.epoch(),
             priority,
@@ -102,7 +102,7 @@ impl Runner {
             partition.watch(&signal);
             let ends = (
                 partition.log().log_start_offset(),
-                partition.readable_end(Isolation::ReadCommitted),
+                partition.last_stable_offset(),
             );
             if ends != seen {
                 seen = ends;

@@ -13,6 +13,7 @@ mod downlink;
 mod fleet;
 mod forward;
 mod handover;
+mod held_back;
 mod holds;
 pub(crate) mod limits;
 mod lookup;
@@ -72,6 +73,8 @@ pub(crate) struct MirrorReport {
     pub(crate) retried_letters: u64,
     /// Leaderships that were handed to a node with an uplink since the start.
     pub(crate) handovers: u64,
+    /// What waits for open transactions.
+    pub(crate) held_back: held_back::HeldBack,
 }
 
 /// The mirrors of a shard.

@@ -52,6 +52,8 @@ fn collect(collector: &mut Collector, report: &MirrorReport, now_ms: i64) {
         (&LAG, lag_records(status)),
         (&LAG_BYTES, report.lag_bytes),
         (&LAG_SECONDS, lag_seconds(status, now_ms)),
+        (&HELD_BACK, report.held_back.records),
+        (&OPEN_SECONDS, report.held_back.age_seconds()),
         (&LAST_SUCCESS, last_success_seconds(status)),
     ] {
         collector.number(family, &name, value);
@@ -174,6 +176,8 @@ families! {
     LAG Gauge "sluice_mirror_lag_records" "Records that the centre does not have yet.";
     LAG_BYTES Gauge "sluice_mirror_lag_bytes" "Stored bytes of records that the centre does not have yet.";
     LAG_SECONDS Gauge "sluice_mirror_oldest_unmirrored_age_seconds" "Age of the oldest record that the centre does not have.";
+    HELD_BACK Gauge "sluice_mirror_held_back_records" "Records that wait for an open transaction. They are not part of the lag.";
+    OPEN_SECONDS Gauge "sluice_mirror_open_transaction_age_seconds" "Age of the oldest open transaction in a mirrored partition.";
     LAST_SUCCESS Gauge "sluice_mirror_last_success_time_seconds" "Unix time of the last acknowledgement.";
     DOWN_RECORDS Counter "sluice_mirror_downlink_records_total" "Records of the centre that were appended here.";
     DOWN_LOOPS Counter "sluice_mirror_downlink_loops_total" "Records skipped because this gateway had sent them.";

@@ -120,14 +120,14 @@ async fn compare(
 /// Fingerprints from `first` on, empty if that offset is not stored; `None` if reads keep failing.
 async fn read_originals(partition: &Partition, first: i64, end: i64) -> Option<BTreeMap<i64, u64>> {
     for _ in 0..MIRROR_ORIGINAL_READ_ATTEMPTS {
-        let end = end.min(partition.readable_end(Isolation::ReadCommitted));
+        let end = end.min(partition.high_watermark());
         if partition.is_deleted() || !(partition.log().log_start_offset()..end).contains(&first) {
             return Some(BTreeMap::new());
         }
         match partition
             .read(
                 first..end,
-                Isolation::ReadCommitted,
+                Isolation::ReadUncommitted,
                 MIRROR_STATE_READ_BYTES,
             )
             .await

@@ -9,6 +9,7 @@ use mirror::{LaneStatus, LinkState, MirrorStatus};
 use node::shard::Shard;
 use serde_json::{Value, json};
 
+use super::held_back::HeldBack;
 use super::metrics::{lag_records, lag_seconds, last_success_seconds};
 use super::{MirrorReport, MirrorService};
 
@@ -181,6 +182,7 @@ fn mirror_json(name: &str, parts: &[Part], lanes_max: usize) -> Value {
     let fault = statuses().find_map(|status| status.link_fault.clone());
     let kept: u64 = parts.iter().map(|(report, _)| report.kept_bytes).sum();
     let lag_bytes: u64 = parts.iter().map(|(report, _)| report.lag_bytes).sum();
+    let held_back = || parts.iter().map(|(report, _)| &report.held_back);
     let mut listed = Vec::from_iter(lanes.clone());
     if listed.len() > lanes_max {
         listed.sort_by_key(|lane| (lane.fault.is_none(), std::cmp::Reverse(lane.lag_records())));
@@ -208,6 +210,8 @@ fn mirror_json(name: &str, parts: &[Part], lanes_max: usize) -> Value {
         "dead_letters": of_lanes(|lane| lane.dead_letters),
         "possible_duplicate_batches": of_lanes(|lane| lane.possible_duplicates),
         "kept_bytes": kept,
+        "held_back_records": held_back().map(|held| held.records).sum::<u64>(),
+        "open_transactions": Vec::from_iter(held_back().filter_map(HeldBack::oldest_json)),
         "lanes": listed.into_iter().map(lane_json).collect::<Vec<_>>(),
     })
 }

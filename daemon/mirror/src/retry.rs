@@ -151,7 +151,7 @@ impl Runner {
         (self.retries.borrow_mut()).insert(key.topic_id, Rc::clone(&retries));
         loop {
             if let Some(end) = retries.end.get() {
-                let end = end.min(partition.high_watermark());
+                let end = end.min(partition.last_stable_offset());
                 let start = partition.log().log_start_offset().min(end);
                 if source.is_active.get() {
                     self.input(|mirror, now| mirror.handle_source_moved(now, key, start, end));

@@ -20,7 +20,7 @@ use mirror::{
     StateResponse,
 };
 use node::controller;
-use node::partition::{Author, Isolation, Partition};
+use node::partition::{Author, Partition};
 use node::peers;
 use node::shard::Shard;
 use node::shard::service::MirrorRead;
@@ -31,6 +31,7 @@ use tracing::{debug, info, warn};
 
 use super::MirrorReport;
 use super::connection::{Host, Links};
+use super::held_back::HeldBack;
 use super::limits::MIRROR_STATE_RETRY;
 use super::lookup::Lookups;
 use super::retry::Retries;
@@ -130,6 +131,7 @@ impl Runner {
             lag_bytes: self.lag_bytes(&mirror),
             retried_letters: self.retried_letters.get(),
             handovers: self.handovers.get(),
+            held_back: HeldBack::of(&self.sources),
         }
     }
 
@@ -282,6 +284,10 @@ impl Runner {
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, String> {
         let (first, end) = (range.start, range.end);
+        // An earlier leader's batch is rebuilt whole, so this one waits until it has the markers.
+        if partition.last_stable_offset() < end.min(partition.high_watermark()) {
+            return Err("a transaction has not ended on this node yet".to_owned());
+        }
         let read = MirrorRead {
             mirror: &self.config.name,
             partition,
@@ -298,9 +304,7 @@ impl Runner {
         if let Some(transformed) = transformed {
             return transformed.await;
         }
-        let stored = partition
-            .read(first..end, Isolation::ReadCommitted, bytes_max)
-            .await;
+        let stored = partition.read_stable(first..end, bytes_max).await;
         stored.map_err(|error| error.to_string())
     }
 

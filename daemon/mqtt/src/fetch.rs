@@ -1,11 +1,15 @@
 //! Records of a partition, on whatever shard of this node it lives, or from its leader in a
 //! cluster.
+//!
+//! Delivery ends at the last stable offset and gets no aborted records. A [`scan`] for the broker's
+//! own messages goes on to the high watermark, or it would miss those behind an open transaction.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::is_internal;
-use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use kafka_lite::producer::without_aborted;
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use node::append::Location;
 use node::housekeeping;
 use node::limits::MQTT_FETCH_BYTES;
@@ -26,7 +30,7 @@ pub(super) const CORRUPT_STATE: &str = "stored MQTT sessions or retained message
 pub(super) struct Fetched {
     /// As a log gives them; empty when nothing came in time.
     pub(super) pieces: Vec<Bytes>,
-    /// First offset that is not known to be committed.
+    /// The last stable offset, or for an uncommitted read the high watermark.
     pub(super) high_watermark: i64,
     /// First offset that is there.
     pub(super) log_start_offset: i64,
@@ -43,17 +47,27 @@ pub(super) async fn fetch(
     offset: i64,
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
+    fetch_with(shard, place, Isolation::ReadCommitted, offset, bytes_max).await
+}
+
+async fn fetch_with(
+    shard: &Rc<Shard>,
+    place: Location,
+    isolation: Isolation,
+    offset: i64,
+    bytes_max: usize,
+) -> Result<Fetched, Unreadable> {
     if shard.is_clustered() {
-        let query = Query::Records { offset, bytes_max };
+        let query = Query::records(shard, isolation, offset, bytes_max);
         return leader_reads::ask(shard, place, query).await;
     }
     if place.shard == shard.id() {
-        return fetch_here(shard, place, offset, bytes_max).await;
+        return fetch_here(shard, place, isolation, offset, bytes_max).await;
     }
     let fetched = shard.call_with(place.shard, move |there, answer| {
         let there = Rc::clone(there);
         drop(monoio::spawn(async move {
-            let fetched = fetch_here(&there, place, offset, bytes_max).await;
+            let fetched = fetch_here(&there, place, isolation, offset, bytes_max).await;
             answer.send(&there, fetched);
         }));
     });
@@ -61,6 +75,7 @@ pub(super) async fn fetch(
 }
 
 /// Visits the records from `offset` to the present high watermark, until `visit` returns true.
+/// Those of transactions are left out.
 pub(super) async fn scan(
     shard: &Rc<Shard>,
     place: Location,
@@ -69,9 +84,11 @@ pub(super) async fn scan(
 ) -> Result<(), Unreadable> {
     let (mut end, mut is_done) = (i64::MAX, false);
     while offset < end && !is_done {
-        let fetched = fetch(shard, place, offset, MQTT_FETCH_BYTES).await?;
+        let isolation = Isolation::ReadUncommitted;
+        let fetched = fetch_with(shard, place, isolation, offset, MQTT_FETCH_BYTES).await?;
         end = end.min(fetched.high_watermark);
-        let next = for_each_record(fetched.pieces, offset, |record| {
+        let is_plain = |header: &BatchHeader| !header.is_transactional();
+        let next = for_each_record_of(fetched.pieces, offset, is_plain, |record| {
             is_done = is_done || visit(record);
         });
         is_done |= next <= offset;
@@ -80,7 +97,7 @@ pub(super) async fn scan(
     Ok(())
 }
 
-/// The first offset that is not known to be committed.
+/// The last stable offset.
 pub(super) async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     let fetched = fetch(shard, place, i64::MAX, 0).await?;
     Ok(fetched.high_watermark)
@@ -106,7 +123,8 @@ async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Un
     let partition = shard.state().partitions().get(place.topic_id, place.index);
     let partition = partition.ok_or(Unreadable)?;
     wait_for_commit(&partition).await;
-    end_offset(shard, place).await
+    let start = fetch_here(shard, place, Isolation::ReadUncommitted, i64::MAX, 0).await?;
+    Ok(start.high_watermark)
 }
 
 /// Waits briefly until what is appended now is committed.
@@ -173,7 +191,7 @@ pub(super) async fn wait_for_more(
 /// Raises `signal` when a partition of this shard has more than `offset` or cannot be read.
 fn watch(shard: &Shard, place: Location, offset: i64, signal: &Rc<ReadSignal>) {
     let partition = shard.state().partitions().get(place.topic_id, place.index);
-    match partition.filter(|one| offset >= one.high_watermark() && one.failure().is_none()) {
+    match partition.filter(|one| offset >= one.last_stable_offset() && one.failure().is_none()) {
         Some(partition) => partition.watch(signal),
         None => signal.signal(),
     }
@@ -191,6 +209,7 @@ pub(super) async fn wait_until_retry(shard: &Rc<Shard>, place: Location) -> bool
 async fn fetch_here(
     shard: &Rc<Shard>,
     place: Location,
+    isolation: Isolation,
     offset: i64,
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
@@ -199,30 +218,26 @@ async fn fetch_here(
         .get(place.topic_id, place.index)
         .ok_or(Unreadable)?;
     partition.wait_until_ready().await;
-    read(shard, &partition, offset, bytes_max).await
+    read(shard, &partition, isolation, offset, bytes_max).await
 }
 
 /// Reads what is committed in a partition of this shard.
 pub(super) async fn read(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
+    isolation: Isolation,
     offset: i64,
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
     if partition.is_deleted() || partition.failure().is_some() {
         return Err(Unreadable);
     }
-    let high_watermark = partition.readable_end(Isolation::ReadCommitted);
+    let high_watermark = partition.readable_end(isolation);
     let log_start_offset = partition.log().log_start_offset();
     let from = offset.max(log_start_offset);
     let mut pieces = Vec::new();
     if from < high_watermark {
-        let read = partition.read_parts(
-            from..high_watermark,
-            Isolation::ReadCommitted,
-            bytes_max,
-            true,
-        );
+        let read = partition.read_parts(from..high_watermark, isolation, bytes_max, true);
         pieces = match read.await {
             Ok(found) => intact(shard, partition, from, found).await?,
             // Retention was faster.
@@ -234,6 +249,11 @@ pub(super) async fn read(
                 return Err(Unreadable);
             }
         };
+    }
+    if isolation == Isolation::ReadCommitted {
+        // After the checksums: a corrupt header must not decide what is aborted.
+        let aborted = partition.aborted_in(&pieces).await;
+        pieces = without_aborted(pieces, &aborted.map_err(|_| Unreadable)?);
     }
     Ok(Fetched {
         pieces,
@@ -314,15 +334,20 @@ fn batches(pieces: &[Bytes]) -> impl Iterator<Item = BatchView<'_>> {
 
 /// Calls `look` with every record of the pieces at `from` or behind it. Returns the offset behind
 /// the last batch, or `from`.
-pub(super) fn for_each_record(
+pub(super) fn for_each_record(pieces: Vec<Bytes>, from: i64, look: impl FnMut(&Record<'_>)) -> i64 {
+    for_each_record_of(pieces, from, |_| true, look)
+}
+
+fn for_each_record_of(
     pieces: Vec<Bytes>,
     from: i64,
+    is_wanted: fn(&BatchHeader) -> bool,
     mut look: impl FnMut(&Record<'_>),
 ) -> i64 {
     let mut next = from;
     for view in batches(&join_parts(pieces)) {
         next = next.max(view.header().next_offset());
-        if view.header().is_control() {
+        if view.header().is_control() || !is_wanted(view.header()) {
             continue;
         }
         if let Err(error) = view.check_crc() {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use node::append::Location;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::{Partition, ReadSignal};
+use node::partition::{Isolation, Partition, ReadSignal};
 use node::peers::{self, Call};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
@@ -25,17 +25,48 @@ use super::limits::{
 };
 use super::{MqttService, home};
 
+/// The protocol version that has transactions and [`Query::Uncommitted`].
+const TRANSACTIONS_VERSION: u16 = 3;
+
 /// What a leader is asked for.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Query {
-    /// Committed batches from an offset on.
+    /// Batches from an offset to the last stable offset; aborted ones are empty.
     Records { offset: i64, bytes_max: usize },
     /// The high watermark, once what is appended now is committed.
     Start,
-    /// The high watermark, once it is above this offset or some time has passed.
+    /// The last stable offset, once it is above this offset or some time has passed.
     Above(i64),
     /// The high watermark, once this fence is committed.
     Fence(u64),
+    /// Batches from an offset to the high watermark.
+    Uncommitted { offset: i64, bytes_max: usize },
+}
+
+impl Query {
+    pub(super) fn records(
+        shard: &Shard,
+        isolation: Isolation,
+        offset: i64,
+        bytes_max: usize,
+    ) -> Self {
+        let has_transactions = shard.catalog().protocol_version() >= TRANSACTIONS_VERSION;
+        match isolation {
+            Isolation::ReadUncommitted if has_transactions => {
+                Self::Uncommitted { offset, bytes_max }
+            }
+            Isolation::ReadUncommitted | Isolation::ReadCommitted => {
+                Self::Records { offset, bytes_max }
+            }
+        }
+    }
+
+    const fn isolation(self) -> Isolation {
+        match self {
+            Self::Records { .. } | Self::Above(_) => Isolation::ReadCommitted,
+            Self::Start | Self::Fence(_) | Self::Uncommitted { .. } => Isolation::ReadUncommitted,
+        }
+    }
 }
 
 /// The payload of the response holds the batches.
@@ -146,9 +177,11 @@ async fn answer(
 ) -> Result<Fetched, Failure> {
     let (mut from, mut wanted_bytes) = (i64::MAX, 0);
     match query {
-        Query::Records { offset, bytes_max } => (from, wanted_bytes) = (offset, bytes_max),
+        Query::Records { offset, bytes_max } | Query::Uncommitted { offset, bytes_max } => {
+            (from, wanted_bytes) = (offset, bytes_max);
+        }
         Query::Start => fetch::wait_for_commit(partition).await,
-        Query::Above(offset) if offset < partition.high_watermark() => {}
+        Query::Above(offset) if offset < partition.last_stable_offset() => {}
         Query::Above(_) => {
             let signal = ReadSignal::new();
             partition.watch(&signal);
@@ -163,7 +196,7 @@ async fn answer(
     if !partition.is_ready() {
         return Err(Failure::NotLeader);
     }
-    let read = fetch::read(shard, partition, from, wanted_bytes).await;
+    let read = fetch::read(shard, partition, query.isolation(), from, wanted_bytes).await;
     read.map_err(|Unreadable| Failure::Unreadable)
 }
 
@@ -188,7 +221,7 @@ fn watch_of(shard: &Rc<Shard>, place: Location) -> Rc<Watch> {
     Rc::clone(watch)
 }
 
-/// Follows the high watermark of a partition for as long as readers wait for it.
+/// Follows the last stable offset of a partition for as long as readers wait for it.
 async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
     loop {
         let known = watch.high_watermark.get();

@@ -58,13 +58,14 @@ impl Incoming {
         (self.partition).append(self.request, self.observer, self.number);
     }
 
-    /// Appends `batch`, which may have gaps, in its place; calls `on_failure` if that fails.
-    pub fn append_instead(mut self, batch: Bytes, on_failure: impl FnOnce() + 'static) {
+    /// Appends `batch`, which may have gaps, in its place; `on_result` gets its base offset, or
+    /// `None` if the append fails.
+    pub fn append_instead(mut self, batch: Bytes, on_result: impl FnOnce(Option<i64>) + 'static) {
         self.request.batch = batch;
         self.request.has_gaps = true;
         self.observer = Rc::new(Watched {
             observer: self.observer,
-            on_failure: Cell::new(Some(on_failure)),
+            on_result: Cell::new(Some(on_result)),
         });
         self.append();
     }
@@ -99,13 +100,13 @@ impl Incoming {
 
 struct Watched<F> {
     observer: Rc<dyn AppendObserver>,
-    on_failure: Cell<Option<F>>,
+    on_result: Cell<Option<F>>,
 }
 
-impl<F: FnOnce()> AppendObserver for Watched<F> {
+impl<F: FnOnce(Option<i64>)> AppendObserver for Watched<F> {
     fn handle_append(&self, number: usize, result: AppendResult) {
-        if let Some(on_failure) = self.on_failure.take().filter(|_| result.is_err()) {
-            on_failure();
+        if let Some(on_result) = self.on_result.take() {
+            on_result(result.as_ref().ok().map(|appended| appended.base_offset));
         }
         self.observer.handle_append(number, result);
     }

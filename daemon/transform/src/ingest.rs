@@ -26,6 +26,7 @@ use transform::{Builtin, PassError, Unavailable};
 
 use super::limits::{PREVIEW_WAIT_MAX, WAIT_MAX};
 use super::running::{Backoff, Running};
+use super::undecided::Undecided;
 use super::{TransformService, metrics};
 
 struct Waiting {
@@ -110,6 +111,11 @@ async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
             incoming.append();
             continue;
         };
+        if let Some(undecided) = running.undecided.take()
+            && !undecided.may_affect(&incoming.request.batch).await
+        {
+            running.forget();
+        }
         let verdict = transform(&shard, &running, &incoming, waiting.deadline).await;
         conclude(running, incoming, verdict);
         if clock.now() >= turn_end {
@@ -186,7 +192,12 @@ pub(super) async fn preview(
 
 fn conclude(running: Rc<Running>, incoming: Incoming, verdict: Result<Verdict, AppendFault>) {
     match verdict {
-        Err(fault) => incoming.refuse(fault),
+        Err(fault) => {
+            if Undecided::of(&incoming.partition, &incoming.request.batch).is_some() {
+                running.forget();
+            }
+            incoming.refuse(fault);
+        }
         Ok(Verdict::Dropped) => incoming.discard(),
         Ok(Verdict::Append(batch)) => {
             // A retry is acknowledged without being stored, so the module must not remember it.
@@ -195,7 +206,13 @@ fn conclude(running: Rc<Running>, incoming: Incoming, verdict: Result<Verdict, A
             if check != Ok(ProducerCheck::Append) {
                 running.forget();
             }
-            incoming.append_instead(batch.into(), move || running.forget());
+            let undecided = Undecided::of(&incoming.partition, &batch);
+            running.undecided.set(undecided.clone());
+            incoming.append_instead(batch.into(), move |offset| match (offset, undecided) {
+                (None, _) => running.forget(),
+                (offset, Some(undecided)) => undecided.offset.set(offset),
+                (Some(_), None) => {}
+            });
         }
         Ok(Verdict::Refused {
             code,

@@ -62,9 +62,7 @@ pub(super) async fn read_pass(
     partition: &Partition,
     (offset, end): (i64, i64),
 ) -> Result<Pass, String> {
-    let read = partition
-        .read(offset..end, Isolation::ReadCommitted, READ_BYTES)
-        .await;
+    let read = partition.read_stable(offset..end, READ_BYTES).await;
     let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
     let options = PassOptions {
         decompress_limits: DecompressLimits {

@@ -22,6 +22,7 @@ mod running;
 pub mod status;
 mod store;
 mod takeover;
+mod undecided;
 mod writer;
 
 use std::cell::{Cell, RefCell};

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use node::partition::{Isolation, Partition};
+use node::partition::Partition;
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, Reading};
 use storage::disk::Clock;
@@ -56,9 +56,7 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
             return transformed.await;
         }
         let bytes_max = bytes_max.unwrap_or(usize::MAX);
-        let stored = partition
-            .read(range, Isolation::ReadCommitted, bytes_max)
-            .await;
+        let stored = partition.read_stable(range, bytes_max).await;
         stored.map_err(|error| error.to_string())
     })
 }

@@ -14,6 +14,7 @@ use transform::{
 };
 
 use super::limits::{BACKOFF, UNCOMMITTED_BYTES};
+use super::undecided::Undecided;
 use super::{TransformService, metrics, modules};
 
 /// Pauses that double after each failure.
@@ -45,6 +46,8 @@ pub(super) struct Running {
     /// What the compiled module takes. For a declared one it is 0 until that is loaded.
     pub(super) code_bytes: Cell<usize>,
     must_forget: Cell<bool>,
+    /// On ingest: the transaction that the module's state depends on.
+    pub(super) undecided: Cell<Option<Rc<Undecided>>>,
     /// Held for a whole pass.
     lock: Rc<MemoryBudget>,
     pub(super) uncommitted: Rc<MemoryBudget>,
@@ -69,6 +72,7 @@ impl Running {
             log_id: uuid::Uuid::new_v4().as_u64_pair().1,
             processor: RefCell::default(),
             must_forget: Cell::new(false),
+            undecided: Cell::new(None),
             lock: MemoryBudget::new("transform_lock", 1),
             uncommitted: MemoryBudget::new("transform_outputs", UNCOMMITTED_BYTES),
             cache: RefCell::default(),

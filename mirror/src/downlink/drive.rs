@@ -171,7 +171,8 @@ impl Downlink {
             {
                 rest = after;
                 next = next.max(view.header().next_offset());
-                if view.header().is_control() {
+                // The downlink writes no transactions, and this one may have been aborted.
+                if view.header().is_control() || view.header().is_transactional() {
                     continue;
                 }
                 let is_append_time = view.header().timestamp_type() == TimestampType::LogAppendTime;

@@ -18,7 +18,7 @@ pub struct SourceStart {
     pub partitions: i32,
     /// First offset still there.
     pub log_start_offset: i64,
-    /// Committed end, exclusive.
+    /// End of what may be forwarded, exclusive: the last stable offset.
     pub high_watermark: i64,
     /// End of the log when this process began: records from here on are its own.
     pub own_offset: i64,

@@ -12,7 +12,7 @@ use crate::limits::{
 };
 use crate::plot::{Plot, round_up};
 use crate::query::{Query, link};
-use crate::search::{Excerpt, Filter, Found, Row, Start, WHOLE_VALUE};
+use crate::search::{Excerpt, Filter, Found, Row, Start, Uncommitted, WHOLE_VALUE};
 use crate::units::{self, FULL_TIME};
 
 const PATH: &str = "/ui/records";
@@ -243,7 +243,7 @@ fn records(context: &Context, results: &Results) -> Markup {
             @let (partition, offset) = (partition.to_string(), row.offset.to_string());
             @let place = [("topic", topic), ("partition", &partition), ("offset", &offset)];
             tr {
-                td { a href=(link("/ui/record", &place)) { (partition) " / " (offset) } }
+                td { a href=(link("/ui/record", &place)) { (partition) " / " (offset) } (transaction_label(row)) }
                 td.time { (units::time(row.time_ms, FULL_TIME)) }
                 td.key { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }
                 td.value { (excerpt(row.value.as_ref(), format)) }
@@ -423,7 +423,7 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
         .unwrap_or(if is_binary { "hex" } else { "json" });
     let content = html! {
         (topics::heading(topic, ""))
-        p { "Partition " (partition) ", offset " (row.offset) ", " (units::time(row.time_ms, FULL_TIME)) }
+        p { "Partition " (partition) ", offset " (row.offset) ", " (units::time(row.time_ms, FULL_TIME)) (transaction_label(row)) }
         h2 { "Key" }
         div.card { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }
         div.heading {
@@ -451,6 +451,16 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
     Some(context.page("Topics", topic, 0, &content))
 }
 
+/// Marks a record that `read_committed` consumers do not get.
+fn transaction_label(row: &Row) -> Markup {
+    let (label, title) = match row.uncommitted {
+        None => return html! {},
+        Some(Uncommitted::Aborted) => ("aborted", "Its transaction was aborted."),
+        Some(Uncommitted::Pending) => ("pending", "Its transaction, or an earlier one, is open."),
+    };
+    html! { " " span.badge.warning title=(title) { (label) } }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Found, Query, Request, Results, Row, plot};
@@ -469,6 +479,7 @@ mod tests {
                 headers: Vec::new(),
                 header_count: 0,
                 number: Some(*number),
+                uncommitted: None,
             });
             results.add(
                 &request,

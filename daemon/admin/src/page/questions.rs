@@ -13,6 +13,7 @@ use kafka_lite::group::{Coordinator, FetchedTopic};
 use kafka_lite::primitive::Uuid;
 use kafka_server::group_service::coordinator;
 use node::leader_call::serve_leader;
+use node::partition::Partition;
 use node::peers::{self, Call};
 use node::shard::Shard;
 use node::verdict::{self, Scope};
@@ -71,6 +72,7 @@ pub(crate) fn serve(shard: &Shard) {
         );
     }
     one::<Extents>(shard);
+    one::<StableEnds>(shard);
     serve_leader::<SearchCall>(shard);
     one::<Groups>(shard);
     one::<RetainedTopics>(shard);
@@ -174,12 +176,45 @@ impl Question for Extents {
     type Answer = Vec<((usize, i32), Extent)>;
 
     async fn answer(self, shard: &Rc<Shard>) -> Self::Answer {
-        of_all_shards(shard, &self, |question, there| question.of_shard(there)).await
+        of_all_shards(shard, &self, |question, there| {
+            question.of_shard(there, |one| {
+                Some(Extent {
+                    start: one.log().log_start_offset(),
+                    end: one.high_watermark(),
+                    bytes: one.log().size_bytes(),
+                    newest_ms: one.last_append_ms(),
+                })
+            })
+        })
+        .await
+    }
+}
+
+/// The last stable offsets of the same partitions, where they are below the high watermark.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct StableEnds(pub(super) Extents);
+
+impl Question for StableEnds {
+    const ID: u16 = 156;
+    const VERSION_MIN: u16 = 3;
+    type Answer = Vec<((usize, i32), i64)>;
+
+    async fn answer(self, shard: &Rc<Shard>) -> Self::Answer {
+        of_all_shards(shard, &self, |question, there| {
+            question.0.of_shard(there, |one| {
+                Some(one.last_stable_offset()).filter(|end| *end < one.high_watermark())
+            })
+        })
+        .await
     }
 }
 
 impl Extents {
-    fn of_shard(&self, shard: &Shard) -> Vec<((usize, i32), Extent)> {
+    fn of_shard<T>(
+        &self,
+        shard: &Shard,
+        describe: fn(&Partition) -> Option<T>,
+    ) -> Vec<((usize, i32), T)> {
         let (catalog, partitions) = (shard.catalog(), shard.state().partitions());
         let mut extents = Vec::new();
         for (number, (name, wanted)) in self.0.iter().enumerate() {
@@ -190,15 +225,8 @@ impl Extents {
                 .clone()
                 .take_while(|index| topic.partition(*index).is_some());
             let here = existing.filter_map(|index| partitions.get(Uuid(topic.topic_id), index));
-            extents.extend(here.filter(|one| one.is_ready()).map(|one| {
-                let extent = Extent {
-                    start: one.log().log_start_offset(),
-                    end: one.high_watermark(),
-                    bytes: one.log().size_bytes(),
-                    newest_ms: one.last_append_ms(),
-                };
-                ((number, one.index()), extent)
-            }));
+            let led = here.filter(|one| one.is_ready());
+            extents.extend(led.filter_map(|one| Some(((number, one.index()), describe(&one)?))));
         }
         extents
     }

@@ -1,5 +1,6 @@
 //! Searches for records. Each runs at the leader of its partition, which returns only excerpts.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ use node::shard::Shard;
 use security::access::Resource;
 use security::acl::Operation;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
 use storage::disk::Clock;
+use storage::{LogKey, ReadError};
 use web::limits::{READ_BYTES, SEARCH_BYTES_MAX, SEARCH_TIME_MAX, SEARCHED_PARTITIONS_MAX};
 use web::pages::records::{self, Request, Results};
-use web::search::{Filter, Found, Search, Start};
+use web::search::{Filter, Found, Search, Start, Transactions, Uncommitted};
 
 use super::limits::{NODE_TIMEOUT, SEARCH_READS_MIN};
 use super::questions::Asker;
@@ -73,7 +74,9 @@ impl LeaderCall for SearchCall {
             Ok(search) => search.search(shard, partition).await,
             Err(error) => Err(error.to_string()),
         };
-        let encoded = postcard::to_allocvec(&found).unwrap_or_default();
+        let rows = found.iter().flat_map(|found| &found.rows);
+        let labels = Vec::from_iter(rows.map(|row| row.uncommitted));
+        let encoded = postcard::to_allocvec(&(found, labels)).unwrap_or_default();
         ((), vec![encoded.into()])
     }
 
@@ -94,7 +97,19 @@ impl FindRecords {
         if let Err(LeaderError::Unknown(node)) = called {
             asker.add_silent_node(node);
         }
-        postcard::from_bytes(called.ok()?.1.first()?).ok()
+        let payload = called.ok()?.1.into_iter().next()?;
+        let (mut found, rest): (Result<Found, String>, _) =
+            postcard::take_from_bytes(&payload).ok()?;
+        // A node without transactions sends none.
+        let labels: Vec<Option<Uncommitted>> = postcard::from_bytes(rest).unwrap_or_default();
+        for (row, label) in found
+            .iter_mut()
+            .flat_map(|found| &mut found.rows)
+            .zip(labels)
+        {
+            row.uncommitted = label;
+        }
+        Some(found)
     }
 
     async fn search(self, shard: &Rc<Shard>, partition: &Partition) -> Result<Found, String> {
@@ -125,15 +140,9 @@ impl FindRecords {
             && search.examined_bytes() < self.bytes_max
             && (reads < SEARCH_READS_MIN || shard.clock().now() < deadline)
         {
-            match partition
-                .read(offset..end, Isolation::ReadUncommitted, READ_BYTES)
-                .await
-            {
-                Ok(pieces) => search.handle_batches(pieces.iter().map(|piece| &**piece)),
-                Err(error) => {
-                    fault = Some(format!("offset {offset} cannot be read: {error}"));
-                    break;
-                }
+            if let Err(error) = read_into(&mut search, partition, offset..end).await {
+                fault = Some(format!("offset {offset} cannot be read: {error}"));
+                break;
             }
             reads += 1;
             shard.yield_now().await;
@@ -142,6 +151,22 @@ impl FindRecords {
         found.fault = fault.or(found.fault);
         Ok(found)
     }
+}
+
+async fn read_into(
+    search: &mut Search,
+    partition: &Partition,
+    offsets: Range<i64>,
+) -> Result<(), ReadError> {
+    let last_stable_offset = partition.last_stable_offset();
+    let read = partition.read(offsets, Isolation::ReadUncommitted, READ_BYTES);
+    let pieces = read.await?;
+    let transactions = Transactions {
+        last_stable_offset,
+        aborted: &partition.aborted_in(&pieces).await?,
+    };
+    search.handle_batches(pieces.iter().map(|piece| &**piece), transactions);
+    Ok(())
 }
 
 /// Searches the partitions one after the other, so that one batch is in memory at a time.

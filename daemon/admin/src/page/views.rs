@@ -20,7 +20,7 @@ use web::pages::mqtt::Retained;
 use web::pages::topics::{Extent, PartitionRow, Setting, TopicRow};
 
 use super::limits::RETAINED_ROUNDS_MAX;
-use super::questions::{Asker, Extents, Groups, Mirrors, RetainedTopics};
+use super::questions::{Asker, Extents, Groups, Mirrors, RetainedTopics, StableEnds};
 use super::{Refusal, Visit, invalid, not_found, unavailable};
 
 /// Cuts a list to one page, and returns the name after which the next one starts.
@@ -38,21 +38,27 @@ async fn extents(asker: &Asker, question: Extents) -> BTreeMap<(usize, i32), Ext
         .collect()
 }
 
-/// The high watermarks of all partitions of these topics, by position of the topic and partition.
+/// The last stable offsets of all partitions of these topics, by topic position and partition.
 /// Those whose leader does not respond are missing.
 pub(crate) async fn partition_ends(
     shard: Rc<Shard>,
     topics: &[String],
 ) -> BTreeMap<(usize, i32), i64> {
+    stable_ends(&Asker::new(shard, Vec::new()), topics).await
+}
+
+async fn stable_ends(asker: &Asker, topics: &[String]) -> BTreeMap<(usize, i32), i64> {
     let wanted = topics.iter().map(|name| (name.clone(), 0..i32::MAX));
-    let asker = Asker::new(shard, Vec::new());
-    let answers = asker.ask_all(Extents(wanted.collect())).await;
+    let question = Extents(wanted.collect());
+    let answers = asker.ask_all(question.clone()).await;
     let mut ends = BTreeMap::new();
     for (key, extent) in answers.into_iter().flat_map(|(_, extents)| extents) {
         // A deposed leader may answer too.
         let end = ends.entry(key).or_insert(extent.end);
         *end = extent.end.max(*end);
     }
+    let held_back = asker.ask_all(StableEnds(question)).await;
+    ends.extend(held_back.into_iter().flat_map(|(_, ends)| ends));
     ends
 }
 
@@ -190,17 +196,11 @@ async fn find_groups(
     }
     names.sort_unstable();
     names.dedup();
-    let wanted = names
-        .iter()
-        .map(|name| (name.clone(), 0..i32::MAX))
-        .collect();
-    let extents = extents(&asker, Extents(wanted)).await;
+    let ends = stable_ends(&asker, &names).await;
     for (topic, commits) in groups.iter_mut().flat_map(|group| &mut group.topics) {
         let number = names.binary_search(topic).unwrap_or(usize::MAX);
         for commit in commits {
-            commit.end = extents
-                .get(&(number, commit.partition))
-                .map(|extent| extent.end);
+            commit.end = ends.get(&(number, commit.partition)).copied();
         }
     }
     (groups, next)

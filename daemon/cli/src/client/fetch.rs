@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kafka_lite::api::fetch::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
+    AbortedTransaction, FetchPartition, FetchRequest, FetchResponse, FetchTopic,
+    FetchableTopicResponse, PartitionData,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
@@ -21,6 +22,7 @@ use kafka_lite::record_batch::{BatchError, BatchView, DecompressLimits, Record};
 
 use super::cluster::Cluster;
 use super::error::{ClientError, check, is_stale_metadata};
+use super::isolation::{AbortedBatches, Isolation};
 use super::limits::{
     DECOMPRESSED_BATCH_BYTES_MAX, FETCH_BYTES_MAX, FETCH_WAIT, FETCH_WAIT_OF_MANY, SEARCH_PAUSE,
     SEARCH_TIMEOUT,
@@ -76,6 +78,7 @@ pub struct Fetcher {
     positions: BTreeMap<TopicPartition, Position>,
     /// Partitions end where nothing more is committed.
     ends_at_high_watermark: bool,
+    isolation: Isolation,
     leaders: BTreeMap<i32, Vec<TopicPartition>>,
     /// Ids of the topics that the positions belong to.
     topic_ids: BTreeMap<String, Uuid>,
@@ -95,6 +98,13 @@ impl Fetcher {
             ends_at_high_watermark,
             ..Self::default()
         }
+    }
+
+    /// Without this, it also reads aborted and open transactions.
+    #[must_use]
+    pub const fn with_isolation(mut self, isolation: Isolation) -> Self {
+        self.isolation = isolation;
+        self
     }
 
     /// Replaces what is read.
@@ -287,6 +297,7 @@ impl Fetcher {
         FetchRequest {
             max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
             min_bytes: 1,
+            isolation_level: i8::from(self.isolation == Isolation::Committed),
             max_bytes: FETCH_BYTES_MAX,
             topics: topics.collect(),
             ..FetchRequest::default()
@@ -307,6 +318,10 @@ impl Fetcher {
             source,
             log_start_offset: partition.log_start_offset,
             high_watermark: partition.high_watermark,
+            aborted: partition
+                .aborted_transactions
+                .as_deref()
+                .unwrap_or_default(),
         };
         let bytes = bytes.as_deref().unwrap_or_default();
         let before = position.next;
@@ -314,8 +329,19 @@ impl Fetcher {
         if position.next > before {
             self.consumed.insert(source.clone(), position.next);
         }
-        let at_end = self.ends_at_high_watermark && position.next >= partition.high_watermark;
-        if at_end || position.is_done() {
+        let end = match self.isolation {
+            Isolation::Committed if partition.last_stable_offset >= 0 => {
+                partition.last_stable_offset
+            }
+            Isolation::Committed | Isolation::Uncommitted => partition.high_watermark,
+        };
+        if self.ends_at_high_watermark && position.next >= end || position.is_done() {
+            if (end..partition.high_watermark).contains(&position.next) {
+                self.notices.push(format!(
+                    "{source}: stopped at offset {end}, where a transaction is open; \
+                     --isolation uncommitted reads on"
+                ));
+            }
             self.positions.remove(source);
         } else {
             self.positions.insert(source.clone(), position);
@@ -386,6 +412,7 @@ struct Reader<'a> {
     source: &'a TopicPartition,
     log_start_offset: i64,
     high_watermark: i64,
+    aborted: &'a [AbortedTransaction],
 }
 
 impl Reader<'_> {
@@ -396,6 +423,7 @@ impl Reader<'_> {
         scratch: &mut Vec<u8>,
         deliver: &mut impl FnMut(&Delivery<'_>) -> Result<Verdict, E>,
     ) -> Result<Verdict, E> {
+        let mut aborted = AbortedBatches::new(self.aborted);
         loop {
             let (batch, rest) = match BatchView::split_first(bytes) {
                 // The last batch may be cut.
@@ -407,7 +435,10 @@ impl Reader<'_> {
             batch
                 .check_crc()
                 .map_err(|error| self.unreadable(position.next, &error))?;
-            let verdict = self.read_batch(&batch, position, scratch, deliver)?;
+            let verdict = match aborted.skips(batch.header()) {
+                true => Verdict::More,
+                false => self.read_batch(&batch, position, scratch, deliver)?,
+            };
             if verdict == Verdict::Enough || position.is_done() {
                 return Ok(verdict);
             }
@@ -422,9 +453,6 @@ impl Reader<'_> {
         scratch: &mut Vec<u8>,
         deliver: &mut impl FnMut(&Delivery<'_>) -> Result<Verdict, E>,
     ) -> Result<Verdict, E> {
-        if batch.header().is_control() {
-            return Ok(Verdict::More);
-        }
         let limits = DecompressLimits {
             output_bytes_max: DECOMPRESSED_BATCH_BYTES_MAX,
         };
@@ -503,6 +531,7 @@ mod tests {
             source: &TopicPartition::new("orders", 0),
             log_start_offset: 10,
             high_watermark: 16,
+            aborted: &[],
         };
         let mut offsets = Vec::new();
         let result =

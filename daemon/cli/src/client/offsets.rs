@@ -45,6 +45,8 @@ pub enum Wanted {
     Start,
     /// The one after the last.
     End,
+    /// The first of the oldest open transaction, or else the end.
+    StableEnd,
     /// The first record with this timestamp or a later one, ms since 1970.
     Time(i64),
 }
@@ -53,7 +55,7 @@ impl Wanted {
     const fn timestamp(self) -> i64 {
         match self {
             Self::Start => -2,
-            Self::End => -1,
+            Self::End | Self::StableEnd => -1,
             Self::Time(timestamp) => timestamp,
         }
     }
@@ -93,7 +95,7 @@ pub fn list_same(
     let all = |wanted| partitions.iter().map(|one| (one.clone(), wanted)).collect();
     let mut ends = match wanted {
         Wanted::Time(_) => list_offsets(cluster, &all(Wanted::End))?,
-        Wanted::Start | Wanted::End => BTreeMap::new(),
+        Wanted::Start | Wanted::End | Wanted::StableEnd => BTreeMap::new(),
     };
     let found = list_offsets(cluster, &all(wanted))?;
     Ok(found
@@ -167,6 +169,7 @@ fn ask(
     let topics = by_topic(partitions);
     let request = ListOffsetsRequest {
         replica_id: -1,
+        isolation_level: i8::from(wanted.values().any(|one| *one == Wanted::StableEnd)),
         topics: topics
             .iter()
             .map(|(topic, numbers)| ListOffsetsTopic {

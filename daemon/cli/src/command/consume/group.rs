@@ -197,7 +197,8 @@ impl<'a> GroupReader<'a> {
         fetcher: &mut Fetcher,
         partitions: &[TopicPartition],
     ) -> Result<(), ClientError> {
-        let mut positions = self.arguments.offset.positions(cluster, partitions)?;
+        let (range, isolation) = (self.arguments.offset, self.arguments.isolation);
+        let mut positions = range.positions(cluster, partitions, isolation)?;
         let committed = committed_offsets(cluster, self.group)?;
         for (one, position) in &mut positions {
             if let Some(offset) = committed.get(one) {

@@ -30,6 +30,7 @@ use super::terminal::has_raw_records;
 use super::time::now_ms;
 use crate::client::Cluster;
 use crate::client::fetch::{Delivery, Fetcher, Position, Verdict};
+use crate::client::isolation::Isolation;
 use crate::client::limits::METADATA_INTERVAL;
 use crate::client::offsets::TopicPartition;
 
@@ -113,6 +114,9 @@ pub struct ConsumeArguments {
     /// Exit at the end of all partitions
     #[arg(short, long)]
     exit: bool,
+    /// Which records of transactions to read
+    #[arg(long, alias = "isolation-level", value_enum, default_value_t = Isolation::Committed)]
+    isolation: Isolation,
     /// Share the partitions with other consumers of this group, and commit what was printed
     #[arg(short, long, conflicts_with = "partitions")]
     group: Option<String>,
@@ -128,13 +132,15 @@ impl ConsumeArguments {
         if self.num == Some(0) {
             return Ok(());
         }
-        let mut fetcher = Fetcher::new(self.exit);
+        let mut fetcher = Fetcher::new(self.exit).with_isolation(self.isolation);
         let mut partitions = self.wanted_partitions(&mut cluster)?;
         if let Some(group) = &self.group {
             let mut member = GroupReader::new(group, self, &interrupt);
             return member.run(&mut cluster, &mut fetcher, &mut printer);
         }
-        let positions = self.offset.positions(&mut cluster, &partitions)?;
+        let positions = self
+            .offset
+            .positions(&mut cluster, &partitions, self.isolation)?;
         report_if_above_the_end(&positions);
         fetcher.assign(positions);
         let mut counted_at = Instant::now();
@@ -167,7 +173,7 @@ impl ConsumeArguments {
                 start,
                 ..self.offset
             };
-            fetcher.add(range.positions(cluster, &added)?);
+            fetcher.add(range.positions(cluster, &added, self.isolation)?);
             known.extend(added);
         }
         Ok(())

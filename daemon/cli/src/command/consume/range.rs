@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use config::value::{LogEnd, clean, log_end, number};
 
 use crate::client::fetch::Position;
+use crate::client::isolation::Isolation;
 use crate::client::offsets::{TopicPartition, Wanted, list_offsets, list_same};
 use crate::client::{ClientError, Cluster};
 use crate::command::time::{now_ms, parse_time};
@@ -127,9 +128,10 @@ impl OffsetRange {
         &self,
         cluster: &mut Cluster,
         partitions: &[TopicPartition],
+        isolation: Isolation,
     ) -> Result<BTreeMap<TopicPartition, Position>, ClientError> {
         let first = list_same(cluster, partitions, Wanted::Start)?;
-        let end = list_same(cluster, partitions, Wanted::End)?;
+        let end = list_same(cluster, partitions, isolation.end())?;
         let start_time = if let StartAt::Time(time) = self.start {
             list_same(cluster, partitions, Wanted::Time(time))?
         } else {

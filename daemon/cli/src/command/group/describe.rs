@@ -88,6 +88,7 @@ fn partitions(
     let there = existing(cluster, &all)?;
     let starts = list_same(cluster, &there, Wanted::Start)?;
     let ends = list_same(cluster, &there, Wanted::End)?;
+    let stable_ends = list_same(cluster, &there, Wanted::StableEnd)?;
     let mut table = Table::new(&[
         "TOPIC",
         "PARTITION",
@@ -98,12 +99,17 @@ fn partitions(
         "MEMBER",
         "CLIENT",
         "HOST",
+        "OPEN-TRANSACTION",
     ]);
     let mut total_lag = 0;
     for one in &all {
         let (start, end) = (starts.get(one).copied(), ends.get(one).copied());
         let offset = committed.get(one).copied();
-        let lag = lag(offset, start, end);
+        let open_transaction = stable_ends
+            .get(one)
+            .copied()
+            .filter(|first| Some(*first) < end);
+        let lag = lag(offset, start, open_transaction.or(end));
         total_lag += lag.unwrap_or(0);
         let owner = owners.get(one);
         table.push(vec![
@@ -116,6 +122,7 @@ fn partitions(
             json!(owner.map(|member| &member.id)),
             json!(owner.map(|member| &member.client_id)),
             json!(owner.map(|member| &member.host)),
+            json!(open_transaction),
         ]);
     }
     Ok((table, total_lag))

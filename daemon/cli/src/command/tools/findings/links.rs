@@ -5,6 +5,9 @@ use serde_json::Value;
 use super::super::broker::{items, number, text};
 use super::super::check::{Check, count, duration};
 
+/// A transaction that is open for longer gets a warning. Most clients time out after a minute.
+const OPEN_TRANSACTION_SECONDS_MAX: u64 = 120;
+
 pub(in super::super) fn bridge(status: &Value) -> Check {
     let field = |name| text(status, name).unwrap_or("?");
     let name = format!("bridge {}", field("name"));
@@ -38,6 +41,8 @@ fn link(name: &str, status: &Value) -> Check {
     });
     let link_fault = text(status, "link_fault").filter(|_| state != "up");
     let down = (state == "down").then_some("its link is down");
+    let is_held_back = oldest_transaction(status)
+        .is_some_and(|open| number(open, "age_seconds") > OPEN_TRANSACTION_SECONDS_MAX);
     let warning = |problem: &str| Check::warning(name, format!("{name} {problem}; {figures}"));
     match (link_fault.or(down), lane_fault) {
         _ if state == "paused" => warning("is paused").advise("sluice mirror resume"),
@@ -45,8 +50,17 @@ fn link(name: &str, status: &Value) -> Check {
             .advise("check the uplink and the centre; `sluice doctor` tests both"),
         (None, Some(fault)) => warning(&format!("cannot deliver {fault}"))
             .advise("fix the cause; `sluice mirror status` shows every partition"),
+        (None, None) if is_held_back => warning("is held back by a transaction").advise(
+            "end it in its producer, or wait for its timeout; `kafka-transactions.sh` lists and \
+             aborts transactions",
+        ),
         (None, None) => Check::ok(name, format!("{state}, {figures}")),
     }
+}
+
+fn oldest_transaction(status: &Value) -> Option<&Value> {
+    let open = items(status, "open_transactions").iter();
+    open.max_by_key(|one| number(one, "age_seconds"))
 }
 
 /// The lag, and the losses of all time. Recent ones have a warning of their own.
@@ -54,6 +68,16 @@ fn figures(status: &Value) -> String {
     let mut figures = format!("lag {}", count(number(status, "lag_records"), "record"));
     if let age @ 1.. = number(status, "oldest_unmirrored_age_seconds") {
         figures = format!("{figures}, the oldest {} old", duration(age));
+    }
+    if let Some(open) = oldest_transaction(status) {
+        figures = format!(
+            "{figures}; {} behind a transaction of producer {} in {}-{}, open for {}",
+            count(number(status, "held_back_records"), "record"),
+            number(open, "producer_id"),
+            text(open, "topic").unwrap_or("?"),
+            number(open, "partition"),
+            duration(number(open, "age_seconds")),
+        );
     }
     // What a restore on either side raises; a downlink has no conflicts.
     let diverged = match status.get("conflicts") {
@@ -109,6 +133,21 @@ mod tests {
 
     use super::super::super::check::Verdict;
     use super::link;
+
+    #[test]
+    fn a_transaction_that_stays_open_becomes_a_warning() {
+        let check = |age: u64| {
+            let open = [("new", 1), ("t", age)].map(|(topic, age)| {
+                json!({"topic": topic, "partition": 2, "producer_id": 7, "age_seconds": age})
+            });
+            let status = json!({"link": "idle", "held_back_records": 5, "open_transactions": open});
+            link("m", &status)
+        };
+        assert_eq!(check(120).verdict, Verdict::Ok);
+        assert_eq!(check(121).verdict, Verdict::Warning);
+        let expected = "5 records behind a transaction of producer 7 in t-2";
+        assert!(check(121).detail.contains(expected));
+    }
 
     #[test]
     fn a_mirror_needs_attention_when_it_cannot_deliver() {
