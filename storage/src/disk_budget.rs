@@ -104,6 +104,8 @@ struct State {
     refused_bytes: Cell<u64>,
     room_wanted_bytes: Cell<RoomWanted>,
     room_wanted: Changes,
+    /// Space was asked for, or the device was measured.
+    changes: Changes,
 }
 
 /// The budget of one shard; clones share it.
@@ -131,6 +133,7 @@ impl DiskBudget {
     pub fn set_device_space(&self, space: DeviceSpace) {
         self.0.device.set(Some(space));
         self.0.taken_since_measured_bytes.set(0);
+        self.0.changes.notify();
     }
 
     /// Counts bytes that recovery found on the disk; never refused.
@@ -143,6 +146,7 @@ impl DiskBudget {
     /// Takes `bytes`, or takes nothing and returns false: the caller answers "full" for its
     /// partition.
     pub fn take(&self, bytes: u64) -> bool {
+        self.0.changes.notify();
         if bytes > self.available_bytes() {
             self.0.refused_count.set(self.0.refused_count.get() + 1);
             self.note_refused(bytes);
@@ -261,6 +265,33 @@ impl DiskBudget {
         self.0.all.borrow().remove(given);
         let taken = &self.0.taken_since_measured_bytes;
         taken.set(taken.get().saturating_sub(bytes));
+    }
+
+    /// Counts a file of `after` bytes that has replaced one of `before`.
+    pub fn replace(&self, before: u64, after: u64) {
+        self.note_taken(after);
+        let taken = self.0.taken_since_measured_bytes.get();
+        self.give_back(before);
+        // What the last measurement counted as used is free at once, too.
+        if let Some(mut device) = self.0.device.get() {
+            device.free_bytes = device
+                .free_bytes
+                .saturating_add(before.saturating_sub(taken));
+            self.0.device.set(Some(device));
+        }
+    }
+
+    /// Whether at most one part in `parts` is left of what the logs may take, by the byte budget or
+    /// by the device.
+    pub fn has_at_most_left(&self, parts: u64) -> bool {
+        let is_short = |left: u64, used: u64| left.saturating_mul(parts - 1) <= used;
+        is_short(self.limit_left_bytes(), self.0.all.borrow().bytes())
+            || is_short(self.device_bytes(), self.used_bytes())
+    }
+
+    /// Moves whenever space is asked for or the device is measured.
+    pub fn changes(&self) -> &Changes {
+        &self.0.changes
     }
 
     /// Bytes that [`DiskBudget::take`] would grant now.

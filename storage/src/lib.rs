@@ -64,7 +64,7 @@ pub use log_key::LogKey;
 pub use options::{CommitInterval, LogConfig, Options};
 pub use partition::{
     AppendedEntry, CompactionRequest, Entry, Install, LogRead, Manifest, ManifestError,
-    PartitionLog, SegmentFacts, join_parts,
+    PackOutcome, PartitionLog, SegmentFacts, join_parts,
 };
 pub use side_table::{SideEntry, SideKind, SideTable};
 pub use transfer_buffers::{free_kept_buffers, limit_kept_buffers};

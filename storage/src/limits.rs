@@ -292,3 +292,16 @@ const _: () = assert!(SIDE_PAYLOAD_BYTES_MAXIMUM * 2 < COMMIT_BYTES_MINIMUM as u
 const _: () = assert!(CURSOR_BYTES_MAXIMUM * 3 < COMMIT_BYTES_MINIMUM as usize);
 const _: () = assert!(COMMIT_BYTES_MINIMUM <= COMMIT_BYTES_MAXIMUM);
 const _: () = assert!(APPEND_BLOCK_BYTES >= 4 * READ_COPY_BYTES);
+
+/// Largest batch of a packed segment in bytes. Reading any part of a block unpacks all of it, so a
+/// segment with a larger batch stays as it is.
+pub const PACKED_BATCH_BYTES_MAX: u32 = 2 * 1024 * 1024;
+
+/// Largest footer of a packed segment in bytes; that of the largest segment takes less than 1 MiB.
+pub const PACKED_FOOTER_BYTES_MAX: u32 = 2 * 1024 * 1024;
+
+/// Bytes of batches between two entries of a packed segment's index. They are walked in memory.
+pub const PACKED_INDEX_INTERVAL_BYTES: u32 = 64 * 1024;
+
+/// Least memory of a shard for unpacked blocks in bytes: one block each for eight readers.
+pub const BLOCK_CACHE_BYTES_MIN: u64 = 2 * 1024 * 1024;

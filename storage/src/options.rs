@@ -157,6 +157,7 @@ impl Options {
             staging_buffer_count: self.segment_writers,
             open_files_max: self.open_files,
             index_cache_bytes: self.index_cache_bytes,
+            block_cache_bytes: limits::BLOCK_CACHE_BYTES_MIN.max(self.cache_bytes >> 4),
             ..StoreOptions::default()
         }
     }

@@ -118,7 +118,7 @@ def test_the_smallest_disk_decides_what_all_replicas_keep(make_cluster):
     leader = cluster.leader(TOPIC)
     small = cluster.others(leader)[0]
     small.stop()
-    small.settings["storage.bytes.max"] = "8M"
+    small.settings |= {"storage.bytes.max": "8M", "storage.pack": "off"}
     cluster.start(small)
     for first in range(0, 240, 20):
         cluster.wait_until_in_sync(TOPIC)

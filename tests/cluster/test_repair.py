@@ -367,7 +367,7 @@ def test_a_third_node_that_is_corrupt_before_it_has_a_vote_is_rebuilt(make_clust
 
 
 def test_a_corrupt_log_makes_way_for_its_copy_when_both_do_not_fit(make_cluster):
-    cluster = make_cluster(settings={**SCRUB, "storage.bytes.max": "16M"})
+    cluster = make_cluster(settings={**SCRUB, "storage.bytes.max": "16M", "storage.pack": "off"})
     cluster.create_topic(TOPIC, configs={"cleanup.policy": "delete"})
     produce(cluster, range(150))
     follower = cluster.others(cluster.leader(TOPIC))[0]

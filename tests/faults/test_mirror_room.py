@@ -10,7 +10,7 @@ from mirror import (create_topic, judge_mirror, log_starts, partitions, read_cen
                     wait_for, wait_until_mirrored)
 from workload import PARTITIONS, Workload
 
-BUDGET = ["--storage-bytes-max", "10M"]
+BUDGET = ["--storage-bytes-max", "10M", "--storage-pack", "off"]
 # Mirrored as the events are; its producer is not idempotent.
 PROBES = "events-probes"
 # With segments as large as the budget there is none that is closed; batches of a megabyte ask for

@@ -170,7 +170,7 @@ def test_records_whose_client_names_no_largest_timestamp_expire(start_broker):
 def test_a_byte_budget_holds_over_all_topics_and_the_oldest_go_first(start_broker, shards):
     budget = 4 << 20
     broker = start_broker(flags=["--shards", str(shards), "--log-segment-bytes", str(SEGMENT_BYTES),
-                                 "--storage-bytes-max", str(budget),
+                                 "--storage-bytes-max", str(budget), "--storage-pack", "off",
                                  "--log-retention-check-interval-ms", "300"])
     create(broker, "older")
     create(broker, "newer")
@@ -191,7 +191,8 @@ def test_a_byte_budget_holds_over_all_topics_and_the_oldest_go_first(start_broke
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_appends_go_on_where_most_of_the_byte_budget_is_data_that_stays(start_broker, shards):
-    broker = start_broker(flags=["--shards", str(shards), "--storage-bytes-max", str(16 << 20)])
+    broker = start_broker(flags=["--shards", str(shards), "--storage-bytes-max", str(16 << 20),
+                                 "--storage-pack", "off"])
     failed = []
     # Sooner than the next regular round of housekeeping.
     producer = Producer({"bootstrap.servers": broker.bootstrap, "linger.ms": 5,

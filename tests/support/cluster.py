@@ -16,7 +16,7 @@ from broker_process import free_port
 from faults.loop_disk import LoopDisk
 
 from .broker import HOST, Broker
-from .command import run_sluice
+from .command import binary, run_sluice
 from .kafka import LATEST, Connection, Record
 from .network import CLIENTS, Network
 from .waiting import PATIENCE_SECONDS, wait_until
@@ -99,8 +99,11 @@ class Node(Broker):
     def stored_batches(self, topic: str, partition: int) -> list[tuple[int, int]]:
         """The base offset and a checksum of each batch in the segments of a stopped node."""
         batches = []
-        for segment in sorted(self.data_dir.glob(f"logs/{topic}-{partition}~*/*.log")):
+        files = sorted(self.data_dir.glob(f"logs/{topic}-{partition}~*/*"))
+        for segment in {one.stem: one for one in files if one.suffix in (".log", ".pack")}.values():
             stored, position = segment.read_bytes(), 0
+            if segment.suffix == ".pack":
+                stored = subprocess.check_output([binary(), "segment", "unpack", segment, "--to=-"])
             while position + BATCH_PREFIX.size <= len(stored):
                 offset, length = BATCH_PREFIX.unpack_from(stored, position)
                 if length == 0:

@@ -49,6 +49,7 @@ const ARROWS: [(&str, &[&str]); 25] = [
             "security",
             "mqtt",
             "transform",
+            "storage",
         ],
     ),
     (

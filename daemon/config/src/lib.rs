@@ -70,6 +70,18 @@ pub enum LogFormat {
     Json,
 }
 
+/// When closed segments are compressed: `storage.pack`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PackMode {
+    /// While the logs take at least half of the space that they may.
+    #[default]
+    Auto,
+    /// As soon as they are closed.
+    Always,
+    /// Never; those that are packed stay readable.
+    Off,
+}
+
 /// The configuration. [`load::load`] makes a complete and checked one; the `Default` is empty, not
 /// usable.
 #[expect(
@@ -154,6 +166,8 @@ pub struct Config {
     pub storage_bytes_max: Option<u64>,
     /// `storage.reserve.bytes`: bytes of the device left free; `None` chooses.
     pub storage_reserve_bytes: Option<u64>,
+    /// `storage.pack`.
+    pub storage_pack: PackMode,
     /// `storage.scrub.interval.ms`; `None` is off.
     pub storage_scrub_interval: Option<Duration>,
     /// `log.segment.bytes` was not chosen: the size of the disk decides.

@@ -68,6 +68,12 @@ pub const COMPACTION_RETRY_PAUSE: Duration = Duration::from_secs(600);
 /// Bytes per second that compaction reads and writes: a fraction of what an SD card does.
 pub const COMPACTION_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
 
+/// Least time between two rounds of packing, each of which visits every partition of the shard.
+pub const PACK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Bytes below which an active segment is not closed for packing: its file would be mostly padding.
+pub const PACK_ACTIVE_BYTES_MIN: u64 = 64 * 1024;
+
 /// Bytes that one step of the scrub reads.
 pub const SCRUB_STEP_BYTES: u32 = 256 * 1024;
 

@@ -37,6 +37,11 @@ pub(crate) static STORAGE_BYTES_MAX: Limit = Limit::new(
     "storage.bytes.max reached: deleting the oldest records",
     "raise storage.bytes.max to keep more",
 );
+pub(crate) static PACKING: Limit = Limit::new(
+    "packing",
+    "failed to pack a segment",
+    "check the disk, and that storage.reserve.bytes is free",
+);
 static PARTITIONS: Limit = Limit::new(
     "partitions",
     "new partitions refused: too many in total",
@@ -67,6 +72,7 @@ pub fn register() {
         &APPEND_QUEUE,
         &DISK_SPACE,
         &STORAGE_BYTES_MAX,
+        &PACKING,
         &PARTITIONS,
         &PARTITIONS_PER_TOPIC,
         &TOPIC_CONFIG_BYTES,

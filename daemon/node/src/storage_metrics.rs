@@ -36,6 +36,7 @@ fn collect(engine: &LogEngine, collector: &mut Collector) {
     let (index_bytes, index_bytes_max) = stats.index_cache_bytes;
     let memory = [
         ("append", wide(stats.append_buffer_bytes)),
+        ("blocks", stats.block_cache_bytes),
         ("bulk", wide(stats.bulk_bytes)),
         ("cache", stats.cache.bytes),
         ("index", index_bytes),

@@ -29,6 +29,7 @@ pub use pace::Pace;
 pub use plan::{CompactionFacts, CompactionPlan, CompactionRules, plan_compaction};
 pub(crate) use record::SwitchRecord;
 pub use round::{CompactionFigures, CompactionJob, compact_log};
+pub(crate) use stream::BatchStream;
 pub(crate) use swap::remove_unfinished;
 pub use swap::{SegmentSwitch, recover_interrupted};
 

@@ -23,7 +23,7 @@ use crate::disk::{Clock, Disk, DiskError};
 use crate::limits::{DISK_FULL_PAUSE, SWITCH_TRIES_MAX};
 use crate::segment::{
     ClosedSegment, FileKind, SegmentError, SegmentStore, file_path, note_all_batches,
-    parse_file_name, remove_index_files, remove_log_files, write_index_files,
+    parse_file_name, remove_all_but_log, remove_log_files, write_index_files,
 };
 
 /// The owner of a log's list of segments, as compaction sees it.
@@ -115,7 +115,7 @@ pub(crate) async fn switch<D: Disk, C: Clock>(
         let remove = async || remove_log_files(disk, directory, source.base_offset).await;
         steps.complete(remove).await?;
     }
-    let remove = async || remove_index_files(disk, directory, base).await;
+    let remove = async || remove_all_but_log(disk, directory, base).await;
     steps.complete(remove).await?;
     let rename = async || disk.rename(&swap_path, &log_path).await;
     steps.complete(rename).await?;
@@ -204,7 +204,7 @@ async fn finish_swap<D: Disk>(
     {
         remove_log_files(disk, directory, *source).await?;
     }
-    remove_index_files(disk, directory, base).await?;
+    remove_all_but_log(disk, directory, base).await?;
     disk.rename(&swap_path, &file_path(directory, base, FileKind::Log))
         .await?;
     Ok(())

@@ -9,6 +9,7 @@
 mod early;
 mod evidence;
 mod head_writer;
+mod log_files;
 mod recovery;
 mod redistribute;
 pub(crate) mod replay;

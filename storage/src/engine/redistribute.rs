@@ -187,7 +187,10 @@ async fn find_segment<D: Disk>(disk: &D) -> Result<Option<String>, OpenError> {
             continue;
         }
         for entry in disk.list(&directory).await? {
-            let is_log = matches!(parse_file_name(&entry.name), Some((_, FileKind::Log)));
+            let is_log = matches!(
+                parse_file_name(&entry.name),
+                Some((_, FileKind::Log | FileKind::Packed))
+            );
             if is_log && entry.length_bytes > 0 {
                 return Ok(Some(format!("{directory}/{}", entry.name)));
             }

@@ -6,6 +6,7 @@ use crate::cache::CacheFigures;
 use crate::disk::{Clock, Disk, DiskError, Shortage};
 use crate::engine::Engine;
 use crate::journal::JournalStats;
+use crate::segment::ClosedSegment;
 
 /// A snapshot of an engine's counters; counts and bytes since the start, the rest as it is now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub struct EngineStats {
     pub cache: CacheFigures,
     /// Bytes of cached indexes now, and the most there ever were.
     pub index_cache_bytes: (u64, u64),
+    /// Bytes of unpacked blocks in memory.
+    pub block_cache_bytes: u64,
     /// There is no room; appends are refused until a write succeeds again.
     pub disk_full: bool,
     /// What has run out then.
@@ -66,12 +69,24 @@ impl<D: Disk, C: Clock> Engine<D, C> {
             segment_bytes: shared.store.budget().used_bytes(),
             cache: shared.cache.borrow().figures(),
             index_cache_bytes: shared.store.index_cache_bytes(),
+            block_cache_bytes: shared.store.block_cache_bytes(),
             disk_full: shared.shortages.is_any(),
             shortage: shared.shortages.current(),
             journal_buffer_bytes: shared.journal.memory_bytes(),
             logs: shared.logs.borrow().len(),
             producers: shared.producers.count(),
             producers_forgotten: shared.producers.forgotten(),
+        }
+    }
+
+    /// Calls `visit` with each packed segment of the shard.
+    pub fn visit_packed(&self, mut visit: impl FnMut(&ClosedSegment)) {
+        for log in self.shared.logs.borrow().values() {
+            let closed = &log.state.borrow().segments.closed;
+            closed
+                .iter()
+                .filter(|one| one.is_packed())
+                .for_each(&mut visit);
         }
     }
 

@@ -14,6 +14,7 @@ use std::rc::Rc;
 
 use crate::compaction::recover_interrupted;
 use crate::disk::Disk;
+use crate::engine::log_files::LogFiles;
 use crate::engine::replay::ReplayedLog;
 use crate::error::Corrupt;
 use crate::errors::OpenError;
@@ -21,8 +22,8 @@ use crate::options::LogConfig;
 use crate::partition::producers::ProducerReplay;
 use crate::partition::segments::SegmentList;
 use crate::segment::{
-    ClosedSegment, FileKind, KnownTail, Segment, SegmentError, SegmentOptions, SegmentStore,
-    TailStop, file_path, parse_file_name, remove_log_files,
+    ClosedSegment, KnownTail, Segment, SegmentError, SegmentOptions, SegmentStore, TailStop,
+    remove_log_files,
 };
 use crate::side_table::SideTable;
 
@@ -64,25 +65,10 @@ pub(crate) async fn recover_segments<D: Disk>(
     };
     let compacted_end = replayed.compacted_end.filter(|_| finished.is_ok());
     let mut tails = Tails::new(store, directory, (replayed, compacted_end), producers);
-    if !replayed.asks_files() {
-        tails.open_untouched();
-        // A replica must not vote or lead with records that it no longer has.
-        let has_files =
-            !replayed.checkpoint.closed.is_empty() || replayed.checkpoint.active.is_some();
-        if has_files && replayed.checkpoint.replica.is_some() {
-            let entries = store.disk().list(&tails.directory).await?;
-            let logs = entries.iter().filter_map(|entry| {
-                let (base_offset, kind) = parse_file_name(&entry.name)?;
-                (kind == FileKind::Log).then_some((base_offset, entry.length_bytes))
-            });
-            tails.check_known_files(&logs.collect::<Vec<_>>());
-        }
-        return Ok(tails.found);
-    }
-    let scanned = match finished {
-        Ok(()) => tails.scan().await,
-        Err(error) => Err(error),
-    };
+    let scanned = tails.recover(finished).await;
+    tails
+        .files
+        .mark_packed(store, &mut tails.found.segments.closed);
     match scanned.map_err(|error| error.unreadable_as_corrupt(is_cluster_member)) {
         Ok(()) => {}
         Err(SegmentError::Disk(error)) => return Err(error.into()),
@@ -110,6 +96,7 @@ struct Tails<'a, D: Disk> {
     replayed: &'a ReplayedLog,
     /// Closed segments that begin below may have been compacted since the checkpoint.
     compacted_end: Option<i64>,
+    files: LogFiles,
     found: FoundSegments<D>,
 }
 
@@ -145,6 +132,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             directory,
             replayed,
             compacted_end,
+            files: LogFiles::default(),
             found: FoundSegments {
                 segments: SegmentList {
                     closed,
@@ -161,6 +149,40 @@ impl<'a, D: Disk> Tails<'a, D> {
                 producers,
             },
         }
+    }
+
+    /// `finished` says whether an interrupted compaction has been completed.
+    async fn recover(&mut self, finished: Result<(), SegmentError>) -> Result<(), SegmentError> {
+        let checkpoint = &self.replayed.checkpoint;
+        if self.replayed.asks_files() {
+            finished?;
+            self.list_files().await?;
+            return self.scan().await;
+        }
+        let has_files = !checkpoint.closed.is_empty() || checkpoint.active.is_some();
+        let is_replica = checkpoint.replica.is_some();
+        let listed = match has_files && (is_replica || self.store.disk().is_format_raised()) {
+            true => self.list_files().await,
+            false => Ok(()),
+        };
+        // The journal does not mention a log whose segment was only closed and packed.
+        let active = checkpoint.active.map(|(base_offset, _, _)| base_offset);
+        if active.is_some_and(|base_offset| self.files.packed.contains_key(&base_offset)) {
+            return self.scan().await;
+        }
+        self.open_untouched();
+        listed?;
+        // A replica must not vote or lead with records that it no longer has.
+        if has_files && is_replica {
+            self.check_known_files(&self.files.lengths.clone());
+        }
+        Ok(())
+    }
+
+    async fn list_files(&mut self) -> Result<(), SegmentError> {
+        let known = &self.found.segments.closed;
+        self.files = LogFiles::list(self.store, &self.directory, known).await?;
+        Ok(())
     }
 
     /// Takes the checkpoint's word: nothing was written since.
@@ -190,19 +212,7 @@ impl<'a, D: Disk> Tails<'a, D> {
 
     async fn scan(&mut self) -> Result<(), SegmentError> {
         let compacted_end = self.compacted_end;
-        let mut files = Vec::new();
-        for entry in self.store.disk().list(&self.directory).await? {
-            let parsed = parse_file_name(&entry.name);
-            if let Some((base_offset, FileKind::Log)) = parsed {
-                files.push((base_offset, entry.length_bytes));
-            }
-            if let Some((base_offset, FileKind::Cleaned)) = parsed {
-                // A compaction was interrupted before it had anything to replace.
-                let path = file_path(&self.directory, base_offset, FileKind::Cleaned);
-                self.store.disk().remove(&path).await?;
-            }
-        }
-        files.sort_unstable();
+        let files = self.files.lengths.clone();
         let recorded = self.take_recorded(&files);
         self.check_known_files(&files);
         let start = self.replayed.checkpoint.log_start_offset;
@@ -307,7 +317,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             let is_long = is_exact && length > Some(u64::from(size));
             if is_long || size > 0 && length.is_none_or(|length| length < u64::from(size)) {
                 damage.get_or_insert_with(|| Corrupt {
-                    file: file_path(&self.directory, base_offset, FileKind::Log),
+                    file: self.files.path(&self.directory, base_offset),
                     position: length.unwrap_or(0),
                     expected: match is_long {
                         true => format!("a file of {size} bytes"),
@@ -351,11 +361,34 @@ impl<'a, D: Disk> Tails<'a, D> {
         let tail = self.known_tail(base_offset, file_length_bytes);
         let segment = self.open(base_offset, tail);
         let is_journaled = self.take_tail(&segment, tail).await?;
+        if self.files.packed.contains_key(&base_offset) {
+            return self.take_packed(&segment, file_length_bytes);
+        }
         self.make_growth_durable(&segment, tail, is_journaled)
             .await?;
         self.found.end_position = segment.end_position();
         self.found.segments.active = Some(Rc::new(segment));
         Ok(())
+    }
+
+    /// A packed segment was closed and durable, so the scan must have reached its end.
+    fn take_packed(&mut self, segment: &Segment<D>, size_bytes: u64) -> Result<(), SegmentError> {
+        let closed = segment.closed_facts();
+        if u64::from(closed.size_bytes) != size_bytes {
+            return Err(self.broken_packed(segment, closed.size_bytes));
+        }
+        self.found.end_position = 0;
+        self.found.segments.closed.push(closed);
+        Ok(())
+    }
+
+    fn broken_packed(&self, segment: &Segment<D>, position: u32) -> SegmentError {
+        SegmentError::Corrupt(Corrupt {
+            file: self.files.path(&self.directory, segment.base_offset()),
+            position: position.into(),
+            expected: "a batch that continues the log".to_owned(),
+            got: "another one".to_owned(),
+        })
     }
 
     /// What the checkpoint says of the file; nothing unless it is the active segment.
@@ -411,6 +444,9 @@ impl<'a, D: Disk> Tails<'a, D> {
             None => !is_clean_end && scan.next_offset < cut,
         };
         if let Some((position, offset)) = bad {
+            if self.files.packed.contains_key(&segment.base_offset()) {
+                return Err(self.broken_packed(segment, position));
+            }
             segment.truncate(position, offset).await?;
             self.found.end_offset = offset;
             self.found.was_cut = true;
@@ -456,7 +492,7 @@ impl<'a, D: Disk> Tails<'a, D> {
 
     fn gap(&self, base_offset: i64) -> SegmentError {
         SegmentError::Corrupt(Corrupt {
-            file: file_path(&self.directory, base_offset, FileKind::Log),
+            file: self.files.path(&self.directory, base_offset),
             position: 0,
             expected: format!("a segment that begins at offset {}", self.found.end_offset),
             got: format!("one that begins at {base_offset}"),

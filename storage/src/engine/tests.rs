@@ -10,6 +10,7 @@ mod evidence;
 mod full_disk;
 mod install;
 mod log_start;
+mod packing;
 mod producers;
 mod replica;
 mod ring;

@@ -187,7 +187,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// records, and are not taken over.
     async fn check_no_segments(&self, directory: &str) -> Result<(), SegmentError> {
         for entry in self.disk.list(directory).await? {
-            let is_log = matches!(parse_file_name(&entry.name), Some((_, FileKind::Log)));
+            let is_log = matches!(
+                parse_file_name(&entry.name),
+                Some((_, FileKind::Log | FileKind::Packed))
+            );
             if is_log && entry.length_bytes > 0 {
                 return Err(SegmentError::Corrupt(Corrupt {
                     file: format!("{directory}/{}", entry.name),

@@ -79,6 +79,11 @@ impl SegmentIndex {
         self.bytes_since_entry += header.size_bytes as u64;
     }
 
+    /// Gives the next batch an entry, whatever the interval.
+    pub(crate) fn force_entry(&mut self) {
+        self.bytes_since_entry = u64::from(self.interval_bytes) + 1;
+    }
+
     /// Adds the time entry that Kafka adds when a segment closes: the largest timestamp of all.
     pub(crate) fn note_largest_timestamp(&mut self) {
         if let Some(largest) = self.largest {

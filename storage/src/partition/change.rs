@@ -67,6 +67,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             return Ok(());
         }
         let end_offset = self.boundary(from_index).await?;
+        if self.failure().is_none() {
+            self.unpack_for_cut(end_offset).await?;
+        }
         if self.failure().is_some() {
             // It has dropped what it could not write, and does not know where those batches begin.
             return Err(ChangeError::Closed);

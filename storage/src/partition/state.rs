@@ -13,6 +13,7 @@ use crate::notify::Gate;
 use crate::options::LogConfig;
 use crate::partition::append_buffer::AppendBuffer;
 use crate::partition::durable::DurableUpTo;
+use crate::partition::pack::PackCursor;
 use crate::partition::segments::SegmentList;
 use crate::segment::Segment;
 use crate::side_table::SideTable;
@@ -32,6 +33,7 @@ pub(crate) struct Log<D: Disk> {
     pub(crate) is_repairable: Cell<bool>,
     /// Indexes that the scrub has rewritten and the owner has not counted yet.
     pub(crate) repaired_indexes: Cell<u16>,
+    pub(crate) packing: Cell<PackCursor>,
     /// Held by whoever changes the segments.
     pub(crate) gate: Rc<Gate>,
     pub(crate) state: RefCell<LogState<D>>,
@@ -144,6 +146,7 @@ impl<D: Disk> Log<D> {
             install_gate: OnceCell::new(),
             is_repairable: Cell::new(false),
             repaired_indexes: Cell::new(0),
+            packing: Cell::default(),
             gate: Rc::new(Gate::default()),
             state: RefCell::new(state),
         }

@@ -154,9 +154,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             Readable::Closed(_) | Readable::Active(_) => None,
         };
         let start = self.log_start_offset();
-        if let Some(closed) = closed.filter(|closed| offset <= closed.base_offset.max(start)) {
-            // So that the index comes from its files.
-            store.forget(&self.log.directory(), closed.base_offset);
+        let is_packed = matches!(&segment, Readable::Closed(closed) if closed.is_packed());
+        if (closed.is_some() || is_packed) && offset <= segment.base_offset().max(start) {
+            // So that the index and the blocks come from the disk.
+            store.forget(&self.log.directory(), segment.base_offset());
         }
         let reader = match segment.reader(store, &self.log).await {
             Err(SegmentError::Disk(DiskError::NotFound { path, .. })) if self.is_lost(&segment) => {

@@ -35,6 +35,13 @@ pub(crate) async fn load_index<D: Disk>(
     end_position: u32,
     interval_bytes: u32,
 ) -> Result<LoadedIndex, SegmentError> {
+    if let Some(packed) = &source.packed {
+        return Ok(LoadedIndex {
+            index: packed.index.clone(),
+            next_offset: packed.next_offset(),
+            rebuilt: false,
+        });
+    }
     let mut index = SegmentIndex::new(source.base_offset, interval_bytes);
     let offsets = read_file(source, FileKind::OffsetIndex).await?;
     let times = read_file(source, FileKind::TimeIndex).await?;

@@ -16,6 +16,8 @@ mod append;
 mod error;
 mod index_check;
 mod index_file;
+mod pack;
+mod packed;
 mod parts;
 mod path;
 mod reader;
@@ -29,13 +31,15 @@ mod timestamps;
 pub use append::Appended;
 pub use error::SegmentError;
 pub(crate) use index_file::{remove_index_files, write_index_files};
+pub(crate) use pack::{NewFile, Packer, Progress, remove_packed_file};
+pub use packed::{PACKED_HEADER_BYTES, PackedHeader};
 pub use path::{FileKind, file_path, parse_file_name};
 pub(crate) use reader::WholeBatches;
 pub use reader::{BatchWish, ReadBatches, SegmentReader};
 pub(crate) use scan::crc_of_range;
 pub use scan::{TailScan, TailScanStart, TailStop};
 pub use store::{ClosedSegment, SegmentStore, StoreOptions};
-pub(crate) use store::{note_all_batches, remove_log_files};
+pub(crate) use store::{note_all_batches, remove_all_but_log, remove_log_files};
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -316,7 +320,7 @@ impl<D: Disk> Segment<D> {
         file_path(&self.directory, self.base_offset, FileKind::Log)
     }
 
-    fn closed_facts(&self) -> ClosedSegment {
+    pub(crate) fn closed_facts(&self) -> ClosedSegment {
         ClosedSegment {
             base_offset: self.base_offset,
             next_offset: self.next_offset(),
@@ -385,7 +389,7 @@ impl<D: Disk> Segment<D> {
         Ok(file)
     }
 
-    async fn source(&self) -> Result<Source<D>, DiskError> {
+    async fn source(&self) -> Result<Source<D>, SegmentError> {
         let open = self.files.borrow().plain.clone();
         match open {
             Some(file) => Ok(Source {
@@ -394,6 +398,7 @@ impl<D: Disk> Segment<D> {
                 directory: Rc::clone(&self.directory),
                 base_offset: self.base_offset,
                 kind: FileKind::Log,
+                packed: None,
             }),
             None => {
                 self.store

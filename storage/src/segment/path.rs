@@ -15,15 +15,24 @@ pub enum FileKind {
     Cleaned,
     /// Complete output of a compaction that is to replace its sources; recovery finishes that.
     Swap,
+    /// The record batches of a closed segment in compressed blocks, instead of the first three.
+    Packed,
+    /// A packed file that is not complete; recovery removes it.
+    NewPacked,
+    /// A log file that is being unpacked; recovery removes it.
+    NewLog,
 }
 
 impl FileKind {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 8] = [
         Self::Log,
         Self::OffsetIndex,
         Self::TimeIndex,
         Self::Cleaned,
         Self::Swap,
+        Self::Packed,
+        Self::NewPacked,
+        Self::NewLog,
     ];
 
     /// The file name after the 20 digits.
@@ -34,6 +43,9 @@ impl FileKind {
             Self::TimeIndex => ".timeindex",
             Self::Cleaned => ".log.cleaned",
             Self::Swap => ".log.swap",
+            Self::Packed => ".pack",
+            Self::NewPacked => ".pack.new",
+            Self::NewLog => ".log.new",
         }
     }
 }

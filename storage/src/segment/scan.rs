@@ -10,7 +10,7 @@
 
 use kafka_lite::record_batch::{BatchHeader, ControlRecord, field};
 
-use crate::disk::{Disk, DiskError};
+use crate::disk::Disk;
 use crate::limits::{SCAN_WINDOW_BYTES, SEGMENT_BYTES_MAX};
 use crate::segment::Segment;
 use crate::segment::error::SegmentError;
@@ -107,7 +107,7 @@ pub(crate) async fn scan_source<D: Disk>(
     source: &Source<D>,
     start: TailScanStart,
     mut on_batch: impl FnMut(u32, &BatchHeader, Option<ControlRecord>),
-) -> Result<TailScan, DiskError> {
+) -> Result<TailScan, SegmentError> {
     let mut window = source.window(SCAN_WINDOW_BYTES);
     let mut scan = TailScan {
         valid_end: start.position,
@@ -141,7 +141,7 @@ async fn next_batch<D: Disk>(
     window: &mut Window<D>,
     scan: &TailScan,
     base_offset: i64,
-) -> Result<Result<BatchHeader, TailStop>, DiskError> {
+) -> Result<Result<BatchHeader, TailStop>, SegmentError> {
     let position = u64::from(scan.valid_end);
     let bytes = window.at(position, field::HEADER_BYTES).await?;
     let start = bytes.get(..field::HEADER_BYTES).unwrap_or(bytes);
@@ -184,7 +184,7 @@ pub(crate) async fn crc_of_range<D: Disk>(
     window: &mut Window<D>,
     start: u64,
     end: u64,
-) -> Result<Option<u32>, DiskError> {
+) -> Result<Option<u32>, SegmentError> {
     let (mut position, mut crc) = (start, 0_u32);
     while position < end {
         let bytes = window.at(position, 1).await?;

@@ -12,19 +12,21 @@ use kafka_lite::record_batch::{BatchHeader, field};
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::buffer_pool;
-use crate::disk::{Disk, DiskError};
+use crate::disk::Disk;
 use crate::error::Corrupt;
 use crate::segment::error::SegmentError;
+use crate::segment::packed::{PackedFile, position as narrow};
 use crate::segment::path::{FileKind, file_path};
 use crate::transfer_buffers::{self, TransferBuffers};
 
-/// A readable file of a segment.
+/// A readable file of a segment. Positions are those of the batches, also if it is packed.
 pub(crate) struct Source<D: Disk> {
     pub(crate) disk: D,
     pub(crate) file: D::File,
     pub(crate) directory: Rc<str>,
     pub(crate) base_offset: i64,
     pub(crate) kind: FileKind,
+    pub(crate) packed: Option<Rc<PackedFile>>,
 }
 
 impl<D: Disk> Clone for Source<D> {
@@ -35,6 +37,7 @@ impl<D: Disk> Clone for Source<D> {
             directory: Rc::clone(&self.directory),
             base_offset: self.base_offset,
             kind: self.kind,
+            packed: self.packed.clone(),
         }
     }
 }
@@ -53,11 +56,21 @@ impl<D: Disk> Source<D> {
         })
     }
 
-    /// Reads the bytes from `start` up to `end` (exclusive) with one aligned read.
+    /// Reads the bytes from `start` up to `end` (exclusive) with one aligned read. Of a packed
+    /// file they may end earlier, with the last batch before a corrupt block.
     ///
     /// # Errors
     /// [`SegmentError::Disk`]; [`SegmentError::Corrupt`] when the file is shorter than `end`.
     pub(crate) async fn read_range(&self, start: u32, end: u32) -> Result<Bytes, SegmentError> {
+        match &self.packed {
+            // Boxed, so that it does not enlarge the future of every read.
+            Some(packed) => Ok(Box::pin(packed.read(self, start, end)).await?.into()),
+            None => self.read_file(start, end).await,
+        }
+    }
+
+    /// The same for the bytes of the file as they are stored.
+    pub(super) async fn read_file(&self, start: u32, end: u32) -> Result<Bytes, SegmentError> {
         let block = u64::from(self.disk.alignment_bytes());
         let aligned_start = u64::from(start) & !(block - 1);
         let aligned_end = u64::from(end).next_multiple_of(block);
@@ -104,7 +117,11 @@ pub(crate) struct Window<D: Disk> {
 impl<D: Disk> Window<D> {
     /// Bytes of the file from `position`: at least `bytes_min` (at most half a window), fewer only
     /// at the end of the file.
-    pub(crate) async fn at(&mut self, position: u64, bytes_min: usize) -> Result<&[u8], DiskError> {
+    pub(crate) async fn at(
+        &mut self,
+        position: u64,
+        bytes_min: usize,
+    ) -> Result<&[u8], SegmentError> {
         let end = self.start + self.buffer.len() as u64;
         let inside = position >= self.start && position <= end && !self.buffer.is_empty();
         let enough = inside && end - position >= bytes_min as u64;
@@ -115,7 +132,21 @@ impl<D: Disk> Window<D> {
         Ok(self.buffer.as_slice().get(skip..).unwrap_or_default())
     }
 
-    async fn fill(&mut self, position: u64) -> Result<(), DiskError> {
+    async fn fill(&mut self, position: u64) -> Result<(), SegmentError> {
+        if let Some(packed) = &self.source.packed {
+            let end_position = packed.size_bytes();
+            let start = narrow(position).min(end_position);
+            let end = start.saturating_add(self.capacity_bytes).min(end_position);
+            let bytes = Box::pin(packed.read(&self.source, start, end)).await?;
+            if self.buffer.capacity() == 0 {
+                self.buffer = AlignedBuffer::with_capacity(self.capacity_bytes as usize);
+            }
+            self.buffer.clear();
+            self.buffer.extend_from_slice(&bytes);
+            self.start = position;
+            self.end_of_file = position + bytes.len() as u64 >= end_position.into();
+            return Ok(());
+        }
         let block = u64::from(self.source.disk.alignment_bytes());
         let mut buffer = std::mem::replace(&mut self.buffer, AlignedBuffer::with_capacity(0));
         if buffer.capacity() == 0 {
@@ -134,7 +165,7 @@ impl<D: Disk> Window<D> {
             }
             Err(error) => {
                 self.buffer.clear();
-                Err(error)
+                Err(error.into())
             }
         }
     }

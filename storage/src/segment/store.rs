@@ -15,10 +15,13 @@ use crate::disk::{Disk, DiskError, OpenMode};
 use crate::disk_budget::DiskBudget;
 use crate::disk_pacer::DiskPacer;
 use crate::index::{ActiveIndexes, SegmentIndex};
+use crate::limits::BLOCK_CACHE_BYTES_MIN;
 use crate::lru::Lru;
 use crate::permits::{Permit, Permits};
 use crate::segment::error::SegmentError;
 use crate::segment::index_file::{load_index, note_batches, remove_index_files, write_index_files};
+use crate::segment::pack::remove_packed_file;
+use crate::segment::packed::{BlockCache, PackedFile};
 use crate::segment::path::{FileKind, file_path};
 use crate::segment::reader::SegmentReader;
 use crate::segment::source::Source;
@@ -38,6 +41,8 @@ pub struct StoreOptions {
     pub index_cache_bytes: u64,
     /// Kafka's `index.interval.bytes`.
     pub index_interval_bytes: u32,
+    /// Memory for unpacked blocks of packed segments in bytes.
+    pub block_cache_bytes: u64,
 }
 
 impl Default for StoreOptions {
@@ -48,6 +53,7 @@ impl Default for StoreOptions {
             open_files_max: 512,
             index_cache_bytes: 1024 * 1024,
             index_interval_bytes: 4096,
+            block_cache_bytes: BLOCK_CACHE_BYTES_MIN,
         }
     }
 }
@@ -93,7 +99,8 @@ struct Shared<D: Disk> {
     staging: StagingPool,
     budget: DiskBudget,
     pacer: DiskPacer,
-    files: RefCell<Lru<SegmentKey, D::File>>,
+    files: RefCell<Lru<SegmentKey, Source<D>>>,
+    blocks: Rc<BlockCache>,
     indexes: RefCell<Lru<SegmentKey, Rc<RefCell<SegmentIndex>>>>,
     active_indexes: RefCell<ActiveIndexes>,
     switches: RefCell<Switches>,
@@ -154,6 +161,7 @@ impl<D: Disk> SegmentStore<D> {
             budget,
             pacer,
             files: RefCell::new(Lru::new(options.open_files_max.max(1))),
+            blocks: Rc::new(BlockCache::new(options.block_cache_bytes)),
             indexes: RefCell::new(Lru::new(options.index_cache_bytes)),
             active_indexes: RefCell::new(ActiveIndexes::new(
                 options.index_cache_bytes,
@@ -202,6 +210,11 @@ impl<D: Disk> SegmentStore<D> {
         if opening.was_replaced(&key) {
             // The cache may have the old file now. It must lose it before another reader runs.
             return Err(SegmentError::Replaced);
+        }
+        let packed_size = source.packed.as_ref().map(|packed| packed.size_bytes());
+        if let Some(size) = packed_size.filter(|size| *size != segment.size_bytes) {
+            let expected = format!("{} bytes of batches", segment.size_bytes);
+            return Err(source.corrupt(0, &expected, size.to_string()));
         }
         let cached = self.0.indexes.borrow_mut().get(&key).map(Rc::clone);
         let index = match cached {
@@ -345,29 +358,71 @@ impl<D: Disk> SegmentStore<D> {
         }
     }
 
+    /// Opens the log file of a segment, or else its packed file.
     pub(crate) async fn open_source(
         &self,
         directory: &Rc<str>,
         base_offset: i64,
-    ) -> Result<Source<D>, DiskError> {
+    ) -> Result<Source<D>, SegmentError> {
         let key = (Rc::clone(directory), base_offset);
-        let cached = self.0.files.borrow_mut().get(&key).cloned();
-        let file = match cached {
-            Some(file) => file,
-            None => {
-                let path = file_path(directory, base_offset, FileKind::Log);
-                let file = self.0.disk.open(&path, READ_DIRECT).await?;
-                self.0.files.borrow_mut().insert(key, file.clone(), 1);
-                file
+        if let Some(cached) = self.0.files.borrow_mut().get(&key) {
+            return Ok(cached.clone());
+        }
+        let source = match self.open_file(directory, base_offset, FileKind::Log).await {
+            Err(missing @ DiskError::NotFound { .. }) if self.0.disk.is_format_raised() => {
+                match Box::pin(self.open_packed(directory, base_offset, FileKind::Packed)).await {
+                    Err(SegmentError::Disk(DiskError::NotFound { .. })) => Err(missing.into()),
+                    other => other,
+                }?
             }
+            other => other?,
         };
+        // Each 4 KiB of a footer count as a handle, which bounds their memory.
+        let footer_bytes = source.packed.as_ref().map_or(0, |one| one.memory_bytes());
+        let mut files = self.0.files.borrow_mut();
+        files.insert(key, source.clone(), 1 + (footer_bytes >> 12));
+        Ok(source)
+    }
+
+    /// Opens a file in the packed format, and does not cache it.
+    pub(crate) async fn open_packed(
+        &self,
+        directory: &Rc<str>,
+        base_offset: i64,
+        kind: FileKind,
+    ) -> Result<Source<D>, SegmentError> {
+        let mut source = self.open_file(directory, base_offset, kind).await?;
+        source.packed = Some(Rc::new(PackedFile::open(&source, &self.0.blocks).await?));
+        Ok(source)
+    }
+
+    async fn open_file(
+        &self,
+        directory: &Rc<str>,
+        base_offset: i64,
+        kind: FileKind,
+    ) -> Result<Source<D>, DiskError> {
+        let path = file_path(directory, base_offset, kind);
         Ok(Source {
+            file: self.0.disk.open(&path, READ_DIRECT).await?,
             disk: self.0.disk.clone(),
-            file,
             directory: Rc::clone(directory),
             base_offset,
-            kind: FileKind::Log,
+            kind,
+            packed: None,
         })
+    }
+
+    /// Records that a counted segment now has a packed file of this length, or none.
+    pub(crate) fn set_packed_bytes(&self, segment: &mut ClosedSegment, packed_bytes: u32) {
+        let before = segment.stored_bytes();
+        segment.packed_bytes = packed_bytes;
+        self.0.budget.replace(before, segment.stored_bytes());
+    }
+
+    /// Bytes of unpacked blocks in memory.
+    pub(crate) fn block_cache_bytes(&self) -> u64 {
+        self.0.blocks.bytes()
     }
 }
 
@@ -440,8 +495,18 @@ pub(crate) async fn remove_log_files<D: Disk>(
     directory: &str,
     base_offset: i64,
 ) -> Result<(), DiskError> {
-    remove_index_files(disk, directory, base_offset).await?;
+    remove_all_but_log(disk, directory, base_offset).await?;
     remove_if_there(disk, &file_path(directory, base_offset, FileKind::Log)).await
+}
+
+/// Removes the index files and the packed file of a segment durably.
+pub(crate) async fn remove_all_but_log<D: Disk>(
+    disk: &D,
+    directory: &str,
+    base_offset: i64,
+) -> Result<(), DiskError> {
+    remove_index_files(disk, directory, base_offset).await?;
+    remove_packed_file(disk, directory, base_offset).await
 }
 
 /// Walks all headers of a file of batches and returns the offset after the last one.
@@ -452,14 +517,7 @@ pub(crate) async fn note_all_batches<D: Disk>(
     kind: FileKind,
     size_bytes: u32,
 ) -> Result<i64, SegmentError> {
-    let path = file_path(directory, base_offset, kind);
-    let source = Source {
-        file: store.disk().open(&path, READ_DIRECT).await?,
-        disk: store.disk().clone(),
-        directory: Rc::clone(directory),
-        base_offset,
-        kind,
-    };
+    let source = store.open_file(directory, base_offset, kind).await?;
     let mut index = SegmentIndex::new(base_offset, store.index_interval_bytes());
     note_batches(&source, &mut index, 0, size_bytes).await
 }

@@ -25,6 +25,7 @@ const COMPACTION_RULES: CompactionRules = CompactionRules {
 pub(crate) fn start(world: &Rc<World>, executor: &Executor, hosted: &Rc<Hosted>) {
     let plan = &world.scenario.partitions[hosted.partition];
     executor.spawn(run_consumer(world.clone(), hosted.clone()));
+    crate::packing::start(world, executor, hosted);
     if plan.is_compacted {
         executor.spawn(run_compaction(world.clone(), hosted.clone()));
     }
@@ -135,7 +136,7 @@ async fn run_consumer(world: Rc<World>, hosted: Rc<Hosted>) {
 }
 
 /// A full or failing disk may stop housekeeping. So may corruption, in the runs that have it.
-fn tolerate<T>(world: &World, result: Result<T, ChangeError>) {
+pub(crate) fn tolerate<T>(world: &World, result: Result<T, ChangeError>) {
     if let Err(ChangeError::Corrupt(damage)) = result
         && !crate::corruption::is_enabled()
         && world.counted("damaged disks") == 0

@@ -39,6 +39,7 @@ mod moves;
 mod network;
 mod node;
 mod operator;
+mod packing;
 mod peers;
 mod planted;
 mod producer;

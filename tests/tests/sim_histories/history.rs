@@ -44,6 +44,8 @@ pub(crate) struct Settings {
     pub(crate) ring_files: usize,
     pub(crate) ring_file_kib: u64,
     pub(crate) direct_kib: usize,
+    /// After each step, the closed segments of its log are packed beside the next ones.
+    pub(crate) packs: bool,
 }
 
 /// The n-th write, sync or change of a name in a life that fails; the process ends by itself then,
@@ -170,6 +172,7 @@ impl Settings {
             ring_files: 2 + random.below(3),
             ring_file_kib: [32, 64][random.below(2)],
             direct_kib: [4, 8][random.below(2)],
+            packs: false,
         }
     }
 }

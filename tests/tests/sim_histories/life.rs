@@ -44,6 +44,7 @@ pub(crate) struct Process {
     /// Steps of each log that the next ones did not wait for.
     pub(crate) pending: [Cell<usize>; LOGS],
     pub(crate) is_compacting: [Cell<bool>; LOGS],
+    pub(crate) is_packing: [Cell<bool>; LOGS],
     /// The disk has failed a log or the journal, and the broker stops.
     is_ending: Cell<bool>,
     /// The disk was full in this life.
@@ -73,6 +74,7 @@ pub(crate) fn live(life: &Life, disk: &SimDisk, clock: &Executor, model: &Rc<Mod
         slots: RefCell::default(),
         pending: Default::default(),
         is_compacting: Default::default(),
+        is_packing: Default::default(),
         is_ending: Cell::new(false),
         was_full: Cell::new(false),
         record_next: Cell::new(life.seed % 1_000_000 * 1_000),
@@ -115,6 +117,9 @@ impl Process {
             }
             if !self.is_ending.get() {
                 self.clone().take(*step).await;
+            }
+            if self.settings.packs {
+                self.clock.spawn(self.clone().pack(step.log));
             }
         }
         match life.end {
@@ -310,6 +315,9 @@ impl Process {
     async fn stop(&self) {
         for number in 0..LOGS {
             self.wait_pending(number).await;
+            while self.is_packing[number].get() {
+                self.clock.sleep(Duration::from_millis(1)).await;
+            }
             let known = self.model.logs[number].borrow().clone();
             if let Some(log) = self.existing(number).filter(|_| !self.has_failed()) {
                 known.compare_records(&log).await;
@@ -330,7 +338,7 @@ impl Process {
     /// knows of.
     fn check_budget(&self) {
         let paths = self.disk.paths().into_iter();
-        let segments = paths.filter(|path| path.ends_with(".log"));
+        let segments = paths.filter(|path| path.ends_with(".log") || path.ends_with(".pack"));
         let sizes = segments.map(|path| self.disk.contents(&path).map_or(0, |all| all.len()));
         let stored = sizes.sum::<usize>() as u64;
         let engines = self.engines();

@@ -119,6 +119,7 @@ fn a_truncation_that_fails_on_the_disk_is_finished_by_the_next_start() {
                     ring_files: 3,
                     ring_file_kib: 32,
                     direct_kib: 8,
+                    packs: false,
                 },
                 is_slow: false,
                 fault,
@@ -137,15 +138,34 @@ fn a_truncation_that_fails_on_the_disk_is_finished_by_the_next_start() {
 
 #[test]
 fn no_history_loses_what_was_acknowledged_or_shows_what_was_not_appended() {
+    search(200, History::random);
+}
+
+#[test]
+fn neither_does_one_in_which_segments_are_packed() {
+    search(30, |seed| {
+        let mut history = History::random(seed);
+        for life in &mut history.lives {
+            life.settings.packs = life.seed % 4 > 0;
+        }
+        history
+    });
+    assert!(steps::PACKED_COUNT.get() > 0, "no segment was packed");
+}
+
+fn search(usual_count: u64, history_of: fn(u64) -> History) {
+    // `failure` replaces the panic hook of the process.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     let number = |name: &str, usual: u64| {
         let value = std::env::var(name).ok();
         value.map_or(usual, |value| value.parse().expect("a number"))
     };
-    let (first, count) = (number("HISTORY_SEED", 1), number("HISTORIES", 200));
+    let (first, count) = (number("HISTORY_SEED", 1), number("HISTORIES", usual_count));
     // One history for each place.
     let mut found = BTreeMap::new();
     for seed in first..first + count {
-        let history = History::random(seed);
+        let history = history_of(seed);
         let Some(why) = failure(&history) else {
             continue;
         };

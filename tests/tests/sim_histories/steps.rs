@@ -1,5 +1,6 @@
 //! What each step of a history does.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -10,12 +11,19 @@ use storage::compaction::{
 };
 use storage::disk::Clock;
 use storage::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
-use storage::{AppendError, ChangeError, CompactionRequest, Entry, ReadError, SideKind};
+use storage::{
+    AppendError, ChangeError, CompactionRequest, Entry, PackOutcome, ReadError, SideKind,
+};
 
 use crate::SimLog;
 use crate::history::{COMPACTED_LOG, Step, What};
 use crate::life::{PRODUCER_EXPIRATION, Process};
 use crate::model::Known;
+
+thread_local! {
+/// Segments that the histories of this test have packed.
+pub(crate) static PACKED_COUNT: Cell<u64> = const { Cell::new(0) };
+}
 
 const WALL_CLOCK: WallClock = WallClock {
     now_ms: 5_000,
@@ -40,6 +48,24 @@ impl Process {
             let pending = &self.pending[step.log];
             pending.set(pending.get() - 1);
         });
+    }
+
+    /// Packs all closed segments of a log, also those that a truncation may still reach.
+    pub(crate) async fn pack(self: Rc<Self>, number: usize) {
+        if self.is_packing[number].replace(true) {
+            return;
+        }
+        while let Some(log) = self.existing(number)
+            && let Some(segment) = log.next_to_pack(i64::MAX)
+        {
+            let outcome = self.in_time("packing", log.pack(segment)).await;
+            let is_overtaken = outcome == Ok(PackOutcome::Overtaken);
+            PACKED_COUNT.set(PACKED_COUNT.get() + u64::from(outcome == Ok(PackOutcome::Packed)));
+            if !self.check(outcome) || is_overtaken {
+                break;
+            }
+        }
+        self.is_packing[number].set(false);
     }
 
     async fn perform(

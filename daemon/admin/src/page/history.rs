@@ -53,7 +53,7 @@ async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
             let partitions = shard.state().partitions().all();
             partitions
                 .iter()
-                .map(|one| one.log().size_bytes())
+                .map(|one| one.log().stored_bytes())
                 .sum::<u64>()
         });
         bytes += of_shard.await?;

@@ -181,7 +181,7 @@ impl Question for Extents {
                 Some(Extent {
                     start: one.log().log_start_offset(),
                     end: one.high_watermark(),
-                    bytes: one.log().size_bytes(),
+                    bytes: one.log().stored_bytes(),
                     newest_ms: one.last_append_ms(),
                 })
             })

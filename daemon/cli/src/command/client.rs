@@ -22,6 +22,7 @@ use super::mirror::MirrorCommand;
 use super::mqtt::MqttCommand;
 use super::output::{Format, Output, Table};
 use super::produce::ProduceArguments;
+use super::segment::SegmentCommand;
 use super::site::SiteCommand;
 use super::tls::TlsCommand;
 use super::tools::ToolCommand;
@@ -76,6 +77,9 @@ pub enum ClientCommand {
     /// Create, list, delete and import access rules
     #[command(subcommand)]
     Acl(AclCommand),
+    /// Unpack a packed segment
+    #[command(subcommand)]
+    Segment(SegmentCommand),
     /// Diagnostics, completions and the version
     #[command(flatten)]
     Tool(ToolCommand),
@@ -153,6 +157,7 @@ pub fn run(command: &ClientCommand) -> ExitCode {
         ClientCommand::Tls(tls) => tls.run(),
         ClientCommand::User(user) => user.run(),
         ClientCommand::Acl(acl) => acl.run(),
+        ClientCommand::Segment(segment) => segment.run(),
         ClientCommand::Tool(tool) => tool.run(),
     };
     match done {

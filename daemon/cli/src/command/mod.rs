@@ -27,6 +27,7 @@ pub mod produce;
 mod progress;
 mod recover;
 mod secret;
+pub mod segment;
 pub mod site;
 pub mod terminal;
 mod time;

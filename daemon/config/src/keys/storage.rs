@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::Key;
 use super::values::{boolean, milliseconds, set, size, unless};
-use crate::value::path;
+use crate::PackMode;
+use crate::value::{one_of, path};
 
 /// More than any disk has, and little enough to be added to.
 const DISK_BYTES_MAX: u64 = 1 << 60;
@@ -56,6 +57,22 @@ pub(super) static KEYS: &[Key] = &[
         apply: |config, text| {
             let parsed = unless("off", text, |text| disk_size(text, 1 << 20));
             set(&mut config.storage_bytes_max, parsed)
+        },
+    },
+    Key {
+        name: "storage.pack",
+        flag: None,
+        default: "auto",
+        value: "auto|always|off",
+        help: "Compress closed segments; auto does so while records take half of \
+               storage.bytes.max or of the disk. The first one ends rollback to 0.1.0",
+        apply: |config, text| {
+            let modes = [
+                ("auto", PackMode::Auto),
+                ("always", PackMode::Always),
+                ("off", PackMode::Off),
+            ];
+            set(&mut config.storage_pack, one_of(text, &modes))
         },
     },
     Key {

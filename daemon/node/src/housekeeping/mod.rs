@@ -1,7 +1,7 @@
 //! Housekeeping of one shard: what nobody waits for.
 //!
-//! What it is        three tasks of low priority: [`retention`] (time, bytes, idle logs; with
-//!                   [`room`]), [`compaction`] and [`scrub`]. They say when; the rules are
+//! What it is        tasks of low priority: [`retention`] (time, bytes, idle logs; with [`room`]),
+//!                   [`pack`], [`compaction`] and [`scrub`]. They say when; the rules are
 //!                   `storage`'s.
 //! What it is not    on the way of any request.
 //! Invariants        1. an idle broker wakes every ten seconds and writes no file. 2. the log of
@@ -15,6 +15,7 @@ mod compaction;
 mod cursors;
 pub(crate) mod holds;
 mod log_start_requests;
+mod pack;
 mod retention;
 mod room;
 mod scrub;
@@ -40,6 +41,7 @@ pub fn start(shard: &Rc<Shard>) {
     // A witness's replicas drop records by themselves.
     if !shard.config().is_witness {
         drop(monoio::spawn(compaction::run(Rc::clone(shard))));
+        drop(monoio::spawn(pack::run(Rc::clone(shard))));
         drop(monoio::spawn(room::run(Rc::clone(shard))));
     }
     if shard.is_clustered() {

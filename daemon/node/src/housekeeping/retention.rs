@@ -319,7 +319,11 @@ impl Keeper {
             }
             if segment.max_timestamp.is_none() && segment.size_bytes > 0 {
                 let directory = partition.log().directory();
-                let path = file_path(&directory, segment.base_offset, FileKind::Log);
+                let kind = match segment.is_packed() {
+                    true => FileKind::Packed,
+                    false => FileKind::Log,
+                };
+                let path = file_path(&directory, segment.base_offset, kind);
                 let modified_ms = self.shard.disk().modified_ms(&path).await.ok();
                 segment.max_timestamp = modified_ms.map(|at| self.shard.file_time_ms(at));
             }

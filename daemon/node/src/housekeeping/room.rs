@@ -22,7 +22,7 @@ use storage::{ChangeError, SegmentFacts};
 use tracing::warn;
 
 use super::log_start_requests::{LogStartRequests, wait_for_start};
-use super::{Bounds, holds, is_follower, is_kept_whole, is_sound, log_facts};
+use super::{Bounds, holds, is_follower, is_kept_whole, is_sound, log_facts, pack};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL,
@@ -42,6 +42,8 @@ pub(crate) struct RoomOrders {
     placed: Notify,
     /// What followers on other nodes want of this shard.
     pub(super) from_followers: LogStartRequests,
+    /// What makes room without deleting.
+    pub(super) packing: pack::Packing,
 }
 
 impl RoomOrders {
@@ -184,6 +186,7 @@ impl RoomMaker {
         let mut is_made = false;
         let mut failed = BTreeSet::new();
         for _ in 0..PLANS_MAX {
+            pack::before_deleting(&self.shard, wanted.ahead_bytes).await;
             let Some((plan, candidates)) = self.plan(wanted, &failed).await else {
                 is_made = true;
                 break;
