@@ -3,18 +3,25 @@
 The rules use nothing but the Kafka protocol, so they judge any broker. They assume that nothing is
 deleted from the topic. Times are those of one monotonic clock; an operation took effect between
 its `started` and its `ended`, or at any time after `started` if its outcome is unknown.
+
+In a history with transactions, all consumers read with `read_committed`. Atomicity is judged on the
+final read only, because a poll may return a part of a transaction. Transactions may interleave in a
+partition, as they do in Apache Kafka.
 """
 
 import bisect
 import itertools
 import json
-from collections import defaultdict
+import math
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
 ACKNOWLEDGED, REFUSED, UNKNOWN = "acknowledged", "refused", "unknown"
+COMMITTED, ABORTED = "committed", "aborted"
+NO_TRANSACTION = -1
 
 
 class Send(NamedTuple):
@@ -28,6 +35,7 @@ class Send(NamedTuple):
     ended: float
     outcome: str
     offset: int = -1
+    transaction: int = NO_TRANSACTION
 
 
 class Read(NamedTuple):
@@ -39,6 +47,7 @@ class Read(NamedTuple):
     value: int
     checksum: int
     epoch: int
+    received: float = math.inf
 
 
 class EndOffset(NamedTuple):
@@ -67,6 +76,29 @@ class CommittedOffset(NamedTuple):
     started: float
 
 
+class Transaction(NamedTuple):
+    """A transaction with at least one record: COMMITTED, ABORTED or UNKNOWN to its producer.
+
+    It is one step of a consume-transform-produce loop: it found `first_input` as the offset of its
+    group and commits `next_input`. Numbers rise in the order in which a group's transactions began.
+    """
+
+    number: int
+    group: str
+    first_input: int
+    next_input: int
+    outcome: str
+    # When the producer asked for the commit; never, if it did not.
+    commit_started: float = math.inf
+
+
+class GroupOffset(NamedTuple):
+    """The offset of a group after all transactions have ended; 0 if it has none."""
+
+    group: str
+    offset: int
+
+
 class Anomaly(NamedTuple):
     """A broken rule, and the events that show it."""
 
@@ -84,6 +116,8 @@ class History:
     end_offsets: list[EndOffset] = field(default_factory=list)
     commits: list[Commit] = field(default_factory=list)
     committed_offsets: list[CommittedOffset] = field(default_factory=list)
+    transactions: list[Transaction] = field(default_factory=list)
+    final_offsets: list[GroupOffset] = field(default_factory=list)
 
     def save(self, path: Path) -> None:
         """Writes one JSON object for each event."""
@@ -99,12 +133,24 @@ def check(history: History) -> list[Anomaly]:
         _one_value_at_one_offset,
         _only_what_was_sent,
         _nothing_lost,
-        _consumers_in_order,
+        _consumers_follow_the_final_read if history.transactions else _consumers_in_order,
         _sends_in_order,
         _end_offsets_current,
         _commits_kept,
+        _only_committed_reads,
+        _transactions_whole,
+        _offsets_agree_with_outputs,
     )
     return [anomaly for rule in rules for anomaly in rule(history)]
+
+
+def assert_correct(history: History, directory: Path) -> None:
+    """On an anomaly, saves the history in `directory` and fails."""
+    if anomalies := check(history):
+        history.save(directory / "history.jsonl")
+        kinds = dict(Counter(anomaly.kind for anomaly in anomalies))
+        first = "\n".join(f"{kind}: {evidence}" for kind, evidence in anomalies[:10])
+        raise AssertionError(f"{kinds} in {directory / 'history.jsonl'}\n{first}")
 
 
 def _acknowledged(history: History) -> list[Send]:
@@ -138,8 +184,10 @@ def _only_what_was_sent(history: History) -> Iterator[Anomaly]:
 
 def _nothing_lost(history: History) -> Iterator[Anomaly]:
     kept = {read.value for read in history.final}
+    committed = {one.number for one in history.transactions if one.outcome == COMMITTED}
     for send in history.sends:
-        if send.outcome == ACKNOWLEDGED and send.value not in kept:
+        is_promised = send.transaction == NO_TRANSACTION or send.transaction in committed
+        if send.outcome == ACKNOWLEDGED and is_promised and send.value not in kept:
             yield Anomaly("lost write", f"{send}")
     for read in history.reads:
         if read.value not in kept:
@@ -164,6 +212,23 @@ def _consumers_in_order(history: History) -> Iterator[Anomaly]:
             elif last and read.epoch < last.epoch:
                 yield Anomaly("epoch went back", f"{read} after {last}")
             previous[read.consumer, read.partition] = read
+
+
+def _consumers_follow_the_final_read(history: History) -> Iterator[Anomaly]:
+    """Markers and aborted records leave gaps, so the final read says which offset is next."""
+    following: dict[tuple[int, int], int] = {}
+    ends: dict[int, int] = {}
+    for read in history.final:
+        following[read.partition, ends.get(read.partition, -1)] = read.offset
+        ends[read.partition] = read.offset
+    positions: dict[tuple[str, int], int] = {}
+    for read in [*history.final, *history.reads]:
+        last = positions.get((read.consumer, read.partition), -1)
+        if read.offset <= last:
+            yield Anomaly("consumer went back", f"{read} after offset {last}")
+        elif read.offset > following.get((read.partition, last), read.offset):
+            yield Anomaly("consumer skipped", f"{read} after offset {last}")
+        positions[read.consumer, read.partition] = read.offset
 
 
 class _Highest:
@@ -226,3 +291,44 @@ def _commits_kept(history: History) -> Iterator[Anomaly]:
         if fetched.offset not in possible:
             kind = "lost commit" if fetched.offset < last else "commit never made"
             yield Anomaly(kind, f"{fetched} after {last} was acknowledged")
+
+
+def _only_committed_reads(history: History) -> Iterator[Anomaly]:
+    """Adya's G1a, and reads before the commit, without which there is no cycle of reads (G1c)."""
+    transactions = {one.number: one for one in history.transactions}
+    writers = {send.value: transactions.get(send.transaction) for send in history.sends}
+    for read in [*history.final, *history.reads]:
+        if (writer := writers.get(read.value)) is None:
+            continue
+        if writer.outcome == ABORTED:
+            yield Anomaly("aborted read", f"{read} of {writer}")
+        elif read.received < writer.commit_started:
+            yield Anomaly("uncommitted read", f"{read} before the commit of {writer}")
+
+
+def _visible_transactions(history: History) -> set[int]:
+    kept = {read.value for read in history.final}
+    return {send.transaction for send in history.sends if send.value in kept} - {NO_TRANSACTION}
+
+
+def _transactions_whole(history: History) -> Iterator[Anomaly]:
+    """Whatever its producer was told, a transaction shows all its acknowledged records or none."""
+    kept, visible = {read.value for read in history.final}, _visible_transactions(history)
+    for send in history.sends:
+        if send.transaction in visible and send.outcome == ACKNOWLEDGED and send.value not in kept:
+            yield Anomaly("torn transaction", f"{send} is missing, but others of it are there")
+
+
+def _offsets_agree_with_outputs(history: History) -> Iterator[Anomaly]:
+    """A group's offset is always that of its last transaction whose records are visible."""
+    visible = _visible_transactions(history)
+    offsets: dict[str, int] = defaultdict(int)
+    for one in sorted(history.transactions):
+        if one.first_input != offsets[one.group]:
+            evidence = f"{one} follows the outputs up to {offsets[one.group]}"
+            yield Anomaly("offset disagrees with outputs", evidence)
+        offsets[one.group] = one.next_input if one.number in visible else one.first_input
+    for final in history.final_offsets:
+        if final.offset != offsets[final.group]:
+            evidence = f"{final} follows the outputs up to {offsets[final.group]}"
+            yield Anomaly("offset disagrees with outputs", evidence)

@@ -30,7 +30,7 @@ from .history import (
     History,
     Read,
     Send,
-    check,
+    assert_correct,
 )
 from .kafka import LATEST, Connection, Record, batch
 from .waiting import PATIENCE_SECONDS, wait_until
@@ -142,11 +142,7 @@ class HistoryWorkload:
         self._read_final()
         if self._failures:
             raise self._failures[0]
-        if anomalies := check(self.history):
-            self.history.save(directory / "history.jsonl")
-            kinds = dict(collections.Counter(anomaly.kind for anomaly in anomalies))
-            first = "\n".join(f"{kind}: {evidence}" for kind, evidence in anomalies[:10])
-            raise AssertionError(f"{kinds} in {directory / 'history.jsonl'}\n{first}")
+        assert_correct(self.history, directory)
 
     def _spawn(self, task: Callable[[], None]) -> threading.Thread:
         def run() -> None:

@@ -33,6 +33,8 @@ class KafkaNode(Node):
             "listeners": f"PLAINTEXT://{self.bootstrap},CONTROLLER://{self.rpc_address}",
             "default.replication.factor": factor,
             "offsets.topic.replication.factor": factor,
+            "transaction.state.log.replication.factor": factor,
+            "transaction.state.log.num.partitions": 4,
             "min.insync.replicas": factor // 2 + 1,
             **self.properties,
         }
