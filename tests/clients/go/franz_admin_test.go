@@ -165,17 +165,12 @@ func TestFranzNothingIsMovedAndNoTransactionIsKnown(t *testing.T) {
 	listed, err := admin.ListTransactionsByTxPattern(within(t), nil, []string{"Ongoing"}, id)
 	must(t, err)
 	equal(t, 0, len(listed), "transactions")
-	wanted := error(kerr.TransactionalIDNotFound)
-	if !isKafka {
-		// Asking for the coordinator comes first, and there is none.
-		wanted = kerr.TransactionalIDAuthorizationFailed
-	}
-	// A new Kafka makes its coordinator first.
+	// A new broker makes its coordinator first.
 	eventually(t, "an unknown transactional id is told", func() bool {
 		found, err := admin.DescribeTransactions(within(t), id)
 		if err == nil {
 			err = found[id].Err
 		}
-		return errors.Is(err, wanted)
+		return errors.Is(err, kerr.TransactionalIDNotFound)
 	})
 }

@@ -242,26 +242,6 @@ func TestFranzRegularExpression(t *testing.T) {
 	take(t, reader, 10)
 }
 
-func TestFranzTransactionsAreRefused(t *testing.T) {
-	topic := franzTopic(t, 1)
-	producer := franz(t, kgo.TransactionalID(fresh("transaction")))
-	call := func() error {
-		if err := producer.BeginTransaction(); err != nil {
-			return err
-		}
-		record := &kgo.Record{Topic: topic, Value: []byte("never")}
-		return producer.ProduceSync(context.Background(), record).FirstErr()
-	}
-	if isKafka {
-		must(t, call())
-		return
-	}
-	err := refusedSoon(t, "a transaction", call)
-	if !errors.Is(err, kerr.TransactionalIDAuthorizationFailed) {
-		t.Fatal(err)
-	}
-}
-
 func TestFranzSaslIsRefused(t *testing.T) {
 	mechanism := plain.Auth{User: "user", Pass: "secret"}.AsMechanism()
 	client := franz(t, kgo.SASL(mechanism))

@@ -1,7 +1,6 @@
 package clients
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -272,25 +271,6 @@ func TestKafkaGoAdmin(t *testing.T) {
 		&kafka.DeleteTopicsRequest{Topics: []string{topic}})
 	must(t, err)
 	must(t, deleted.Errors[topic])
-}
-
-func TestKafkaGoTransactionsAreRefused(t *testing.T) {
-	call := func() error {
-		answer, err := kafkaGo().InitProducerID(context.Background(), &kafka.InitProducerIDRequest{
-			TransactionalID: fresh("transaction"), TransactionTimeoutMs: 10_000})
-		if err == nil {
-			err = answer.Error
-		}
-		return err
-	}
-	if isKafka {
-		eventually(t, "the coordinator is there", func() bool { return call() == nil })
-		return
-	}
-	err := refusedSoon(t, "a transaction", call)
-	if !errors.Is(err, kafka.TransactionalIDAuthorizationFailed) {
-		t.Fatal(err)
-	}
 }
 
 func TestKafkaGoSaslIsRefused(t *testing.T) {

@@ -27,7 +27,6 @@ func saramaConfig(version sarama.KafkaVersion) *sarama.Config {
 	// Sarama waits for these where it closes, leaves and is refused.
 	config.Consumer.MaxWaitTime = 20 * time.Millisecond
 	config.Consumer.Group.Rebalance.Retry.Backoff = 100 * time.Millisecond
-	config.Producer.Transaction.Retry.Max = 1
 	return config
 }
 
@@ -387,26 +386,6 @@ func TestSaramaAdmin(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestSaramaTransactionsAreRefused(t *testing.T) {
-	config := saramaConfig(sarama.DefaultVersion)
-	config.Producer.Idempotent = true
-	config.Producer.RequiredAcks = sarama.WaitForAll
-	config.Net.MaxOpenRequests = 1
-	config.Producer.Transaction.ID = fresh("transaction")
-	call := func() error {
-		producer, err := sarama.NewSyncProducer([]string{bootstrap}, config)
-		if err == nil {
-			producer.Close()
-		}
-		return err
-	}
-	if isKafka {
-		must(t, call())
-		return
-	}
-	refusedSoon(t, "a transaction", call)
 }
 
 func TestSaramaSaslIsRefused(t *testing.T) {

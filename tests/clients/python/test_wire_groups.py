@@ -521,12 +521,9 @@ def test_section_8_23_unknown_keys_and_versions_close_the_connection(wire, frame
     assert wire.is_closed()
 
 
-@pytest.mark.parametrize("key", [24, 25, 26, 28])
-def test_section_8_17_transactions_are_not_half_there(wire, key):
-    if is_apache_kafka():
-        pytest.skip("Apache Kafka serves transactions")
+def test_section_8_17_transactions_are_advertised_with_their_feature(wire):
     answer = wire.ask("ApiVersions", 4, client_software_name="wire", client_software_version="1")
-    assert key not in {one.api_key for one in answer.api_keys}
-    assert not answer.finalized_features
-    wire.send_frame(key.to_bytes(2, "big") + bytes.fromhex("0000000000010000"))
-    assert wire.is_closed()
+    assert {24, 25, 26, 27, 28} <= {one.api_key for one in answer.api_keys}
+    levels = {one.name: one.max_version_level for one in answer.finalized_features}
+    assert levels["transaction.version"] == 2
+    assert answer.finalized_features_epoch >= 0

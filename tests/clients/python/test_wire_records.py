@@ -500,7 +500,7 @@ def test_deleted_records_move_the_start_and_nothing_else(wire, new_topic):
     assert delete(0, topic=compacted)[0] == 44
 
 
-def test_section_8_20_a_transactional_producer_is_refused_for_good(wire):
+def test_section_8_20_only_a_transactional_id_keeps_its_producer_id(wire):
     def init(**values):
         return wire.ask("InitProducerId", 4, transaction_timeout_ms=60_000,
                         **{"producer_id": -1, "producer_epoch": -1} | values)
@@ -509,7 +509,9 @@ def test_section_8_20_a_transactional_producer_is_refused_for_good(wire):
         (one for one in [init(transactional_id=None)] if one.error_code == 0), None))
     assert plain.producer_id >= 0 and plain.producer_epoch == 0
     assert init(transactional_id=None).producer_id != plain.producer_id
-    if is_apache_kafka():
-        return
-    # Neither unknown (-1) nor an error that a client would repeat for ever.
-    assert init(transactional_id="tx").error_code in (35, 53)
+    name = fresh("transaction")
+    eventually(lambda: wire.ask("FindCoordinator", 2, key=name, key_type=1).error_code == 0)
+    first = eventually(lambda: next(
+        (one for one in [init(transactional_id=name)] if one.error_code == 0), None))
+    second = init(transactional_id=name)
+    assert (second.producer_id, second.producer_epoch) == (first.producer_id, 1)

@@ -9,6 +9,7 @@ public final class ClientSuite {
             GroupChecks.addTo(suite);
             TopicChecks.addTo(suite);
             AdminChecks.addTo(suite);
+            TransactionChecks.addTo(suite);
             RefusalChecks.addTo(suite);
         });
     }

@@ -5,11 +5,9 @@ import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.ListTransactionsOptions;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
-import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.common.acl.AclBindingFilter;
 import org.apache.kafka.common.errors.IllegalSaslStateException;
 import org.apache.kafka.common.errors.SecurityDisabledException;
-import org.apache.kafka.common.errors.TransactionalIdAuthorizationException;
 import org.apache.kafka.common.errors.UnsupportedVersionException;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
@@ -21,24 +19,10 @@ final class RefusalChecks {
     private RefusalChecks() {}
 
     static void addTo(Suite suite) {
-        suite.add("transactions are refused", RefusalChecks::transactions);
         suite.add("SASL is refused", RefusalChecks::sasl);
         suite.add("the newer group protocol is refused", RefusalChecks::newerGroups);
         suite.add("access rules are switched off", RefusalChecks::accessRules);
         suite.add("nothing moves and no transaction runs", RefusalChecks::nothing);
-    }
-
-    private static void transactions(Broker broker) throws Exception {
-        Producer<byte[], byte[]> producer =
-            broker.producer("transactional.id", broker.fresh("transaction"));
-        if (IS_KAFKA) {
-            producer.initTransactions();
-            return;
-        }
-        Broker.fails(TransactionalIdAuthorizationException.class, () -> {
-            producer.initTransactions();
-            return "initialised";
-        });
     }
 
     private static void sasl(Broker broker) throws Exception {

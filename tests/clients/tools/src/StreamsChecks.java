@@ -12,7 +12,6 @@ import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
-import org.apache.kafka.common.errors.TransactionalIdAuthorizationException;
 import org.apache.kafka.common.errors.UnsupportedVersionException;
 import org.apache.kafka.common.serialization.LongDeserializer;
 import org.apache.kafka.common.serialization.Serdes;
@@ -35,9 +34,6 @@ final class StreamsChecks {
 
     static void addTo(Suite suite) {
         suite.add("Streams counts words and goes on after a restart", StreamsChecks::words);
-        suite.add("Streams exactly once is refused",
-            broker -> refused(broker, "processing.guarantee", "exactly_once_v2",
-                cause -> cause instanceof TransactionalIdAuthorizationException));
         suite.add("Streams with the newer group protocol is refused",
             broker -> refused(broker, "group.protocol", "streams",
                 cause -> cause instanceof UnsupportedVersionException));

@@ -5,6 +5,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import org.apache.kafka.clients.producer.ProducerRecord;
 
 /** What people type: kafka-topics, kafka-console-producer and the like. */
 final class ToolChecks {
@@ -238,6 +239,24 @@ final class ToolChecks {
         has(Tool.run(tool, and(at(broker), "list")), "TransactionalId");
         find(Tool.run(tool, and(at(broker), "describe-producers", "--topic", topic,
             "--partition", "0")), "(\n\\d+ +\t0 )");
+
+        String id = broker.fresh("transaction");
+        var producer = broker.producer("transactional.id", id);
+        producer.initTransactions();
+        producer.beginTransaction();
+        // Old enough for find-hanging to ask its coordinator.
+        long time = System.currentTimeMillis() - 600_000;
+        producer.send(new ProducerRecord<>(topic, 0, time, null, Broker.text("open"))).get();
+        find(Tool.run(tool, and(at(broker), "list")), "(" + id + ".*Ongoing)");
+        has(Tool.run(tool, and(at(broker), "describe", "--transactional-id", id)), topic + "-0");
+        String hanging = Tool.run(tool, and(at(broker), "find-hanging", "--topic", topic,
+            "--max-transaction-timeout", "0"));
+        Broker.that(hanging.contains("StartOffset") && !hanging.contains(topic), hanging);
+        Tool.run(tool, and(at(broker), "abort", "--topic", topic, "--partition", "0",
+            "--start-offset", "3"));
+        broker.sendNumbers(topic, 0, 3, 4);
+        var reader = broker.reader(topic, 0, 3, "isolation.level", "read_committed");
+        Broker.equal(5L, Broker.take(reader, 1).get(0).offset(), "the record after the abort");
     }
 
     private static void reset(Broker broker) throws Exception {
