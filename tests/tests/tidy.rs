@@ -14,17 +14,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 25] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
     ("cluster", &["kafka-lite", "replication", "storage"]),
     ("mirror", &["kafka-lite"]),
     ("mqtt", &["kafka-lite"]),
-    ("transform", &["kafka-lite"]),
+    ("transform", &["kafka-lite", "sparkplug"]),
     ("security", &["kafka-lite", "mqtt"]),
+    ("sparkplug", &["kafka-lite"]),
     ("http-api", &["kafka-lite"]),
-    ("web", &["kafka-lite"]),
+    ("web", &["kafka-lite", "sparkplug"]),
     ("schema", &[]),
     ("tier", &["kafka-lite", "storage"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
@@ -203,7 +204,8 @@ const ARROWS: [(&str, &[&str]); 25] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 12] = [
+const CORES: [&str; 13] = [
+    "sparkplug",
     "http-api",
     "schema",
     "tier",

@@ -122,6 +122,12 @@ impl Definition {
         format!("{}.dead-letter", self.name)
     }
 
+    /// The topic in which the built-in `sparkplug` keeps birth messages.
+    #[must_use]
+    pub fn births_topic(&self) -> Option<String> {
+        (self.builtin == Some(Builtin::Sparkplug)).then(|| format!("{}.births", self.name))
+    }
+
     /// The topics that the module may name when it writes, the default first.
     #[must_use]
     pub fn writable_topics(&self) -> &[String] {
@@ -136,6 +142,7 @@ impl Definition {
     pub fn instance_bytes_max(&self) -> usize {
         match self.builtin {
             None => self.memory_bytes.saturating_add(INSTANCE_BYTES_MAX),
+            Some(Builtin::Sparkplug) => self.memory_bytes,
             Some(builtin) if builtin.has_state() => self.memory_bytes,
             Some(_) => 0,
         }
@@ -194,6 +201,21 @@ impl Definition {
         };
         if self.output_topics.len() > 1 {
             return Err("a built-in transform writes to one output topic".to_owned());
+        }
+        if builtin == Builtin::Sparkplug && self.on != Place::Topic {
+            return Err(
+                "the built-in sparkplug runs only between topics: give it an output topic, which a \
+                 mirror can forward; Sparkplug's own subscribers need the original messages"
+                    .to_owned(),
+            );
+        }
+        if self
+            .births_topic()
+            .is_some_and(|name| self.output_topics.contains(&name))
+        {
+            return Err(
+                "the output topic has the name of the transform's topic of births".to_owned(),
+            );
         }
         Native::new(builtin, self, &MemoryPool::new(0)).map(drop)
     }
@@ -285,7 +307,10 @@ impl Definition {
     fn written_topics(&self) -> Vec<String> {
         let dead_letters = (self.on != Place::Ingest).then(|| self.dead_letter_topic());
         let outputs = self.output_topics.iter().cloned();
-        outputs.chain(dead_letters).collect()
+        outputs
+            .chain(dead_letters)
+            .chain(self.births_topic())
+            .collect()
     }
 }
 

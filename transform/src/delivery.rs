@@ -23,7 +23,7 @@ use crate::output::Output;
 use crate::pass::Pass;
 
 /// Header of a dead letter with the name of the transform. Mirrors do not forward what has it.
-const TRANSFORM_HEADER: &[u8] = b"_transform";
+pub(crate) const TRANSFORM_HEADER: &[u8] = b"_transform";
 
 /// Header of a dead letter with `TOPIC/PARTITION/OFFSET` of the input record.
 const SOURCE_HEADER: &[u8] = b"_source";
@@ -57,6 +57,8 @@ pub enum Stream<'a> {
     Rejected,
     /// Dead letters of outputs that this topic refused.
     RefusedBy(&'a str),
+    /// The births that the built-in `sparkplug` has read.
+    Births,
 }
 
 impl Source<'_> {
@@ -67,6 +69,7 @@ impl Source<'_> {
             Stream::Outputs => (0, ""),
             Stream::Rejected => (1, ""),
             Stream::RefusedBy(topic) => (2, topic),
+            Stream::Births => (3, ""),
         };
         let parts: [&[u8]; 5] = [
             &self.id.to_be_bytes(),

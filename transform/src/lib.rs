@@ -29,7 +29,7 @@ mod pass;
 mod processor;
 pub mod state;
 
-pub use builtin::{Builtin, Occurrences};
+pub use builtin::{Births, Builtin, Occurrences};
 pub use definition::{Definition, Deployment, Place, StartOffset, check_name};
 pub use failure::{Failure, FailureKind, Unavailable};
 pub use log::{Log, LogLine};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::builtin::{Native, Occurrences};
+use crate::builtin::{Births, Native, Occurrences};
 use crate::definition::Definition;
 use crate::failure::{Failure, FailureKind, Unavailable};
 use crate::guest::{Context, Environment, Instance, Slice, Work};
@@ -146,6 +146,14 @@ impl Processor {
         match &mut self.code {
             Code::Module(_) => Occurrences::default(),
             Code::Builtin(native) => native.occurrences(),
+        }
+    }
+
+    /// The state of the built-in `sparkplug`.
+    pub fn births(&mut self) -> Option<&mut Births> {
+        match &mut self.code {
+            Code::Module(_) => None,
+            Code::Builtin(native) => native.births(),
         }
     }
 

@@ -16,6 +16,7 @@ pub mod pages;
 mod plot;
 pub mod query;
 pub mod search;
+mod sparkplug;
 mod units;
 pub mod verdict;
 

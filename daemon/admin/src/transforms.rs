@@ -121,7 +121,8 @@ fn authorize(
         .detail
         .get_or_init(|| format!("{name} on {place}: {input} -> {}", outputs.join(", ")));
     caller.require(Operation::Read, Resource::topic(input))?;
-    for topic in outputs.iter().chain([&definition.dead_letter_topic()]) {
+    let (dead_letters, births) = (definition.dead_letter_topic(), definition.births_topic());
+    for topic in outputs.iter().chain([&dead_letters]).chain(&births) {
         caller.require(Operation::Write, Resource::topic(topic))?;
     }
     missing

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use transform::StartOffset;
 
-use super::TransformService;
 use super::limits::CALL_TIMEOUT;
+use super::{TransformService, births};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
@@ -28,6 +28,8 @@ pub(super) enum Request {
     Read(Vec<u8>),
     /// Write the payload under this key of the state topic. Returns the merged checkpoint.
     Write(Vec<u8>),
+    /// Return batches from this offset on; none at the end. From protocol version 3.
+    Batches(i64),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -82,7 +84,7 @@ impl LeaderCall for TransformCall {
 
     /// An offer is committed, or covered by what is; the store confirms its own reads.
     fn needs_confirmation(&self) -> bool {
-        matches!(self.request, Request::Locate(_))
+        matches!(self.request, Request::Locate(_) | Request::Batches(_))
     }
 }
 
@@ -130,6 +132,7 @@ async fn handle(
         Request::Locate(start) => Ok((Response::Offset(locate(partition, start).await?), payload)),
         Request::Read(key) => Ok((Response::Done, store()?.read(&key).await?)),
         Request::Write(key) => Ok((Response::Done, store()?.write(&key, payload).await?)),
+        Request::Batches(offset) => Ok((Response::Done, births::read(partition, offset).await?)),
     }
 }
 

@@ -20,6 +20,7 @@ use transform::delivery::{Delivery, Source, Stream};
 use transform::state::{Checkpoint, StateKey};
 use transform::{Builtin, Output, Pass, PassOptions};
 
+use super::births::BirthLog;
 use super::limits::{BACKOFF, CHECKPOINT_INTERVAL, READ_BYTES};
 use super::running::{Backoff, Running};
 use super::{LaneKey, TransformService, metrics, store, writer};
@@ -129,6 +130,10 @@ impl Lane {
         } else {
             checkpoint
         };
+        if let Some(births) = self.births() {
+            self.retry(async || births.load(offset, || self.check().is_err()).await)
+                .await?;
+        }
         loop {
             self.check()?;
             self.next_offset.set(Some(offset));
@@ -143,6 +148,10 @@ impl Lane {
                 self.wait_for_records(due).await;
             }
         }
+    }
+
+    fn births(&self) -> Option<BirthLog<'_>> {
+        BirthLog::of(&self.shard, &self.running, &self.partition)
     }
 
     async fn wait_for_records(&self, at_most: Option<Duration>) {
@@ -184,16 +193,20 @@ impl Lane {
 
     /// Transforms the next records; returns the offset after them.
     async fn step(&self, offset: i64) -> Result<i64, Stopped> {
-        let (pass, _memory) = self.retry(async || self.transform(offset).await).await?;
+        let (pass, unsaved, _memory) = self.retry(async || self.transform(offset).await).await?;
         let delivered = self.deliver(&pass).await;
         if !matches!(delivered, Ok(None)) {
             self.running.forget();
+        }
+        if let Some(births) = self.births().filter(|_| delivered.is_ok()) {
+            self.retry(async || births.save(&unsaved).await).await?;
         }
         let end = pass.range().end;
         delivered.map(|stopped_at| stopped_at.map_or(end, |watermark| watermark.min(end)))
     }
 
-    async fn transform(&self, offset: i64) -> Result<(Pass, Reservation), String> {
+    /// Also returns the Sparkplug births that the pass has read.
+    async fn transform(&self, offset: i64) -> Result<(Pass, Output, Reservation), String> {
         let (running, partition) = (&self.running, &self.partition);
         let lock = running.lock().await;
         self.check().map_err(|Stopped| STOPPED)?;
@@ -211,8 +224,12 @@ impl Lane {
             running.skipped_records.update(|before| before + count);
             metrics::SKIPPED.reached(format_args!("{name} on {partition:?}: {count} offsets"));
         }
-        let bytes = u64::try_from(pass.size_bytes()).unwrap_or(u64::MAX);
-        Ok((pass, running.uncommitted.reserve(bytes).await))
+        let births = self
+            .births()
+            .map(|one| one.take_unsaved())
+            .unwrap_or_default();
+        let bytes = u64::try_from(pass.size_bytes() + births.size_bytes()).unwrap_or(u64::MAX);
+        Ok((pass, births, running.uncommitted.reserve(bytes).await))
     }
 
     /// Returns the watermark if the delivery has stopped at one.

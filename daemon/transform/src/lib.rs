@@ -9,6 +9,7 @@
 //!                   may have missed ([`takeover`]).
 //! Reading order     [`running`], then [`lane`], [`ingest`] and [`mirrored`]; [`manage`].
 
+mod births;
 mod calls;
 mod ingest;
 mod lane;

@@ -1,7 +1,7 @@
 //! The built-in transforms: native code that a [`crate::Processor`] runs in the place of a module.
 //!
-//! Invariants        1. a built-in reads each value once and allocates nothing for it. 2. no
-//!                   refusal, log line or warning quotes a record.
+//! Invariants        1. a built-in for JSON reads each value once and allocates nothing for it.
+//!                   2. no refusal, log line or warning quotes a record.
 //! Reading order     [`Builtin`], [`Native`]; `json` and `members`; `redact`, `filter` and `thin`.
 
 mod filter;
@@ -10,6 +10,7 @@ mod key_table;
 mod members;
 mod occurrences;
 mod redact;
+mod sparkplug;
 mod thin;
 mod variables;
 
@@ -25,6 +26,8 @@ use self::key_table::KeyTable;
 use self::members::Members;
 pub use self::occurrences::Occurrences;
 use self::redact::Rewrite;
+pub use self::sparkplug::Births;
+use self::sparkplug::Sparkplug;
 use self::thin::{Deadband, Downsample};
 use self::variables::Variables;
 use crate::definition::Definition;
@@ -50,16 +53,19 @@ pub enum Builtin {
     Downsample,
     /// Passes the records for which a comparison holds.
     Filter,
+    /// Turns Sparkplug B payloads into JSON.
+    Sparkplug,
 }
 
 impl Builtin {
     /// Every built-in.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Redact,
         Self::Keep,
         Self::Deadband,
         Self::Downsample,
         Self::Filter,
+        Self::Sparkplug,
     ];
 
     /// The value of `--builtin`.
@@ -71,6 +77,7 @@ impl Builtin {
             Self::Deadband => "deadband",
             Self::Downsample => "downsample",
             Self::Filter => "filter",
+            Self::Sparkplug => "sparkplug",
         }
     }
 
@@ -82,6 +89,7 @@ impl Builtin {
             Self::Deadband => &["DEADBAND", "FIELD", "HEARTBEAT"],
             Self::Downsample => &["INTERVAL"],
             Self::Filter => &["WHERE", "MISSING", "NOT_JSON"],
+            Self::Sparkplug => &["NOT_SPARKPLUG"],
         }
     }
 
@@ -138,6 +146,8 @@ pub(crate) enum Refusal {
     /// It is not JSON, but may hold the members.
     Malformed(JsonError),
     Missing,
+    NotSparkplug,
+    Sparkplug(::sparkplug::Error),
 }
 
 impl fmt::Display for Refusal {
@@ -156,6 +166,8 @@ impl fmt::Display for Refusal {
                 "the value is nested more than {JSON_DEPTH_MAX} levels deep"
             ),
             Self::Missing => write!(formatter, "the value lacks the member that is compared"),
+            Self::NotSparkplug => write!(formatter, "the record has no Sparkplug B topic"),
+            Self::Sparkplug(error) => error.fmt(formatter),
         }
     }
 }
@@ -167,6 +179,7 @@ enum Rule {
     Deadband(Deadband),
     Downsample(Downsample),
     Filter(Filter),
+    Sparkplug(Sparkplug),
 }
 
 impl Rule {
@@ -187,6 +200,10 @@ impl Rule {
                 Downsample::new(variables, KeyTable::new(pool, limit_bytes)).map(Self::Downsample)
             }
             Builtin::Filter => Filter::new(variables).map(Self::Filter),
+            Builtin::Sparkplug => {
+                let births = Births::new(&definition.name, pool, limit_bytes);
+                Sparkplug::new(variables, births).map(Self::Sparkplug)
+            }
         }
     }
 
@@ -194,6 +211,7 @@ impl Rule {
         match (self, record.value.unwrap_or_default()) {
             (Self::Deadband(deadband), _) => deadband.decide(partition, record, buffer),
             (Self::Downsample(downsample), _) => downsample.decide(partition, record),
+            (Self::Sparkplug(one), _) => one.decide(partition, record, buffer),
             // Tombstones, and the messages that clear a retained one.
             (_, []) => Decision::Pass,
             (Self::Redact(rewrite), value) => rewrite.redact(value, buffer),
@@ -206,7 +224,7 @@ impl Rule {
         match self {
             Self::Redact(rewrite) | Self::Keep(rewrite) => Some(&mut rewrite.members),
             Self::Deadband(deadband) => Some(&mut deadband.member),
-            Self::Downsample(_) => None,
+            Self::Downsample(_) | Self::Sparkplug(_) => None,
             Self::Filter(filter) => filter.member.as_mut(),
         }
     }
@@ -216,6 +234,7 @@ impl Rule {
         match self {
             Self::Deadband(one) => (one.passed.memory_bytes(), one.passed.has_overflowed),
             Self::Downsample(one) => (one.passed.memory_bytes(), one.passed.has_overflowed),
+            Self::Sparkplug(one) => (one.births.memory_bytes(), one.births.has_overflowed),
             Self::Redact(_) | Self::Keep(_) | Self::Filter(_) => (0, false),
         }
     }
@@ -277,8 +296,16 @@ impl Native {
         match &mut self.rule {
             Rule::Deadband(deadband) => deadband.passed.clear(),
             Rule::Downsample(downsample) => downsample.passed.clear(),
+            Rule::Sparkplug(sparkplug) => sparkplug.births.discard_unsaved(),
             Rule::Redact(_) | Rule::Keep(_) | Rule::Filter(_) => {}
         }
+    }
+
+    pub(crate) fn births(&mut self) -> Option<&mut Births> {
+        let Rule::Sparkplug(sparkplug) = &mut self.rule else {
+            return None;
+        };
+        Some(&mut sparkplug.births)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -289,6 +316,7 @@ impl Native {
         let unseen = |members: &mut Members| members.unseen().map(str::to_owned).collect();
         Occurrences {
             records_count: self.records_count,
+            unresolved_count: self.births().map_or(0, |births| births.unresolved_count()),
             unseen: self.rule.members().map_or_else(Vec::new, unseen),
         }
     }
@@ -301,9 +329,11 @@ impl Native {
             warnings = self.occurrences().sentences();
         }
         if self.rule.key_memory().1 && !std::mem::replace(&mut self.has_reported_overflow, true) {
-            let warning = "there are more keys than fit into its memory, so more records pass \
-                           than should; raise its memory limit";
-            warnings.push(warning.to_owned());
+            let effect = match self.builtin == Builtin::Sparkplug {
+                true => "births than fit into its memory, so some aliases get no name",
+                false => "keys than fit into its memory, so more records pass than should",
+            };
+            warnings.push(format!("there are more {effect}; raise its memory limit"));
         }
         warnings
     }

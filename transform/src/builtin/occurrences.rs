@@ -1,4 +1,5 @@
 //! Which members of a built-in have not occurred: a misspelt one would leave a secret in.
+//! Also how many Sparkplug sources use aliases without a birth.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,9 @@ pub struct Occurrences {
     pub(super) records_count: u64,
     /// The members that none of the records had.
     pub(super) unseen: Vec<String>,
+    /// Sparkplug nodes and devices that have sent an unknown alias since their last birth.
+    #[serde(default)]
+    pub(super) unresolved_count: usize,
 }
 
 impl Occurrences {
@@ -21,6 +25,7 @@ impl Occurrences {
         } else if other.records_count > 0 {
             self.unseen.retain(|path| other.unseen.contains(path));
         }
+        self.unresolved_count = self.unresolved_count.saturating_add(other.unresolved_count);
         self.records_count = self.records_count.saturating_add(other.records_count);
     }
 
@@ -29,7 +34,7 @@ impl Occurrences {
     pub fn warnings(&self) -> Vec<String> {
         match self.records_count >= UNSEEN_MEMBER_RECORDS {
             true => self.sentences(),
-            false => Vec::new(),
+            false => Vec::from_iter(self.unresolved()),
         }
     }
 
@@ -41,6 +46,15 @@ impl Occurrences {
                  case and path, or write `{path}?` if it is rare"
             )
         };
-        self.unseen.iter().map(sentence).collect()
+        let unseen = self.unseen.iter().map(sentence);
+        unseen.chain(self.unresolved()).collect()
+    }
+
+    fn unresolved(&self) -> Option<String> {
+        let count = Some(self.unresolved_count).filter(|count| *count > 0)?;
+        Some(format!(
+            "Sparkplug nodes or devices whose aliases have no name, for lack of a birth message in \
+             the same partition: {count}; ask them for a rebirth"
+        ))
     }
 }

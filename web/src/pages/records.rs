@@ -13,6 +13,7 @@ use crate::limits::{
 use crate::plot::{Plot, round_up};
 use crate::query::{Query, link};
 use crate::search::{Excerpt, Filter, Found, Row, Start, Uncommitted, WHOLE_VALUE};
+use crate::sparkplug;
 use crate::units::{self, FULL_TIME};
 
 const PATH: &str = "/ui/records";
@@ -216,6 +217,19 @@ fn produce_form(topic: &str) -> Markup {
     }
 }
 
+/// A Sparkplug B payload is decoded, unless its bytes are asked for.
+fn value(row: &Row, format: &str) -> Markup {
+    let is_raw = matches!(format, "hex" | "text");
+    let Some(json) = (!is_raw).then(|| sparkplug::decoded(row)).flatten() else {
+        return excerpt(row.value.as_ref(), format);
+    };
+    let is_partial = row.value.as_ref().is_some_and(Excerpt::is_partial);
+    html! {
+        pre { (show(&json, format)) }
+        small { "Sparkplug B" @if is_partial { ", only the first metrics" } }
+    }
+}
+
 fn excerpt(excerpt: Option<&Excerpt>, format: &str) -> Markup {
     html! {
         @if let Some(excerpt) = excerpt {
@@ -246,7 +260,7 @@ fn records(context: &Context, results: &Results) -> Markup {
                 td { a href=(link("/ui/record", &place)) { (partition) " / " (offset) } (transaction_label(row)) }
                 td.time { (units::time(row.time_ms, FULL_TIME)) }
                 td.key { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }
-                td.value { (excerpt(row.value.as_ref(), format)) }
+                td.value { (value(row, format)) }
             }
         }
     };
@@ -420,7 +434,11 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
         .is_some_and(|value| as_text(value).is_none());
     let format = query
         .get("format")
-        .unwrap_or(if is_binary { "hex" } else { "json" });
+        .unwrap_or(if is_binary && sparkplug::decoded(row).is_none() {
+            "hex"
+        } else {
+            "json"
+        });
     let content = html! {
         (topics::heading(topic, ""))
         p { "Partition " (partition) ", offset " (row.offset) ", " (units::time(row.time_ms, FULL_TIME)) (transaction_label(row)) }
@@ -435,7 +453,7 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
                 }
             }
         }
-        div.card { (excerpt(row.value.as_ref(), format)) }
+        div.card { (value(row, format)) }
         @if row.header_count > 0 {
             h2 { "Headers" }
             (table(&["Name", "Value"], &html! {

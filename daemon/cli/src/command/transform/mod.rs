@@ -40,7 +40,8 @@ Built-in transforms, with their variables:
   keep        FIELDS=sensor,reading.celsius [NOT_JSON=reject|pass|drop]
   deadband    DEADBAND=0.5 [FIELD=value] [HEARTBEAT=15m]
   downsample  INTERVAL=1m
-  filter      'WHERE=celsius > 80' [MISSING=drop|pass|reject] [NOT_JSON=reject|pass|drop]";
+  filter      'WHERE=celsius > 80' [MISSING=drop|pass|reject] [NOT_JSON=reject|pass|drop]
+  sparkplug   [NOT_SPARKPLUG=pass|drop|reject]";
 
 /// The columns of `list`. In lower case and with underscores they are the fields of the response.
 const HEADINGS: &[&str] = &[
@@ -96,7 +97,7 @@ struct ModuleOptions {
     /// The WebAssembly module
     #[arg(long, value_name = "FILE", value_parser = path_parser())]
     file: Option<PathBuf>,
-    /// A built-in transform instead of a module: redact, keep, deadband, downsample or filter
+    /// A built-in instead of a module: redact, keep, deadband, downsample, filter or sparkplug
     #[arg(long, value_name = "NAME", conflicts_with = "file", value_parser = Builtin::parse)]
     builtin: Option<Builtin>,
     /// Where it runs: topic (between topics), ingest (before records are stored) or mirror
