@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from faults import loop_disk
 from support import Broker, free_port, wait_until
 from support.http_ingest import Http, listen, raw, reply_on
 from support.transforms import produce, read, texts
@@ -116,3 +117,26 @@ def test_connections_above_the_limit_are_refused_and_reported(broker):
     with pytest.raises(ConnectionError):
         clients[2].get("/ping")
     wait_until(lambda: "too many HTTP connections" in broker.status_text(), "the warning")
+
+
+def test_a_full_disk_gives_503_until_there_is_space(tmp_path):
+    if reason := loop_disk.why_not():
+        pytest.skip(reason)
+    disk = loop_disk.LoopDisk(tmp_path, 128)
+    try:
+        broker = Broker(tmp_path, {"data.dir": str(disk.mount / "data")})
+        client, ballast = Http(listen(broker)), disk.mount / "ballast"
+        with ballast.open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, 50 * MIB)
+
+        def post(counter):
+            return client.post("/topics/t", b"x" * 900_000, {"Idempotency-Key": f"d:{counter}"})
+
+        with broker:
+            counter = next(one for one in range(200) if post(one).status != 200)
+            assert post(counter).status == 503 and "disk" in post(counter).json["message"]
+            ballast.unlink()
+            wait_until(lambda: post(counter).status == 200, "space")
+            assert post(counter).json["offset"] == counter
+    finally:
+        disk.remove()

@@ -4,6 +4,7 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from confluent_kafka import Producer
 
 from support import wait_until
 from support.http_ingest import EVENTS, Http, events, listen
@@ -58,3 +59,23 @@ def test_streams_are_bounded_and_end_with_their_clients(broker):
         client.connection.close()
     wait_until(lambda: broker.metrics().total("sluice_http_connections") == 0, "their end")
     assert broker.metrics().total("sluice_http_event_streams") == 0
+
+
+def test_records_of_open_and_aborted_transactions_never_appear(broker, client):
+    broker.cli("topic", "create", "t")
+    stream = events(Http(listen(broker)).open(RECORDS, EVENTS))
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "transactional.id": "one"})
+    producer.init_transactions()
+    producer.begin_transaction()
+    for _ in range(3):
+        producer.produce("t", b"aborted")
+        producer.flush()
+    assert client.post("/topics/t", "plain").json["offset"] == 3
+    assert client.get(RECORDS).json == []
+    producer.abort_transaction()
+    producer.begin_transaction()
+    producer.produce("t", b"committed")
+    producer.commit_transaction()
+    assert [next(stream)["data"]["value"] for _ in "12"] == ["plain", "committed"]
+    assert [one["value"] for one in client.get(RECORDS).json] == ["plain", "committed"]
+    assert [one["value"] for one in client.get(f"{RECORDS}?max_bytes=1").json] == ["plain"]
