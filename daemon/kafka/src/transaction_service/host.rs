@@ -11,6 +11,7 @@ use kafka_lite::transaction::limits::PARTITION_COUNT;
 use kafka_lite::transaction::{
     Event, MarkerOrder, Producer, TopicPartition, TransactionError, Verification, Verified,
 };
+use node::controller::CONTROLLER_SHARD;
 use node::leader_call::{LeaderError, call_leader};
 use node::shard::Shard;
 use node::{controller, route};
@@ -87,10 +88,10 @@ impl TransactionHost for Host {
     }
 }
 
-/// A partition that this node does not know may be newer than its catalog.
+/// A partition that this shard does not know may be newer than its catalog.
 async fn check_deleted(shard: &Rc<Shard>, partition: LogKey) -> Result<(), ErrorCode> {
     controller::catch_up(shard).await?;
-    let catalog = shard.catalog();
+    let catalog = shard.call(CONTROLLER_SHARD, |first| first.catalog()).await;
     let topic = catalog.topic_by_id(&partition.topic_id);
     match topic.and_then(|topic| topic.partition(partition.partition)) {
         Some(_) => Err(ErrorCode::LeaderNotAvailable),

@@ -54,7 +54,7 @@ use crate::shard::{Shard, ShardId};
 use crate::{peers, refusals, route};
 
 /// The shard that the controller lives on.
-pub(crate) const CONTROLLER_SHARD: ShardId = 0;
+pub const CONTROLLER_SHARD: ShardId = 0;
 
 /// What a plan may know beside the catalog.
 #[derive(Clone, Debug)]
