@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::Options;
-use super::limits::{APPEND_RETRY_MS, APPENDS_IN_FLIGHT_MAX, COMPLETION_DELAY_MS, MARKER_WAIT_MS};
+use super::limits::{
+    APPEND_RETRY_MS, APPENDS_IN_FLIGHT_MAX, COMPLETION_DELAY_MS, MARKER_LINGER_MAX_MS,
+    MARKER_WAIT_MS,
+};
 use super::request::{Event, MarkerOrder, Output, Reply, Request, Token, TransactionError};
 use super::state::{Decision, Status, Transaction};
 use crate::group::Now;
@@ -43,6 +46,10 @@ pub(super) struct Entry {
     pub(super) epoch_version: u64,
     /// The version of a decision whose markers wait for its commit.
     pub(super) unsent_decision: Option<u64>,
+    /// Until when the markers of the last decision may wait for the next transaction; monotonic.
+    pub(super) linger_until_ms: u64,
+    /// The last transaction began in that time, so the next one is expected to.
+    pub(super) is_pipelined: bool,
     /// Offset of the last committed record.
     pub(super) offset: i64,
     pub(super) appends_in_flight: u8,
@@ -89,6 +96,8 @@ impl Entry {
             appended_version: version,
             committed_version: version,
             epoch_version: version,
+            linger_until_ms: 0,
+            is_pipelined: false,
             offset,
             appends_in_flight: 0,
             write_at_ms: None,
@@ -101,6 +110,7 @@ impl Entry {
 
     pub(super) fn handle_request(&mut self, context: &mut Context, token: Token, request: Request) {
         let deadline_ms = context.now.monotonic_ms + MARKER_WAIT_MS;
+        self.send_markers(context);
         self.serve(context, token, request, deadline_ms);
     }
 
@@ -142,7 +152,11 @@ impl Entry {
         let Some(offset) = offset else {
             return self.handle_append_failure(context, version);
         };
+        let (now_ms, was_ready) = (context.now.monotonic_ms, self.markers_at_ms().is_some());
         (self.committed_version, self.offset) = (version, offset);
+        if !was_ready && self.markers_at_ms().is_some() {
+            self.linger_until_ms = now_ms + (now_ms - self.changed_ms).min(MARKER_LINGER_MAX_MS);
+        }
         for (token, waiting) in std::mem::take(&mut self.waiting) {
             match waiting {
                 Waiting::Commit(awaited, result) if awaited <= version => {
@@ -151,7 +165,17 @@ impl Entry {
                 Waiting::Commit(..) | Waiting::Markers(..) => self.waiting.push((token, waiting)),
             }
         }
-        self.send_markers(context);
+        // A flush for the markers alone would delay the next transaction's first batches.
+        let expects_next = self.is_pipelined && self.stored.status != Status::Ongoing;
+        if !(expects_next && self.waiting.is_empty() && now_ms < self.linger_until_ms) {
+            self.send_markers(context);
+        }
+    }
+
+    /// When the markers of a committed decision are ordered at the latest.
+    fn markers_at_ms(&self) -> Option<u64> {
+        let is_ready = (self.unsent_decision).is_some_and(|one| one <= self.committed_version);
+        is_ready.then_some(self.linger_until_ms)
     }
 
     /// The record may still be committed, so the state stays and is written again.
@@ -212,6 +236,9 @@ impl Entry {
         for (token, _) in self.waiting.extract_if(.., is_late) {
             context.reply(token, Err(TransactionError::Concurrent), false);
         }
+        if self.markers_at_ms().is_some_and(|at| at <= now_ms) {
+            self.send_markers(context);
+        }
         if self.abort_at_ms().is_some_and(|at| at <= now_ms) {
             self.decide(context, Event::TimedOut, true);
         }
@@ -228,7 +255,12 @@ impl Entry {
     /// When [`Self::handle_timeout`] has something to do.
     pub(super) fn due_ms(&self) -> Option<u64> {
         let request = self.waiting.iter().find_map(|one| one.1.deadline_ms());
-        let times = [request, self.abort_at_ms(), self.write_at_ms];
+        let times = [
+            request,
+            self.markers_at_ms(),
+            self.abort_at_ms(),
+            self.write_at_ms,
+        ];
         times.into_iter().flatten().min()
     }
 

@@ -22,6 +22,10 @@ pub const MARKER_WAIT_MS: u64 = 1_000;
 /// producer's next record comes earlier. Without either, the next coordinator resends the markers.
 pub const COMPLETION_DELAY_MS: u64 = 1_000;
 
+/// Longest time for which markers wait to share the flush of the next transaction's first batches,
+/// in ms. They wait no longer than their decision took to be committed.
+pub const MARKER_LINGER_MAX_MS: u64 = 20;
+
 /// Pause before a failed append is repeated, in ms.
 pub const APPEND_RETRY_MS: u64 = 200;
 

@@ -106,6 +106,7 @@ impl Entry {
             self.stored.start_timestamp_ms = context.now.timestamp_ms;
             self.stored.previous = None;
             self.started_ms = context.now.monotonic_ms;
+            self.is_pipelined = self.stored.is_v2 && self.started_ms < self.linger_until_ms;
         }
         for partition in partitions {
             self.stored.partitions.insert(partition);

@@ -336,6 +336,26 @@ fn version_2_starts_the_next_transaction_before_the_markers_and_a_late_end_is_fe
 }
 
 #[test]
+fn markers_wait_for_the_next_transaction_only_if_the_last_one_came_in_time() {
+    let (mut site, mut producer) = Site::with_v2_producer();
+    // The pause before a transaction, and whether its markers then wait.
+    for (pause_ms, is_held) in [(0, false), (9, true), (0, true), (10, false)] {
+        let was_held = site.markers.is_empty();
+        site.wait(pause_ms);
+        assert_eq!(site.markers.is_empty(), was_held && pause_ms < 10);
+        site.send(verify(producer, 0, true));
+        if producer.epoch > 1 {
+            site.write_markers();
+        }
+        site.send(end(producer, true, true));
+        site.now.monotonic_ms += 10;
+        site.flush();
+        producer.epoch += 1;
+        assert_eq!(site.markers.is_empty(), is_held, "{pause_ms}");
+    }
+}
+
+#[test]
 fn an_epoch_that_is_not_committed_gets_no_early_grant() {
     let (mut site, first) = Site::with_v2_producer();
     site.send(end(first, false, true));

@@ -34,9 +34,6 @@ const MARKER_RETRY_MAX: Duration = Duration::from_millis(500);
 /// Failed attempts, about ten seconds of them, after which a marker is reported as overdue.
 const MARKER_ATTEMPTS_QUIET: u32 = 25;
 
-/// Longest time for which version 2 markers wait to share the flush of the next transaction.
-const MARKER_LINGER_MAX: Duration = Duration::from_millis(10);
-
 /// Work that a host does for a coordinator or a verifier.
 pub type HostTask<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -93,8 +90,6 @@ pub struct TransactionCoordinator<H: Host> {
     core: RefCell<Coordinator>,
     requests: RefCell<BTreeMap<Token, Rc<ResponseSlot>>>,
     next_token: Cell<u64>,
-    /// How long the last record took to be committed.
-    commit_latency: Cell<Duration>,
     had_input: Changes,
     is_stopped: Cell<bool>,
 }
@@ -112,7 +107,6 @@ impl<H: Host> TransactionCoordinator<H> {
             log,
             requests: RefCell::default(),
             next_token: Cell::new(0),
-            commit_latency: Cell::default(),
             had_input: Changes::default(),
             is_stopped: Cell::new(false),
         })
@@ -269,11 +263,9 @@ impl<H: Host> TransactionCoordinator<H> {
     }
 
     fn append(self: &Rc<Self>, Append { id, key, value }: Append) {
-        let (this, started) = (Rc::clone(self), self.log.replica().shared().now());
+        let this = Rc::clone(self);
         let record = StateRecord::new(&key, value.as_deref());
         self.log.append([record], move |result| {
-            let now = this.log.replica().shared().now();
-            this.commit_latency.set(now.saturating_sub(started));
             if let Some(id) = id {
                 this.input(|core, now| core.handle_appended(now, &id, result.ok()));
             }
@@ -302,12 +294,6 @@ impl<H: Host> TransactionCoordinator<H> {
     }
 
     async fn deliver(self: Rc<Self>, delivery: Rc<Delivery>, partition: LogKey) {
-        // A flush for the markers alone would delay the next transaction's first batches, which
-        // bring their partitions' markers with them.
-        let linger = (self.commit_latency.get() / 2).min(MARKER_LINGER_MAX);
-        if delivery.order.raises_epoch && linger >= Duration::from_millis(1) {
-            self.sleep(linger).await;
-        }
         let (mut pause, mut attempts) = (MARKER_RETRY_MIN, 0);
         while let Err(error) = self.attempt(delivery.order, partition).await {
             if self.check().is_err() {

@@ -5,7 +5,7 @@
 //!                      retriable refusal, later ones are refused until the first has returned.
 //!                   2. a batch stored under an early grant is acknowledged only once its partition
 //!                      is registered. That holds for its retries too.
-//!                   3. a producer's earlier transaction gets its marker before the next is granted.
+//!                   3. a producer's earlier transaction gets its marker before the next grant.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
