@@ -426,6 +426,16 @@ def test_no_api_is_missing_from_the_cases(site):
     assert served == tested | OPEN.keys() | {CONSUMER_GROUP_HEARTBEAT}
 
 
+def test_the_command_makes_and_selects_rules_for_transactional_ids(site):
+    site.allow("ada", "write", "--transactional-id", "job-", "--prefixed")
+    with site.kafka("ada") as ada:
+        for key, is_denied in (("job-1", False), ("other", True)):
+            found = codes(ada.ask("FindCoordinator", 3, key=key, key_type=1))
+            assert (TRANSACTION_DENIED in found) == is_denied
+    assert "job-" in site.cli("acl", "list", "--transactional-id", "job-", "--prefixed").stdout
+    assert "job-" not in site.cli("acl", "list", "--group", "job-", "--prefixed").stdout
+
+
 def test_the_allowed_part_of_a_request_is_served_and_a_denial_wins(broker):
     broker.add_user("partial")
     broker.add_rules(

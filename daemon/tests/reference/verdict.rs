@@ -55,6 +55,10 @@ const HARMLESS: &[(&str, &str)] = &[
         "retention frees space; `disk_space` counts refusals",
     ),
     (
+        "transactions_total",
+        "an abort is the producer's choice; `transaction_timeout` counts timeouts",
+    ),
+    (
         "transform_failures_total",
         "the record is tried again, or counts as rejected",
     ),

@@ -1,0 +1,191 @@
+"""The coordinator beside the rest of the broker: upgrades, outages, limits and quotas."""
+
+import time
+
+import pytest
+
+from support import wait_until
+from support.kafka import Record, batch
+from support.transactions import Transactor, values
+from wire import ATTRIBUTES, TRANSACTIONAL, changed
+
+COORDINATOR_NOT_AVAILABLE, NOT_ENOUGH_REPLICAS, TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 15, 19, 53
+NEW_APIS = {24, 25, 26, 27, 28}
+LIMITS = "sluice_limit_reached_total"
+
+both_versions = pytest.mark.parametrize("version", [1, 2])
+
+
+def coordinator_of(cluster, producer):
+    port = producer.connection(producer.coordinator).socket.getpeername()[1]
+    return next(node for node in cluster.nodes if node.bootstrap.endswith(f":{port}"))
+
+
+def committed(producer, site, topic):
+    producer.wait_until_stable(topic)
+    return values(site.bootstrap, topic)
+
+
+def produce_fields(producer, topic, sequence, value=b"v"):
+    records = [Record(None, value, time.time_ns() // 10**6)]
+    plain = batch(records, producer=(producer.producer_id, producer.epoch, sequence))
+    flagged = changed(plain, [(ATTRIBUTES, ">h", TRANSACTIONAL)])
+    data = [{"name": topic, "partition_data": [{"index": 0, "records": flagged}]}]
+    return {"transactional_id": producer.name, "acks": -1, "timeout_ms": 30_000, "topic_data": data}
+
+
+def code_of(response):
+    return response.responses[0].partition_responses[0].error_code
+
+
+def test_transactions_wait_for_protocol_version_3(make_cluster):
+    cluster = make_cluster(start=False)
+    pinned = cluster.nodes[0]
+    pinned.settings["cluster.protocol.version"] = 2
+    cluster.start()
+    cluster.create_topic("t")
+
+    def advertised(node):
+        software = {"client_software_name": "test", "client_software_version": "1"}
+        response = cluster.ask("ApiVersions", 3, node, **software)
+        features = {one.name: one.max_version_level for one in response.finalized_features or []}
+        return {one.api_key for one in response.api_keys} & NEW_APIS, features
+
+    for node in cluster.nodes:
+        assert advertised(node) == (set(), {})
+        refusal = cluster.ask("FindCoordinator", 3, node, key="id", key_type=1)
+        assert refusal.error_code == TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        assert "protocol version 3" in refusal.error_message
+    wanted = [{"name": "__transaction_state"}]
+    cluster.ask("Metadata", 9, topics=wanted, allow_auto_topic_creation=True)
+    assert not cluster.partitions("__transaction_state")
+    del pinned.settings["cluster.protocol.version"]
+    pinned.stop()
+    cluster.start(pinned)
+    wait_until(lambda: all(advertised(node)[0] == NEW_APIS for node in cluster.nodes), "the APIs")
+    assert advertised(pinned)[1]["transaction.version"] == 2
+    with Transactor(cluster.bootstrap, "id") as producer:
+        producer.write("t", ["upgraded"])
+        producer.commit()
+        assert committed(producer, cluster, "t") == ["upgraded"]
+
+
+@both_versions
+def test_a_commit_reaches_a_partition_that_was_down_through_another_coordinator(
+    make_cluster, version
+):
+    cluster = make_cluster()
+    with Transactor(cluster.bootstrap, "id", version) as producer:
+        assert producer.init() == 0
+        coordinator = coordinator_of(cluster, producer)
+        leader = cluster.others(coordinator)[0]
+        cluster.create_topic("t", replicas=[leader.node_id])
+        producer.write("t", ["kept"])
+        leader.kill()
+        producer.commit()
+        wait_until(lambda: "cannot be finished" in coordinator.status_text(), "the warning")
+        coordinator.kill()
+        cluster.start(leader)
+        assert committed(producer, cluster, "t") == ["kept"]
+
+
+def test_no_batch_overtakes_one_that_was_refused_without_a_coordinator(make_cluster):
+    cluster = make_cluster(settings={"offsets.topic.replication.factor": 1})
+    with Transactor(cluster.bootstrap, "id", 1) as producer:
+        assert producer.init() == 0
+        coordinator = coordinator_of(cluster, producer)
+        cluster.create_topic("t", replicas=[cluster.others(coordinator)[0].node_id])
+        assert producer.add_partitions("t", 0) == 0
+        leader = producer.connection(("t", 0))
+
+        def produce(sequence):
+            fields = produce_fields(producer, "t", sequence, str(sequence).encode())
+            return code_of(leader.ask("Produce", 9, **fields))
+
+        coordinator.kill()
+        assert produce(0) == NOT_ENOUGH_REPLICAS
+        cluster.start(coordinator)
+        assert producer.add_partitions("t", 0) == 0
+        assert produce(1) == NOT_ENOUGH_REPLICAS
+        wait_until(lambda: produce(0) == 0, "the first batch")
+        assert produce(1) == 0
+        producer.commit()
+        assert committed(producer, cluster, "t") == ["0", "1"]
+
+
+@both_versions
+def test_a_transaction_whose_coordinator_is_lost_for_good_is_aborted(make_cluster, version):
+    cluster = make_cluster(settings={"offsets.topic.replication.factor": 1})
+    with Transactor(cluster.bootstrap, "id", version) as producer:
+        assert producer.init() == 0
+        survivor = cluster.others(coordinator_of(cluster, producer))[0]
+        cluster.create_topic("t", replicas=[survivor.node_id])
+        producer.write("t", ["orphan"])
+    for node in cluster.others(survivor):
+        node.kill()
+    wait_until(
+        lambda: survivor.cli("cluster", "recover", "--force", check=False).returncode == 0,
+        "the recovery",
+    )
+    with Transactor(survivor.bootstrap, "id", version) as producer:
+        producer.write("t", ["next"])
+        producer.commit()
+        producer.wait_until_stable("t")
+    assert values(survivor.bootstrap, "t") == ["next"]
+    assert survivor.metrics().total(LIMITS, limit="transaction_orphan") == 1
+
+
+def test_a_long_transaction_is_no_orphan_and_its_timeout_restarts(make_site):
+    site = make_site("single")
+    site.start()
+    site.create_topic("t")
+    with Transactor(site.bootstrap, "id") as producer:
+        assert producer.init(timeout_ms=15_000) == 0
+        producer.write("t", ["slow"])
+        site.nodes[0].kill()
+        time.sleep(5)
+        site.start()
+        # Two checks for orphans.
+        time.sleep(11)
+        producer.commit()
+        assert committed(producer, site, "t") == ["slow"]
+
+
+def test_ids_beyond_the_memory_are_refused_and_known_ones_go_on(make_site):
+    site = make_site("single")
+    node = site.nodes[0]
+    node.settings |= {"memory": "130M", "shards": 1}
+    site.start()
+    site.create_topic("t")
+    with Transactor(site.bootstrap, "first") as producer:
+        assert producer.init() == 0
+        wire, codes = producer.connection(producer.coordinator), []
+        for first in range(0, 5000, 50):
+            for number in range(first, first + 50):
+                fields = {"transactional_id": f"job-{number:032}", "transaction_timeout_ms": 1000}
+                wire.send("InitProducerId", 4, **fields)
+            codes += [wire.receive("InitProducerId", 4)[0].error_code for _ in range(50)]
+        assert set(codes) == {0, COORDINATOR_NOT_AVAILABLE}
+        print(f"{codes.count(0)} ids")
+        assert 2000 < codes.count(0) < 4000
+        producer.write("t", ["served"])
+        producer.commit()
+        assert committed(producer, site, "t") == ["served"]
+    assert node.metrics().total("sluice_transactional_ids_bytes") < 1.3e6
+    wait_until(lambda: "transactional ids is exhausted" in node.status_text(), "the warning")
+
+
+def test_a_quota_counts_aborted_bytes_and_does_not_delay_the_end(make_site):
+    site = make_site("single")
+    site.start()
+    site.create_topic("t")
+    entity = [{"entity_type": "client-id", "entity_name": None}]
+    rate = [{"key": "producer_byte_rate", "value": 1000.0, "remove": False}]
+    altered = site.ask("AlterClientQuotas", 1, entries=[{"entity": entity, "ops": rate}])
+    assert altered.entries[0].error_code == 0
+    with Transactor(site.bootstrap, "id") as producer:
+        assert producer.init() == 0
+        wire = producer.connection(producer.coordinator)
+        response = wire.ask("Produce", 12, **produce_fields(producer, "t", 0, bytes(600_000)))
+        assert code_of(response) == 0 and response.throttle_time_ms > 300_000
+        assert wire.ask("EndTxn", 5, committed=False, **producer.identity()).error_code == 0
