@@ -64,7 +64,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                     let Some(segment) = active_of(log) else {
                         return Ok(());
                     };
-                    segment.set_uses_reserve(log.uses_reserve());
+                    segment.set_uses_reserve(log.writes_to_reserve());
                     segment.set_awaited(log.state.borrow().queued);
                     // The acknowledgement of a large append must not wait for write-back's syncs.
                     let direct_offset = log.state.borrow().buffer.first_direct_offset();
@@ -324,11 +324,12 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// Writes a log's large appends; a full disk is tried again, any other failure stops the log.
     async fn write_until_done(&self, log: &Rc<Log<D>>) {
         loop {
+            let uses_reserve = log.writes_to_reserve();
             let result = self.write_log(log, Durability::OnWrite).await;
             self.keep_open(log.slot);
             match result {
                 // What went into the reserve tells nothing of the room that is left for data.
-                Ok(()) if log.uses_reserve() => return,
+                Ok(()) if uses_reserve => return,
                 Ok(()) => {
                     if self.has_space_again() {
                         self.end_shortage();

@@ -87,6 +87,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             state.segments_end_offset = state.segments_end_offset.min(end_offset);
             state.marked_end_offset = state.marked_end_offset.min(end_offset);
             state.producers_kept_to = state.producers_kept_to.min(end_offset);
+            state.reserve_end_offset = state.reserve_end_offset.min(end_offset);
             state.written_end_offset = state.written_end_offset.min(end_offset);
             state.write_goal = state.write_goal.min(end_offset);
             // The log may grow to the same end again.

@@ -109,7 +109,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Whether an append of `bytes` would find room now.
     pub fn has_room(&self, bytes: usize) -> bool {
-        self.shared.has_room(bytes, self.log.uses_reserve())
+        let uses_reserve = self.log.state.borrow().appends_to_reserve();
+        self.shared.has_room(bytes, uses_reserve)
     }
 
     /// Whether a transaction marker of `bytes` would find room now. It may use the reserve: an open
@@ -171,7 +172,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         self.shared.check_open()?;
         let mut state = self.log.state.borrow_mut();
         check_next(&state, first_index, term)?;
-        let uses_reserve = state.config.uses_reserve || header.is_control();
+        let uses_reserve = state.appends_to_reserve() || header.is_control();
         if !self.shared.has_room(bytes.len(), uses_reserve) {
             return Err(self.shared.no_room());
         }

@@ -91,6 +91,10 @@ pub(crate) struct LogState<D: Disk> {
     pub(crate) producers: ProducerTable,
     /// A durable checkpoint knows the producers of every batch below.
     pub(crate) producers_kept_to: i64,
+    /// Large appends below this offset may use the reserve, because a marker waits for them.
+    pub(crate) reserve_end_offset: i64,
+    /// All appends may use the reserve, because a marker is expected behind them.
+    pub(crate) awaits_marker: bool,
     pub(crate) failure: Option<AppendError>,
     pub(crate) replica: ReplicaState,
     /// The segments of the install in progress.
@@ -128,6 +132,8 @@ impl<D: Disk> Default for LogState<D> {
             switch_end: None,
             producers: ProducerTable::new(ProducerTableOptions::default()),
             producers_kept_to: 0,
+            reserve_end_offset: 0,
+            awaits_marker: false,
             failure: None,
             replica: ReplicaState::default(),
             staged: None,
@@ -155,6 +161,14 @@ impl<D: Disk> Log<D> {
     /// [`LogConfig::uses_reserve`].
     pub(crate) fn uses_reserve(&self) -> bool {
         self.state.borrow().config.uses_reserve
+    }
+
+    /// Whether the next write to a segment may use the reserve.
+    pub(crate) fn writes_to_reserve(&self) -> bool {
+        let state = self.state.borrow();
+        let direct = state.buffer.first_direct_offset();
+        state.config.uses_reserve
+            || direct.is_some_and(|offset| state.awaits_marker || offset < state.reserve_end_offset)
     }
 
     /// Number of installs so far.
@@ -216,6 +230,11 @@ impl Drop for Rewrite<'_> {
 }
 
 impl<D: Disk> LogState<D> {
+    /// Whether an append may use the reserve.
+    pub(crate) fn appends_to_reserve(&self) -> bool {
+        self.config.uses_reserve || self.awaits_marker
+    }
+
     /// Whether the log holds state that only replication gives it.
     pub(crate) fn is_replicated(&self) -> bool {
         self.replica != ReplicaState::default()

@@ -67,6 +67,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         (header, bytes): (&BatchHeader, &[u8]),
         base_offset: i64,
     ) -> bool {
+        if header.is_control() && self.is_older_than_shortage(state, header.producer_id) {
+            state.reserve_end_offset = base_offset;
+        }
         let (table, budget) = (&mut state.producers, &self.shared.transactions);
         let (open, aborted) = (table.open_count(), table.aborted_count());
         let (control, now_ms) = (ControlRecord::decode(bytes), self.shared.producer_now_ms());
@@ -76,6 +79,28 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let aborted = table.aborted_count().saturating_sub(aborted);
         budget.aborted_bound.update(|count| count + aborted);
         aborted > 0 && budget.aborted_bound.get() > self.shared.options.producers_maximum
+    }
+
+    /// Whether a producer's open transaction began before the disk became full. Its marker must not
+    /// wait for space that only the marker can free. Later ones wait, or they could use up the
+    /// reserve one after the other.
+    fn is_older_than_shortage(&self, state: &LogState<D>, producer_id: i64) -> bool {
+        let now_ms = self.shared.producer_now_ms();
+        let full_since = self.shared.shortages.since();
+        let full_ms = full_since.map_or(0, |since| now_ms - self.shared.producers.now_ms(since));
+        let open = state.producers.open_transaction(producer_id, now_ms);
+        open.is_some_and(|open| open.age_ms >= full_ms)
+    }
+
+    /// If `is_expected`, lets appends use the reserve for as long as a transaction is open that is
+    /// older than the shortage. The caller knows that few batches come before its marker.
+    pub fn expect_marker(&self, is_expected: bool) {
+        let mut state = self.log.state.borrow_mut();
+        let is_old = |open: OpenTransaction| self.is_older_than_shortage(&state, open.producer_id);
+        let awaits_marker = is_expected
+            && self.shared.shortages.is_any()
+            && state.producers.open_transactions(0).any(is_old);
+        state.awaits_marker = awaits_marker;
     }
 
     /// Whether the shard may open another transaction. Its producer cannot be evicted, so open

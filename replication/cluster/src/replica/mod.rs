@@ -96,6 +96,8 @@ pub struct Replica<H: Host> {
     waiters: RefCell<VecDeque<Waiting<H>>>,
     /// Only in a leadership that has seen a transaction.
     grants: RefCell<Option<Box<Grants>>>,
+    /// The highest commit index in any append request.
+    leader_commit_index: Cell<u64>,
     /// Only while Raft leads and has peers.
     leading: RefCell<Option<Box<Leading>>>,
     /// Only while writes wait.
@@ -167,6 +169,7 @@ impl<H: Host> Replica<H> {
             // Not the four of a first push: most partitions never have more than one.
             waiters: RefCell::new(VecDeque::with_capacity(1)),
             grants: RefCell::new(None),
+            leader_commit_index: Cell::new(0),
             leading: RefCell::new(None),
             writes: RefCell::new(None),
             receiving: RefCell::new(None),
@@ -368,6 +371,7 @@ impl<H: Host> Replica<H> {
             && self.leadership.get().is_none()
             && (!self.is_log_start_pending() || planted!(ServesBeforeLogStart))
         {
+            self.log.expect_marker(false);
             let own_offset = self.log.log_end_offset();
             let leadership = Leadership { term, own_offset };
             self.leadership.set(Some(leadership));

@@ -93,6 +93,8 @@ impl<H: Host> Replica<H> {
         state: SenderState,
         mut entries: Vec<Entry>,
     ) {
+        (self.leader_commit_index).update(|index| index.max(request.commit_index.0));
+        self.expect_marker(state);
         if self.is_full() {
             // Raft must not believe in entries that cannot be stored. The response reports the full
             // disk, and the leader pauses.
@@ -131,7 +133,17 @@ impl<H: Host> Replica<H> {
         }
         if self.raft.borrow().leader() == Some(from) {
             self.trimming.raise_floor(state.floor);
+            self.expect_marker(state);
         }
+    }
+
+    /// An open transaction holds back retention and mirrors, so a cluster whose disks are all full
+    /// must still commit its marker. A full leader appends nothing else, so a follower that has all
+    /// committed entries can take the rest into its reserve.
+    fn expect_marker(&self, leader: SenderState) {
+        let is_needed = self.leader_commit_index.get() < self.log.next_index();
+        let is_follower = self.leadership.get().is_none();
+        (self.log).expect_marker(leader.is_full && is_needed && is_follower);
     }
 
     /// Sends the commit index at once, for a group that asks for it, when no append will carry it.

@@ -247,8 +247,9 @@ impl<H: Host> Replica<H> {
     /// Tells the log which markers no truncation and no crash can take back.
     pub(super) fn release_markers(&self) {
         if self.log.has_transactions() {
+            let is_follower = self.leadership.get().is_none();
             self.log
-                .release_markers(match planted!(TruncatedMarkerNotUndone) {
+                .release_markers(match planted!(TruncatedMarkerNotUndone) && is_follower {
                     true => self.log.log_end_offset(),
                     false => self.durable_end(),
                 });

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
 use storage::disk::Clock;
+use storage::notify::unless;
 use storage::{AppendError, ChangeError, Entry};
 
 use super::Replica;
@@ -177,11 +178,6 @@ impl<H: Host> Replica<H> {
 
     /// Appends an entry, or puts it back and waits for space.
     async fn append_or_wait(&self, entry: Entry) {
-        if self.needs_newer_format(&entry)
-            && let Err(error) = self.raise_format().await
-        {
-            return self.fail(&error);
-        }
         if self.try_append(&entry) {
             self.with_writes(|writes| writes.blocked_since = None);
             return;
@@ -190,18 +186,32 @@ impl<H: Host> Replica<H> {
             Entry::Batch { bytes, .. } => bytes.len(),
             Entry::Side { .. } => 0,
         };
-        let now = self.shared.now();
+        let (now, needs_newer_format) = (self.shared.now(), self.needs_newer_format(&entry));
         self.with_writes(|writes| {
             writes.blocked_since.get_or_insert(now);
             writes.queue.push_front(Write::Entry(entry));
         });
         // What was written so far may be committed.
         self.settle();
-        if self.log.has_room(size_bytes) {
+        if needs_newer_format {
+            if let Err(error) = self.raise_format().await {
+                self.fail(&error);
+            }
+        } else if self.log.has_room(size_bytes) {
             // The journal refused although there is space; it frees a buffer with its next commit.
             self.shared.clock.sleep(Duration::from_millis(1)).await;
-        } else if let Err(error) = self.log.wait_room(size_bytes).await {
+        } else if let Some(Err(error)) = self.wait_room(size_bytes).await {
             self.fail(&error);
+        }
+    }
+
+    /// A log with transactions may get the reserve at any time, and must then not stand behind
+    /// other logs that wait for space.
+    async fn wait_room(&self, size_bytes: usize) -> Option<Result<(), AppendError>> {
+        let room = self.log.wait_room(size_bytes);
+        match self.log.has_transactions() {
+            true => unless(self.shared.clock.sleep(WRITE_BLOCKED_TIMEOUT), room).await,
+            false => Some(room.await),
         }
     }
 

@@ -145,7 +145,7 @@ fn append_until_full(harness: &mut Harness, log: &TestLog, bytes: usize) {
     panic!("the disk is full and data is taken");
 }
 
-fn only_the_reserve_is_left(harness: &Harness) {
+pub(super) fn only_the_reserve_is_left(harness: &Harness) {
     harness.engine.disk_budget().set_device_space(DeviceSpace {
         free_bytes: 64 << 20,
         total_bytes: 1 << 30,

@@ -13,6 +13,7 @@ use kafka_lite::record_batch::{
 };
 
 use crate::compaction::{CompactionPlan, CompactionRules, Pace};
+use crate::engine::tests::full_disk::only_the_reserve_is_left;
 use crate::engine::tests::producers::produced;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, key, new_log, start_term};
@@ -344,7 +345,7 @@ impl History {
 
 #[test]
 fn stable_readers_get_exactly_the_committed_records() {
-    let seeds = std::env::var("TRANSACTION_SEEDS").map_or(6, |count| count.parse().unwrap());
+    let seeds = std::env::var("TRANSACTION_SEEDS").map_or(20, |count| count.parse().unwrap());
     let mut searches = 0;
     for seed in 0..seeds {
         let mut history = History::new(seed);
@@ -454,4 +455,20 @@ fn a_transaction_whose_marker_was_deleted_without_a_checkpoint_is_not_open() {
         open.iter().map(|one| one.producer_id).collect::<Vec<_>>(),
         [2]
     );
+}
+
+#[test]
+fn a_marker_takes_the_large_append_before_it_into_the_reserve() {
+    let mut history = History::new(0);
+    let log = history.log.clone();
+    append(&log, transactional(1, 0, 10));
+    history.flush();
+    let large = append(&log, produced(5, 0, 100_000)).last_index;
+    only_the_reserve_is_left(&history.harness);
+    (0..3).for_each(|_| history.harness.advance());
+    assert!(log.persisted().0 < large && !log.has_room(100));
+    let ended = append(&log, marker(1, true)).last_index;
+    (0..5).for_each(|_| history.harness.advance());
+    assert_eq!(log.persisted().0, ended);
+    assert!(!log.has_room(100));
 }
