@@ -132,6 +132,16 @@ pub enum Bug {
     ServesPartialLoad,
     /// A leader responds from memory without asking a majority whether it still leads.
     AnswersAfterDeposed,
+    /// A transaction's markers are sent before its decision is committed.
+    MarkerBeforeDecision,
+    /// EndTxn gets its response before the decision is committed.
+    EndBeforeFlush,
+    /// A coordinator takes a decision that it has loaded for complete.
+    MarkersNotResent,
+    /// A batch with an early grant is acknowledged before its partition is registered.
+    AcknowledgedBeforeRegistration,
+    /// A grant does not bring the marker of the producer's previous transaction.
+    GrantWithoutMarker,
 }
 
 thread_local! {

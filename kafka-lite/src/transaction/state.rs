@@ -103,7 +103,9 @@ impl Partitions {
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<(TopicId, i32)> {
+    /// Topic id and number of each partition.
+    #[must_use]
+    pub fn keys(&self) -> Vec<(TopicId, i32)> {
         let topics = self.0.iter();
         let keys = topics.flat_map(|one| one.indexes.iter().map(|index| (one.topic_id, *index)));
         keys.collect()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use kafka_lite::producer::ProducerTable;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use replication::VoterSet;
 use storage::{AppendError, Engine, LogEvents, OpenError, ReadError};
@@ -18,13 +19,41 @@ use crate::world::World;
 /// Reads a replica from `from` to its high watermark, as a consumer would, and compares each
 /// record. Returns whether the read was complete.
 pub(crate) async fn read_and_compare(world: &World, hosted: &Hosted, from: i64) -> bool {
-    let (log, end) = (hosted.replica.log(), hosted.replica.high_watermark());
+    compare_read(world, hosted, from, false).await
+}
+
+/// The same up to the last stable offset: exactly the committed records must come.
+pub(crate) async fn read_stable_and_compare(world: &World, hosted: &Hosted, from: i64) -> bool {
+    let log = hosted.replica.log();
+    if from.max(log.log_start_offset()) < log.with_producers(ProducerTable::indexed_from) {
+        world.count("searches for markers");
+    }
+    compare_read(world, hosted, from, true).await
+}
+
+/// Whether a record is neither a marker nor part of a transaction that is open or aborted.
+fn is_visible(world: &World, partition: usize, offset: i64) -> bool {
+    let transactions = world.transactions.as_ref();
+    transactions.is_none_or(|one| one.history.borrow().is_visible(partition, offset))
+}
+
+async fn compare_read(world: &World, hosted: &Hosted, from: i64, is_stable: bool) -> bool {
+    let (replica, log) = (&hosted.replica, hosted.replica.log());
+    let end = match is_stable {
+        true => replica.last_stable_offset(),
+        false => replica.high_watermark(),
+    };
+    // After a restart, a follower's last stable offset may be below what it has compacted.
+    let has_all_keys = !is_stable || replica.leadership().is_some();
     let name = format!("p{} n{}", hosted.partition, hosted.node);
     let rewrites = hosted.rewrites();
     let start = from.max(log.log_start_offset());
     let (mut next, mut found) = (start, Vec::new());
     while next < end {
-        let read = log.read(next, end, 16 * 1024, true).await;
+        let read = match is_stable {
+            true => replica.read_stable(next..end, 2 * 1024).await,
+            false => log.read(next, end, 16 * 1024, true).await,
+        };
         // An older image may be from when it was the sole voter, which verifies no checksums.
         let is_unverified = log.failure().is_some() || !log.is_repairable();
         if is_unverified && world.corruption.was_hit(hosted.partition, hosted.node) {
@@ -46,13 +75,19 @@ pub(crate) async fn read_and_compare(world: &World, hosted: &Hosted, from: i64) 
         return false;
     }
     found.retain(|offset| *offset < end);
+    let is_visible = |offset: &i64| is_visible(world, hosted.partition, *offset);
+    if is_stable {
+        let hidden = found.iter().find(|offset| !is_visible(offset));
+        assert!(hidden.is_none(), "[aborted read] {name}: {hidden:?}");
+    }
     let model = world.models[hosted.partition].borrow();
     if !world.scenario.partitions[hosted.partition].is_compacted {
-        let missing = (start..end).find(|offset| found.binary_search(offset).is_err());
+        let mut expected = (start..end).filter(|offset| !is_stable || is_visible(offset));
+        let missing = expected.find(|offset| found.binary_search(offset).is_err());
         if log.log_start_offset() <= start {
             assert!(missing.is_none(), "[loss] {name} lacks {missing:?}");
         }
-    } else if rewrites.is_some() && rewrites == hosted.rewrites() {
+    } else if has_all_keys && rewrites.is_some() && rewrites == hosted.rewrites() {
         if found.len() < usize::try_from(end - start).unwrap_or(0) {
             world.count("reads with holes");
         }
@@ -122,8 +157,10 @@ fn compare_keys(
         model.number == GROWING_PARTITION
             && (range.end..model.committed_end()).any(|offset| record(offset).0 == key)
     };
-    let latest: BTreeMap<_, _> = range.clone().map(record).collect();
-    let latest_found: BTreeMap<_, _> = found.iter().copied().map(record).collect();
+    let is_visible = |offset: &i64| is_visible(world, model.number, *offset);
+    let latest: BTreeMap<_, _> = range.clone().filter(is_visible).map(record).collect();
+    let found = found.iter().copied().filter(is_visible);
+    let latest_found: BTreeMap<_, _> = found.map(record).collect();
     for (key, (offset, is_tombstone)) in latest {
         match latest_found.get(&key) {
             Some((found, _)) if *found == offset => {}

@@ -7,7 +7,7 @@ use storage::retention::WallClock;
 use storage::{ChangeError, CompactionRequest};
 use tests::sim::executor::Executor;
 
-use crate::audit::read_and_compare;
+use crate::audit::{read_and_compare, read_stable_and_compare};
 use crate::mirroring::below_hold;
 use crate::node::{Ending, Hosted};
 use crate::scenario::SEGMENT_BYTES;
@@ -58,7 +58,10 @@ async fn run_compaction(world: Rc<World>, hosted: Rc<Hosted>) {
             end_offset: below_hold(&world, &hosted, permit.end_offset()),
             earliest_dirty_timestamp: None,
         };
-        let Some(plan) = plan_compaction(&facts, &COMPACTION_RULES, clock) else {
+        let Some(mut plan) = plan_compaction(&facts, &COMPACTION_RULES, clock) else {
+            continue;
+        };
+        let Ok(aborted) = log.aborted_for_compaction(&mut plan).await else {
             continue;
         };
         let request = CompactionRequest {
@@ -66,7 +69,7 @@ async fn run_compaction(world: Rc<World>, hosted: Rc<Hosted>) {
             rules: COMPACTION_RULES,
             clock,
             map_bytes: 10_000,
-            aborted: &[],
+            aborted: &aborted,
         };
         world.report("compactions", (&hosted, plan.end_offset));
         let bytes_per_second = *world.choose(&[0, 0, 100_000]);
@@ -131,6 +134,9 @@ async fn run_consumer(world: Rc<World>, hosted: Rc<Hosted>) {
         let from = if world.happens(15) { 0 } else { position };
         if from < end && read_and_compare(&world, &hosted, from).await {
             position = end;
+        }
+        if world.transactions.is_some() {
+            read_stable_and_compare(&world, &hosted, from).await;
         }
     }
 }

@@ -46,6 +46,7 @@ mod producer;
 mod scenario;
 mod state_log;
 mod story;
+mod transactions;
 mod two_gateways;
 mod world;
 
@@ -178,7 +179,7 @@ fn seeds() -> Range<u64> {
 #[test]
 #[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
 fn the_cluster_survives_every_fault() {
-    planted::plant_from_environment();
+    planted::plant_from_environment(planted::BUGS);
     let mut total = Counters::new();
     // The seeds that fail, by the place of the panic.
     let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();

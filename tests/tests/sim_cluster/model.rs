@@ -149,6 +149,12 @@ impl PartitionModel {
         );
     }
 
+    /// The length of the batch that was appended at `offset` in `term` and is not committed yet.
+    pub(crate) fn proposed_length(&self, offset: i64, term: u32) -> Option<i64> {
+        let proposal = self.proposals.get(&(offset, term));
+        proposal.map(|proposal| proposal.batch.length())
+    }
+
     /// The storage of `node` has flushed its log up to `end`.
     pub(crate) fn handle_flushed(&mut self, node: usize, log: &SimLog, end: i64) {
         let last_committed = end.min(self.committed_end()) - 1;

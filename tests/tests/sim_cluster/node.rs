@@ -17,6 +17,7 @@ use crate::faults::Moment;
 use crate::model::View;
 use crate::moves::losses;
 use crate::scenario::{GROWING_PARTITION, log_config, log_key, ms, node_id};
+use crate::transactions::History;
 use crate::world::World;
 use crate::{audit, damage, housekeeping, mirroring, peers};
 
@@ -244,6 +245,7 @@ async fn start(world: Rc<World>, number: usize) {
         process.apply_placement(&world, GROWING_PARTITION);
     }
     crate::coordinator::start(&world, &process);
+    crate::transactions::start(&world, &process);
 }
 
 fn check_recovered(world: &World, process: &Process) {
@@ -396,9 +398,17 @@ impl Hosted {
                 .with_raft(|raft| model.borrow_mut().check_raft(self.node, raft));
         }
         world.site.check_change(world, self, &old, &new);
+        if world.transactions.is_some() {
+            History::find_markers(world, self, &old, &new);
+        }
         let committed_before = model.borrow().committed_end();
         let log = self.replica.log();
         model.borrow_mut().check_change(self.node, log, &old, &new);
+        if let Some(transactions) = &world.transactions {
+            let mut history = transactions.history.borrow_mut();
+            history.follow(&model.borrow());
+            history.check_replica(&model.borrow(), self, &new);
+        }
         if model.borrow().committed_end() > committed_before {
             world.handle_moment(Moment::Commit, self.node);
             if world.happens(2) {

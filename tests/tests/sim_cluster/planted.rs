@@ -13,7 +13,7 @@ pub(crate) type Planted = (Bug, &'static str, u64);
 const NO_FAILOVER: &str = "[progress] not within 8s: a sleeping group fails over";
 const NO_CONVERGENCE: &str = "[progress] not within 30s: the replicas of";
 
-const BUGS: &[Planted] = &[
+pub(crate) const BUGS: &[Planted] = &[
     (Bug::VoteBeforeFlush, "[vote]", 0),
     (Bug::SecondVote, "[vote]", 132),
     (Bug::VoteLostInRestart, "[vote]", 0),
@@ -49,9 +49,9 @@ const BUGS: &[Planted] = &[
 const SEARCH_SEEDS: u64 = 400;
 
 /// Plants the bug that `CLUSTER_BUG` names, if any.
-pub(crate) fn plant_from_environment() {
+pub(crate) fn plant_from_environment(bugs: &[Planted]) {
     if let Ok(name) = std::env::var("CLUSTER_BUG") {
-        let mut bugs = BUGS.iter().map(|(bug, ..)| *bug);
+        let mut bugs = bugs.iter().map(|(bug, ..)| *bug);
         let named = bugs.find(|bug| format!("{bug:?}") == name);
         plant(Some(named.expect("the name of a bug")));
     }

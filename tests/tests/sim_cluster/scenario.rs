@@ -36,6 +36,7 @@ pub(crate) struct Scenario {
     pub(crate) moves_replicas: bool,
     /// Keys seldom repeat, so compaction thins batches but leaves no holes between them.
     pub(crate) has_many_keys: bool,
+    pub(crate) producers_maximum: usize,
     commits_in_flight: usize,
     append_buffer_bytes: usize,
     floor_timeout_ms: usize,
@@ -102,6 +103,7 @@ impl Scenario {
             frame_bytes: one_of(&[300, 4096, 64 * 1024]),
             moves_replicas: one_of(&[0, 1]) == 1,
             has_many_keys: one_of(&[0, 0, 1]) == 1,
+            producers_maximum: storage::limits::PRODUCERS_GATEWAY,
             commits_in_flight: one_of(&[1, 2]),
             append_buffer_bytes: one_of(&[16 * 1024, 64 * 1024]),
             floor_timeout_ms: one_of(&[200, 200, 1000, FLOOR_HOLDS_MS]),
@@ -131,6 +133,7 @@ impl Scenario {
             segment_writers: 2,
             cache_bytes: 16 * 1024,
             open_files: 4,
+            producers_maximum: self.producers_maximum,
             is_cluster_member: true,
             keeps_head: true,
             ..Options::gateway(0)

@@ -8,6 +8,7 @@ use tests::sim::disk::Loss;
 
 use crate::node::{Ending, Hosted};
 use crate::scenario::{GROWING_PARTITION, ms, node_id};
+use crate::transactions::FIRST_PRODUCER_ID;
 use crate::world::World;
 use crate::{audit, damage, faults, fence, operator};
 
@@ -154,6 +155,7 @@ fn is_converged(world: &World, partition: usize) -> bool {
 fn check_producers(world: &World, hosted: &Hosted) {
     let model = world.models[hosted.partition].borrow();
     let known = hosted.replica.log().describe_producers(0).into_iter();
+    let known = known.filter(|one| one.producer_id < FIRST_PRODUCER_ID);
     let known = known.map(|one| {
         (
             usize::try_from(one.producer_id).unwrap(),

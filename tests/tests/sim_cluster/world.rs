@@ -26,6 +26,7 @@ use crate::node::Node;
 use crate::operator::Placement;
 use crate::producer::Producer;
 use crate::scenario::{DATA_PARTITIONS, Scenario};
+use crate::transactions::Transactions;
 use crate::two_gateways::Site;
 
 /// Events at one instant above which some task is spinning.
@@ -59,6 +60,8 @@ pub(crate) struct World {
     pub(crate) mirroring: Option<Mirroring>,
     /// Only in the runs with consumer groups.
     pub(crate) coordinators: Option<Coordinators>,
+    /// Only in the runs with transactions.
+    pub(crate) transactions: Option<Transactions>,
     pub(crate) corruption: Corruption,
     pub(crate) damage: Damage,
     pub(crate) counters: RefCell<Counters>,
@@ -100,6 +103,7 @@ impl World {
             active_faults: Cell::new(0),
             mirroring: None,
             coordinators: None,
+            transactions: None,
             corruption: Corruption::default(),
             damage: Damage::default(),
             counters: RefCell::default(),

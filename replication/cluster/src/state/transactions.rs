@@ -14,12 +14,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::Now;
 use kafka_lite::transaction::{
-    Append, Coordinator, Event, MarkerOrder, Options, Output, Producer, Reply, Request, Token,
-    TopicPartition, TransactionError,
+    Append, Coordinator, Event, MarkerOrder, Options, Output, Producer, Reply, Request, Status,
+    Token, TopicPartition, TransactionError,
 };
+use replication::planted;
 use storage::LogKey;
 use storage::disk::Clock;
 use storage::notify::{Changes, unless};
@@ -170,12 +172,39 @@ impl<H: Host> TransactionCoordinator<H> {
         let token = Token(self.next_token.replace(self.next_token.get() + 1));
         let slot = Rc::new(ResponseSlot::default());
         self.requests.borrow_mut().insert(token, Rc::clone(&slot));
+        let is_end = matches!(request, Request::End { .. });
         self.input(|core, now| core.handle_request(now, token, id, request));
+        if is_end && (planted!(MarkerBeforeDecision) || planted!(EndBeforeFlush)) {
+            self.act_before_commit(id, &slot);
+        }
         let (result, needs_confirmation) = slot.take().await;
         if needs_confirmation {
             self.confirm().await?;
         }
         result
+    }
+
+    /// The planted bugs that trust a decision in memory.
+    fn act_before_commit(self: &Rc<Self>, id: &str, slot: &ResponseSlot) {
+        let decision = self.inspect(|core| {
+            let decided = core.get(id).filter(|one| one.status != Status::Ongoing);
+            decided?.decision.clone()
+        });
+        let Some(decision) = decision.filter(|_| slot.filled.seen() == 0) else {
+            return;
+        };
+        if planted!(EndBeforeFlush) {
+            return slot.fill((Ok(Reply::Producer(decision.producer)), false));
+        }
+        let order = MarkerOrder {
+            producer: decision.producer,
+            is_commit: decision.is_commit,
+            raises_epoch: decision.raises_epoch,
+            coordinator_epoch: self.log.term().cast_signed(),
+            decision_offset: self.log.replica().log().log_end_offset(),
+        };
+        // Under an id that does not exist, so that their completion changes nothing.
+        self.send_markers("".into(), order, decision.partitions.keys());
     }
 
     /// For each open transaction, whether this coordinator will end it.
@@ -276,7 +305,7 @@ impl<H: Host> TransactionCoordinator<H> {
         self: &Rc<Self>,
         id: Arc<str>,
         order: MarkerOrder,
-        partitions: Vec<([u8; 16], i32)>,
+        partitions: Vec<(TopicId, i32)>,
     ) {
         let delivery = Rc::new(Delivery {
             id,
@@ -312,6 +341,9 @@ impl<H: Host> TransactionCoordinator<H> {
     }
 
     async fn attempt(&self, order: MarkerOrder, partition: LogKey) -> Result<(), ErrorCode> {
+        if planted!(MarkersNotResent) && order.decision_offset < self.log.leadership.own_offset {
+            return Ok(());
+        }
         let term = self.host.leader_term(partition);
         let term = term.filter(|_| !order.raises_epoch);
         if term.is_some() {

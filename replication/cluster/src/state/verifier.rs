@@ -16,6 +16,7 @@ use kafka_lite::producer::{Grant, Marker, OpenTransaction};
 use kafka_lite::transaction::{
     MarkerOrder, Producer, TopicPartition, TransactionError, Verification, Verified,
 };
+use replication::planted;
 use storage::LogKey;
 
 use super::transactions::HostTask;
@@ -298,7 +299,7 @@ impl<H: Host> Verifier<H> {
         let Some(open) = open.filter(|open| open.epoch < writer.epoch) else {
             return Ok(());
         };
-        let ended = match verified.marker {
+        let ended = match verified.marker.filter(|_| !planted!(GrantWithoutMarker)) {
             Some(order) => {
                 let (marker, now_ms) = (marker_of(order, None), self.host.timestamp_ms());
                 lane.replica.append_marker(&marker, now_ms).map(drop)
@@ -321,7 +322,7 @@ impl<H: Host> Verifier<H> {
         };
         if lane.replica.finish_grant(ticket, grant) {
             lane.registration.take();
-            if !verified.is_registered {
+            if !verified.is_registered && !planted!(AcknowledgedBeforeRegistration) {
                 self.register(lane, writer);
             }
         }

@@ -87,7 +87,7 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
 #[test]
 #[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
 fn nodes_are_replaced_drained_and_removed_under_every_fault() {
-    crate::planted::plant_from_environment();
+    crate::planted::plant_from_environment(crate::planted::BUGS);
     let is_chosen = std::env::var("CLUSTER_SEEDS").is_ok();
     let seeds = if is_chosen {
         crate::seeds()

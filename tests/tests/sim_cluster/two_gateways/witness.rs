@@ -14,15 +14,20 @@ use crate::story::{self, PATIENCE, converge, produce_more, wait_until};
 use crate::world::World;
 use crate::{Run, corruption, play};
 
-const WITNESS: usize = 2;
+pub(crate) const WITNESS: usize = 2;
 
-fn simulate(seed: u64, is_traced: bool) -> Run {
-    let mut scenario = Scenario::new(seed);
+/// Puts the partitions on two data nodes and a witness.
+pub(crate) fn arrange(scenario: &mut Scenario) {
     (scenario.nodes, scenario.moves_replicas) = (3, false);
     let founders = [vec![0, 1, WITNESS], vec![1, WITNESS, 0], vec![0]];
     for (plan, founders) in scenario.partitions.iter_mut().zip(founders) {
         plan.founders = founders;
     }
+}
+
+fn simulate(seed: u64, is_traced: bool) -> Run {
+    let mut scenario = Scenario::new(seed);
+    arrange(&mut scenario);
     if corruption::is_enabled() {
         leave_out_full_disks(&mut scenario);
     }
