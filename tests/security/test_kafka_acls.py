@@ -2,13 +2,13 @@
 
 import contextlib
 import hashlib
-import struct
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from support import free_port, wait_until
+from support.consumer_group import Member, converge, describe
 from support.kafka import Connection, Record, batch, checked
 from support.secure import PASSWORD, SecureConnection, Site
 from wire import ATTRIBUTES, TRANSACTIONAL, changed, message_class
@@ -18,7 +18,8 @@ READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE = 3, 4, 5, 6, 7, 8
 DESCRIBE_CONFIGS, ALTER_CONFIGS = 10, 11
 TOPIC_DENIED, GROUP_DENIED, CLUSTER_DENIED, TRANSACTION_DENIED = 29, 30, 31, 53
 DENIALS = {TOPIC_DENIED, GROUP_DENIED, CLUSTER_DENIED, TRANSACTION_DENIED}
-CONSUMER_GROUP_HEARTBEAT = 68
+# ConsumerGroupHeartbeat and ConsumerGroupDescribe, which have a test of their own.
+CONSUMER_PROTOCOL = {68, 69}
 
 # The APIs that need no rule, and what keeps them from revealing anything.
 OPEN = {
@@ -234,6 +235,12 @@ CASES = [
     ),
     ("ListPartitionReassignments", (0,), {"topics": None}, [on_cluster(DESCRIBE)]),
     (
+        "TxnOffsetCommit",
+        (0, 3),
+        {"transactional_id": "x", "group_id": "g", "topics": topics_with(COMMIT)},
+        [(TRANSACTION, "x", WRITE, TRANSACTION_DENIED), on_group(READ), on_topic(READ)],
+    ),
+    (
         "OffsetDelete",
         (0,),
         {"group_id": "g", "topics": topics_with({"partition_index": 0})},
@@ -409,13 +416,39 @@ def test_each_api_is_denied_until_its_rules_exist(broker):
     assert not wrong
 
 
-def test_the_new_group_protocol_needs_the_group(broker):
+def test_the_consumer_protocol_needs_the_group_and_its_topics(broker):
+    topics = [{"name": one, "num_partitions": 1, "replication_factor": 1} for one in ("m", "n")]
+    assert not codes(broker.operator.ask("CreateTopics", 4, topics=topics))
     broker.add_user("modern")
     with broker.connect("modern") as client:
-        # Header tags; group g, member m, epoch 0; nulls, timeout, nulls; tags.
-        body = b"\0\2g\2m" + struct.pack(">i2xi4x", 0, 1000)
-        response = client.raw(CONSUMER_GROUP_HEARTBEAT, 0, body)
-    assert struct.unpack_from(">5xh", response) == (GROUP_DENIED,)
+        member = Member(client, "modern", topics=["m"], regex="n|hidden")
+        assert member.heartbeat() == describe(client, "modern").code == GROUP_DENIED
+        broker.add_rules(rule("modern", GROUP, "modern", READ))
+        assert member.heartbeat() == TOPIC_DENIED
+        broker.add_rules(*(rule("modern", TOPIC, name, DESCRIBE) for name in ("m", "n")))
+        converge(2, member)
+        assert describe(client, "modern").code == 0
+        assert member.heartbeat(epoch=-1) == 0
+        converge(1, Member(broker.operator, "modern", topics=["hidden"]))
+        assert describe(client, "modern") == (TOPIC_DENIED, "", 0, "", {})
+
+
+def test_a_regular_expression_follows_the_rights_of_each_member(site):
+    for topic in ("open", "secret"):
+        site.cli("topic", "create", topic)
+    site.add_user("ada")
+    site.allow("ada", "read", "--group", "g", "--topic", "open")
+    with site.kafka("ada") as client, Connection(site.bootstrap) as operator:
+        operator.ask("FindCoordinator", 2, key="g", key_type=0)
+        ada, other = Member(client, "g", regex=".*"), Member(operator, "g", regex=".*")
+        converge(2, other)
+        converge(2, ada, other)
+        assert len(ada.assigned) == 1 and other.heartbeat(epoch=-1) == 0
+        converge(1, ada)
+        site.allow("ada", "read", "--topic", "secret")
+        converge(2, ada)
+        site.cli("acl", "create", "--user", "ada", "--deny", "describe", "--topic", "open")
+        converge(1, ada)
 
 
 @pytest.mark.default
@@ -423,7 +456,7 @@ def test_no_api_is_missing_from_the_cases(site):
     with Connection(site.bootstrap) as operator:
         served = {one.api_key for one in operator.ask("ApiVersions", 0).api_keys}
     tested = {message_class(f"{api}Request").API_KEY for api, *_ in CASES}
-    assert served == tested | OPEN.keys() | {CONSUMER_GROUP_HEARTBEAT}
+    assert served == tested | OPEN.keys() | CONSUMER_PROTOCOL
 
 
 def test_the_command_makes_and_selects_rules_for_transactional_ids(site):

@@ -43,6 +43,13 @@ pub fn check_together(config: &Config) -> Result<(), Fault> {
         "group.max.session.timeout.ms",
     );
     at_most(&layers, min, max, longest)?;
+    let session_ms = layers.broker_number("group.consumer.session.timeout.ms");
+    at_most(
+        &layers,
+        "group.consumer.heartbeat.interval.ms",
+        "half of group.consumer.session.timeout.ms",
+        session_ms >> 1,
+    )?;
     let partitions = i64::try_from(PARTITIONS_PER_TOPIC_MAX).unwrap_or(i64::MAX);
     for key in ["num.partitions", "offsets.topic.num.partitions"] {
         at_most(&layers, key, "the partitions of a topic", partitions)?;

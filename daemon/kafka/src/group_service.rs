@@ -109,6 +109,8 @@ fn group_options(shard: &Shard) -> Options {
         initial_rebalance_delay_ms: time_ms("group.initial.rebalance.delay.ms"),
         session_timeout_min_ms: int("group.min.session.timeout.ms"),
         session_timeout_max_ms: int("group.max.session.timeout.ms"),
+        consumer_session_timeout_ms: time_ms("group.consumer.session.timeout.ms"),
+        consumer_heartbeat_interval_ms: int("group.consumer.heartbeat.interval.ms"),
         group_size_max: count("group.max.size").min(base.group_size_max),
         offset_metadata_length_max: count("offset.metadata.max.bytes"),
         offsets_retention_ms: number("offsets.retention.minutes").saturating_mul(60_000),

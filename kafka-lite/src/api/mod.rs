@@ -564,6 +564,9 @@ apis! {
     68 ConsumerGroupHeartbeat consumer_group_heartbeat
         consumer_group_heartbeat::ConsumerGroupHeartbeatRequest<'a>,
         consumer_group_heartbeat::ConsumerGroupHeartbeatResponse<'a>;
+    69 ConsumerGroupDescribe consumer_group_describe
+        consumer_group_describe::ConsumerGroupDescribeRequest<'a>,
+        consumer_group_describe::ConsumerGroupDescribeResponse<'a>;
     74 ListConfigResources list_config_resources
         list_config_resources::ListConfigResourcesRequest,
         list_config_resources::ListConfigResourcesResponse<'a>;

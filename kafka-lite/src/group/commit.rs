@@ -109,7 +109,8 @@ impl Group {
         if self.state == GroupState::Dead {
             return Err(GroupError::CoordinatorNotAvailable);
         }
-        if request.generation_id < 0 && self.state == GroupState::Empty {
+        let is_empty = self.state == GroupState::Empty && !self.has_consumer_members();
+        if request.generation_id < 0 && is_empty {
             // A consumer that assigns partitions itself, or an administrator.
             return Ok(());
         }
@@ -119,6 +120,9 @@ impl Group {
             return is_transactional
                 .then_some(())
                 .ok_or(GroupError::UnknownMemberId);
+        }
+        if let Some(consumer) = self.consumer() {
+            return consumer.check_commit(request, is_transactional);
         }
         self.check_member(&request.member_id, instance_id)?;
         if request.generation_id != self.generation_id {

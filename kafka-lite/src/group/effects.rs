@@ -45,6 +45,11 @@ pub(super) enum Change {
     StaticMember(Box<StaticReplacement>),
     /// The group became empty, or its offsets got their topic ids; nothing waits for it.
     Empty,
+    /// Changes of a consumer group, which holds the replies that wait for them.
+    ConsumerGroup {
+        /// The batch deletes the group's classic record.
+        replaces_classic: bool,
+    },
     /// Offsets are committed; the reply is the success.
     Commit {
         token: ReplyToken,

@@ -74,6 +74,27 @@ pub enum GroupError {
     /// The transaction ended before its offsets were appended.
     #[error("the producer has no open transaction for the offsets")]
     InvalidTxnState,
+    /// A field of a heartbeat is missing or has an invalid value.
+    #[error("the request is not valid")]
+    InvalidRequest,
+    /// A member of a consumer group commits with a version that has no member epoch.
+    #[error("the version of the request is too old for the group")]
+    UnsupportedVersion,
+    /// The member must give up its partitions and join again.
+    #[error("the member epoch is fenced")]
+    FencedMemberEpoch,
+    /// The member must retry with the epoch of its next heartbeat.
+    #[error("the member epoch is stale")]
+    StaleMemberEpoch,
+    /// The static member that has the instance id has not left.
+    #[error("the instance id is still in use")]
+    UnreleasedInstanceId,
+    /// There is no server-side assignor of that name.
+    #[error("the assignor is not supported")]
+    UnsupportedAssignor,
+    /// The subscription cannot be compiled.
+    #[error("the regular expression is not valid")]
+    InvalidRegularExpression,
 }
 
 impl GroupError {
@@ -102,6 +123,13 @@ impl GroupError {
             Self::GroupSubscribedToTopic => ErrorCode::GroupSubscribedToTopic,
             Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
             Self::InvalidTxnState => ErrorCode::InvalidTxnState,
+            Self::InvalidRequest => ErrorCode::InvalidRequest,
+            Self::UnsupportedVersion => ErrorCode::UnsupportedVersion,
+            Self::FencedMemberEpoch => ErrorCode::FencedMemberEpoch,
+            Self::StaleMemberEpoch => ErrorCode::StaleMemberEpoch,
+            Self::UnreleasedInstanceId => ErrorCode::UnreleasedInstanceId,
+            Self::UnsupportedAssignor => ErrorCode::UnsupportedAssignor,
+            Self::InvalidRegularExpression => ErrorCode::InvalidRegularExpression,
         }
     }
 

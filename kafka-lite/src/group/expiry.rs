@@ -5,6 +5,7 @@
 //!                   `ClassicGroup.offsetExpirationCondition` of Apache Kafka 4.x; KIP-211. Not
 //!                   Kafka's: a clock that is set expires nothing.
 
+use super::consumer::ConsumerGroup;
 use super::effects::{Change, Context, Forgotten};
 use super::error::GroupError;
 use super::limits;
@@ -33,6 +34,12 @@ impl Group {
         token: Option<ReplyToken>,
     ) -> Result<(), GroupError> {
         match self.state {
+            GroupState::Empty if self.has_consumer_members() => {
+                return Err(GroupError::NonEmptyGroup);
+            }
+            GroupState::Empty if !self.is_consumer_durable() => {
+                return Err(GroupError::CoordinatorNotAvailable);
+            }
             GroupState::Empty => {}
             GroupState::Dead => return Err(GroupError::GroupIdNotFound),
             GroupState::PreparingRebalance
@@ -60,7 +67,10 @@ impl Group {
             self.offsets.begin(topic, *partition);
             records.push(offset_tombstone(&self.id, topic, *partition));
         }
-        records.push(group_tombstone(&self.id));
+        match self.consumer {
+            Some(_) => records.extend(ConsumerGroup::tombstones(&self.id)),
+            None => records.push(group_tombstone(&self.id)),
+        }
         self.append(
             context,
             Change::Forget {
@@ -70,6 +80,10 @@ impl Group {
             records,
         );
         Ok(())
+    }
+
+    fn is_consumer_durable(&self) -> bool {
+        self.consumer.as_ref().is_none_or(|one| one.is_durable())
     }
 
     /// One append of a removal has ended. Returns the removal once all have.
@@ -84,6 +98,7 @@ impl Group {
         self.state = GroupState::Empty;
         if ended.is_some_and(|ended| ended.failed.is_none()) {
             self.recorded = false;
+            self.consumer = None;
         }
         ended
     }
@@ -105,7 +120,8 @@ impl Group {
             None => Vec::new(),
         };
         let all = expired.len() == self.offsets.count();
-        if all && self.state == GroupState::Empty {
+        let is_empty = self.state == GroupState::Empty && !self.has_consumer_members();
+        if all && is_empty && self.is_consumer_durable() {
             // Only a group with a member or a pending change refuses, and neither is here.
             if self.begin_delete(context, None).is_err() {
                 debug_assert!(false, "failed to delete an empty group");

@@ -339,6 +339,11 @@ impl Coordinator {
         let durable = error.is_none();
         match change {
             Change::Empty => {}
+            Change::ConsumerGroup { replaces_classic } => {
+                self.with_group(now, &group_id, |group, context| {
+                    group.finish_consumer_append(context, replaces_classic, group_error);
+                });
+            }
             Change::Assignment { assignments } => {
                 self.with_group(now, &group_id, |group, context| {
                     // A rebalance that began meanwhile has taken the name of the append back.

@@ -67,6 +67,9 @@ impl Group {
                 GroupError::InconsistentGroupProtocol,
             );
         }
+        if let Err(error) = self.use_classic_protocol(context) {
+            return refuse(context, token, member_id, error);
+        }
         if member_id.is_empty() {
             self.join_without_id(context, token, request, uuid);
         } else if self.pending_members.contains_key(member_id)

@@ -75,6 +75,27 @@ pub const OFFSET_OVERHEAD_BYTES: usize = 128;
 /// may go half above [`MEMORY_BYTES_MAX`], where a commit is answered COORDINATOR_NOT_AVAILABLE.
 pub const UNDECIDED_OFFSET_OVERHEAD_BYTES: usize = 192;
 
+/// Bytes counted for a member of a consumer group besides its names and partitions.
+pub const CONSUMER_MEMBER_OVERHEAD_BYTES: usize = 1_536;
+
+/// Bytes counted for each topic name of such a member besides its text.
+pub const TOPIC_NAME_OVERHEAD_BYTES: usize = 64;
+
+/// Bytes counted for each partition that a consumer group subscribes to: its places in the target
+/// and current assignments. A heartbeat that would exceed the memory is answered
+/// GROUP_MAX_SIZE_REACHED.
+pub const CONSUMER_PARTITION_BYTES: usize = 160;
+
+/// Bytes counted for a record or a reply of a consumer group that waits for an append.
+pub const PENDING_WRITE_BYTES: usize = 96;
+
+/// Milliseconds after which a consumer group repeats a failed append.
+pub const APPEND_RETRY_MS: u64 = 1_000;
+
+/// Bytes of a compiled subscription, which is held only during one heartbeat. A larger one is
+/// answered INVALID_REGULAR_EXPRESSION.
+pub const REGEX_BYTES_MAX: usize = 256 << 10;
+
 const _: () = assert!(MEMBER_METADATA_BYTES_MAX < MEMORY_BYTES_MAX);
 const _: () = assert!(GROUPS_MAX * GROUP_OVERHEAD_BYTES < MEMORY_BYTES_MAX);
 // A length in Kafka's non-flexible formats is an i16.

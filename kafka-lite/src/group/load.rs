@@ -48,7 +48,7 @@ impl Coordinator {
             return Ok(());
         }
         match records::decode_key(key)? {
-            RecordKey::Foreign { .. } => {}
+            RecordKey::Foreign { .. } => self.load_consumer_record(partition, key, value)?,
             RecordKey::Offset {
                 group_id,
                 topic,
@@ -94,6 +94,7 @@ impl Coordinator {
         *state = PartitionState::Active;
         for group_id in self.groups_of(partition) {
             self.with_group(now, &group_id, |group, context| {
+                group.finish_consumer_load(context);
                 for member in group.members.values_mut() {
                     Group::reset_session(member, context);
                 }
@@ -144,6 +145,9 @@ impl Coordinator {
             let Some(group) = self.remove_group(&group_id) else {
                 continue;
             };
+            if let Some(consumer) = group.consumer {
+                consumer.fail_replies(&mut self.effects, error);
+            }
             for member in group.members.into_values() {
                 self.fail_member(&member, error);
             }
@@ -171,7 +175,10 @@ impl Coordinator {
         };
         match change {
             // The members hold the tokens of these.
-            Change::Assignment { .. } | Change::StaticMember(_) | Change::Empty => {}
+            Change::Assignment { .. }
+            | Change::StaticMember(_)
+            | Change::ConsumerGroup { .. }
+            | Change::Empty => {}
             Change::Commit { token, reply, .. } => {
                 self.effects
                     .reply(token, Reply::OffsetCommit(failed(reply)));

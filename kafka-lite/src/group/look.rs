@@ -15,8 +15,11 @@ use super::offsets::OffsetEntry;
 use super::records::CommittedOffset;
 use super::state::{Group, GroupState};
 
-/// The type of every group that this coordinator serves, as ListGroups names it.
+/// The type of a group that uses JoinGroup or only stores offsets, as ListGroups names it.
 pub const CLASSIC_GROUP_TYPE: &str = "classic";
+
+/// The type of a group that uses ConsumerGroupHeartbeat (KIP-848).
+pub const CONSUMER_GROUP_TYPE: &str = "consumer";
 
 /// What a partition has committed, durably; `None` for nothing (offset -1 on the wire). The error
 /// is UNSTABLE_OFFSET_COMMIT.
@@ -68,9 +71,9 @@ pub struct ListedGroup {
     pub group_id: String,
     /// Empty for groups that only store offsets.
     pub protocol_type: String,
-    /// Its state.
-    pub state: GroupState,
-    /// [`CLASSIC_GROUP_TYPE`].
+    /// The name of its state.
+    pub state: &'static str,
+    /// [`CLASSIC_GROUP_TYPE`] or [`CONSUMER_GROUP_TYPE`].
     pub group_type: &'static str,
 }
 
@@ -195,7 +198,22 @@ impl Coordinator {
         })
     }
 
-    /// Describes a group.
+    /// Checks the member that an OffsetFetch names. Only consumer groups have member epochs.
+    ///
+    /// # Errors
+    /// UNKNOWN_MEMBER_ID or STALE_MEMBER_EPOCH; NOT_COORDINATOR or COORDINATOR_LOAD_IN_PROGRESS.
+    pub fn check_fetch(
+        &self,
+        group_id: &str,
+        member_id: &str,
+        epoch: i32,
+    ) -> Result<(), GroupError> {
+        self.check_partition(group_id)?;
+        let consumer = self.groups.get(group_id).and_then(Group::consumer);
+        consumer.map_or(Ok(()), |consumer| consumer.check_fetch(member_id, epoch))
+    }
+
+    /// Describes a classic group; a consumer group is not found.
     ///
     /// # Errors
     /// GROUP_ID_NOT_FOUND, which DescribeGroups v6 answers as such and earlier versions as state
@@ -204,6 +222,7 @@ impl Coordinator {
         self.check_partition(group_id)?;
         self.groups
             .get(group_id)
+            .filter(|group| group.consumer().is_none())
             .map(describe)
             .ok_or(GroupError::GroupIdNotFound)
     }
@@ -221,12 +240,11 @@ impl Coordinator {
         let fits = |filter: &[String], word: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(word))
         };
-        // A filter may be long: it is read once for each state, not for each group.
-        let is_type_wanted = fits(types, CLASSIC_GROUP_TYPE);
-        let mut wanted_states = BTreeMap::new();
-        let mut is_wanted = |state: GroupState| {
-            let known = wanted_states.entry(state.to_string());
-            *known.or_insert_with_key(|word| fits(states, word))
+        // A filter may be long: it is read once for each type and state, not for each group.
+        let mut wanted = BTreeMap::new();
+        let mut is_wanted = |group_type, state| {
+            let known = wanted.entry((group_type, state));
+            *known.or_insert_with(|| fits(types, group_type) && fits(states, state))
         };
         let error = self
             .is_loading()
@@ -235,13 +253,15 @@ impl Coordinator {
             .groups
             .values()
             .filter(|group| self.check_partition(&group.id).is_ok())
-            .filter(|group| is_type_wanted && is_wanted(group.state))
             .map(|group| ListedGroup {
                 group_id: group.id.to_string(),
                 protocol_type: group.protocol_type.clone().unwrap_or_default(),
-                state: group.state,
-                group_type: CLASSIC_GROUP_TYPE,
-            });
+                state: group.state_name(),
+                group_type: group
+                    .consumer()
+                    .map_or(CLASSIC_GROUP_TYPE, |_| CONSUMER_GROUP_TYPE),
+            })
+            .filter(|group| is_wanted(group.group_type, group.state));
         (error, listed.collect())
     }
 }

@@ -1,12 +1,13 @@
-//! Classic consumer groups: members agree on who reads what, and where they are is remembered.
+//! Consumer groups: members agree on who reads what, and where they are is remembered.
 //!
 //! What it is        the group coordinator of one shard as a state machine: JoinGroup, SyncGroup,
 //!                   Heartbeat, LeaveGroup, OffsetCommit, OffsetFetch, OffsetDelete, DeleteGroups,
 //!                   DescribeGroups and ListGroups, over the records of `__consumer_offsets`.
+//!                   Offsets in transactions are in `transactions`, KIP-848 in `consumer`.
 //! What it is not    a codec (the owner converts), the log (appends leave as outputs and come back
 //!                   by [`Coordinator::handle_persisted`]), or an authority on topics: the owner
 //!                   takes partitions that do not exist out of a commit and answers them itself
-//!                   (UNKNOWN_TOPIC_OR_PARTITION). KIP-848 groups have no room here.
+//!                   (UNKNOWN_TOPIC_OR_PARTITION).
 //! Contract          After each input the owner drains [`Coordinator::poll_output`] and arms a
 //!                   timer for [`Coordinator::poll_timeout`]. Every request is answered exactly
 //!                   once by its token, at once or later, unless its connection was reported lost.
@@ -24,6 +25,7 @@
 //!                   `load`.
 
 mod commit;
+mod consumer;
 mod effects;
 mod error;
 mod expiry;
@@ -50,10 +52,14 @@ mod wire;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use self::consumer::{
+    Assignor, ConsumerGroupDescription, ConsumerHeartbeatReply, ConsumerHeartbeatRequest,
+    ConsumerMemberDescription, Partitions, TopicMetadata, TopicView,
+};
 pub use self::error::{AppendError, GroupError};
 pub use self::look::{
-    CLASSIC_GROUP_TYPE, FetchedOffset, FetchedTopic, GroupDescription, ListedGroup,
-    MemberDescription,
+    CLASSIC_GROUP_TYPE, CONSUMER_GROUP_TYPE, FetchedOffset, FetchedTopic, GroupDescription,
+    ListedGroup, MemberDescription,
 };
 pub use self::options::{Now, Options};
 pub use self::partition::partition_for;
@@ -250,7 +256,7 @@ impl Coordinator {
             return;
         };
         let bytes = group.memory_bytes();
-        let members = group.members.len() + group.pending_members.len();
+        let members = group.member_count();
         self.memory_bytes = self.memory_bytes + bytes - group.charged_bytes;
         self.member_count = self.member_count + members - group.charged_members;
         group.charged_bytes = bytes;
@@ -286,9 +292,8 @@ impl Coordinator {
         }
         let bytes: usize = self.groups.values().map(Group::memory_bytes).sum();
         assert_eq!(bytes, self.memory_bytes, "3");
-        let members = |group: &Group| group.members.len() + group.pending_members.len();
         assert_eq!(
-            self.groups.values().map(members).sum::<usize>(),
+            self.groups.values().map(Group::member_count).sum::<usize>(),
             self.member_count,
             "3"
         );

@@ -20,6 +20,10 @@ pub struct Options {
     pub session_timeout_min_ms: i32,
     /// `group.max.session.timeout.ms`, inclusive.
     pub session_timeout_max_ms: i32,
+    /// `group.consumer.session.timeout.ms`
+    pub consumer_session_timeout_ms: u64,
+    /// `group.consumer.heartbeat.interval.ms`
+    pub consumer_heartbeat_interval_ms: i32,
     /// `group.max.size`: members of one group.
     pub group_size_max: usize,
     /// `offset.metadata.max.bytes`, inclusive: UTF-16 units in spite of its name, of at most three
@@ -48,6 +52,8 @@ impl Default for Options {
             initial_rebalance_delay_ms: 3_000,
             session_timeout_min_ms: 6_000,
             session_timeout_max_ms: 1_800_000,
+            consumer_session_timeout_ms: 45_000,
+            consumer_heartbeat_interval_ms: 5_000,
             group_size_max: limits::MEMBERS_MAX,
             offset_metadata_length_max: 4_096,
             offsets_retention_ms: 10_080 * 60_000,

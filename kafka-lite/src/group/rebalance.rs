@@ -387,6 +387,10 @@ impl Group {
 
     /// Runs every timer that is due.
     pub(super) fn handle_timers(&mut self, context: &mut Context<'_>) {
+        if let Some(consumer) = &mut self.consumer {
+            consumer.handle_timers(context);
+            self.store_consumer_group(context);
+        }
         let now_ms = context.now.monotonic_ms;
         let (members, pending) = (self.members.len(), self.pending_members.len());
         self.pending_members

@@ -3,8 +3,8 @@
 //! What it is        keys and values of committed offsets and of group metadata, read in every
 //!                   version that Kafka 4.x reads and written in the versions that Kafka 4.x
 //!                   writes.
-//! What it is not    the records of KIP-848, share and streams groups: their keys are recognised as
-//!                   foreign and left alone.
+//! What it is not    the records of other groups, whose keys are foreign here. Those of KIP-848 are
+//!                   in `consumer/records.rs`; those of share and streams groups are left alone.
 //! Layout            `docs/formats/consumer-offsets.md`.
 //! Source            `group-coordinator/src/main/resources/common/message/*.json` of Apache Kafka
 //!                   4.x.
@@ -51,7 +51,7 @@ pub enum RecordKey {
         /// The group.
         group_id: String,
     },
-    /// A kind of record that this coordinator does not keep.
+    /// A kind of record that classic groups do not have.
     Foreign {
         /// The version prefix of the key.
         version: i16,

@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 
+use super::consumer::ConsumerHeartbeatReply;
 use super::error::GroupError;
 use crate::primitive::Uuid;
 
@@ -74,6 +75,8 @@ pub enum Reply {
     SyncGroup(SyncGroupReply),
     /// Answers [`HeartbeatRequest`]; `None` is success.
     Heartbeat(Option<GroupError>),
+    /// Answers [`ConsumerHeartbeatRequest`](super::ConsumerHeartbeatRequest).
+    ConsumerHeartbeat(ConsumerHeartbeatReply),
     /// Answers [`LeaveGroupRequest`].
     LeaveGroup(LeaveGroupReply),
     /// Answers [`OffsetCommitRequest`].

@@ -72,6 +72,37 @@ impl Coordinator {
         )
     }
 
+    /// Whether a heartbeat of a consumer group fits. `new_size` is the group's size if the member
+    /// is a new one.
+    pub(super) fn fits_consumer(
+        &self,
+        group_id: &str,
+        new_size: Option<usize>,
+        subscription_bytes: usize,
+        growth_bytes: usize,
+    ) -> bool {
+        let groups = self.groups.len() + usize::from(!self.groups.contains_key(group_id));
+        let is_few = new_size.is_none_or(|size| {
+            size <= self.options.group_size_max
+                && self.member_count < self.options.members_max
+                && groups <= self.options.groups_max
+        });
+        let bytes_max = match new_size {
+            Some(_) => self.options.memory_bytes_max,
+            None => self.members_bytes_max(),
+        };
+        let fits = self.fits(growth_bytes + self.new_group_bytes(group_id), bytes_max);
+        let is_small = subscription_bytes <= limits::MEMBER_METADATA_BYTES_MAX;
+        self.passes_all(
+            group_id,
+            [
+                (GroupLimit::RequestSize, is_small),
+                (GroupLimit::Count, is_few),
+                (GroupLimit::Memory, fits),
+            ],
+        )
+    }
+
     /// Whether the offsets of a commit fit: its records into one batch, and what is new or has
     /// longer metadata into memory.
     pub(super) fn fits_commit(&self, request: &OffsetCommitRequest) -> bool {

@@ -9,6 +9,7 @@
 //!                   6. only members wait for a sync, and only while the sync timer runs.
 //!                   7. nobody awaits a sync, and no assignment is on its way to the log, outside
 //!                      CompletingRebalance.
+//!                   8. a consumer group (KIP-848) has no classic members.
 //! Source            `ClassicGroup` of Apache Kafka 4.x.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::consumer::ConsumerGroup;
 use super::effects::{Change, Context, PendingAppend};
 use super::error::GroupError;
 use super::limits;
@@ -41,15 +43,21 @@ pub enum GroupState {
     Dead,
 }
 
-impl fmt::Display for GroupState {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
+impl GroupState {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
             Self::Empty => "Empty",
             Self::PreparingRebalance => "PreparingRebalance",
             Self::CompletingRebalance => "CompletingRebalance",
             Self::Stable => "Stable",
             Self::Dead => "Dead",
-        })
+        }
+    }
+}
+
+impl fmt::Display for GroupState {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.name())
     }
 }
 
@@ -107,6 +115,8 @@ pub(super) struct Group {
     pub(super) assignment_append: Option<AppendId>,
     /// Known only for protocol type `consumer` and when every subscription could be read.
     pub(super) subscribed_topics: Option<BTreeSet<String>>,
+    /// Set if the group uses the consumer protocol, or its records of that are being deleted.
+    pub(super) consumer: Option<Box<ConsumerGroup>>,
     pub(super) offsets: Offsets,
     /// The log has, or is about to have, a metadata record of the group.
     pub(super) recorded: bool,
@@ -137,6 +147,7 @@ impl Group {
             new_member_added: false,
             assignment_append: None,
             subscribed_topics: None,
+            consumer: None,
             offsets: Offsets::default(),
             recorded: false,
             deleting: None,
@@ -144,6 +155,25 @@ impl Group {
             charged_bytes: 0,
             charged_members: 0,
         }
+    }
+
+    /// The members of the consumer protocol, if the group uses it.
+    pub(super) fn consumer(&self) -> Option<&ConsumerGroup> {
+        self.consumer.as_deref().filter(|one| !one.is_retired())
+    }
+
+    pub(super) fn consumer_mut(&mut self) -> Option<&mut ConsumerGroup> {
+        self.consumer.as_deref_mut().filter(|one| !one.is_retired())
+    }
+
+    pub(super) fn has_consumer_members(&self) -> bool {
+        self.consumer().is_some_and(|one| one.member_count() > 0)
+    }
+
+    /// Members of either protocol, those with only an id included.
+    pub(super) fn member_count(&self) -> usize {
+        let consumers = self.consumer().map_or(0, ConsumerGroup::member_count);
+        self.members.len() + self.pending_members.len() + consumers
     }
 
     pub(super) fn is_leader(&self, member_id: &str) -> bool {
@@ -154,6 +184,7 @@ impl Group {
     pub(super) fn is_forgotten(&self) -> bool {
         self.state == GroupState::Empty
             && !self.recorded
+            && self.consumer.is_none()
             && self.pending_members.is_empty()
             && self.offsets.is_empty()
     }
@@ -164,6 +195,9 @@ impl Group {
 
     /// Says whether members read the topic. Unknown subscriptions count as subscribed.
     pub(super) fn is_subscribed_to(&self, topic: &str) -> bool {
+        if let Some(consumer) = self.consumer() {
+            return consumer.is_subscribed_to(topic);
+        }
         let active = !self.members.is_empty() && self.uses_consumer_protocol();
         active
             && self
@@ -249,6 +283,7 @@ impl Group {
             .chain(lost)
             .chain(join)
             .chain(self.sync_deadline_ms)
+            .chain(self.consumer.as_ref().and_then(|one| one.next_deadline()))
             .min()
     }
 
@@ -303,6 +338,7 @@ impl Group {
             + 2 * self.id.len()
             + pending
             + members
+            + self.consumer.as_ref().map_or(0, |one| one.memory_bytes())
             + self.offsets.memory_bytes()
     }
 
@@ -311,6 +347,9 @@ impl Group {
     /// # Panics
     /// If an invariant does not hold.
     pub(super) fn check_invariants(&self) {
+        self.consumer.iter().for_each(|one| one.check_invariants());
+        let is_mixed = self.consumer().is_some() && !self.members.is_empty();
+        assert!(!is_mixed, "8: {}", self.id);
         let has_leader = self
             .leader
             .as_ref()

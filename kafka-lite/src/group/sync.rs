@@ -149,6 +149,7 @@ impl Group {
             answers.push((leaving.clone(), result.err()));
         }
         self.rebalance_if_fewer(context, members, pending);
+        self.store_consumer_group(context);
         Ok(answers)
     }
 
@@ -157,6 +158,9 @@ impl Group {
         context: &mut Context<'_>,
         leaving: &LeavingMember,
     ) -> Result<(), GroupError> {
+        if let Some(consumer) = self.consumer_mut() {
+            return consumer.handle_leave(leaving);
+        }
         let instance_id = leaving.group_instance_id.as_deref();
         if leaving.member_id.is_empty() {
             // An administrator knows only the instance id.

@@ -9,6 +9,8 @@
 use bytes::Bytes;
 use thiserror::Error;
 
+use crate::primitive::Uuid;
+
 /// A record of `__consumer_offsets` whose bytes do not fit its format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("corrupt __consumer_offsets record: invalid field {field}")]
@@ -50,6 +52,16 @@ impl<'a> Reader<'a> {
         let (taken, rest) = self.rest.split_first_chunk().ok_or(RecordError { field })?;
         self.rest = rest;
         Ok(*taken)
+    }
+
+    /// Reads an int8.
+    pub(super) fn int8(&mut self, field: &'static str) -> Result<i8, RecordError> {
+        self.array(field).map(i8::from_be_bytes)
+    }
+
+    /// Reads the 16 bytes of an id.
+    pub(super) fn uuid(&mut self, field: &'static str) -> Result<Uuid, RecordError> {
+        self.array(field).map(Uuid)
     }
 
     /// Reads a big-endian int16.
@@ -143,25 +155,39 @@ impl<'a> Reader<'a> {
 
     /// Skips the tagged fields that end a struct of a flexible version.
     pub(super) fn skip_tags(&mut self) -> Result<(), RecordError> {
+        self.tags(|_, _| Ok(()))
+    }
+
+    /// Gives `read` each tagged field at the end of a struct of a flexible version.
+    pub(super) fn tags(
+        &mut self,
+        mut read: impl FnMut(u32, Self) -> Result<(), RecordError>,
+    ) -> Result<(), RecordError> {
         if !self.flexible {
             return Ok(());
         }
         for _ in 0..self.unsigned_varint("tags")? {
-            self.unsigned_varint("tag")?;
+            let tag = self.unsigned_varint("tag")?;
             let length = self.unsigned_varint("tag")?;
-            self.take(
-                "tag",
-                usize::try_from(length).map_err(|_| RecordError { field: "tag" })?,
+            let length = usize::try_from(length).map_err(|_| RecordError { field: "tag" })?;
+            let rest = self.take("tag", length)?;
+            read(
+                tag,
+                Self {
+                    rest,
+                    flexible: true,
+                },
             )?;
         }
         Ok(())
     }
 }
 
-/// Puts fields after each other, with plain lengths.
+/// Puts fields after each other, with plain lengths unless it is made flexible.
 #[derive(Default)]
 pub(super) struct Writer {
     bytes: Vec<u8>,
+    flexible: bool,
 }
 
 impl Writer {
@@ -170,6 +196,43 @@ impl Writer {
         let mut writer = Self::default();
         writer.int16(version);
         writer
+    }
+
+    /// Changes to compact lengths from here on.
+    pub(super) const fn flexible(mut self) -> Self {
+        self.flexible = true;
+        self
+    }
+
+    fn unsigned_varint(&mut self, mut value: usize) {
+        loop {
+            let [low, ..] = value.to_le_bytes();
+            value >>= 7;
+            if value == 0 {
+                return self.bytes.push(low);
+            }
+            self.bytes.push(low | 0x80);
+        }
+    }
+
+    /// Writes the tagged fields that end a struct, in ascending order of their tags.
+    pub(super) fn tags(&mut self, fields: &[(u32, Bytes)]) {
+        self.unsigned_varint(fields.len());
+        for (tag, field) in fields {
+            self.unsigned_varint(*tag as usize);
+            self.unsigned_varint(field.len());
+            self.bytes.extend_from_slice(field);
+        }
+    }
+
+    /// Writes an int8.
+    pub(super) fn int8(&mut self, value: i8) {
+        self.bytes.push(value.cast_unsigned());
+    }
+
+    /// Writes the 16 bytes of an id.
+    pub(super) fn uuid(&mut self, value: Uuid) {
+        self.bytes.extend_from_slice(&value.0);
     }
 
     /// Writes a big-endian int16.
@@ -193,7 +256,10 @@ impl Writer {
             .rev()
             .find(|&end| value.is_char_boundary(end));
         let text = value.get(..end.unwrap_or(0)).unwrap_or_default();
-        self.int16(i16::try_from(text.len()).unwrap_or(i16::MAX));
+        match self.flexible {
+            true => self.count(text.len()),
+            false => self.int16(i16::try_from(text.len()).unwrap_or(i16::MAX)),
+        }
         self.bytes.extend_from_slice(text.as_bytes());
     }
 
@@ -201,6 +267,7 @@ impl Writer {
     pub(super) fn nullable_string(&mut self, value: Option<&str>) {
         match value {
             Some(value) => self.string(value),
+            None if self.flexible => self.unsigned_varint(0),
             None => self.int16(-1),
         }
     }
@@ -219,6 +286,9 @@ impl Writer {
     /// # Panics
     /// Above 2^31 elements, which no request can carry.
     pub(super) fn count(&mut self, count: usize) {
+        if self.flexible {
+            return self.unsigned_varint(count + 1);
+        }
         let count = i32::try_from(count);
         assert!(count.is_ok(), "a length above i32::MAX reached a record");
         self.int32(count.unwrap_or_default());

@@ -64,6 +64,7 @@ pub(super) fn show_reply(reply: &Reply) -> String {
             ),
         },
         Reply::Heartbeat(error) => format!("heartbeat {}", error_name(*error)),
+        Reply::ConsumerHeartbeat(_) => unreachable!("the scripts have classic members only"),
         Reply::LeaveGroup(reply) => {
             let mut text = format!("leave {}", error_name(reply.error));
             for (member, error) in &reply.members {

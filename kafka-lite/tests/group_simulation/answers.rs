@@ -22,6 +22,7 @@ impl Simulation {
                 self.heed(index, error);
             }
             Reply::LeaveGroup(_) | Reply::OffsetDelete(_) | Reply::DeleteGroups(_) => {}
+            Reply::ConsumerHeartbeat(_) => unreachable!("these clients are classic"),
         }
     }
 

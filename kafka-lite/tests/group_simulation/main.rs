@@ -5,7 +5,7 @@
 //! Held after every step: the coordinator's own invariants; no token is answered twice; a
 //! generation has one leader and one protocol; memory stays inside its bound. Held at the end:
 //! every token is answered, what is fetched is what is durable, and nothing remains once all has
-//! expired.
+//! expired. `consumer` does the same for KIP-848 groups.
 #![expect(
     clippy::indexing_slicing,
     clippy::unwrap_used,
@@ -18,6 +18,7 @@
 mod answers;
 mod checks;
 mod clients;
+mod consumer;
 mod simulation;
 
 use crate::simulation::Simulation;
@@ -32,19 +33,22 @@ fn run(seed: u64, steps: u64) -> (u64, u64) {
 }
 
 /// `GROUP_SEED=7` runs one seed; `GROUP_SEEDS=1000` runs that many.
-#[test]
-fn coordinator_keeps_its_promises_in_a_random_life() {
+fn seeds() -> std::ops::Range<u64> {
     let number = |name: &str| {
         std::env::var(name)
             .ok()
             .and_then(|text| text.parse::<u64>().ok())
     };
-    let seeds = match number("GROUP_SEED") {
+    match number("GROUP_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("GROUP_SEEDS").unwrap_or(40),
-    };
+    }
+}
+
+#[test]
+fn coordinator_keeps_its_promises_in_a_random_life() {
     let (mut answered, mut joins) = (0, 0);
-    for seed in seeds {
+    for seed in seeds() {
         let result = std::panic::catch_unwind(|| run(seed, 3_000));
         let Ok((more_answered, more_joins)) = result else {
             panic!("seed {seed} fails: GROUP_SEED={seed}");

@@ -18,7 +18,7 @@ pub(crate) const MEMORY_HELD_BYTES_MAX: usize =
     2 * MEMORY_BYTES_MAX + (MEMORY_BYTES_MAX >> 1) + 20_000;
 
 /// SplitMix64.
-pub(crate) struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
     pub(crate) fn next(&mut self) -> u64 {

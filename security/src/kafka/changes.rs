@@ -217,6 +217,7 @@ fn of_others(request: &Request<'_>) -> Vec<Change> {
         | Request::LeaveGroup(_)
         | Request::SyncGroup(_)
         | Request::DescribeGroups(_)
+        | Request::ConsumerGroupDescribe(_)
         | Request::ListGroups(_)
         | Request::SaslHandshake(_)
         | Request::ApiVersions(_)

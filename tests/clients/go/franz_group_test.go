@@ -228,10 +228,13 @@ func TestFranzCommitsKeepMetadata(t *testing.T) {
 func TestFranzNewGroupProtocol(t *testing.T) {
 	topic, group := franzTopic(t, 2), fresh("next")
 	franzNumbers(t, topic, 0, 0, 5)
-	// Where the broker has no ConsumerGroupHeartbeat, the client takes the classic protocol.
 	reader := franz(t, kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.ServerSideBalancer(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	for i, record := range take(t, reader, 5) {
 		equal(t, fmt.Sprint(i), string(record.Value), "value")
 	}
+	// The client would fall back to the classic protocol in silence.
+	described, err := franzAdmin(t).DescribeConsumerGroups(within(t), group)
+	must(t, err)
+	equal(t, 1, len(described[group].Members), "members")
 }

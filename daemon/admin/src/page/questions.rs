@@ -273,7 +273,7 @@ impl Groups {
         names.sort_unstable();
         let mut commits_left = COMMITS_MAX;
         let describe = |name: String| {
-            let described = coordinator.describe(&name).ok()?;
+            let (state, mut members) = state_and_members(coordinator, &name)?;
             let offsets = coordinator.fetch_offsets(&name, None, false).ok()?;
             let count: usize = offsets.iter().map(|topic| topic.partitions.len()).sum();
             let is_partial = count > commits_left;
@@ -283,13 +283,11 @@ impl Groups {
                 .map(commits)
                 .collect();
             commits_left -= if is_partial { 0 } else { count };
-            let member_count = described.members.len();
-            let members = described.members.into_iter().take(members_max);
+            let member_count = members.len();
+            members.truncate(members_max);
             Some(Group {
-                state: described.state.to_string(),
-                members: members
-                    .map(|one| (one.client_id, one.client_host))
-                    .collect(),
+                state,
+                members,
                 name,
                 member_count,
                 topics,
@@ -302,6 +300,17 @@ impl Groups {
             .filter_map(describe)
             .collect()
     }
+}
+
+/// The state of a group of either protocol, and the client id and host of each member.
+fn state_and_members(core: &Coordinator, name: &str) -> Option<(String, Vec<(String, String)>)> {
+    if let Ok(group) = core.describe_consumer_group(name) {
+        let members = (group.members.into_iter()).map(|one| (one.client_id, one.client_host));
+        return Some((group.state.to_owned(), members.collect()));
+    }
+    let group = core.describe(name).ok()?;
+    let members = (group.members.into_iter()).map(|one| (one.client_id, one.client_host));
+    Some((group.state.to_string(), members.collect()))
 }
 
 fn commits(topic: FetchedTopic<'_>) -> (String, Vec<Commit>) {

@@ -161,6 +161,18 @@ pub(super) static KEYS: &[Key] = &[
         "DURATION",
         "Maximum session timeout that a group member may request"
     ),
+    broker_key!(
+        "group.consumer.session.timeout.ms",
+        "45000",
+        "DURATION",
+        "Session timeout of group members with `group.protocol=consumer`"
+    ),
+    broker_key!(
+        "group.consumer.heartbeat.interval.ms",
+        "5000",
+        "DURATION",
+        "Heartbeat interval of group members with `group.protocol=consumer`"
+    ),
 ];
 
 /// Unlike other defaults of Kafka, a factor of 1 is stored: in a cluster it differs from `auto`.

@@ -45,7 +45,6 @@ mod alter_replica_log_dirs;
 mod api_versions;
 mod cluster_view;
 mod config_resource;
-mod consumer_group_heartbeat;
 mod create_partitions;
 mod create_topics;
 mod deadline;
@@ -187,7 +186,8 @@ fn handle_request(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
         | ApiKey::DeleteAcls
         | ApiKey::AlterUserScramCredentials
         | ApiKey::AlterClientQuotas => management::alter(shard, request, reply),
-        ApiKey::ConsumerGroupHeartbeat => consumer_group_heartbeat::handle(shard, request, reply),
+        ApiKey::ConsumerGroupHeartbeat => group::consumer_group_heartbeat(shard, request, reply),
+        ApiKey::ConsumerGroupDescribe => group::consumer_group_describe(shard, request, reply),
         ApiKey::AddPartitionsToTxn => transactions::add_partitions(shard, request, reply),
         ApiKey::AddOffsetsToTxn => transactions::add_offsets(shard, request, reply),
         ApiKey::EndTxn => transactions::end(shard, request, reply),

@@ -96,9 +96,9 @@ macro_rules! golden {
 }
 
 golden! {
-    frames_of_the_java_client: "java_client.txt", 30 requests, 30 responses;
+    frames_of_the_java_client: "java_client.txt", 31 requests, 31 responses;
     frames_of_kafkajs: "kafkajs.txt", 21 requests, 21 responses;
-    frames_of_librdkafka: "librdkafka.txt", 24 requests, 24 responses;
+    frames_of_librdkafka: "librdkafka.txt", 25 requests, 25 responses;
     frames_of_kcat: "kcat.txt", 17 requests, 17 responses;
     frames_of_kafka_python: "kafka_python.txt", 30 requests, 30 responses;
 }

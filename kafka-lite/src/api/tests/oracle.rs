@@ -78,6 +78,7 @@ oracle! {
     ListConfigResources ListConfigResourcesRequest ListConfigResourcesResponse;
     DescribeTopicPartitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
     ConsumerGroupHeartbeat ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
+    ConsumerGroupDescribe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
     SaslHandshake SaslHandshakeRequest SaslHandshakeResponse;
     DescribeAcls DescribeAclsRequest DescribeAclsResponse;
     CreateAcls CreateAclsRequest CreateAclsResponse;

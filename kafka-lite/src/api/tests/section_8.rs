@@ -107,6 +107,7 @@ fn section_8_01_only_implemented_ranges_are_advertised() {
         (65, 0, 0),
         (66, 0, 2),
         (68, 0, 1),
+        (69, 0, 1),
         (74, 0, 1),
         (75, 0, 0),
     ];

@@ -52,7 +52,6 @@ impl Gate<'_> {
         sync_group SyncGroup SyncGroupResponse;
         heartbeat Heartbeat HeartbeatResponse;
         leave_group LeaveGroup LeaveGroupResponse;
-        consumer_group_heartbeat ConsumerGroupHeartbeat ConsumerGroupHeartbeatResponse;
     }
 
     pub(super) fn find_coordinator(&mut self, body: &mut FindCoordinatorRequest<'_>) -> Verdict {

@@ -42,6 +42,7 @@ macro_rules! with {
 }
 
 mod cluster;
+mod consumer_groups;
 mod groups;
 mod metadata;
 mod topics;
@@ -137,7 +138,8 @@ impl<'a> Gate<'a> {
             Request::SyncGroup(body) => self.sync_group(&body.group_id),
             Request::Heartbeat(body) => self.heartbeat(&body.group_id),
             Request::LeaveGroup(body) => self.leave_group(&body.group_id),
-            Request::ConsumerGroupHeartbeat(body) => self.consumer_group_heartbeat(&body.group_id),
+            Request::ConsumerGroupHeartbeat(body) => self.consumer_group_heartbeat(body),
+            Request::ConsumerGroupDescribe(body) => self.consumer_group_describe(body),
             Request::OffsetCommit(body) => self.offset_commit(body),
             Request::TxnOffsetCommit(body) => self.txn_offset_commit(body),
             Request::OffsetFetch(body) => self.offset_fetch(body),

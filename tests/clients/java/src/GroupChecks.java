@@ -15,12 +15,15 @@ import org.apache.kafka.clients.consumer.CloseOptions;
 import org.apache.kafka.clients.consumer.CommitFailedException;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.common.GroupType;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.FencedInstanceIdException;
 import org.apache.kafka.common.errors.InconsistentGroupProtocolException;
 import org.apache.kafka.common.errors.InvalidSessionTimeoutException;
 import org.apache.kafka.common.errors.OffsetMetadataTooLarge;
+import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
 /** Consumer groups: joining, leaving, crashing, static members, committed offsets. */
 final class GroupChecks {
@@ -50,6 +53,30 @@ final class GroupChecks {
         suite.add("session timeout below the minimum is refused", GroupChecks::shortSession);
         suite.add("more members than partitions: one idles and takes over", GroupChecks::spare);
         suite.add("asked for rebalance gives a new generation", GroupChecks::enforceRebalance);
+        suite.add("a member of the consumer protocol reads and is described", GroupChecks::kip848);
+    }
+
+    private static void kip848(Broker broker) throws Exception {
+        String topic = broker.topic(2);
+        String group = broker.fresh("group");
+        broker.sendNumbers(topic, 0, 0, 3);
+        // The helper's settings are those of the classic protocol, which this client refuses.
+        Map<String, Object> settings = Map.of(
+            "bootstrap.servers", broker.bootstrap, "group.id", group, "group.protocol", "consumer",
+            "group.remote.assignor", "range", "auto.offset.reset", "earliest");
+        ByteArrayDeserializer bytes = new ByteArrayDeserializer();
+        try (Consumer<byte[], byte[]> consumer = new KafkaConsumer<>(settings, bytes, bytes)) {
+            consumer.subscribe(List.of(topic));
+            Broker.take(consumer, 3);
+            consumer.commitSync();
+            var described = broker.admin.describeConsumerGroups(List.of(group)).all().get().get(group);
+            Broker.equal(GroupType.CONSUMER, described.type(), "type");
+            Broker.equal("range", described.partitionAssignor(), "assignor");
+            Broker.equal(consumer.assignment(),
+                described.members().iterator().next().assignment().topicPartitions(), "assignment");
+        }
+        var offsets = broker.admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata();
+        Broker.equal(3L, offsets.get().get(new TopicPartition(topic, 0)).offset(), "offset");
     }
 
     /** A member polled by hand; it remembers what the rebalances brought and took. */

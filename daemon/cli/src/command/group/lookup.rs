@@ -1,5 +1,8 @@
 //! What the coordinator knows of a group.
 
+use kafka_lite::api::consumer_group_describe::{
+    self, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, Member,
+};
 use kafka_lite::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
 use kafka_lite::error_code::ErrorCode;
 
@@ -28,8 +31,48 @@ pub(super) struct GroupMember {
 }
 
 impl Group {
-    /// Asks the coordinator.
+    /// Asks the coordinator, for a group of either protocol.
     pub(super) fn find(cluster: &mut Cluster, name: &str) -> Result<Self, ClientError> {
+        match Self::find_classic(cluster, name) {
+            Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
+                Self::find_consumer(cluster, name)?.ok_or(error)
+            }
+            found => found,
+        }
+    }
+
+    /// A group that uses the consumer protocol (KIP-848), if the broker has such groups.
+    fn find_consumer(cluster: &mut Cluster, name: &str) -> Result<Option<Self>, ClientError> {
+        let request = ConsumerGroupDescribeRequest {
+            group_ids: vec![name.into()],
+            ..ConsumerGroupDescribeRequest::default()
+        };
+        cluster.at_coordinator(name, |coordinator| {
+            if coordinator
+                .version_of(&consumer_group_describe::API, i16::MAX)
+                .is_err()
+            {
+                return Ok(None);
+            }
+            let answer = coordinator.call(&request)?;
+            let response: ConsumerGroupDescribeResponse<'_> = answer.read()?;
+            let absent = [ErrorCode::GroupIdNotFound, ErrorCode::UnsupportedVersion];
+            let group = response.groups.first();
+            let Some(group) = group.filter(|one| !absent.contains(&one.error_code)) else {
+                return Ok(None);
+            };
+            check(group.error_code, group.error_message.as_deref(), || {
+                format!("group {name}")
+            })?;
+            Ok(Some(Self {
+                state: group.group_state.to_string(),
+                balancer: group.assignor_name.to_string(),
+                members: group.members.iter().map(consumer_member).collect(),
+            }))
+        })
+    }
+
+    fn find_classic(cluster: &mut Cluster, name: &str) -> Result<Self, ClientError> {
         let request = DescribeGroupsRequest {
             groups: vec![name.into()],
             ..DescribeGroupsRequest::default()
@@ -61,5 +104,20 @@ impl Group {
                 members: members.collect(),
             })
         })
+    }
+}
+
+fn consumer_member(member: &Member<'_>) -> GroupMember {
+    let partitions = member.assignment.topic_partitions.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|index| TopicPartition {
+            topic: topic.topic_name.to_string(),
+            partition: *index,
+        })
+    });
+    GroupMember {
+        id: member.member_id.to_string(),
+        client_id: member.client_id.to_string(),
+        host: member.client_host.trim_start_matches('/').to_owned(),
+        partitions: partitions.collect(),
     }
 }

@@ -20,7 +20,7 @@ use crate::handlers::measured::{self, Built};
 
 /// All operations on a group: read, delete, describe, describe and alter its configs (bits of
 /// `AclOperation`).
-const GROUP_OPERATIONS: i32 = (1 << 3) | (1 << 6) | (1 << 8) | (1 << 10) | (1 << 11);
+pub(super) const GROUP_OPERATIONS: i32 = (1 << 3) | (1 << 6) | (1 << 8) | (1 << 10) | (1 << 11);
 
 type Described = (String, Result<GroupDescription, GroupError>);
 
@@ -162,7 +162,7 @@ fn listed(group: &ListedGroup) -> list_groups::ListedGroup<'_> {
     list_groups::ListedGroup {
         group_id: group.group_id.as_str().into(),
         protocol_type: group.protocol_type.as_str().into(),
-        group_state: group.state.to_string().into(),
+        group_state: group.state.into(),
         group_type: group.group_type.into(),
     }
 }

@@ -7,6 +7,8 @@
 //!                   requests of one connection reach the coordinator in their order. What only
 //!                   looks leaves later, when the earlier ones are answered.
 
+mod consumer_describe;
+mod consumer_heartbeat;
 mod look;
 mod membership;
 mod offset_fetch;
@@ -18,10 +20,13 @@ use std::rc::Rc;
 
 use kafka_lite::catalog::OFFSETS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{Coordinator, GroupError, Now, ReplyToken, partition_for};
+use kafka_lite::group::{Coordinator, GroupError, Now, Partitions, ReplyToken, partition_for};
+use kafka_lite::primitive::Uuid;
 
 use crate::group_service::coordinator;
 
+pub(super) use self::consumer_describe::consumer_group_describe;
+pub(super) use self::consumer_heartbeat::consumer_group_heartbeat;
 pub(super) use self::look::{describe_groups, list_groups};
 pub(super) use self::membership::{heartbeat, join_group, leave_group, sync_group};
 pub(super) use self::offset_fetch::offset_fetch;
@@ -72,6 +77,19 @@ fn submit<T: Send + 'static>(
     take: fn(kafka_lite::group::Reply) -> Option<T>,
     answer: impl FnOnce(Reply, Result<T, GroupError>) + 'static,
 ) {
+    let input = |_: &Shard, core: &mut Coordinator, now, token| input(core, now, token);
+    submit_with_shard(shard, group_id, reply, input, take, answer);
+}
+
+/// As [`submit`]; `input` also gets the coordinator's shard.
+fn submit_with_shard<T: Send + 'static>(
+    shard: &Rc<Shard>,
+    group_id: &str,
+    reply: Reply,
+    input: impl FnOnce(&Shard, &mut Coordinator, Now, ReplyToken) + Send + 'static,
+    take: fn(kafka_lite::group::Reply) -> Option<T>,
+    answer: impl FnOnce(Reply, Result<T, GroupError>) + 'static,
+) {
     let (owner, partition) = match owner_of(shard, group_id) {
         Ok(owner) => owner,
         Err(error) => return answer(reply, Err(error)),
@@ -81,6 +99,7 @@ fn submit<T: Send + 'static>(
     let caller = shard.id();
     let result = shard.call_with(owner, move |remote, answered| {
         let home = Rc::clone(remote);
+        let input = |core: &mut Coordinator, now, token| input(remote, core, now, token);
         let token = coordinator(remote).submit(partition, input, move |reply| {
             answered.send(&home, reply.map(take))
         });
@@ -139,6 +158,15 @@ where
         found.extend(call.await.ok());
     }
     found
+}
+
+/// Partition indexes by topic id.
+fn by_topic(partitions: &Partitions) -> BTreeMap<Uuid, Vec<i32>> {
+    let mut topics: BTreeMap<Uuid, Vec<i32>> = BTreeMap::new();
+    for (topic_id, index) in partitions {
+        topics.entry(*topic_id).or_default().push(*index);
+    }
+    topics
 }
 
 /// Host of a client as Kafka shows it: an address with a slash in front.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use kafka_lite::api::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
@@ -27,6 +27,8 @@ use crate::handlers::measured::{self, Built};
 struct Wanted {
     place: usize,
     group_id: String,
+    /// Id and epoch, if a member of a consumer group asks.
+    member: Option<(String, i32)>,
     topics: Option<Vec<(String, Vec<i32>)>>,
     is_stable_required: bool,
 }
@@ -155,12 +157,19 @@ fn wanted(
             None => groups.push(Wanted {
                 place,
                 group_id: name.to_owned(),
+                member: member_of(group),
                 topics,
                 is_stable_required: body.require_stable,
             }),
         }
     }
     (groups, unknown)
+}
+
+fn member_of(group: &OffsetFetchRequestGroup<'_>) -> Option<(String, i32)> {
+    let member_id = group.member_id.as_deref().unwrap_or_default();
+    let epoch = group.member_epoch.unwrap_or(-1);
+    (!member_id.is_empty() || epoch >= 0).then(|| (member_id.to_owned(), epoch))
 }
 
 /// The group of a request before version 8.
@@ -173,6 +182,7 @@ fn only_one(body: &OffsetFetchRequest<'_>) -> Wanted {
     });
     Wanted {
         place: 0,
+        member: None,
         group_id: body.group_id.as_ref().to_owned(),
         topics,
         is_stable_required: body.require_stable,
@@ -182,7 +192,11 @@ fn only_one(body: &OffsetFetchRequest<'_>) -> Wanted {
 fn fetch_all(coordinator: &Coordinator, wanted: Vec<Wanted>) -> Vec<Found> {
     let fetch = |one: Wanted| {
         let topics = one.topics.as_deref();
-        let found = coordinator.fetch_offsets(&one.group_id, topics, one.is_stable_required);
+        let check =
+            |(id, epoch): &(String, i32)| coordinator.check_fetch(&one.group_id, id, *epoch);
+        let found = (one.member.as_ref().map_or(Ok(()), check)).and_then(|()| {
+            coordinator.fetch_offsets(&one.group_id, topics, one.is_stable_required)
+        });
         let owned = found.map(|topics| {
             let topics = topics.into_iter().map(|topic| {
                 let partitions = topic.partitions.into_iter();
