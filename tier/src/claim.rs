@@ -1,0 +1,176 @@
+//! Fencing of clones and restored backups, which Raft cannot see.
+//!
+//! At each start or controller term the site lists its claims, writes one of a higher generation
+//! unless it finds a foreign one, and lists again. Of two racing claimants at least one sees the
+//! other. This needs consistent listings, but no conditional PUT.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::key::Site;
+use crate::limits::{CLAIM_ATTEMPTS_MAX, LISTING_KEYS_MAX};
+use crate::planted::{Bug, is_planted};
+use crate::store::{Request, Store, TierError};
+
+/// One claim; its key is all that matters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// Rises with each claim.
+    pub generation: u32,
+    /// Random, so that copies of a node make different claims.
+    pub token: u64,
+}
+
+/// What the catalog stores about the site's claims.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ownership {
+    /// The site's name, which the first claim fixes.
+    pub site: String,
+    /// The newest claim after which no foreign one was listed.
+    pub confirmed: Option<Claim>,
+    /// Foreign claims of this generation or a higher one fence the site.
+    floor: u32,
+    /// Claims that may have been written since.
+    attempts: Vec<Claim>,
+}
+
+impl Claim {
+    fn key(self, site: &Site) -> String {
+        format!(
+            "{}{:08x}-{:016x}",
+            site.claims(),
+            !self.generation,
+            self.token
+        )
+    }
+
+    fn parse(key: &str) -> Option<Self> {
+        let (generation, token) = key.rsplit('/').next()?.split_once('-')?;
+        Some(Self {
+            generation: !u32::from_str_radix(generation, 16).ok()?,
+            token: u64::from_str_radix(token, 16).ok()?,
+        })
+    }
+}
+
+impl Ownership {
+    /// A site that has never claimed.
+    pub fn new(site: String) -> Self {
+        Self {
+            site,
+            ..Self::default()
+        }
+    }
+
+    /// The value of the catalog entry.
+    pub fn encode(&self) -> Vec<u8> {
+        // Only allocation could fail.
+        postcard::to_allocvec(self).unwrap_or_default()
+    }
+
+    /// Reads the catalog entry.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
+
+    /// Checks that nobody else has claimed the site.
+    ///
+    /// # Errors
+    /// `Fenced`, or the store's.
+    pub async fn verify(&self, store: &impl Store, site: &Site) -> Result<(), TierError> {
+        self.check(&list(store, site).await?, site)
+    }
+
+    fn check(&self, listed: &[Claim], site: &Site) -> Result<(), TierError> {
+        if is_planted(Bug::IgnoresClaim) {
+            return Ok(());
+        }
+        let is_own =
+            |claim: &Claim| self.confirmed == Some(*claim) || self.attempts.contains(claim);
+        let (root, mut current) = (site.root(), listed.iter());
+        if let Some(other) = current.find(|one| one.generation >= self.floor && !is_own(one)) {
+            return Err(TierError::Fenced(format!(
+                "another broker has claimed {root} with generation {}; it is a clone, a restored \
+                 backup or a site of the same name",
+                other.generation
+            )));
+        }
+        match self.confirmed.is_none() || listed.iter().any(is_own) {
+            true => Ok(()),
+            false => Err(TierError::Fenced(format!(
+                "this site's claim is missing from {root}; was the bucket or the prefix changed?"
+            ))),
+        }
+    }
+
+    /// Claims the next generation. `save` must make each step durable. With `is_forced`, the site
+    /// takes over from whoever has claimed it. Retries within one run pass the same `token`.
+    ///
+    /// # Errors
+    /// `Fenced`, the store's, or that of `save`.
+    pub async fn claim(
+        mut self,
+        store: &impl Store,
+        site: &Site,
+        (token, is_forced): (u64, bool),
+        mut save: impl AsyncFnMut(&Self) -> Result<(), TierError>,
+    ) -> Result<Self, TierError> {
+        let listed = list(store, site).await?;
+        if is_forced {
+            let newest = listed.iter().chain(&self.confirmed).chain(&self.attempts);
+            let generations = newest.map(|one| one.generation.saturating_add(1));
+            self.floor = generations.max().unwrap_or(0);
+            self.attempts.clear();
+        } else {
+            self.check(&listed, site)?;
+        }
+        let claim = self.next_attempt(token, &listed);
+        save(&self).await?;
+        store
+            .send(Request::Put(claim.key(site), Bytes::new()))
+            .await?;
+        self.verify(store, site).await?;
+        (self.confirmed, self.floor) = (Some(claim), claim.generation);
+        self.attempts.clear();
+        save(&self).await?;
+        for old in listed
+            .iter()
+            .filter(|one| one.generation < claim.generation)
+        {
+            // What is left is deleted after the next claim.
+            if store.send(Request::Delete(old.key(site))).await.is_err() {
+                break;
+            }
+        }
+        Ok(self)
+    }
+
+    fn next_attempt(&mut self, token: u64, listed: &[Claim]) -> Claim {
+        if let Some(last) = self.attempts.last().filter(|last| last.token == token) {
+            return *last;
+        }
+        let own = self.attempts.iter().chain(&self.confirmed);
+        let next = own.map(|one| one.generation.saturating_add(1)).max();
+        let generation = next.unwrap_or(1).max(self.floor);
+        if self.attempts.len() >= CLAIM_ATTEMPTS_MAX
+            && let Some(index) = self.attempts.iter().position(|one| !listed.contains(one))
+        {
+            self.attempts.remove(index);
+        }
+        self.attempts.push(Claim { generation, token });
+        Claim { generation, token }
+    }
+}
+
+/// The newest claims.
+async fn list(store: &impl Store, site: &Site) -> Result<Vec<Claim>, TierError> {
+    let (mut claims, mut after) = (Vec::new(), None);
+    loop {
+        let mut page = store.list(&site.claims(), after, LISTING_KEYS_MAX).await?;
+        claims.extend(page.keys.iter().filter_map(|(key, _)| Claim::parse(key)));
+        if !page.is_truncated || claims.len() >= LISTING_KEYS_MAX {
+            return Ok(claims);
+        }
+        after = page.keys.pop().map(|(key, _)| key);
+    }
+}

@@ -1,0 +1,571 @@
+//! The leader's work for one log: adoption, uploads, commits, expiry and deletion.
+//!
+//! Uploads extend a chain whose newest object is the *tip*. Only some tips are committed as the
+//! [`State`]'s head; a later leader adopts the rest from the bucket. A deposed leader can still
+//! upload, but only committed records under keys of its own, and it cannot commit.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::record_batch::BatchHeader;
+
+use crate::claim::Ownership;
+use crate::expiry::Cutoff;
+use crate::footer::{Aborted, Footer, ObjectRef, Run};
+use crate::key::{ObjectId, Site};
+use crate::limits::{COMMIT_FRACTION, EXPECTED_RATIO, LISTING_KEYS_MAX};
+use crate::object::ObjectWriter;
+use crate::planted::{Bug, is_planted};
+use crate::reader::Reader;
+use crate::state::State;
+use crate::store::{Request, Store, TierError};
+
+/// What the uploader knows of its partition at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts {
+    /// The committed state.
+    pub state: State,
+    /// The start of the local log.
+    pub local_start: i64,
+    /// Records below it are committed, flushed and not in an open transaction.
+    pub stable_end: i64,
+    /// The first offset that retention must keep, for a mirror.
+    pub keep_from: Option<i64>,
+    /// `retention.ms`
+    pub retention_ms: Option<u64>,
+    /// `retention.bytes`
+    pub retention_bytes: Option<u64>,
+    /// The clock by which records expire, ms since 1970.
+    pub wall_ms: i64,
+    /// Whether other nodes may have led the partition.
+    pub has_peers: bool,
+    /// False with `remote.log.copy.disable`.
+    pub is_copying: bool,
+    /// Appends are refused for lack of space, so nothing should wait for a timer.
+    pub is_disk_full: bool,
+}
+
+/// The partition, on its leader.
+#[expect(async_fn_in_trait, reason = "futures stay on their thread")]
+#[expect(
+    clippy::missing_errors_doc,
+    reason = "errors are sentences for the operator"
+)]
+pub trait Log {
+    /// The present facts.
+    fn facts(&self) -> Facts;
+
+    /// About how many local bytes there are from `offset` on.
+    fn bytes_from(&self, offset: i64) -> u64;
+
+    /// The lowest end of a closed segment that is above `offset`.
+    fn segment_end_after(&self, offset: i64) -> Option<i64>;
+
+    /// The local batches that hold `offsets`: about `bytes_max`, and at least one if there is any.
+    async fn read(&self, offsets: Range<i64>, bytes_max: usize) -> Result<Vec<Bytes>, String>;
+
+    /// The aborted transactions that have a batch in `pieces`.
+    async fn aborted_in(&self, pieces: &[Bytes]) -> Result<Vec<Aborted>, String>;
+
+    /// Commits [`State::advanced`] of the newest state, if this leadership lasts.
+    async fn commit(&self, head: Option<ObjectRef>, log_start: i64) -> Result<(), String>;
+}
+
+/// What holds for all logs of a shard.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// Generation of the site's confirmed claim.
+    pub generation: u32,
+    /// `upload.interval`
+    pub upload_interval: Duration,
+    /// `log.retention.check.interval.ms`
+    pub check_interval: Duration,
+    /// Target size of an object.
+    pub object_bytes: usize,
+}
+
+/// One unit of work, with a bounded number of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Finds out what earlier leaders and requests of unknown outcome have left.
+    Adopt,
+    /// Uploads one object.
+    Upload,
+    /// Commits the tip, which permits eviction.
+    Commit,
+    /// Raises the log start by the topic's retention.
+    Expire,
+    /// Uploads an object without blocks that has the new log start.
+    Publish,
+    /// Deletes one page of objects below the log start.
+    Delete,
+}
+
+/// What a step did.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// Why the oldest object could not be read afterwards.
+    pub warning: Option<TierError>,
+    /// Offsets that left the local log without an object. Readers skip them.
+    pub skipped_offsets: u64,
+    /// Offsets that another owner of the site has deleted from the bucket.
+    pub deleted_offsets: u64,
+}
+
+/// The uploader of one log during one leadership.
+#[derive(Debug)]
+pub struct Uploader {
+    /// The next object's id, without its end.
+    next: ObjectId,
+    is_adopted: bool,
+    tip: Option<ObjectRef>,
+    /// From the tip's footer.
+    published_start: i64,
+    total_bytes: u64,
+    /// The oldest object with records that are not deleted, and the chain's bytes before it.
+    oldest: Option<(Run, u64)>,
+    /// Objects below this log start have been deleted.
+    deleted_below: i64,
+    /// Where the listing for deletions continues.
+    delete_after: Option<String>,
+    upload_at: Duration,
+    /// `None` before the first poll.
+    expire_at: Option<Duration>,
+}
+
+impl Uploader {
+    /// For a leadership in `term`; `nonce` is random.
+    pub fn new(term: u32, nonce: u32) -> Self {
+        Self {
+            next: ObjectId {
+                generation: 0,
+                term,
+                number: 0,
+                nonce,
+                end_offset: 0,
+            },
+            is_adopted: false,
+            tip: None,
+            published_start: 0,
+            total_bytes: 0,
+            oldest: None,
+            deleted_below: 0,
+            delete_after: None,
+            upload_at: Duration::ZERO,
+            expire_at: None,
+        }
+    }
+
+    /// The offset below which records are in the bucket or deleted.
+    pub fn uploaded_end(&self, state: &State) -> i64 {
+        let tip = self.tip.map_or(0, |tip| tip.id.end_offset);
+        tip.max(state.end_offset())
+    }
+
+    /// Uncompressed bytes of the objects that are retained; 0 before the adoption.
+    pub fn remote_bytes(&self) -> u64 {
+        self.oldest
+            .map_or(0, |(_, before)| self.total_bytes.saturating_sub(before))
+    }
+
+    /// The step that is due, if any. It makes no request.
+    pub fn poll(&mut self, now: Duration, log: &impl Log, settings: &Settings) -> Option<Step> {
+        let facts = log.facts();
+        let expire_at = *self.expire_at.get_or_insert(now + settings.check_interval);
+        let is_upload_due = self.is_upload_due(now, log, &facts, settings);
+        if !self.is_adopted || self.next.generation != settings.generation {
+            let has_objects = facts.state.head.or(self.tip).is_some();
+            return (is_upload_due || has_objects).then_some(Step::Adopt);
+        }
+        if self.is_commit_due(log, &facts) {
+            return Some(Step::Commit);
+        }
+        if now >= expire_at {
+            if self.is_expiry_due(log, &facts) {
+                return Some(Step::Expire);
+            }
+            self.expire_at = Some(now + settings.check_interval);
+        }
+        let start = facts.state.log_start;
+        let has_deleted = self.tip.is_some() && start > self.deleted_below;
+        if has_deleted && self.published_start >= start && !facts.is_disk_full {
+            return Some(Step::Delete);
+        }
+        match (is_upload_due, has_deleted) {
+            (true, _) => Some(Step::Upload),
+            (false, true) if self.published_start < start => Some(Step::Publish),
+            (false, true) => Some(Step::Delete),
+            (false, false) => None,
+        }
+    }
+
+    fn is_upload_due(
+        &self,
+        now: Duration,
+        log: &impl Log,
+        facts: &Facts,
+        settings: &Settings,
+    ) -> bool {
+        let from = self.uploaded_end(&facts.state).max(facts.local_start);
+        if !facts.is_copying || from >= facts.stable_end {
+            return false;
+        }
+        if is_planted(Bug::NeedsAlignedSegment) && from > facts.local_start {
+            return log.segment_end_after(from - 1) == Some(from);
+        }
+        now >= self.upload_at
+            || facts.is_disk_full
+            || log
+                .segment_end_after(from)
+                .is_some_and(|end| end <= facts.stable_end)
+            || waiting_bytes(log, from..facts.stable_end)
+                >= settings.object_bytes as u64 * EXPECTED_RATIO
+    }
+
+    fn is_commit_due(&self, log: &impl Log, facts: &Facts) -> bool {
+        let (committed, uploaded) = (facts.state.end_offset(), self.uploaded_end(&facts.state));
+        uploaded > committed
+            && (facts.is_disk_full
+                || facts.local_start > committed
+                || log
+                    .segment_end_after(committed)
+                    .is_some_and(|end| end <= uploaded)
+                || waiting_bytes(log, committed..uploaded) * COMMIT_FRACTION >= log.bytes_from(0))
+    }
+
+    /// Bytes of the whole log from the start of the chain. Each offset counts once.
+    fn log_bytes(&self, log: &impl Log, facts: &Facts) -> u64 {
+        let is_twice = is_planted(Bug::CountsBytesTwice);
+        let from = if is_twice {
+            0
+        } else {
+            self.uploaded_end(&facts.state)
+        };
+        self.total_bytes + log.bytes_from(from)
+    }
+
+    fn is_expiry_due(&self, log: &impl Log, facts: &Facts) -> bool {
+        self.oldest.is_some_and(|(oldest, _)| {
+            facts
+                .keep_from
+                .is_none_or(|keep| keep >= oldest.last.id.end_offset)
+                && Cutoff::new(facts, self.log_bytes(log, facts), true).may_exclude(&oldest)
+        })
+    }
+
+    /// Carries out a step that [`Self::poll`] has returned. The caller has verified the claim
+    /// recently; it is verified again here before anything is given up.
+    ///
+    /// # Errors
+    /// Any [`TierError`]. The next step is an adoption then.
+    pub async fn run<S: Store>(
+        &mut self,
+        (now, step): (Duration, Step),
+        log: &impl Log,
+        reader: &Reader<'_, S>,
+        (ownership, site, settings): (&Ownership, &Site, &Settings),
+    ) -> Result<Outcome, TierError> {
+        self.is_adopted = false;
+        if matches!(step, Step::Commit | Step::Expire | Step::Delete) {
+            ownership.verify(reader.store, site).await?;
+        }
+        let mut outcome = Outcome::default();
+        match step {
+            Step::Adopt => {
+                self.next.generation = settings.generation;
+                outcome.deleted_offsets = self.adopt(log, reader).await?;
+            }
+            Step::Upload => {
+                let Facts {
+                    state, stable_end, ..
+                } = log.facts();
+                outcome.skipped_offsets = self.upload(log, reader, settings.object_bytes).await?;
+                if self.uploaded_end(&state) >= stable_end {
+                    self.upload_at = now + settings.upload_interval;
+                }
+            }
+            Step::Commit => log.commit(self.tip, 0).await.map_err(TierError::Local)?,
+            Step::Expire => {
+                self.expire_at = Some(now + settings.check_interval);
+                self.expire(log, reader).await?;
+            }
+            Step::Publish => {
+                let footer = self.next_footer(reader, &log.facts().state).await?;
+                self.put(reader, ObjectWriter::new(footer, 0)).await?;
+            }
+            Step::Delete => self.delete(reader).await?,
+        }
+        outcome.warning = self
+            .find_oldest(reader, log.facts().state.log_start)
+            .await
+            .err();
+        // An old object that is lost stops expiry, but must not stop uploads.
+        self.is_adopted = outcome.warning.as_ref().is_none_or(TierError::is_data_loss);
+        Ok(outcome)
+    }
+
+    /// Chooses the tip; returns how many offsets another owner has deleted.
+    async fn adopt<S: Store>(
+        &mut self,
+        log: &impl Log,
+        reader: &Reader<'_, S>,
+    ) -> Result<u64, TierError> {
+        let newest = match reader.newest_id().await? {
+            Some((id, size_bytes)) => {
+                self.skip_numbers_of(id);
+                match reader.open(id, size_bytes).await {
+                    Ok(newest) => Some(newest),
+                    // If the committed state needs it, that shows below.
+                    Err(error) if error.is_data_loss() => None,
+                    Err(error) => return Err(error),
+                }
+            }
+            None => None,
+        };
+        let published = newest.as_ref().map_or(0, |(_, footer)| footer.log_start);
+        let deleted_offsets = follow_deletions(log, published).await?;
+        let facts = log.facts();
+        let mut tip = facts.state.head;
+        if let Some((object, footer)) = newest
+            && footer.base == tip.map(|head| head.id)
+            && footer.log_start <= facts.state.log_start
+            && (self.tip == Some(object) || has_same_history(log, &facts, &footer).await?)
+        {
+            tip = Some(object);
+        }
+        (self.tip, self.oldest) = (tip, None);
+        (self.published_start, self.total_bytes) = (0, 0);
+        if let Some(tip) = tip {
+            self.skip_numbers_of(tip.id);
+            match reader.footer(tip).await {
+                Ok(footer) => self.follow(tip, &footer),
+                Err(error)
+                    if error.is_data_loss() && tip.id.end_offset <= facts.state.log_start => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(deleted_offsets)
+    }
+
+    fn skip_numbers_of(&mut self, id: ObjectId) {
+        self.next.number = self.next.number.max(id.number.saturating_add(1));
+    }
+
+    fn follow(&mut self, tip: ObjectRef, footer: &Footer) {
+        self.tip = Some(tip);
+        (self.published_start, self.total_bytes) = (footer.log_start, footer.total_bytes);
+    }
+
+    /// Keeps `oldest` up to date. Objects at or below `log_start` may be gone, and are never read.
+    async fn find_oldest<S: Store>(
+        &mut self,
+        reader: &Reader<'_, S>,
+        log_start: i64,
+    ) -> Result<(), TierError> {
+        self.oldest
+            .take_if(|(run, _)| run.last.id.end_offset <= log_start);
+        let tip = self.tip.filter(|tip| tip.id.end_offset > log_start);
+        if let Some(tip) = tip.filter(|_| self.oldest.is_none())
+            && let Some((object, footer)) = reader.find(tip, log_start, |_| true).await?
+        {
+            let before = footer.total_bytes.saturating_sub(footer.unpacked_bytes());
+            self.oldest = footer.as_run(object).map(|run| (run, before));
+        }
+        Ok(())
+    }
+
+    /// The footer of an object without blocks that follows the tip.
+    async fn next_footer<S: Store>(
+        &mut self,
+        reader: &Reader<'_, S>,
+        state: &State,
+    ) -> Result<Footer, TierError> {
+        let end_offset = self.tip.map_or(0, |tip| tip.id.end_offset);
+        let mut id = ObjectId {
+            end_offset,
+            ..self.next
+        };
+        if is_planted(Bug::ReusesKeys) {
+            (id.term, id.nonce) = (0, 0);
+            id.number = self.tip.map_or(0, |tip| tip.id.number + 1);
+        }
+        if self.tip.is_some_and(|tip| tip.id >= id) {
+            return Err(TierError::Local("a newer leader has uploaded".to_owned()));
+        }
+        self.next.number = self.next.number.saturating_add(1);
+        let mut footer = Footer {
+            id,
+            base: state.head.map(|head| head.id),
+            log_start: state.log_start,
+            last_batch: (0, -1),
+            total_bytes: self.total_bytes,
+            blocks: Vec::new(),
+            aborted: Vec::new(),
+            index: Vec::new(),
+        };
+        if let Some(tip) = self.tip.filter(|_| end_offset > state.log_start) {
+            let parent = reader.footer(tip).await?;
+            footer.last_batch = parent.last_batch;
+            footer.index = parent.next_index(tip, state.log_start);
+        }
+        Ok(footer)
+    }
+
+    /// Uploads the next records; returns how many offsets before them are in neither tier.
+    async fn upload<S: Store>(
+        &mut self,
+        log: &impl Log,
+        reader: &Reader<'_, S>,
+        object_bytes: usize,
+    ) -> Result<u64, TierError> {
+        let mut footer = self.next_footer(reader, &log.facts().state).await?;
+        let facts = log.facts();
+        let uploaded = self.uploaded_end(&facts.state);
+        let from = uploaded.max(facts.local_start);
+        footer.id.end_offset = from;
+        let mut writer = ObjectWriter::new(footer, object_bytes);
+        let filled = fill(&mut writer, log, facts.stable_end).await;
+        filled.map_err(TierError::Local)?;
+        self.put(reader, writer).await?;
+        let expected = uploaded.max(facts.state.first_offset(facts.local_start));
+        Ok(from.abs_diff(expected.min(from)))
+    }
+
+    async fn put<S: Store>(
+        &mut self,
+        reader: &Reader<'_, S>,
+        writer: ObjectWriter,
+    ) -> Result<(), TierError> {
+        let (object, footer, body) = writer.finish();
+        let key = reader.key(object.id);
+        reader.store.send(Request::Put(key.clone(), body)).await?;
+        self.follow(object, &footer);
+        reader.footers.insert(key, Rc::new(footer));
+        Ok(())
+    }
+
+    async fn expire<S: Store>(
+        &self,
+        log: &impl Log,
+        reader: &Reader<'_, S>,
+    ) -> Result<(), TierError> {
+        let (Some(tip), facts) = (self.tip, log.facts()) else {
+            return Ok(());
+        };
+        let cutoff = Cutoff::new(&facts, self.log_bytes(log, &facts), false);
+        let start = cutoff.log_start(reader, tip, facts.state.log_start).await?;
+        let start = start.min(log.facts().keep_from.unwrap_or(i64::MAX));
+        match start > facts.state.log_start {
+            true => log.commit(self.tip, start).await.map_err(TierError::Local),
+            false => Ok(()),
+        }
+    }
+
+    /// Deletes objects that are older than the oldest live one, orphans included.
+    async fn delete<S: Store>(&mut self, reader: &Reader<'_, S>) -> Result<(), TierError> {
+        let start = self.published_start;
+        let Some(kept) = self.oldest.map(|(run, _)| run.last).or(self.tip) else {
+            return Ok(());
+        };
+        if is_planted(Bug::DeletesLiveObject) {
+            reader
+                .store
+                .send(Request::Delete(reader.key(kept.id)))
+                .await?;
+        }
+        let after = self
+            .delete_after
+            .take()
+            .unwrap_or_else(|| reader.key(kept.id));
+        let page = reader
+            .store
+            .list(&reader.prefix, Some(after), LISTING_KEYS_MAX)
+            .await?;
+        let is_dead = |id: ObjectId| id < kept.id && id.end_offset <= start;
+        for (key, _) in &page.keys {
+            if ObjectId::parse(key).is_some_and(is_dead) {
+                reader.store.send(Request::Delete(key.clone())).await?;
+            }
+        }
+        match page
+            .keys
+            .into_iter()
+            .next_back()
+            .filter(|_| page.is_truncated)
+        {
+            Some((key, _)) => self.delete_after = Some(key),
+            None => self.deleted_below = start,
+        }
+        Ok(())
+    }
+}
+
+fn waiting_bytes(log: &impl Log, offsets: Range<i64>) -> u64 {
+    log.bytes_from(offsets.start)
+        .saturating_sub(log.bytes_from(offsets.end))
+}
+
+/// Adds local batches below `end` until the object is full.
+async fn fill(writer: &mut ObjectWriter, log: &impl Log, end: i64) -> Result<(), String> {
+    while writer.footer.id.end_offset < end && !writer.is_full() {
+        let pieces = log
+            .read(writer.footer.id.end_offset..end, writer.block_bytes())
+            .await?;
+        if pieces.iter().all(Bytes::is_empty) {
+            // The topic was compacted before it was tiered.
+            writer.footer.id.end_offset = end;
+        }
+        writer.add(&pieces)?;
+        let aborted = &mut writer.footer.aborted;
+        aborted.extend(log.aborted_in(&pieces).await?);
+        aborted.sort_unstable();
+        aborted.dedup();
+    }
+    Ok(())
+}
+
+/// A restored backup refers to objects that the site has deleted since, up to the `published` log
+/// start. Gives them up, and returns how many offsets are gone with them.
+async fn follow_deletions(log: &impl Log, published: i64) -> Result<u64, TierError> {
+    let Facts {
+        state, local_start, ..
+    } = log.facts();
+    if published <= state.log_start || !state.has_records() {
+        return Ok(0);
+    }
+    // What is still local is uploaded again.
+    let head = state.head.filter(|_| published <= local_start);
+    let start = published.min(local_start).max(state.log_start);
+    log.commit(head, start).await.map_err(TierError::Local)?;
+    Ok(start.abs_diff(state.log_start))
+}
+
+/// Whether the chain ends with a batch that this log has. After a restore it may not.
+async fn has_same_history(
+    log: &impl Log,
+    facts: &Facts,
+    footer: &Footer,
+) -> Result<bool, TierError> {
+    let end = footer.id.end_offset;
+    let is_committed = facts
+        .state
+        .head
+        .is_some_and(|head| head.id.end_offset == end);
+    if is_committed && footer.blocks.is_empty() || is_planted(Bug::AdoptsForeignHistory) {
+        return Ok(true);
+    }
+    if end <= facts.local_start || end > facts.stable_end {
+        // Its leader may have evicted for full followers, and died before its commit.
+        return Ok(facts.has_peers && end <= facts.local_start);
+    }
+    let pieces = log.read(end - 1..end, 1).await.map_err(TierError::Local)?;
+    let header = pieces
+        .first()
+        .and_then(|piece| BatchHeader::decode(piece).ok());
+    Ok(header.is_some_and(|header| {
+        header.next_offset() == end
+            && (header.crc, header.partition_leader_epoch) == footer.last_batch
+    }))
+}
