@@ -93,6 +93,9 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
         let refused = |reason| format!("mirror.{reason} (mirror {})", mirror.name);
         drop(Security::load(mirror).map_err(refused)?);
     }
+    if config.tier.is_configured() {
+        drop(config::tier::Client::new(&config.tier)?);
+    }
     config::transform::check_modules(config, choose_memory_and_shards(config).0)?;
     bridge::build(config, 1).map(drop)
 }

@@ -41,6 +41,7 @@ use runtime::limits::SHARD_STACK_BYTES;
 use runtime::mail::MailReceiver;
 use runtime::sys::{memory, process};
 use storage::disk::Clock;
+use tier_service::TierService;
 use tracing::{debug, warn};
 use transform_service::TransformService;
 
@@ -191,6 +192,7 @@ fn services(shard: &Shard) -> Services {
         .with(MqttService::new(shard))
         .with(HttpService::new(shard))
         .with(Rc::new(MirrorService::default()))
+        .with(TierService::new(shard))
         .with(Rc::new(TransformService::default()))
 }
 

@@ -38,6 +38,8 @@ pub struct BudgetLog<'a> {
     pub delete: bool,
     /// What becomes of its records from `facts.hold_from` on.
     pub unmirrored: Unmirrored,
+    /// Its records below `facts.hold_from` are in a bucket, so they go before all others.
+    pub is_tiered: bool,
 }
 
 /// What goes to make room.
@@ -98,12 +100,14 @@ struct Turn {
     held: Option<u8>,
     /// Active segments, once the closed ones are gone.
     takes_active: bool,
+    /// Only what is in a bucket.
+    is_lossless: bool,
 }
 
 /// Chooses the oldest segments of all logs until `bytes` are free.
 ///
-/// In this order: closed segments that are not held, active ones that are not held, then the held
-/// ones (not mirrored yet) of each priority, the least urgent first.
+/// In this order: what is in a bucket, closed segments that are not held, active ones that are not
+/// held, then the held ones (not mirrored yet) of each priority, the least urgent first.
 fn plan_budget(logs: &[BudgetLog<'_>], bytes: u64) -> BudgetPlan {
     let mut planning = Planning {
         logs,
@@ -115,9 +119,14 @@ fn plan_budget(logs: &[BudgetLog<'_>], bytes: u64) -> BudgetPlan {
     };
     let priorities: BTreeSet<u8> = logs.iter().filter_map(held_priority).collect();
     let held = priorities.into_iter().rev().map(Some);
-    for held in std::iter::once(None).chain(held) {
+    let classes = std::iter::once(None).chain(held).map(|held| (held, false));
+    for (held, is_lossless) in std::iter::once((None, true)).chain(classes) {
         for takes_active in [false, true] {
-            planning.take_oldest(Turn { held, takes_active });
+            planning.take_oldest(Turn {
+                held,
+                takes_active,
+                is_lossless,
+            });
         }
     }
     planning.plan
@@ -161,7 +170,7 @@ impl Planning<'_> {
             Some(priority) if held_priority(log) == Some(priority) => None,
             Some(_) => return None,
         };
-        if !log.delete {
+        if !log.delete || turn.is_lossless && !log.is_tiered {
             return None;
         }
         if let Some(segment) = log.facts.closed.get(count) {
@@ -251,7 +260,21 @@ mod tests {
             },
             delete: true,
             unmirrored: Unmirrored::Stays,
+            is_tiered: false,
         }
+    }
+
+    #[test]
+    fn uploaded_segments_go_before_older_ones_that_would_be_lost() {
+        let (old, young) = (closed(&[1, 2]), closed(&[8, 9]));
+        let tiered = BudgetLog {
+            is_tiered: true,
+            ..held(log(1, &young), 10, Unmirrored::Stays)
+        };
+        assert_eq!(
+            plan_budget(&[log(0, &old), tiered], 200).remove,
+            [(1, 0), (0, 0)]
+        );
     }
 
     fn held<'a>(mut log: BudgetLog<'a>, from: i64, unmirrored: Unmirrored) -> BudgetLog<'a> {

@@ -37,6 +37,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "mirror",
             "mqtt",
             "security",
+            "tier",
             "transform",
         ],
     ),
@@ -49,6 +50,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "mirror",
             "security",
             "mqtt",
+            "tier",
             "transform",
             "storage",
         ],
@@ -63,6 +65,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "replication",
             "security",
             "storage",
+            "tier",
         ],
     ),
     (

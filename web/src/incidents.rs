@@ -114,6 +114,9 @@ const COUNTERS: &[Counter] = counters! {
         "raise the retention of its input topic";
     "sluice_transform_rejected_records_total" => Refusal,
         "transform {name} rejected {count}", "record", "see `sluice transform logs`";
+    "sluice_tier_lost_records_total" => Loss,
+        "tiered topics lost {count}, now in neither tier", "record",
+        "to outlast an outage, raise storage.bytes.max and the retention; the log has the offsets";
     "sluice_disk_failures_total" => Repeated,
         "{count} failed", "disk operation", "check the free space, and `dmesg` for disk errors";
 };

@@ -212,6 +212,8 @@ pub(crate) fn reduce_to_witness(config: &mut Config) {
     let is_admin = |one: &ListenerConfig| one.protocol == ListenerProtocol::Admin;
     config.listeners.retain(is_admin);
     config.mirrors.clear();
+    // It may lead the controller, and then claims the site.
+    config.tier.link = None;
     config.mqtt_bridges.clear();
     config.transforms.clear();
 }

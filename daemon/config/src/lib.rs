@@ -30,6 +30,7 @@ pub mod security;
 mod shared;
 mod tables;
 pub mod text_file;
+pub mod tier;
 pub mod tls;
 pub mod tls_files;
 mod toml_text;
@@ -188,6 +189,8 @@ pub struct Config {
     pub mqtt_bridges: Vec<mqtt_bridge::BridgeConfig>,
     /// The `[[transform]]` tables.
     pub transforms: Vec<transform::TransformConfig>,
+    /// The `[tier]` table.
+    pub tier: tier::TierConfig,
     /// `threads.pin`
     pub threads_pin: bool,
     /// `memory.lock`

@@ -51,7 +51,7 @@ pub const TOKEN_REFRESH_MAX: Duration = Duration::from_secs(3600);
 /// Bytes of the file with MQTT passwords. A larger one is refused.
 pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-const _: () = assert!(SHARDS_MAX as usize + 4 <= runtime::limits::MAIL_SENDERS_MAX);
+const _: () = assert!(SHARDS_MAX as usize + 5 <= runtime::limits::MAIL_SENDERS_MAX);
 
 /// Seeds of a cluster. Every node contacts all of them when it starts; more are refused.
 pub const SEEDS_MAX: usize = 16;
@@ -59,3 +59,21 @@ pub const SEEDS_MAX: usize = 16;
 /// Characters of a cluster's secret. Whoever reaches the RPC port can test guesses offline, so a
 /// shorter one is refused.
 pub const CLUSTER_SECRET_CHARS_MIN: usize = 16;
+
+/// Attempts of one request to the bucket. Callers back off for longer after that.
+pub const TIER_ATTEMPTS: u32 = 3;
+
+/// About the pause after the first attempt; it grows with the square of their number.
+pub const TIER_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long the bucket may be silent during a request.
+pub const TIER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// An upload over a link of this speed does not time out.
+pub const TIER_SLOWEST_BYTES_PER_SECOND: u64 = 16 * 1024;
+
+/// An idle connection to the bucket is not used after this time; S3 closes it after 20 s.
+pub const TIER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What a TLS handshake counts towards link limits.
+pub const TIER_TLS_HANDSHAKE_BYTES: u64 = 6 * 1024;

@@ -300,13 +300,19 @@ impl Values {
         config.listeners = self.listeners;
         let is_set = |key: &str| self.by_key.contains_key(key);
         let settled = cluster::settle(&mut config, is_set);
-        let checked = settled.and_then(|()| check_together(&config));
+        let checked = settled
+            .and_then(|()| check_together(&config))
+            .and_then(|()| config.tier.check(&self.mirrors));
         checked.map_err(|fault| {
             let given = self.by_key.get(fault.key);
             let place = given.map_or("its default", |(_, place)| place.as_str());
             ConfigError(format!("{} in {place}: {}", fault.key, fault.reason))
         })?;
         config.mirrors = self.mirrors;
+        if config.tier.is_configured() {
+            let name = kafka_lite::topic_config::TIER_SYSTEM_CONFIG.to_owned();
+            config.broker_configs.insert(name, "true".to_owned());
+        }
         settle_directions(&mut config.mirrors).map_err(ConfigError)?;
         check_bridges(&config).map_err(ConfigError)?;
         config.transforms = self.transforms;

@@ -86,6 +86,10 @@ const PEER_CALLS_PERCENT: u64 = 20; // request links are not read
 
 const _: () = assert!(PEER_RECEIVE_PERCENT + PEER_SEND_PERCENT + PEER_CALLS_PERCENT == 100);
 
+/// What tiered storage gets of a shard's part before the others share the rest, in per cent. Only
+/// with `[tier]`. Objects are smaller and readers take turns when it is short.
+const TIER_PERCENT: u64 = 7;
+
 /// Where a shard has more memory than a gateway, partitions get this much and
 /// [`MORE_PARTITIONS_PERCENT`] of the shard's part; the rest of their share goes to the cache.
 const PARTITIONS_BYTES: u64 = 64 * 1024 * 1024;
@@ -130,13 +134,20 @@ pub struct ShardPlan {
     pub mirror_bytes: u64,
     /// The links to other nodes; 0 on a single node.
     pub peers_bytes: u64,
+    /// Uploads and downloads of tiered storage; 0 without `[tier]`.
+    pub tier_bytes: u64,
 }
 
 impl ShardPlan {
     /// The part of one of `shards` shards in a process of `process_bytes` with this configuration.
     pub fn of(config: &Config, process_bytes: u64, shards: u16) -> Self {
         let has_mirrors = !config.mirrors.is_empty();
-        Self::split(process_bytes, shards, has_mirrors, config.cluster.is_some())
+        let parts = (
+            has_mirrors,
+            config.cluster.is_some(),
+            config.tier.is_configured(),
+        );
+        Self::with_parts(process_bytes, shards, parts)
     }
 
     /// As [`ShardPlan::of`], for a single node with or without mirrors.
@@ -144,8 +155,17 @@ impl ShardPlan {
         Self::split(process_bytes, shards, has_mirrors, false)
     }
 
-    /// As [`ShardPlan::of`], from the two facts that matter.
+    /// As [`ShardPlan::of`], without a tier.
     pub fn split(process_bytes: u64, shards: u16, has_mirrors: bool, has_peers: bool) -> Self {
+        Self::with_parts(process_bytes, shards, (has_mirrors, has_peers, false))
+    }
+
+    /// As [`ShardPlan::of`], from the three facts that matter.
+    pub fn with_parts(
+        process_bytes: u64,
+        shards: u16,
+        (has_mirrors, has_peers, has_tier): (bool, bool, bool),
+    ) -> Self {
         let shards = u64::from(shards.max(1));
         let fixed = FIXED_PROCESS_BYTES + shards * FIXED_SHARD_BYTES;
         let shard_bytes = process_bytes.saturating_sub(fixed).div_euclid(shards);
@@ -157,7 +177,9 @@ impl ShardPlan {
             true => percent_of(shard_bytes, PEERS_PERCENT),
             false => 0,
         };
-        let share = |percent: u64| percent_of(shard_bytes - mirror_bytes - peers_bytes, percent);
+        let tier_bytes = u64::from(has_tier) * percent_of(shard_bytes, TIER_PERCENT);
+        let shared_bytes = shard_bytes - mirror_bytes - peers_bytes - tier_bytes;
+        let share = |percent: u64| percent_of(shared_bytes, percent);
         let partitions_share = share(PARTITIONS_PERCENT);
         let partitions_bytes =
             partitions_share.min(PARTITIONS_BYTES + share(MORE_PARTITIONS_PERCENT));
@@ -183,6 +205,7 @@ impl ShardPlan {
             compaction_bytes: share(COMPACTION_PERCENT),
             mirror_bytes,
             peers_bytes,
+            tier_bytes,
         }
     }
 
@@ -196,7 +219,7 @@ impl ShardPlan {
     /// Largest request that a shard may let in, in bytes: one that exceeds its budget is served
     /// alone, and then the shard's other budgets leave it half of the whole.
     pub fn request_bytes_max(&self) -> u64 {
-        (self.shard_bytes - self.mirror_bytes - self.peers_bytes).div_euclid(2)
+        (self.shard_bytes - self.mirror_bytes - self.peers_bytes - self.tier_bytes).div_euclid(2)
     }
 
     /// Bytes that a produced batch may have after decompression, where its records are looked at.
@@ -290,6 +313,7 @@ impl ShardPlan {
             ("mqtt", self.mqtt_bytes),
             ("compaction", self.compaction_bytes),
             ("mirrors", self.mirror_bytes),
+            ("tier", self.tier_bytes),
         ]
     }
 

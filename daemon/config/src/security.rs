@@ -189,7 +189,7 @@ pub fn read_password(file: &Path) -> Result<String, String> {
 }
 
 /// A file that only its owner and group may read.
-fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
+pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
     text_file::read_bytes(text_file::open_secret(path)?, SECRET_FILE_BYTES_MAX)
 }
 

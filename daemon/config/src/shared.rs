@@ -33,6 +33,7 @@ impl Config {
         for mirror in &mut self.mirrors {
             mirror.site.get_or_insert_with(|| site.to_owned());
         }
+        self.tier.site.get_or_insert_with(|| site.to_owned());
         for bridge in &mut self.mqtt_bridges {
             let default = || mqtt_bridge::default_client_id(site, &bridge.name);
             bridge.client_id = Some(bridge.client_id.take().unwrap_or_else(default));

@@ -87,11 +87,11 @@ impl ReadRecords {
             partition.readable_end(Isolation::ReadCommitted),
         );
         let offset = match self.start {
-            Start::Earliest => log.log_start_offset(),
+            Start::Earliest => partition.first_offset(),
             Start::Latest => end,
             Start::Offset(offset) => offset,
         };
-        if !(log.log_start_offset()..=log.log_end_offset()).contains(&offset) {
+        if !(partition.first_offset()..=log.log_end_offset()).contains(&offset) {
             return Err(out_of_range(partition, offset).await);
         }
         let (topic, index) = (partition.topic(), partition.index());
@@ -137,10 +137,7 @@ async fn out_of_range(partition: &Partition, offset: i64) -> Failure {
     if partition.confirm_leadership().await.is_err() {
         return (NOT_LEADER, String::new());
     }
-    let (start, end) = (
-        partition.log().log_start_offset(),
-        partition.high_watermark(),
-    );
+    let (start, end) = (partition.first_offset(), partition.high_watermark());
     (
         416,
         format!(

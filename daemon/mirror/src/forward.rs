@@ -58,7 +58,7 @@ impl Runner {
         let start = SourceStart {
             topic: partition.topic().to_string(),
             partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
-            log_start_offset: partition.log().log_start_offset(),
+            log_start_offset: partition.first_offset(),
             high_watermark: partition.last_stable_offset(),
             own_offset: source.leadership.own_offset,
             leader_epoch: source.epoch(),
@@ -94,16 +94,25 @@ impl Runner {
         self.input(|mirror, now| mirror.handle_source_removed(now, source.key));
     }
 
+    /// The log start as the lanes need it. If their next record is in neither tier, older objects
+    /// must not hide that loss.
+    fn start_for_lanes(&self, source: &Source) -> i64 {
+        let (partition, first_offset) = (&source.partition, source.partition.first_offset());
+        let local_start = partition.log().log_start_offset();
+        let is_lost = |next: i64| next < local_start && partition.last_tiered_offset() < Some(next);
+        match first_offset < local_start && self.hold_from(source.key).is_some_and(is_lost) {
+            true => local_start,
+            false => first_offset,
+        }
+    }
+
     /// Tells the mirror how the partition grows, until the leadership ends.
     async fn watch(self: &Rc<Self>, source: &Source) {
         let (partition, mut seen) = (&source.partition, (0, 0));
         while !source.is_deposed() {
             let signal = ReadSignal::new();
             partition.watch(&signal);
-            let ends = (
-                partition.log().log_start_offset(),
-                partition.last_stable_offset(),
-            );
+            let ends = (self.start_for_lanes(source), partition.last_stable_offset());
             if ends != seen {
                 seen = ends;
                 let (start, end) = ends;

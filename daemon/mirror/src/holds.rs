@@ -24,6 +24,12 @@ impl RetentionHold for MirrorService {
         self.first_held(shard, partition, Runner::keep_from)
     }
 
+    /// Lanes read from the bucket; downlinks and retries do not.
+    fn local_hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
+        let unknown = unknown_hold(partition).max(partition.log().log_start_offset());
+        self.hold_beside_lanes(shard, partition, unknown)
+    }
+
     fn when_full(&self, shard: &Shard, partition: &Partition) -> Unmirrored {
         let configs = shard.config().mirrors.iter();
         let mut brought = configs.clone().flat_map(|config| &config.brought);
@@ -54,12 +60,7 @@ impl MirrorService {
     ) -> Option<i64> {
         let wants = |config: &&MirrorConfig| config.priority_of(partition.topic()).is_some();
         let configs = shard.config().mirrors.iter().filter(wants);
-        // A follower knows only the floor, which its leader keeps below what is held.
-        let unknown = match partition.replica().has_peers() && !partition.is_ready() {
-            true => partition.replica().floor_offset(),
-            false => 0,
-        };
-        let unknown = unknown.max(partition.log().log_start_offset());
+        let unknown = unknown_hold(partition);
         let runners = self.runners.borrow();
         let held = configs.map(|config| {
             let runner = runners
@@ -69,11 +70,17 @@ impl MirrorService {
                 .and_then(|runner| of_runner(runner, source_key(partition)))
                 .unwrap_or(unknown)
         });
+        held.chain(self.hold_beside_lanes(shard, partition, unknown))
+            .min()
+    }
+
+    /// The holds of downlinks and of retried dead letters.
+    fn hold_beside_lanes(&self, shard: &Shard, partition: &Partition, unknown: i64) -> Option<i64> {
         let brought = self.hold_for_downlink(shard, partition, unknown);
         let brought = brought.filter(|_| !is_internal(partition.topic()));
         let mirrors = shard.config().mirrors.iter();
         let retried = mirrors.filter_map(|config| Some(self.pending_retry(config, partition)?.0));
-        held.chain(brought).chain(retried).min()
+        retried.chain(brought).min()
     }
 
     /// First offset that a downlink may have to look at after a crash.
@@ -86,4 +93,14 @@ impl MirrorService {
         let held = downlinks.iter().filter_map(|one| one.hold_from(key)).min();
         Some(held.unwrap_or(unknown))
     }
+}
+
+/// What is held while the progress is unknown.
+fn unknown_hold(partition: &Partition) -> i64 {
+    // A follower knows only the floor, which its leader keeps below what is held.
+    let floor = match partition.replica().has_peers() && !partition.is_ready() {
+        true => partition.replica().floor_offset(),
+        false => 0,
+    };
+    floor.max(partition.first_offset())
 }

@@ -44,7 +44,7 @@ use mirror::{
 use node::controller;
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
-use node::shard::service::{Loading, RetentionHold, Service};
+use node::shard::service::{Loading, RetentionHold, Service, SharedLink};
 use runtime::notify::Notify;
 use tracing::{error, warn};
 
@@ -129,6 +129,12 @@ impl Service for MirrorService {
 
     fn handle_catalog_changed(&self) {
         self.changed.notify();
+    }
+
+    fn shared_link(&self, mirror: &str) -> Option<Rc<dyn SharedLink>> {
+        let runners = self.runners.borrow();
+        let runner = runners.iter().find(|one| one.config().name == mirror)?;
+        Some(Rc::<Runner>::clone(runner))
     }
 
     fn retention_hold(&self) -> Option<&dyn RetentionHold> {

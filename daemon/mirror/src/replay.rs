@@ -11,6 +11,7 @@ use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
+use node::shard::service::TimeSearch;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use tracing::info;
@@ -85,7 +86,7 @@ impl LeaderCall for Replay {
 }
 
 impl Replay {
-    async fn queue(self, shard: &Rc<Shard>, partition: &Partition) -> Result<Queued, String> {
+    async fn queue(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Result<Queued, String> {
         let first_offset = self.first_offset(partition).await?;
         let (service, key) = (shard.service::<MirrorService>(), source_key(partition));
         let forwarding = wait_for_loading(|| {
@@ -98,7 +99,7 @@ impl Replay {
         let (runner, leadership, range) = forwarding.ok_or("its leader does not forward it")?;
         let log = partition.log();
         let queued = Queued {
-            log_start_offset: log.log_start_offset(),
+            log_start_offset: partition.first_offset(),
             first_offset: range.start,
             end_offset: range.end,
             bytes: (log.bytes_from(range.start)).saturating_sub(log.bytes_from(range.end)),
@@ -115,11 +116,15 @@ impl Replay {
         stored.await.ok_or_else(|| UNKNOWN_OUTCOME.to_owned())
     }
 
-    async fn first_offset(&self, partition: &Partition) -> Result<i64, String> {
+    async fn first_offset(&self, partition: &Rc<Partition>) -> Result<i64, String> {
         let (log, end) = (partition.log(), partition.high_watermark());
         match self.from {
             ReplayStart::Offset(offset) => Ok(offset.min(end)),
             ReplayStart::Timestamp(timestamp) => {
+                let remote = partition.search_remote(TimeSearch::At(timestamp)).await;
+                if let Some((found, _)) = remote.map_err(|error| error.to_string())? {
+                    return Ok(found.offset);
+                }
                 match log.offset_for_timestamp(timestamp, end).await {
                     Ok(found) => Ok(found.map_or(end, |found| found.offset)),
                     Err(error) => Err(format!("failed to search the log: {error}")),

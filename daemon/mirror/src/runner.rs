@@ -23,7 +23,7 @@ use node::controller;
 use node::partition::{Author, Partition};
 use node::peers;
 use node::shard::Shard;
-use node::shard::service::MirrorRead;
+use node::shard::service::{MirrorRead, SharedLink};
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use storage::disk::Clock;
@@ -62,6 +62,8 @@ pub(crate) struct Runner {
     /// Records of which it was said that the centre has lost them.
     told_lost: Cell<u64>,
     timer_changed: Notify,
+    /// Other traffic on the link claims a share of the rate until this time.
+    shared_until: Cell<Duration>,
 }
 
 impl Runner {
@@ -89,6 +91,7 @@ impl Runner {
             has_told_mappings: Cell::new(false),
             told_lost: Cell::new(0),
             timer_changed: Notify::default(),
+            shared_until: Cell::default(),
         })
     }
 
@@ -148,7 +151,7 @@ impl Runner {
 
     /// Whether it has something to send.
     pub(super) fn is_wanted(&self) -> bool {
-        self.mirror.borrow().is_wanted()
+        self.mirror.borrow().is_wanted() || self.shard.clock().now() < self.shared_until.get()
     }
 
     pub(super) fn hold_from(&self, key: SourceKey) -> Option<i64> {
@@ -379,6 +382,23 @@ impl Runner {
             let mirror = &self.config.name;
             warn!(%mirror, records, "data loss: the centre no longer has records that it acknowledged");
         }
+    }
+}
+
+impl SharedLink for Runner {
+    fn closed_until(&self) -> Option<Duration> {
+        self.gate(&now(&self.shard))
+    }
+
+    fn is_busy(&self) -> bool {
+        self.mirror.borrow().is_wanted()
+    }
+
+    fn charge(self: Rc<Self>, sent: u64, received: u64) {
+        self.input(|mirror, now| mirror.handle_downlink(now, sent, received));
+        let until = self.closed_until().unwrap_or_default();
+        self.shared_until
+            .set(until + super::limits::MIRROR_POLL_INTERVAL);
     }
 }
 

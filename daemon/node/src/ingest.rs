@@ -75,7 +75,7 @@ impl Incoming {
         let appended = AppendedBatch {
             base_offset: DISCARDED_OFFSET,
             log_append_time_ms: None,
-            log_start_offset: self.partition.log().log_start_offset(),
+            log_start_offset: self.partition.first_offset(),
         };
         self.observer.handle_append(self.number, Ok(appended));
     }

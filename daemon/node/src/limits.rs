@@ -107,3 +107,6 @@ pub(crate) const MARKER_ATTEMPTS: u32 = 200;
 
 /// Time between those attempts: about one commit of the journal.
 pub(crate) const MARKER_RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// How long a service waits for a download before its read fails and is tried again.
+pub(crate) const TIER_READ_TIMEOUT: Duration = Duration::from_secs(10);

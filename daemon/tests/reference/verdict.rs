@@ -66,6 +66,10 @@ const HARMLESS: &[(&str, &str)] = &[
         "transform_log_dropped_bytes_total",
         "only a module's log is cut",
     ),
+    (
+        "tier_request_failures_total",
+        "they are retried; a lasting fault is reported",
+    ),
     ("fleet_", "these are metrics of the centre"),
 ];
 

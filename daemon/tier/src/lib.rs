@@ -1,1 +1,284 @@
-//! Runs the tiered storage of the Sluice broker.
+//! Runs the tiered storage of the Sluice broker: the `tier` core on a shard.
+//!
+//! Each shard has one task that uploads for the partitions that it leads, and a few that download.
+//! Shard 0 of the controller claims the site and deletes the objects of deleted topics. Requests
+//! run on helper threads, so neither the network nor TLS delays the shard.
+
+mod backoff;
+mod downloads;
+mod limits;
+mod site;
+mod status;
+mod store;
+mod uploads;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use node::partition::{Leadership, Partition, ReadSignal};
+use node::shard::Shard;
+use node::shard::service::{Loading, RemoteLog, Searching, Service, TimeSearch};
+use runtime::io::clock::ShardClock;
+use runtime::notify::Notify;
+use storage::disk::Clock;
+use tier::cache::ReadCache;
+use tier::extent::Batches;
+use tier::key::LogId;
+use tier::reader::Footers;
+use tier::{State, TierError};
+use tracing::{error, warn};
+
+use self::limits::{
+    CACHE_PARTS, DOWNLOADS, FOOTERS_BYTES_MAX, LINK_PATIENCE, MEMORY_PARTS, UPLOAD_PARTS,
+    WARNING_INTERVAL,
+};
+pub use self::site::{claim, owned_site};
+pub use self::status::{PartitionStatus, TierStatus, status};
+use self::store::Bucket;
+pub use self::store::ShardStore;
+
+/// The tiered storage of one shard.
+pub struct TierService {
+    clock: ShardClock,
+    bucket: OnceCell<Result<Bucket, String>>,
+    /// Largest object that the memory allows.
+    upload_bytes: usize,
+    footers: Footers,
+    cache: RefCell<ReadCache>,
+    download_wanted: Notify,
+    /// The tiered partitions that this shard leads.
+    led: RefCell<BTreeMap<LogId, Rc<Led>>>,
+    /// Leaderships or the catalog have changed since `led` was built.
+    is_stale: Cell<bool>,
+    /// Wakes the upload task.
+    upload_signal: RefCell<Rc<ReadSignal>>,
+    site_changed: Notify,
+    /// On shard 0 of the controller, the state of its claim for this run.
+    claim: RefCell<site::ClaimState>,
+    /// Why the site is not this broker's, as of the last verification.
+    fenced: RefCell<Option<TierError>>,
+    /// Why the last request failed.
+    store_error: RefCell<Option<TierError>>,
+    /// Since when an upload has been waiting for the link.
+    waiting_since: Cell<Option<Duration>>,
+    next_warning_at: Cell<Duration>,
+    counters: status::Counters,
+}
+
+/// A tiered partition during one leadership.
+struct Led {
+    partition: Rc<Partition>,
+    leadership: Leadership,
+    log: LogId,
+    has_adopted: Cell<bool>,
+    uploaded_end: Cell<i64>,
+    remote_bytes: Cell<u64>,
+    /// Why its uploader has failed.
+    error: RefCell<Option<TierError>>,
+    /// Why its last download has failed, and until when that is reported.
+    download_error: RefCell<Option<(Duration, TierError)>>,
+    /// An offset whose object is missing or corrupt.
+    unreadable: RefCell<Option<(i64, TierError)>>,
+}
+
+impl std::fmt::Debug for TierService {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter
+            .debug_struct("TierService")
+            .finish_non_exhaustive()
+    }
+}
+
+fn log_id(partition: &Partition, series: u32) -> LogId {
+    LogId {
+        topic_id: partition.topic_id().0,
+        series,
+        partition: partition.index(),
+    }
+}
+
+impl TierService {
+    /// The service of a shard.
+    pub fn new(shard: &Shard) -> Rc<Self> {
+        let bytes = usize::try_from(shard.budgets().plan.tier_bytes).unwrap_or(usize::MAX);
+        // Without `[tier]` the cache only carries errors to readers.
+        let part = bytes.div_euclid(MEMORY_PARTS).max(1024);
+        Rc::new(Self {
+            clock: shard.clock(),
+            bucket: OnceCell::new(),
+            upload_bytes: part * UPLOAD_PARTS,
+            footers: Footers::new(part.min(FOOTERS_BYTES_MAX)),
+            cache: RefCell::new(ReadCache::new(part * CACHE_PARTS)),
+            download_wanted: Notify::default(),
+            led: RefCell::default(),
+            is_stale: Cell::new(true),
+            upload_signal: RefCell::default(),
+            site_changed: Notify::default(),
+            claim: RefCell::default(),
+            fenced: RefCell::default(),
+            store_error: RefCell::default(),
+            waiting_since: Cell::default(),
+            next_warning_at: Cell::default(),
+            counters: status::Counters::default(),
+        })
+    }
+
+    /// The bucket for background work, which waits for the link; `None` without `[tier]`.
+    pub fn store(&self, shard: &Rc<Shard>) -> Option<ShardStore> {
+        let is_configured = shard.config().tier.is_configured();
+        is_configured.then(|| ShardStore::background(shard))
+    }
+
+    fn handle_changed(&self) {
+        self.is_stale.set(true);
+        self.upload_signal.borrow().signal();
+    }
+
+    fn led(&self, log: LogId) -> Option<Rc<Led>> {
+        self.led.borrow().get(&log).cloned()
+    }
+
+    /// Logs a failure, unless one was logged recently.
+    fn warn(&self, what: &str, partition: Option<&Partition>, error: &TierError) {
+        let now = self.clock.now();
+        if now >= self.next_warning_at.get() {
+            self.next_warning_at.set(now + WARNING_INTERVAL);
+            let partition = partition.map(tracing::field::debug);
+            warn!(partition, %error, "tiered storage failed to {what}");
+        }
+    }
+
+    /// Raises the alarm if `error` says that the object with `offset` is lost.
+    fn handle_read_error(&self, log: LogId, offset: i64, error: &TierError) {
+        let Some(led) = self.led(log).filter(|_| error.is_data_loss()) else {
+            return;
+        };
+        if led
+            .unreadable
+            .replace(Some((offset, error.clone())))
+            .is_none()
+        {
+            error!(partition = ?led.partition, offset, %error, "tiered records cannot be read");
+        }
+    }
+}
+
+impl Service for TierService {
+    fn start(&self, shard: &Rc<Shard>) {
+        drop(monoio::spawn(uploads::run(Rc::clone(shard))));
+        for _ in 0..DOWNLOADS {
+            drop(monoio::spawn(downloads::run(Rc::clone(shard))));
+        }
+        if shard.id() == 0 && shard.config().tier.is_configured() {
+            drop(monoio::spawn(site::run(Rc::clone(shard))));
+        }
+        status::register(shard);
+    }
+
+    fn handle_leadership_gained(
+        &self,
+        _shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        _leadership: Leadership,
+    ) -> Option<Loading> {
+        if partition.tier_state().is_some() {
+            self.handle_changed();
+        }
+        None
+    }
+
+    fn handle_leadership_lost(&self, _shard: &Rc<Shard>, _partition: &Partition) {
+        if !self.led.borrow().is_empty() {
+            self.handle_changed();
+        }
+    }
+
+    fn handle_catalog_changed(&self) {
+        self.handle_changed();
+        self.site_changed.notify();
+    }
+
+    fn remote_log(&self) -> Option<&dyn RemoteLog> {
+        Some(self)
+    }
+}
+
+impl RemoteLog for TierService {
+    fn read(
+        &self,
+        partition: &Partition,
+        state: &State,
+        offsets: Range<i64>,
+        limits: (usize, bool),
+    ) -> Result<Option<Batches>, TierError> {
+        let (log, offset) = (log_id(partition, state.series), offsets.start);
+        let mut cache = self.cache.borrow_mut();
+        let read = cache.read(self.clock.now(), log, offsets, limits);
+        match &read {
+            Ok(Some(_)) => {
+                let end = state.end_offset().min(partition.log().log_start_offset());
+                cache.read_ahead((log, offset), end);
+                if let Some(led) = self.led(log) {
+                    led.unreadable.borrow_mut().take_if(|(at, _)| *at == offset);
+                }
+            }
+            Ok(None) => {}
+            Err(error) => self.handle_read_error(log, offset, error),
+        }
+        if cache.has_waiting() {
+            self.download_wanted.notify();
+        }
+        read
+    }
+
+    fn search(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        state: State,
+        search: TimeSearch,
+    ) -> Searching {
+        Box::pin(downloads::search(
+            Rc::clone(shard),
+            Rc::clone(partition),
+            state,
+            search,
+        ))
+    }
+
+    fn uploaded_end(&self, partition: &Partition, state: &State) -> i64 {
+        let led = self.led(log_id(partition, state.series));
+        led.map_or(0, |led| led.uploaded_end.get())
+            .max(state.end_offset())
+    }
+
+    fn may_have(&self, partition: &Partition, state: &State, offset: i64) -> bool {
+        // An earlier leader may have evicted for full followers, and died before its commit.
+        let led = self.led(log_id(partition, state.series));
+        let is_unknown = led.is_none_or(|led| !led.has_adopted.get());
+        is_unknown && partition.replica().has_peers()
+            || offset < self.uploaded_end(partition, state)
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.fenced.borrow().is_some()
+    }
+
+    fn is_uploading(&self, partition: &Partition) -> bool {
+        let (tiering, now) = (partition.config().tiering, self.clock.now());
+        let led = self.led(log_id(partition, tiering.series));
+        // It is asked when space is short.
+        self.upload_signal.borrow().signal();
+        !tiering.is_copy_disabled
+            && !self.is_fenced()
+            && led.is_none_or(|led| led.error.borrow().is_none())
+            && self.store_error.borrow().is_none()
+            && self
+                .waiting_since
+                .get()
+                .is_none_or(|since| now < since + LINK_PATIENCE)
+    }
+}

@@ -25,7 +25,7 @@ use crate::topic_config::ConfigMap;
 
 /// A command starts with the protocol version that introduced it, so that an older release can
 /// tell it from corruption.
-const COMMAND_VERSIONS: RangeInclusive<u8> = 1..=2;
+const COMMAND_VERSIONS: RangeInclusive<u8> = 1..=3;
 const MAGIC: [u8; 4] = *b"SLCT";
 const SNAPSHOT_VERSION: u16 = 1;
 /// A snapshot in which [`Additions`] follow the content.

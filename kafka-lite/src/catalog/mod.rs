@@ -21,6 +21,7 @@ mod roles;
 mod shelf;
 mod snapshot;
 pub mod state;
+mod tiers;
 mod topic_name;
 
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub use plan::{CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
 pub use roles::NodeRole;
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
+pub use tiers::{TIER_CLAIM_KEY, TIER_DELETED_SPACE, TIER_SPACE, TIER_VERSION};
 pub use topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
     OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key,

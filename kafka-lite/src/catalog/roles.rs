@@ -58,6 +58,9 @@ impl Command {
     /// Returns the oldest protocol version whose nodes can apply the command.
     #[must_use]
     pub fn protocol_version(&self) -> u16 {
+        if self.enables_tiering() {
+            return super::TIER_VERSION;
+        }
         let is_of_first_version = matches!(
             self,
             Self::RegisterNode(_)

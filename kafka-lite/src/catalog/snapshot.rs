@@ -360,6 +360,15 @@ impl CatalogSnapshot {
         if topic.is_internal() {
             return TopicConfig::resolve_internal(&topic.configs, &layers);
         }
-        TopicConfig::resolve(&topic.configs, &layers)
+        let mut config = TopicConfig::resolve(&topic.configs, &layers);
+        config.tiering.series = self.tier_series(&topic.topic_id);
+        if config.tiering.is_enabled() && config.cleanup_policy.is_compact {
+            // The broker's default has changed since; objects cannot be compacted.
+            (
+                config.cleanup_policy.is_compact,
+                config.cleanup_policy.is_delete,
+            ) = (false, true);
+        }
+        config
     }
 }

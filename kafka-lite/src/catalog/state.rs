@@ -229,6 +229,14 @@ impl Catalog {
                 Ok(Applied::EntryChanged)
             }
         };
+        if let Ok(
+            Applied::TopicCreated(topic)
+            | Applied::TopicConfigsAltered(topic)
+            | Applied::TopicDeleted(topic),
+        ) = &applied
+        {
+            self.change().follow_tiering(&topic.topic_id);
+        }
         applied.unwrap_or_else(Applied::Rejected)
     }
 

@@ -156,7 +156,9 @@ pub fn alter_topic_configs(
     })?;
     // Clients clean up after older versions; a name that nobody knows is gone already.
     edits.retain(|edit| current.contains_key(&edit.name) || topic_config(&edit.name).is_some());
-    check_topic_conflicts(&edited(current, &edits), layers)?;
+    let edited = edited(current, &edits);
+    check_topic_conflicts(&edited, layers)?;
+    super::tiering::check_tiering(current, &edited, layers)?;
     Ok(edits)
 }
 

@@ -17,6 +17,7 @@ mod broker_table;
 mod definition;
 mod layers;
 mod resolved;
+mod tiering;
 mod topic_table;
 
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use broker_table::{BROKER_CONFIGS, broker_config};
 pub use definition::{ConfigDefinition, ConfigKind, ConfigRule, Synonym, SynonymUnit};
 pub use layers::{ConfigLayers, ConfigSource, ConfigSynonym, DescribedConfig};
 pub use resolved::{CleanupPolicy, TopicConfig};
+pub use tiering::{TIER_SYSTEM_CONFIG, Tiering, is_tiered};
 pub use topic_table::{TOPIC_CONFIGS, topic_config};
 
 /// Config values by name; only what differs from the layer below.

@@ -8,6 +8,7 @@
 use super::ConfigMap;
 use super::definition::{is_true, words_of};
 use super::layers::ConfigLayers;
+use super::tiering::Tiering;
 use super::topic_table::topic_config;
 use crate::limits::INTERNAL_BATCH_BYTES_MAX;
 use crate::record_batch::{Compression, TargetCompression, TimestampType};
@@ -66,6 +67,8 @@ pub struct TopicConfig {
     pub segment_jitter_ms: i64,
     /// `segment.ms`.
     pub segment_ms: i64,
+    /// `remote.*` and `local.retention.*`.
+    pub tiering: Tiering,
 }
 
 impl TopicConfig {
@@ -129,6 +132,7 @@ impl TopicConfig {
             segment_index_bytes: size("segment.index.bytes"),
             segment_jitter_ms: long("segment.jitter.ms"),
             segment_ms: long("segment.ms"),
+            tiering: Tiering::resolve(text),
         }
     }
 

@@ -61,7 +61,6 @@ const fn at_least(min: i64) -> ConfigRule {
 }
 
 const FOREVER: &str = "9223372036854775807";
-const NO_TIERS: &str = "records are kept on local storage, there is no remote tier";
 /// The values of `compression.type`.
 pub(super) const COMPRESSION_TYPES: &[&str] =
     &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
@@ -111,10 +110,12 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         &[], "Accepted for compatibility; replication is not throttled by replica."),
     row("local.retention.bytes", ConfigKind::Long, "-2", at_least(-2),
         &[same("log.local.retention.bytes")],
-        "Accepted for compatibility; without a remote tier only retention.bytes applies."),
+        "Local size of a tiered partition above which uploaded segments are deleted; -2 is \
+         retention.bytes."),
     row("local.retention.ms", ConfigKind::Long, "-2", at_least(-2),
         &[same("log.local.retention.ms")],
-        "Accepted for compatibility; without a remote tier only retention.ms applies."),
+        "Age above which uploaded segments of a tiered topic are deleted locally; -2 is \
+         retention.ms."),
     row("max.compaction.lag.ms", ConfigKind::Long, FOREVER, at_least(1),
         &[same("log.cleaner.max.compaction.lag.ms")],
         "Longest time that a record remains uncompacted."),
@@ -144,14 +145,14 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         &[same("log.preallocate")],
         "Accepted for compatibility; segment files are always preallocated in steps."),
     row("remote.log.copy.disable", ConfigKind::Boolean, "false",
-        ConfigRule::Only { value: "false", reason: NO_TIERS }, &[],
-        "Remote tier: not supported."),
+        ConfigRule::Any, &[],
+        "Stops uploads; what is in the bucket stays readable."),
     row("remote.log.delete.on.disable", ConfigKind::Boolean, "false",
-        ConfigRule::Only { value: "false", reason: NO_TIERS }, &[],
-        "Remote tier: not supported."),
+        ConfigRule::Any, &[],
+        "Must be true to turn remote.storage.enable off, which deletes the topic's objects."),
     row("remote.storage.enable", ConfigKind::Boolean, "false",
-        ConfigRule::Only { value: "false", reason: NO_TIERS }, &[],
-        "Remote tier: not supported."),
+        ConfigRule::Any, &[],
+        "Keeps the topic's history in the bucket of [tier]."),
     row("retention.bytes", ConfigKind::Long, "-1", at_least(-1),
         &[same("log.retention.bytes")],
         "Partition size above which old segments are deleted; -1 is no limit."),

@@ -24,7 +24,7 @@ pub use host::{
 pub use message::{GroupFrame, GroupHeader};
 pub use replica::{
     Admission, CommittedMarker, CompactionPermit, Conditions, CopyProgress, DeleteError,
-    GrantTicket, MarkerAppend, OpenError, Replica, SuspectStatus, voters_version,
+    GrantTicket, MarkerAppend, OpenError, Replica, SuspectStatus, tiered_note, voters_version,
 };
 pub use state::{
     AppendCallback, GroupCoordinator, GroupHost, OnCorruption, StateError, StateLog, StateRecord,

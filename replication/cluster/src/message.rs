@@ -125,12 +125,14 @@ pub struct CopyId {
 
 /// Content of a side entry of the kind `Note`. The first byte, the variant, is the tag by which the
 /// log keeps the latest note of each kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Note {
     /// Records below this offset are deleted.
     LogStart(i64),
     /// Batches that carry a lower fence are refused from here on.
     Fence(u64),
+    /// Which records are in a bucket. From protocol version 3 on.
+    Tiered(Vec<u8>),
 }
 
 /// Content of a side entry of the kind `VoterSet`.

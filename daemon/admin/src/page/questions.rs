@@ -179,7 +179,7 @@ impl Question for Extents {
         of_all_shards(shard, &self, |question, there| {
             question.of_shard(there, |one| {
                 Some(Extent {
-                    start: one.log().log_start_offset(),
+                    start: one.first_offset(),
                     end: one.high_watermark(),
                     bytes: one.log().stored_bytes(),
                     newest_ms: one.last_append_ms(),

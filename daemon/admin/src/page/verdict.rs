@@ -140,6 +140,7 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> Facts {
     let config = &admin.process.config;
     let mut of_node = watch::findings(config, &samples, disk.as_ref());
     of_node.extend(clock());
+    of_node.extend(tier(admin).await);
     let conditions = json!({
         "node": of_node,
         "site": watch::of_caps(&site.mirrors, wall_clock_ms()),
@@ -203,4 +204,12 @@ fn clock() -> Option<Finding> {
     let advice = "enable NTP (`timedatectl set-ntp true`) or fit a real-time clock";
     (wall_clock_ms() < WALL_CLOCK_PLAUSIBLE_MS)
         .then(|| Finding::warning("clock", "the clock is not set".to_owned(), advice))
+}
+
+async fn tier(admin: &Admin) -> Vec<Finding> {
+    let status =
+        (admin.control).ask_async(0, |shard| async move { tier_service::status(&shard).await });
+    let warnings = status.await.map(|status| status.warnings());
+    let finding = |(detail, advice)| Finding::warning("tier", detail, advice);
+    warnings.into_iter().flatten().map(finding).collect()
 }

@@ -13,6 +13,7 @@ mod mqtt;
 mod network;
 mod process;
 mod storage;
+mod tier;
 mod values;
 
 pub(crate) use self::values::reachable;
@@ -89,6 +90,7 @@ pub fn areas() -> impl Iterator<Item = (&'static str, &'static [Key])> {
         ("MQTT", mqtt::KEYS),
         ("HTTP", http::KEYS),
         ("Storage", storage::KEYS),
+        ("Tiered storage", tier::KEYS),
         ("Topics and consumer groups", broker::KEYS),
         ("Process and logging", process::KEYS),
     ];

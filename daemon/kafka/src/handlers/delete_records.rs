@@ -62,7 +62,7 @@ async fn delete(partition: Rc<Partition>, offset: i64) -> Result<i64, ErrorCode>
     }
     let start = new_start(offset, partition.high_watermark())?;
     partition.delete_records(start).await?;
-    Ok(partition.log().log_start_offset())
+    Ok(partition.first_offset())
 }
 
 /// Where the log shall start: never above what is committed.

@@ -18,6 +18,7 @@ use kafka_lite::api::list_offsets::{
 use kafka_lite::error_code::ErrorCode;
 use node::partition::{Isolation, Partition};
 use node::shard::Shard;
+use node::shard::service::TimeSearch;
 use storage::ReadError;
 
 use super::fan_out::{ByTopic, Question, ask_partitions, ask_replicas, find};
@@ -36,7 +37,9 @@ enum Wanted {
     Earliest,
     /// The record with the largest timestamp.
     MaxTimestamp,
-    /// Where tiered data ends: there is none.
+    /// The first offset on the leader's disk.
+    EarliestLocal,
+    /// The last offset in the bucket.
     LatestTiered,
 }
 
@@ -144,9 +147,8 @@ impl Wanted {
         match timestamp {
             0.. => Some(Self::At(timestamp)),
             -1 => Some(Self::Latest),
-            // -4 is the earliest offset on local disks: everything is there.
             -2 => Some(Self::Earliest),
-            -4 if version >= 8 => Some(Self::Earliest),
+            -4 if version >= 8 => Some(Self::EarliestLocal),
             -3 if version >= 7 => Some(Self::MaxTimestamp),
             -5 if version >= 9 => Some(Self::LatestTiered),
             _ => None,
@@ -156,39 +158,72 @@ impl Wanted {
 
 async fn look(partition: Rc<Partition>, search: Search) -> Result<Found, ErrorCode> {
     partition.check_leader_epoch(search.current_leader_epoch)?;
-    let log = partition.log();
     let end_offset = partition.readable_end(search.isolation);
-    let found = match search.wanted {
+    let at = |offset| Found {
+        offset: Some(offset),
+        timestamp: None,
+        leader_epoch: epoch_at(&partition, offset),
+    };
+    let (first_offset, local_start) =
+        (partition.first_offset(), partition.log().log_start_offset());
+    let by_time = match search.wanted {
         Wanted::Latest => {
             let leader_epoch = Some(partition.leader_epoch());
             return Ok(Found {
-                offset: Some(end_offset),
-                timestamp: None,
                 leader_epoch,
+                ..at(end_offset)
             });
         }
-        Wanted::Earliest => {
-            let offset = log.log_start_offset();
-            let leader_epoch = epoch_at(&partition, offset);
-            return Ok(Found {
-                offset: Some(offset),
-                timestamp: None,
-                leader_epoch,
-            });
+        Wanted::Earliest => return Ok(at(first_offset)),
+        Wanted::EarliestLocal => return Ok(at(local_start.max(first_offset))),
+        Wanted::LatestTiered => {
+            return Ok(partition.last_tiered_offset().map(at).unwrap_or_default());
         }
-        Wanted::LatestTiered => return Ok(Found::default()),
-        Wanted::At(timestamp) => log.offset_for_timestamp(timestamp, end_offset).await,
-        Wanted::MaxTimestamp => log.offset_of_max_timestamp(end_offset).await,
+        Wanted::At(timestamp) => TimeSearch::At(timestamp),
+        Wanted::MaxTimestamp => TimeSearch::Max,
     };
-    let found = found.map_err(|error| match partition.replica().awaits_repair() {
+    loop {
+        let local_start = partition.log().log_start_offset();
+        let found = search_both_tiers(&partition, by_time, end_offset).await;
+        // What is evicted between the two searches is seen by neither.
+        if partition.tier_state().is_none() || partition.log().log_start_offset() == local_start {
+            return found;
+        }
+    }
+}
+
+async fn search_both_tiers(
+    partition: &Rc<Partition>,
+    search: TimeSearch,
+    end_offset: i64,
+) -> Result<Found, ErrorCode> {
+    let remote = partition.search_remote(search).await;
+    let remote = remote.map_err(|error| match error.is_data_loss() {
+        true => ErrorCode::KafkaStorageError,
+        false => ErrorCode::LeaderNotAvailable,
+    })?;
+    let log = partition.log();
+    let local = match search {
+        TimeSearch::At(_) if remote.is_some() => Ok(None),
+        TimeSearch::At(timestamp) => log.offset_for_timestamp(timestamp, end_offset).await,
+        TimeSearch::Max => log.offset_of_max_timestamp(end_offset).await,
+    };
+    let local = local.map_err(|error| match partition.replica().awaits_repair() {
         true => ErrorCode::NotLeaderOrFollower,
         false => error_code(&error),
     })?;
-    Ok(found.map_or_else(Found::default, |found| Found {
-        offset: Some(found.offset),
-        timestamp: Some(found.timestamp),
-        leader_epoch: epoch_at(&partition, found.offset),
-    }))
+    let local = local
+        .filter(|local| remote.is_none_or(|(remote, _)| local.timestamp > remote.timestamp))
+        .map(|local| (local, epoch_at(partition, local.offset)));
+    let found = local.or_else(|| remote.map(|(remote, epoch)| (remote, Some(epoch))));
+    Ok(
+        found.map_or_else(Found::default, |(found, leader_epoch)| Found {
+            // Retention may have passed it meanwhile.
+            offset: Some(found.offset.max(partition.first_offset())),
+            timestamp: Some(found.timestamp),
+            leader_epoch,
+        }),
+    )
 }
 
 /// Leader epoch of the record at `offset`.
@@ -235,7 +270,7 @@ mod tests {
             (-1, 1, Wanted::Latest),
             (-2, 1, Wanted::Earliest),
             (-3, 7, Wanted::MaxTimestamp),
-            (-4, 8, Wanted::Earliest),
+            (-4, 8, Wanted::EarliestLocal),
             (-5, 9, Wanted::LatestTiered),
         ] {
             for version in 1..=10 {

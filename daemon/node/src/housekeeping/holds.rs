@@ -2,7 +2,7 @@
 
 use storage::room::Unmirrored;
 
-use crate::partition::Partition;
+use crate::partition::{Partition, remote_log};
 use crate::shard::Shard;
 use crate::shard::service::{RetentionHold, Service};
 
@@ -17,8 +17,24 @@ pub(crate) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
         .min()
 }
 
-/// First offset that retention by time or size must keep.
-pub(super) fn keep_from(shard: &Shard, partition: &Partition) -> Option<i64> {
+/// First offset whose removal from the disk would be a loss. Mirrors read evicted records from the
+/// bucket, so they hold none that is uploaded.
+pub(crate) fn local_hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
+    let Some(state) = partition.tier_state() else {
+        return hold_from(shard, partition);
+    };
+    let is_fenced = remote_log(shard).is_some_and(|remote| remote.is_fenced());
+    let uploaded = if is_fenced {
+        state.log_start
+    } else {
+        state.end_offset()
+    };
+    let held = holds(shard).filter_map(|hold| hold.local_hold_from(shard, partition));
+    held.chain([uploaded]).min()
+}
+
+/// First offset that retention by time or size must keep, in one tier or the other.
+pub fn keep_from(shard: &Shard, partition: &Partition) -> Option<i64> {
     holds(shard)
         .filter_map(|hold| hold.keep_from(shard, partition))
         .min()
@@ -26,6 +42,13 @@ pub(super) fn keep_from(shard: &Shard, partition: &Partition) -> Option<i64> {
 
 /// Whether held records may be deleted when nothing else frees disk space.
 pub(super) fn when_full(shard: &Shard, partition: &Partition) -> Unmirrored {
+    let waits_for_upload = || {
+        let is_uploading = remote_log(shard).is_some_and(|remote| remote.is_uploading(partition));
+        is_uploading || !shard.config().tier.drops_oldest
+    };
+    if partition.tier_state().is_some() && waits_for_upload() {
+        return Unmirrored::Stays;
+    }
     let mut lowest = u8::MAX;
     for hold in holds(shard) {
         match hold.when_full(shard, partition) {

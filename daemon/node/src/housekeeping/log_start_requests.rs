@@ -50,9 +50,9 @@ pub(super) async fn run(shard: Rc<Shard>) {
             let Some(partition) = partitions.get(Uuid(key.topic_id), key.partition) else {
                 continue;
             };
-            let before = partition.log().log_start_offset();
+            let before = partition.first_offset();
             let result = grant(&shard, &partition, offset).await;
-            let records = partition.log().log_start_offset().abs_diff(before);
+            let records = partition.first_offset().abs_diff(before);
             if records > 0 {
                 STORAGE_BYTES_MAX.count();
                 unlogged_records += records;
@@ -80,7 +80,7 @@ async fn grant(shard: &Shard, partition: &Partition, offset: i64) -> Result<(), 
     if !may_delete || !partition.is_ready() || !is_sound(partition) {
         return Ok(());
     }
-    let offset = offset.min(holds::hold_from(shard, partition).unwrap_or(i64::MAX));
+    let offset = offset.min(holds::local_hold_from(shard, partition).unwrap_or(i64::MAX));
     partition.set_log_start_offset(offset).await?;
     shard.state().engine().handle_space_freed();
     Ok(())

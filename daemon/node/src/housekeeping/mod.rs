@@ -20,7 +20,9 @@ mod retention;
 mod room;
 mod scrub;
 
+pub use holds::keep_from;
 pub(crate) use log_start_requests::handle_log_start_request;
+pub use retention::check_interval;
 pub(crate) use room::RoomOrders;
 pub use scrub::examine;
 pub(crate) use scrub::look_at_known_damage;
@@ -89,7 +91,7 @@ impl Bounds {
         Self {
             log_start_offset: partition.log().log_start_offset(),
             high_watermark: partition.high_watermark(),
-            hold_from: holds::hold_from(shard, partition),
+            hold_from: holds::local_hold_from(shard, partition),
         }
     }
 

@@ -24,7 +24,7 @@ use storage::retention::{
 };
 use storage::segment::{ClosedSegment, FileKind, file_path};
 use storage::{ChangeError, DiskError, LogKey, SegmentFacts, join_parts};
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::holds;
 use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts, wall_clock};
@@ -65,7 +65,8 @@ pub(super) async fn run(shard: Rc<Shard>) {
     }
 }
 
-fn check_interval(shard: &Shard) -> Duration {
+/// `log.retention.check.interval.ms`
+pub fn check_interval(shard: &Shard) -> Duration {
     let catalog = Catalog::new();
     let layers = catalog
         .view()
@@ -184,6 +185,10 @@ impl Keeper {
         if is_full_round && !is_follower(partition) {
             self.remove_expired(partition).await?;
         }
+        let is_disk_full = self.shard.state().engine().full_since().is_some();
+        if (is_full_round || is_disk_full) && !is_follower(partition) {
+            self.evict(partition, is_disk_full).await?;
+        }
         Ok(())
     }
 
@@ -294,6 +299,50 @@ impl Keeper {
                 break;
             }
             partition.log().roll().await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the uploaded segments of a tiered partition that exceed its local retention. On a
+    /// full disk, a quarter of its local bytes do.
+    async fn evict(&self, partition: &Partition, is_disk_full: bool) -> Result<(), ChangeError> {
+        let Some(state) = partition.tier_state() else {
+            return Ok(());
+        };
+        let (log, tiering) = (partition.log(), partition.config().tiering);
+        let when_full = is_disk_full.then(|| log.size_bytes() - (log.size_bytes() >> 2));
+        let rules = RetentionRules {
+            delete: true,
+            retention_ms: tiering.local_retention_ms,
+            retention_bytes: tiering
+                .local_retention_bytes
+                .into_iter()
+                .chain(when_full)
+                .min(),
+        };
+        let segments = self.dated_segments(partition, &rules, None).await;
+        let mut facts = log_facts(Bounds::of(&self.shard, partition), &segments);
+        let clock = wall_clock(&self.shard);
+        let mut start = plan_retention(&facts, &rules, clock).log_start_offset;
+        let oldest_end = segments.closed.first().map(|oldest| oldest.next_offset);
+        if let Some(end) = oldest_end.filter(|end| is_disk_full && Some(*end) <= facts.hold_from) {
+            start = start.max(end);
+        }
+        start = start.max(state.log_start);
+        if start > facts.log_start_offset {
+            partition.set_log_start_offset(start).await?;
+            self.shard.state().engine().handle_space_freed();
+            debug!(
+                ?partition,
+                local_start_offset = start,
+                "evicted uploaded records"
+            );
+        }
+        // Closing a segment is what makes the uploader commit it.
+        facts.hold_from = None;
+        let is_last = is_disk_full && segments.closed.is_empty() && facts.active_size_bytes > 0;
+        if plan_retention(&facts, &rules, clock).roll_active || is_last && state.has_records() {
+            log.roll().await?;
         }
         Ok(())
     }

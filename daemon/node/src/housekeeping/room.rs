@@ -119,6 +119,7 @@ struct Candidate {
     segments: SegmentFacts,
     bounds: Bounds,
     delete: bool,
+    is_tiered: bool,
     unmirrored: Unmirrored,
 }
 
@@ -229,6 +230,7 @@ impl RoomMaker {
             facts: log_facts(one.bounds, &one.segments),
             delete: one.delete && !failed.contains(&(one.shard, one.slot)),
             unmirrored: one.unmirrored,
+            is_tiered: one.is_tiered,
         });
         let logs: Vec<BudgetLog<'_>> = logs.collect();
         let plan = plan_room(&logs, used_bytes, limit_bytes, wanted)?;
@@ -335,6 +337,7 @@ fn candidates(shard: &Rc<Shard>) -> Vec<Candidate> {
         delete: partition.config().cleanup_policy.is_delete
             && !is_kept_whole(partition)
             && is_sound(partition),
+        is_tiered: partition.tier_state().is_some(),
         unmirrored: holds::when_full(shard, partition),
     };
     partitions.iter().map(candidate).collect()
@@ -381,7 +384,9 @@ async fn remove(
 ) -> Result<(), ChangeError> {
     if let Some(start) = removal.log_start_offset {
         let hold_from = holds::hold_from(shard, partition);
-        let before = partition.log().log_start_offset();
+        // What is in the bucket is not lost.
+        let uploaded = partition.tier_state().map_or(0, |state| state.end_offset());
+        let before = partition.log().log_start_offset().max(uploaded);
         let unmirrored = start.saturating_sub(hold_from.unwrap_or(start).max(before));
         let count = |offsets: i64| u64::try_from(offsets).unwrap_or(0);
         gone.records += count(start - before);

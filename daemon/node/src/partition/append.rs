@@ -133,7 +133,7 @@ impl Partition {
             appended: AppendedBatch {
                 base_offset: self.log().log_end_offset(),
                 log_append_time_ms: None,
-                log_start_offset: self.log().log_start_offset(),
+                log_start_offset: self.first_offset(),
             },
             observer: Rc::new(Callback(Cell::new(Some(then)))),
             place: 0,
@@ -212,7 +212,7 @@ impl Partition {
                 let appended = AppendedBatch {
                     base_offset,
                     log_append_time_ms: log_append_time,
-                    log_start_offset: self.log().log_start_offset(),
+                    log_start_offset: self.first_offset(),
                 };
                 Ok(Checked::Duplicate(appended, last_index))
             }
@@ -305,7 +305,7 @@ impl Partition {
                 let appended = AppendedBatch {
                     base_offset: entry.base_offset,
                     log_append_time_ms: append_time,
-                    log_start_offset: self.log().log_start_offset(),
+                    log_start_offset: self.first_offset(),
                 };
                 self.answer_when_committed(entry.last_index, appended, append);
             }

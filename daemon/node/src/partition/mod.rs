@@ -13,6 +13,7 @@ mod queue;
 mod read;
 mod remote_waits;
 pub mod set;
+mod tiered;
 mod transactions;
 
 use std::cell::{Cell, RefCell};
@@ -38,6 +39,8 @@ pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal, S
 use self::queue::WaitingAppend;
 pub use self::read::Isolation;
 pub use self::remote_waits::RemoteWaits;
+pub use self::tiered::RemoteRead;
+pub(crate) use self::tiered::remote_log;
 use crate::repair;
 use crate::shard::Shard;
 
@@ -213,8 +216,13 @@ impl Partition {
     /// # Errors
     /// A retriable code; the records may still be deleted.
     pub async fn delete_records(&self, offset: i64) -> Result<(), ErrorCode> {
-        let deleted = self.replica.delete_records(offset).await;
-        deleted.map_err(|error| match error {
+        let deleted = async {
+            self.delete_remote_records(offset).await?;
+            self.replica.delete_records(offset).await?;
+            // Tiering may have been turned on meanwhile.
+            Ok(self.delete_remote_records(offset).await?)
+        };
+        deleted.await.map_err(|error| match error {
             DeleteError::Refused(refusal) => AppendFault::of_refusal(&refusal).error,
             DeleteError::Log(error) => {
                 tracing::warn!(partition = ?self, start = offset, %error, "failed to delete records");
@@ -223,7 +231,8 @@ impl Partition {
         })
     }
 
-    fn wake_readers(&self) {
+    /// Signals all who [watch](Self::watch) it.
+    pub fn wake_readers(&self) {
         let readers = std::mem::take(&mut *self.readers.borrow_mut());
         for reader in readers.iter().filter_map(Weak::upgrade) {
             reader.signal();

@@ -30,6 +30,7 @@ impl Partition {
 
     /// Reads the readable batches that hold `offsets`, about `bytes_max` of them and at least one.
     /// Each piece holds whole batches; the first and the last may reach beyond the range.
+    /// Below the local start of a tiered partition, it waits for the bucket.
     ///
     /// # Errors
     /// Those of [`storage::PartitionLog::read`].
@@ -39,12 +40,16 @@ impl Partition {
         isolation: Isolation,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
+        if self.is_remote(offsets.start) {
+            let read = Box::pin(self.read_both_tiers(offsets, isolation, bytes_max));
+            return Ok(read.await?.0);
+        }
         let read = self.read_parts(offsets, isolation, bytes_max, true).await?;
         Ok(join_parts(read.pieces))
     }
 
-    /// As [`Self::read`], without copying: a batch may come in two pieces. One that is larger than
-    /// `bytes_max` is read only with `at_least_one`.
+    /// As [`Self::read`], locally and without copying: a batch may come in two pieces. One that is
+    /// larger than `bytes_max` is read only with `at_least_one`.
     ///
     /// # Errors
     /// Those of [`storage::PartitionLog::read`].

@@ -100,6 +100,11 @@ impl Partition {
         offsets: Range<i64>,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
+        if self.is_remote(offsets.start) {
+            let read = self.read_both_tiers(offsets, Isolation::ReadCommitted, bytes_max);
+            let (pieces, aborted) = Box::pin(read).await?;
+            return Ok(without_aborted(pieces, &aborted));
+        }
         let pieces = (self.read(offsets, Isolation::ReadCommitted, bytes_max)).await?;
         let aborted = self.aborted_in(&pieces).await?;
         Ok(without_aborted(pieces, &aborted))

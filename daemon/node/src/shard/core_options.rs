@@ -23,6 +23,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         disk_bytes: process.disk_bytes,
         open_files: process.open_files,
         connections_max: process.connections_max,
+        has_tier: process.config.tier.is_configured(),
         has_mirrors: !process.config.mirrors.is_empty(),
         has_peers: shard.is_clustered(),
     });

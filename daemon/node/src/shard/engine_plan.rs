@@ -56,15 +56,16 @@ pub struct EngineFacts {
     pub has_mirrors: bool,
     /// Whether links to other nodes have a part of the memory.
     pub has_peers: bool,
+    /// Whether tiered storage has a part of the memory.
+    pub has_tier: bool,
 }
 
 /// The engine's sizes; intervals and the like are left as they are by default.
 pub fn engine_sizes(facts: &EngineFacts) -> Options {
-    let plan = ShardPlan::split(
+    let plan = ShardPlan::with_parts(
         facts.memory_bytes,
         facts.shards,
-        facts.has_mirrors,
-        facts.has_peers,
+        (facts.has_mirrors, facts.has_peers, facts.has_tier),
     );
     let id = u32::from(facts.shard);
     let base = if facts.memory_bytes <= SMALL_MEMORY_BYTES {
@@ -142,6 +143,7 @@ mod tests {
         open_files: 1024,
         connections_max: 501,
         has_mirrors: true,
+        has_tier: false,
         has_peers: false,
     };
 

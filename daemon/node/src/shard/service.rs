@@ -9,10 +9,14 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
+use kafka_lite::record_batch::TimestampedOffset;
 use storage::room::Unmirrored;
+use tier::extent::Batches;
+use tier::{State, TierError};
 
 use super::Shard;
 use crate::ingest::Incoming;
@@ -114,6 +118,78 @@ pub trait Service: 'static {
     fn retention_hold(&self) -> Option<&dyn RetentionHold> {
         None
     }
+
+    /// The bucket, if this service provides it.
+    fn remote_log(&self) -> Option<&dyn RemoteLog> {
+        None
+    }
+
+    /// The link of the mirror of this name, if this service runs it.
+    fn shared_link(&self, _mirror: &str) -> Option<Rc<dyn SharedLink>> {
+        None
+    }
+}
+
+/// A search by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeSearch {
+    /// For the first record with at least this timestamp.
+    At(i64),
+    /// For the record with the largest timestamp.
+    Max,
+}
+
+/// A record and its leader epoch, if one is found.
+pub type Searching =
+    Pin<Box<dyn Future<Output = Result<Option<(TimestampedOffset, i32)>, TierError>>>>;
+
+/// The remote tier of the partitions that a shard leads. `state` is the partition's.
+pub trait RemoteLog {
+    /// Downloaded batches, by a limit in bytes and whether the first batch may exceed it. `None`
+    /// starts a download, whose end signals the partition's watchers.
+    ///
+    /// # Errors
+    /// That of the last download.
+    fn read(
+        &self,
+        partition: &Partition,
+        state: &State,
+        offsets: Range<i64>,
+        limits: (usize, bool),
+    ) -> Result<Option<Batches>, TierError>;
+
+    /// Searches at least the records below the local start.
+    fn search(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        state: State,
+        search: TimeSearch,
+    ) -> Searching;
+
+    /// The offset below which records are uploaded, committed or not.
+    fn uploaded_end(&self, partition: &Partition, state: &State) -> i64;
+
+    /// Whether an object that `state` lacks may hold `offset`, so that readers must not skip it.
+    fn may_have(&self, partition: &Partition, state: &State, offset: i64) -> bool;
+
+    /// Whether another broker has claimed the site, so that its objects may disappear.
+    fn is_fenced(&self) -> bool;
+
+    /// Whether waiting for the partition's uploads will free space soon.
+    fn is_uploading(&self, partition: &Partition) -> bool;
+}
+
+/// The limits of a mirror's link, for other traffic on it.
+pub trait SharedLink {
+    /// Until when it may not be used, by the shard's clock.
+    fn closed_until(&self) -> Option<Duration>;
+
+    /// Whether the mirror has something to send.
+    fn is_busy(&self) -> bool;
+
+    /// Counts bytes towards its rate and its monthly cap.
+    fn charge(self: Rc<Self>, sent: u64, received: u64);
 }
 
 /// Keeps records from deletion until a service has processed them.
@@ -123,6 +199,11 @@ pub trait RetentionHold {
 
     /// First offset that retention by time or size must keep; at most [`Self::hold_from`].
     fn keep_from(&self, shard: &Shard, partition: &Partition) -> Option<i64>;
+
+    /// First offset that the service needs on the local disk, although a bucket has it.
+    fn local_hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
+        self.hold_from(shard, partition)
+    }
 
     /// Whether held records may be deleted when nothing else frees disk space.
     fn when_full(&self, shard: &Shard, partition: &Partition) -> Unmirrored;

@@ -1,8 +1,9 @@
-//! The HTTP client of the broker and its commands: one blocking request per connection.
+//! The HTTP client of the broker and its commands: blocking, by default one request per connection.
 //!
 //! Source            RFC 9112; RFC 7617 for Basic authentication.
 
 pub mod oauth;
+pub mod persistent;
 pub mod proxy;
 
 use std::io::{self, Read, Write};
@@ -106,8 +107,12 @@ impl Request<'_> {
     }
 
     fn encode(&self) -> Vec<u8> {
+        [self.head("close").as_bytes(), self.body].concat()
+    }
+
+    fn head(&self, connection: &str) -> String {
         let mut head = format!(
-            "{} {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: sluice\r\nConnection: close\r\n\
+            "{} {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: sluice\r\nConnection: {connection}\r\n\
              Content-Length: {}\r\n",
             self.method,
             self.path,
@@ -117,7 +122,7 @@ impl Request<'_> {
         for (name, value) in self.headers {
             head.extend([*name, ": ", *value, "\r\n"]);
         }
-        [head.as_bytes(), b"\r\n", self.body].concat()
+        head + "\r\n"
     }
 }
 
@@ -154,6 +159,7 @@ struct Head {
     size_bytes: usize,
     is_chunked: bool,
     content_length: Option<usize>,
+    date: Option<String>,
 }
 
 impl Head {
@@ -173,6 +179,7 @@ impl Head {
             status: response.code.unwrap_or(0),
             reason: response.reason.unwrap_or_default().to_owned(),
             size_bytes,
+            date: header("date").map(str::to_owned),
             is_chunked: header("transfer-encoding").is_some(),
             content_length: header("content-length").and_then(|text| text.trim().parse().ok()),
         }))

@@ -151,6 +151,14 @@ fn config_command(topic: &Arc<Topic>, edits: Vec<ConfigEdit>) -> Result<Command,
     let breaks = |edit: &ConfigEdit| {
         edit.name == "cleanup.policy" && edit.value.as_deref() != Some("compact")
     };
+    let tiers = |edit: &ConfigEdit| {
+        let value = edit.value.as_deref().unwrap_or_default();
+        edit.name == "remote.storage.enable" && value.trim().eq_ignore_ascii_case("true")
+    };
+    if topic.is_internal() && edits.iter().any(tiers) {
+        let message = format!("Topic '{}' is internal and cannot be tiered.", topic.name);
+        return Err(CatalogFault::new(ErrorCode::InvalidConfig, message));
+    }
     if &*topic.name == AUDIT_TOPIC && !edits.iter().all(keeps_audit_trail) {
         let message = format!(
             "Of topic '{AUDIT_TOPIC}' only retention.bytes can be changed, to at least {}.",

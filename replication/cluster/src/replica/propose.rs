@@ -234,7 +234,7 @@ impl<H: Host> Replica<H> {
                 .filter(|side| !planted!(FenceLostInFailover) || side.term == self.term());
             notes.find_map(|side| match postcard::from_bytes(&side.payload) {
                 Ok(Note::Fence(fence)) => Some((side.index, fence)),
-                Ok(Note::LogStart(_)) | Err(_) => None,
+                Ok(Note::LogStart(_) | Note::Tiered(_)) | Err(_) => None,
             })
         })
     }

@@ -7,7 +7,7 @@
 //! Each replica compacts by itself, but only up to the floor: the lowest index that every member
 //! which makes progress has. So appends never contain holes, and no follower misses a tombstone.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use replication::{LogIndex, planted};
@@ -29,6 +29,8 @@ pub(super) struct Trimming {
     pub(super) is_compacting: Cell<bool>,
     /// Copies that read this log or wait to; they exclude compaction.
     pub(super) copies: Cell<usize>,
+    /// The content of the newest committed tier note.
+    pub(super) tiered: RefCell<Option<Box<[u8]>>>,
 }
 
 impl Trimming {
@@ -231,6 +233,9 @@ impl<H: Host> Replica<H> {
     /// Follows the notes that were committed with `after + 1..=last`.
     pub(super) fn apply_notes(&self, after: u64, last: u64) {
         self.trimming.raise_start(self.noted_log_start(after, last));
+        if let Some((_, content)) = self.newest_tiered(after, last) {
+            self.trimming.tiered.replace(Some(content.into()));
+        }
     }
 
     /// The highest log start in the notes at `after + 1..=last`; 0 if there is none.
@@ -244,7 +249,7 @@ impl<H: Host> Replica<H> {
             notes
                 .filter_map(|note| match note {
                     Note::LogStart(offset) => Some(offset),
-                    Note::Fence(_) => None,
+                    Note::Fence(_) | Note::Tiered(_) => None,
                 })
                 .max()
                 .unwrap_or(0)
@@ -287,7 +292,8 @@ impl<H: Host> Replica<H> {
         });
     }
 
-    pub(super) fn durable_end(&self) -> i64 {
+    /// The offset below which records are committed and flushed here.
+    pub fn durable_end(&self) -> i64 {
         self.end_offset_of(self.durable_index())
     }
 

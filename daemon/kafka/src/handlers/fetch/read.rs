@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::producer::AbortedTransaction;
-use node::partition::{Isolation, Partition, ReadSignal};
+use node::partition::{Isolation, Partition, ReadSignal, RemoteRead};
 use node::shard::{Shard, ShardId};
 use storage::ReadError;
 use storage::disk::Clock;
@@ -135,7 +135,7 @@ async fn read_partition(
         high_watermark: partition.high_watermark(),
         last_stable_offset: partition.last_stable_offset(),
         aborted: Vec::new(),
-        log_start_offset: partition.log().log_start_offset(),
+        log_start_offset: partition.first_offset(),
         diverging: diverging(partition, order),
         pieces: Vec::new(),
         progress: Progress::CaughtUp,
@@ -161,17 +161,54 @@ async fn read_partition(
         max_bytes: left.min(order.max_bytes),
         at_least_one,
     };
-    match read_ahead::read(shard, partition, order, bounds).await {
-        Ok((found, progress)) => (read.pieces, read.progress) = (found.pieces, progress),
-        Err(error) => return failed(partition, &error),
-    }
-    if order.isolation == Isolation::ReadCommitted {
-        match partition.aborted_in(&read.pieces).await {
-            Ok(aborted) => read.aborted = aborted,
-            Err(error) => return failed(partition, &error),
+    let mut order = order.clone();
+    if partition.is_remote(order.offset) {
+        match read_remote(partition, &order, bounds, &mut read) {
+            Some(offset) if offset < end_offset => order.offset = offset,
+            Some(_) | None => return read,
         }
     }
-    read
+    let local = async {
+        let (found, progress) = read_ahead::read(shard, partition, &order, bounds).await?;
+        if order.isolation == Isolation::ReadCommitted {
+            read.aborted = partition.aborted_in(&found.pieces).await?;
+        }
+        (read.pieces, read.progress) = (found.pieces, progress);
+        Ok(())
+    };
+    match local.await {
+        // If it was evicted during the read, the next fetch gets it from the bucket.
+        Err(error) if !partition.is_remote(order.offset) => failed(partition, &error),
+        Ok(()) | Err(_) => read,
+    }
+}
+
+/// Fills `read` from the bucket without waiting, or returns the offset of the next local record.
+fn read_remote(
+    partition: &Partition,
+    order: &ReadOrder,
+    bounds: ReadBounds,
+    read: &mut PartitionRead,
+) -> Option<i64> {
+    let offsets = order.offset..bounds.end_offset;
+    match partition.try_read_remote(offsets, bounds.max_bytes, bounds.at_least_one) {
+        Ok(RemoteRead::Local(offset)) => return Some(offset),
+        Ok(RemoteRead::Found {
+            batches, aborted, ..
+        }) => {
+            read.pieces = vec![batches];
+            if order.isolation == Isolation::ReadCommitted {
+                read.aborted = aborted;
+            }
+        }
+        Ok(RemoteRead::TooLarge) => read.progress = Progress::PassedOver(order.offset),
+        Err(error) if error.is_data_loss() => {
+            *read = PartitionRead::error(ErrorCode::KafkaStorageError);
+        }
+        // On any error code a consumer might reset its position and skip the history.
+        Ok(RemoteRead::Pending) | Err(_) => {}
+    }
+    None
 }
 
 fn failed(partition: &Partition, error: &ReadError) -> PartitionRead {

@@ -107,7 +107,8 @@ pub(super) async fn read(
 
 /// Has this shard read what a consumer is expected to order.
 pub(super) fn begin(shard: &Rc<Shard>, order: &ReadOrder) {
-    if let Some(partition) = shard.state().partitions().get(order.topic_id, order.index) {
+    let partition = shard.state().partitions().get(order.topic_id, order.index);
+    if let Some(partition) = partition.filter(|partition| !partition.is_remote(order.offset)) {
         shard
             .service::<KafkaService>()
             .read_ahead

@@ -1,0 +1,189 @@
+//! Several requests on one blocking connection.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+
+use super::{Head, HttpError, Request, Response};
+use crate::limits::HTTP_HEAD_BYTES_MAX;
+
+/// A response, with what matters of its headers.
+#[derive(Debug)]
+pub struct Exchange {
+    /// Its status and body.
+    pub response: Response,
+    /// Its `Date`.
+    pub date: Option<String>,
+    /// Whether the connection can take another request.
+    pub is_reusable: bool,
+}
+
+impl Request<'_> {
+    /// As [`Request::send`], but leaves the connection open. `bytes_max` limits the body.
+    ///
+    /// # Errors
+    /// [`HttpError`]; the connection cannot be used again.
+    pub fn exchange(
+        &self,
+        mut stream: impl Read + Write,
+        bytes_max: usize,
+    ) -> Result<Exchange, HttpError> {
+        stream.write_all(self.head("keep-alive").as_bytes())?;
+        // A server that refuses may respond and close before it has read the body.
+        let sent = stream.write_all(self.body);
+        if sent
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        {
+            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
+        }
+        let mut reader = BufReader::new(stream);
+        let head = read_head(&mut reader)?;
+        let mut body = Vec::new();
+        let length = head.content_length.or((head.status == 204).then_some(0));
+        match (head.is_chunked, length) {
+            (true, _) => read_chunks(&mut reader, &mut body, bytes_max)?,
+            (false, Some(length)) => read_part(&mut reader, &mut body, length, bytes_max)?,
+            (false, None) => {
+                (&mut reader)
+                    .take(bytes_max as u64)
+                    .read_to_end(&mut body)?;
+                // Without a length, a cut body looks like a whole one.
+                if head.status == 206 {
+                    return Err(HttpError::Incomplete);
+                }
+            }
+        }
+        let is_delimited = (head.is_chunked || length.is_some()) && reader.buffer().is_empty();
+        Ok(Exchange {
+            response: Response {
+                status: head.status,
+                reason: head.reason,
+                body,
+            },
+            date: head.date,
+            is_reusable: is_delimited && sent.is_ok() && head.status < 300,
+        })
+    }
+}
+
+/// Appends one line; all lines in `text` together are limited.
+fn read_line(reader: &mut impl BufRead, text: &mut Vec<u8>) -> Result<(), HttpError> {
+    let left = HTTP_HEAD_BYTES_MAX.saturating_sub(text.len());
+    match reader.take(left as u64).read_until(b'\n', text)? {
+        0 if left == 0 => Err(HttpError::TooLarge(HTTP_HEAD_BYTES_MAX as u64)),
+        0 => Err(HttpError::Incomplete),
+        _ => Ok(()),
+    }
+}
+
+fn read_head(reader: &mut impl BufRead) -> Result<Head, HttpError> {
+    let mut text = Vec::new();
+    loop {
+        read_line(reader, &mut text)?;
+        match Head::parse(&text) {
+            Ok(Some(head)) if head.status == 100 => text.clear(),
+            Ok(Some(head)) => return Ok(head),
+            Ok(None) => {}
+            Err(_) => return Err(HttpError::NotHttp(text)),
+        }
+    }
+}
+
+fn read_part(
+    reader: &mut impl BufRead,
+    body: &mut Vec<u8>,
+    length: usize,
+    bytes_max: usize,
+) -> Result<(), HttpError> {
+    if length > bytes_max.saturating_sub(body.len()) {
+        return Err(HttpError::TooLarge(bytes_max as u64));
+    }
+    body.reserve(length);
+    match reader.take(length as u64).read_to_end(body)? == length {
+        true => Ok(()),
+        false => Err(HttpError::Incomplete),
+    }
+}
+
+fn read_chunks(
+    reader: &mut impl BufRead,
+    body: &mut Vec<u8>,
+    bytes_max: usize,
+) -> Result<(), HttpError> {
+    loop {
+        let mut line = Vec::new();
+        read_line(reader, &mut line)?;
+        let Ok(httparse::Status::Complete((_, size))) = httparse::parse_chunk_size(&line) else {
+            return Err(HttpError::Incomplete);
+        };
+        read_part(
+            reader,
+            body,
+            usize::try_from(size).unwrap_or(usize::MAX),
+            bytes_max,
+        )?;
+        // The end of the chunk, or the trailers and the empty line after the last one.
+        read_line(reader, &mut line)?;
+        if size == 0 {
+            while !line.ends_with(b"\r\n\r\n") {
+                read_line(reader, &mut line)?;
+            }
+            return Ok(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read, Write};
+
+    use super::{Exchange, HttpError, Request};
+
+    struct Canned<'a>(&'a [u8]);
+
+    impl Read for Canned<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.0.read(buffer)
+        }
+    }
+
+    impl Write for Canned<'_> {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn exchange(response: &[u8], bytes_max: usize) -> Result<Exchange, HttpError> {
+        let request = Request {
+            method: "GET",
+            path: "/",
+            host: "store",
+            headers: &[],
+            body: &[],
+        };
+        request.exchange(Canned(response), bytes_max)
+    }
+
+    #[test]
+    fn a_response_that_is_cut_anywhere_or_too_large_is_an_error() {
+        for rest in [
+            "Content-Length: 3\r\n\r\nabc",
+            "Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\nTrailer: 1\r\n\r\n",
+        ] {
+            let whole = format!("HTTP/1.1 206 Partial\r\nDate: today\r\n{rest}").into_bytes();
+            let found = exchange(&whole, 3).unwrap();
+            assert_eq!(
+                (&*found.response.body, found.is_reusable),
+                (&b"abc"[..], true)
+            );
+            assert_eq!(found.date.as_deref(), Some("today"));
+            assert!(matches!(exchange(&whole, 2), Err(HttpError::TooLarge(2))));
+            for length in 0..whole.len() {
+                exchange(&whole[..length], 3).unwrap_err();
+            }
+        }
+    }
+}

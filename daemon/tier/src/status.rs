@@ -1,0 +1,285 @@
+//! What the tier reports: its status, its warnings and its metrics.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use config::tier::Traffic;
+use node::shard::Shard;
+use runtime::metrics::{Collector, Family, Kind};
+use serde::Serialize;
+use storage::disk::Clock;
+use tier::TierError;
+
+use crate::site::{self, ClaimState};
+use crate::{Led, TierService};
+
+/// The tier of one node.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct TierStatus {
+    /// Whether the node has `[tier]`.
+    pub is_configured: bool,
+    /// What the site's keys begin with.
+    pub site: Option<String>,
+    /// Of the confirmed claim.
+    pub generation: Option<u32>,
+    /// Why the site is not this broker's.
+    pub fenced: Option<String>,
+    /// Why the bucket cannot be used.
+    pub error: Option<String>,
+    /// The tiered partitions that the node leads.
+    pub partitions: Vec<PartitionStatus>,
+}
+
+/// One tiered partition, on its leader.
+#[derive(Clone, Debug, Serialize)]
+pub struct PartitionStatus {
+    /// Its topic.
+    pub topic: String,
+    /// Its number.
+    pub partition: i32,
+    /// First offset in either tier.
+    pub log_start: i64,
+    /// First offset on the disk.
+    pub local_start: i64,
+    /// Records below it are in the bucket, or deleted.
+    pub uploaded_end: i64,
+    /// End of the committed records.
+    pub high_watermark: i64,
+    /// Uncompressed bytes in the bucket; 0 until the leader has reached it.
+    pub remote_bytes: u64,
+    /// Local bytes that wait for their upload.
+    pub pending_bytes: u64,
+    /// Why its uploads fail.
+    pub error: Option<String>,
+    /// Why a recent download has failed.
+    pub download_error: Option<String>,
+    /// Which records cannot be read, and why.
+    pub unreadable: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    traffic: Cell<Traffic>,
+    pub(crate) failures: Cell<u64>,
+    pub(crate) lost: Cell<u64>,
+}
+
+impl Counters {
+    pub(crate) fn add_traffic(&self, more: Traffic) {
+        self.traffic.update(|traffic| Traffic {
+            sent: traffic.sent + more.sent,
+            received: traffic.received + more.received,
+            requests: traffic.requests + more.requests,
+        });
+    }
+}
+
+impl TierStatus {
+    /// What needs attention, each with advice.
+    pub fn warnings(&self) -> Vec<(String, &'static str)> {
+        let first = |field: fn(&PartitionStatus) -> Option<&String>| {
+            let mut all = self.partitions.iter();
+            all.find_map(|one| Some(format!("{}-{}: {}", one.topic, one.partition, field(one)?)))
+        };
+        let stopped = match (&self.fenced, &self.error) {
+            (Some(reason), _) => Some((
+                format!("tiered storage has stopped uploading, evicting and deleting; {reason}"),
+                "make sure that only one broker uses this site, then run `sluice tier claim` on it",
+            )),
+            (None, Some(error)) => Some((
+                format!("uploads and reads of evicted records wait, because {error}"),
+                "check the store, the network and [tier]",
+            )),
+            (None, None) => first(|one| one.error.as_ref()).map(|error| {
+                (
+                    format!("uploads fail for {error}"),
+                    "see `sluice tier status` and the log",
+                )
+            }),
+        };
+        let unreadable = first(|one| one.unreadable.as_ref()).map(|error| {
+            let advice = "restore the object, or give its records up with `sluice topic trim`";
+            (format!("tiered records cannot be read in {error}"), advice)
+        });
+        let downloads = first(|one| one.download_error.as_ref()).filter(|_| self.error.is_none());
+        let downloads = downloads.map(|error| {
+            (
+                format!("consumers of evicted records wait in {error}"),
+                "check the store and [tier]",
+            )
+        });
+        unreadable
+            .into_iter()
+            .chain(stopped)
+            .chain(downloads)
+            .collect()
+    }
+}
+
+/// The status of all shards of this node.
+pub async fn status(shard: &Rc<Shard>) -> TierStatus {
+    let mut status = TierStatus {
+        is_configured: shard.config().tier.is_configured(),
+        ..TierStatus::default()
+    };
+    if let Ok((ownership, site)) = site::stored(shard) {
+        status.site = Some(site.root().to_owned());
+        status.generation = ownership.confirmed.map(|claim| claim.generation);
+    } else if !shard.catalog().has_used_tiers() {
+        return status;
+    }
+    let shards = 0..shard.shard_count();
+    let parts: Vec<_> = shards
+        .map(|id| shard.call(id, |there| of_shard(there)))
+        .collect();
+    for part in parts {
+        let mut part = part.await;
+        status.fenced = status.fenced.or(part.fenced);
+        status.error = status.error.or(part.error);
+        status.partitions.append(&mut part.partitions);
+    }
+    (status.partitions).sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    status
+}
+
+fn of_shard(shard: &Shard) -> TierStatus {
+    let service = shard.service::<TierService>();
+    let (mut fenced, mut error) = (
+        service.fenced.borrow().clone(),
+        service.store_error.borrow().clone(),
+    );
+    match service.claim.borrow().clone() {
+        ClaimState::Failed(cause @ TierError::Fenced(_)) => fenced = Some(cause),
+        ClaimState::Failed(cause) => error = Some(cause),
+        ClaimState::Pending | ClaimState::Settled => {}
+    }
+    let partitions: Vec<_> = service
+        .led
+        .borrow()
+        .values()
+        .map(|led| of_partition(led, shard.clock().now()))
+        .collect();
+    if !shard.config().tier.is_configured() {
+        error = site::stored(shard).err().filter(|_| !partitions.is_empty());
+    }
+    TierStatus {
+        fenced: fenced.as_ref().map(ToString::to_string),
+        error: error.as_ref().map(ToString::to_string),
+        partitions,
+        ..TierStatus::default()
+    }
+}
+
+fn of_partition(led: &Led, now: Duration) -> PartitionStatus {
+    let download_error = led
+        .download_error
+        .borrow()
+        .clone()
+        .filter(|(until, _)| now < *until);
+    let (partition, log_start) = (&led.partition, led.partition.first_offset());
+    let committed = partition.tier_state().map_or(0, |state| state.end_offset());
+    let uploaded_end = led.uploaded_end.get().max(committed).max(log_start);
+    let unreadable = led
+        .unreadable
+        .borrow()
+        .clone()
+        .filter(|(offset, _)| *offset >= log_start);
+    PartitionStatus {
+        topic: partition.topic().to_string(),
+        partition: partition.index(),
+        log_start,
+        local_start: partition.log().log_start_offset(),
+        uploaded_end,
+        high_watermark: partition.high_watermark(),
+        remote_bytes: led.remote_bytes.get(),
+        pending_bytes: partition.log().bytes_from(uploaded_end),
+        error: led.error.borrow().as_ref().map(ToString::to_string),
+        download_error: download_error.map(|(_, error)| error.to_string()),
+        unreadable: unreadable.map(|(offset, error)| format!("at offset {offset}, {error}")),
+    }
+}
+
+/// Exports the metrics of a shard, once tiers are configured or used.
+pub(crate) fn register(shard: &Rc<Shard>) {
+    let weak = Rc::downgrade(shard);
+    shard.register_collector(move |collector| {
+        let is_used = |shard: &Rc<Shard>| {
+            shard.config().tier.is_configured() || shard.catalog().has_used_tiers()
+        };
+        if let Some(shard) = weak.upgrade().filter(is_used) {
+            collect(&shard, collector);
+        }
+    });
+}
+
+fn collect(shard: &Shard, collector: &mut Collector) {
+    let (service, status) = (shard.service::<TierService>(), of_shard(shard));
+    let (counters, traffic) = (&service.counters, service.counters.traffic.get());
+    let sum = |field: fn(&PartitionStatus) -> u64| status.partitions.iter().map(field).sum();
+    for (family, value) in [
+        (&REQUESTS, traffic.requests),
+        (&FAILURES, counters.failures.get()),
+        (&SENT, traffic.sent),
+        (&RECEIVED, traffic.received),
+        (&LOST, counters.lost.get()),
+        (&REMOTE, sum(|one| one.remote_bytes)),
+        (&PENDING, sum(|one| one.pending_bytes)),
+        (&CACHE, service.cache.borrow().used_bytes() as u64),
+        (&FENCED, status.fenced.is_some().into()),
+        (&WARNINGS, status.warnings().len() as u64),
+    ] {
+        collector.number(family, &[], value);
+    }
+}
+
+static REQUESTS: Family = Family {
+    name: "sluice_tier_requests_total",
+    help: "Requests to the bucket, with retries.",
+    kind: Kind::Counter,
+};
+static FAILURES: Family = Family {
+    name: "sluice_tier_request_failures_total",
+    help: "Requests to the bucket that failed after their retries.",
+    kind: Kind::Counter,
+};
+static SENT: Family = Family {
+    name: "sluice_tier_sent_bytes_total",
+    help: "Bytes sent to the bucket.",
+    kind: Kind::Counter,
+};
+static RECEIVED: Family = Family {
+    name: "sluice_tier_received_bytes_total",
+    help: "Bytes received from the bucket.",
+    kind: Kind::Counter,
+};
+static LOST: Family = Family {
+    name: "sluice_tier_lost_records_total",
+    help: "Offsets of tiered topics that are in neither tier; counted when uploads resume.",
+    kind: Kind::Counter,
+};
+static REMOTE: Family = Family {
+    name: "sluice_tier_remote_bytes",
+    help: "Uncompressed bytes in the bucket, of the partitions that this node leads.",
+    kind: Kind::Gauge,
+};
+static PENDING: Family = Family {
+    name: "sluice_tier_pending_bytes",
+    help: "Local bytes of those partitions that wait for their upload.",
+    kind: Kind::Gauge,
+};
+static CACHE: Family = Family {
+    name: "sluice_tier_cache_bytes",
+    help: "Memory that holds downloaded blocks.",
+    kind: Kind::Gauge,
+};
+static FENCED: Family = Family {
+    name: "sluice_tier_fenced",
+    help: "1 while another broker has claimed this site in the bucket.",
+    kind: Kind::Gauge,
+};
+static WARNINGS: Family = Family {
+    name: "sluice_tier_warnings",
+    help: "Warnings about tiered storage that `sluice status` shows.",
+    kind: Kind::Gauge,
+};

@@ -1,0 +1,374 @@
+//! The task that drives the uploaders of a shard, one step at a time and each in turn.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::catalog::TIER_SPACE;
+use node::housekeeping::{check_interval, keep_from};
+use node::partition::{Isolation, Partition, ReadSignal};
+use node::shard::Shard;
+use storage::disk::Clock;
+use tier::TierError;
+use tier::footer::{Aborted, ObjectRef};
+use tier::key::LogId;
+use tier::limits::{CLAIM_VALIDITY, OBJECT_BYTES_MAX, OBJECT_BYTES_MIN};
+use tier::reader::Reader;
+use tier::uploader::{Facts, Log, Outcome, Settings, Step, Uploader};
+use tracing::warn;
+
+use crate::backoff::{Backoff, random};
+use crate::limits::{BUSY_TICK, COMMIT_TIMEOUT, IDLE_TICK, UPLOAD_TIME};
+use crate::site::{self, Owned};
+use crate::store::{ShardStore, request_bytes_max};
+use crate::{Led, TierService, log_id};
+
+struct Lane {
+    led: Rc<Led>,
+    uploader: Uploader,
+    backoff: Backoff,
+}
+
+struct Uploads {
+    shard: Rc<Shard>,
+    settings: Settings,
+    object_bytes_max: usize,
+    /// The claim, and until when it need not be verified again.
+    owned: Option<(Rc<Owned>, Duration)>,
+    /// Version of the catalog at the last change of the claim.
+    claim_version: u64,
+    /// For the verification, which also finds out when the store is back.
+    backoff: Backoff,
+}
+
+/// Runs until the broker stops.
+pub(crate) async fn run(shard: Rc<Shard>) {
+    let service = shard.service::<TierService>();
+    let (mut uploads, mut lanes) = (Uploads::new(&shard), BTreeMap::new());
+    while !shard.is_stopping() {
+        let signal = ReadSignal::new();
+        service.upload_signal.replace(Rc::clone(&signal));
+        if service.is_stale.replace(false) {
+            uploads.follow_changes(&mut lanes).await;
+        }
+        let has_trouble =
+            service.store_error.borrow().is_some() || service.fenced.borrow().is_some();
+        if has_trouble {
+            uploads.owned().await;
+        }
+        let (mut has_worked, mut is_busy) = (false, has_trouble);
+        for lane in lanes.values_mut() {
+            match uploads.step(lane).await {
+                Some(is_done) => (has_worked, is_busy) = (has_worked || is_done, true),
+                None if lane.has_records_to_upload() => is_busy = true,
+                None => lane.led.partition.watch(&signal),
+            }
+        }
+        let idle_tick = IDLE_TICK.min(uploads.settings.check_interval);
+        match (has_worked, is_busy, lanes.is_empty()) {
+            (true, _, _) => shard.yield_now().await,
+            (false, true, _) => drop(monoio::time::timeout(BUSY_TICK, signal.raised()).await),
+            (false, false, false) => drop(monoio::time::timeout(idle_tick, signal.raised()).await),
+            (false, false, true) => signal.raised().await,
+        }
+    }
+}
+
+impl Lane {
+    fn new(partition: &Rc<Partition>) -> Option<Self> {
+        let (leadership, tiering) = (partition.leadership()?, partition.config().tiering);
+        let nonce = u32::try_from(random() >> 32).unwrap_or(0);
+        Some(Self {
+            uploader: Uploader::new(leadership.term, nonce),
+            backoff: Backoff::default(),
+            led: Rc::new(Led {
+                partition: Rc::clone(partition),
+                leadership,
+                log: log_id(partition, tiering.series),
+                has_adopted: Cell::new(false),
+                uploaded_end: Cell::new(0),
+                remote_bytes: Cell::new(0),
+                error: RefCell::default(),
+                download_error: RefCell::default(),
+                unreadable: RefCell::default(),
+            }),
+        })
+    }
+
+    fn has_records_to_upload(&self) -> bool {
+        let partition = &self.led.partition;
+        let uploaded = self
+            .led
+            .uploaded_end
+            .get()
+            .max(partition.log().log_start_offset());
+        uploaded < partition.high_watermark() && !partition.config().tiering.is_copy_disabled
+    }
+}
+
+impl Led {
+    fn is_current(&self) -> bool {
+        let series = self.partition.tier_state().map(|state| state.series);
+        self.partition.leadership() == Some(self.leadership) && series == Some(self.log.series)
+    }
+}
+
+impl Uploads {
+    fn new(shard: &Rc<Shard>) -> Self {
+        let object_bytes = (shard.service::<TierService>().upload_bytes)
+            .min(request_bytes_max(shard))
+            .clamp(OBJECT_BYTES_MIN, OBJECT_BYTES_MAX);
+        Self {
+            shard: Rc::clone(shard),
+            settings: Settings {
+                generation: 0,
+                upload_interval: shard.config().tier.upload_interval,
+                check_interval: check_interval(shard),
+                object_bytes,
+            },
+            object_bytes_max: object_bytes,
+            owned: None,
+            claim_version: 0,
+            backoff: Backoff::default(),
+        }
+    }
+
+    async fn follow_changes(&mut self, lanes: &mut BTreeMap<LogId, Lane>) {
+        let (service, catalog) = (self.shard.service::<TierService>(), self.shard.catalog());
+        lanes.retain(|_, lane| lane.led.is_current());
+        let claim_version = catalog.entries_changed_at(TIER_SPACE);
+        if std::mem::replace(&mut self.claim_version, claim_version) != claim_version {
+            (self.owned, self.backoff) = (None, Backoff::default());
+            lanes
+                .values_mut()
+                .for_each(|lane| lane.backoff = Backoff::default());
+        }
+        if !catalog.has_used_tiers() {
+            return;
+        }
+        // Followers store notes too. A leader's commit tries again, and reports a failure.
+        drop(storage::disk::Disk::raise_format(self.shard.disk()).await);
+        let partitions = self.shard.state().partitions().all();
+        let tiered = partitions
+            .iter()
+            .filter(|one| one.config().tiering.is_enabled());
+        for lane in tiered.filter_map(Lane::new) {
+            lanes.entry(lane.led.log).or_insert(lane);
+        }
+        let led = lanes.iter().map(|(log, lane)| (*log, Rc::clone(&lane.led)));
+        service.led.replace(led.collect());
+    }
+
+    /// The claim, if it was verified recently and the store has not failed since.
+    async fn owned(&mut self) -> Option<Rc<Owned>> {
+        let (shard, service) = (&self.shard, self.shard.service::<TierService>());
+        let is_well = service.store_error.borrow().is_none() && service.fenced.borrow().is_none();
+        self.owned
+            .take_if(|(_, until)| !is_well || shard.clock().now() >= *until);
+        if self.owned.is_none() && self.backoff.left(shard).is_none() {
+            match site::verify(shard).await {
+                Ok(Some(owned)) => {
+                    (self.settings.generation, self.backoff) =
+                        (owned.generation, Backoff::default());
+                    self.owned = Some((Rc::new(owned), shard.clock().now() + CLAIM_VALIDITY));
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    service.warn("verify its claim", None, &error);
+                    self.backoff.handle_failure(shard);
+                }
+            }
+        }
+        self.owned.as_ref().map(|(owned, _)| Rc::clone(owned))
+    }
+
+    /// Takes the lane's next step. `None` if none is due, false if it has to wait.
+    async fn step(&mut self, lane: &mut Lane) -> Option<bool> {
+        let (shard, led) = (Rc::clone(&self.shard), Rc::clone(&lane.led));
+        let (log, clock) = (LocalLog(&shard, &led), shard.clock());
+        if !led.is_current()
+            || lane
+                .uploader
+                .poll(clock.now(), &log, &self.settings)
+                .is_none()
+        {
+            return None;
+        }
+        if lane.backoff.left(&shard).is_some() {
+            return Some(false);
+        }
+        let Some(owned) = self.owned().await.filter(|_| led.is_current()) else {
+            return Some(false);
+        };
+        // The generation may have changed.
+        let (began, settings) = (clock.now(), self.settings);
+        let step = lane.uploader.poll(began, &log, &settings)?;
+        let reader = Reader {
+            store: &ShardStore::background(&shard),
+            footers: &shard.service::<TierService>().footers,
+            prefix: owned.site.log(led.log),
+        };
+        let context = (&owned.ownership, &owned.site, &settings);
+        let result = lane
+            .uploader
+            .run((began, step), &log, &reader, context)
+            .await;
+        if step == Step::Upload {
+            self.adapt_object_size(result.is_ok(), clock.now().saturating_sub(began));
+        }
+        self.finish(lane, step, result);
+        Some(true)
+    }
+
+    /// On a poor link, a small object gets through where a large one is cut again and again.
+    fn adapt_object_size(&mut self, is_stored: bool, elapsed: Duration) {
+        let bytes = self.settings.object_bytes;
+        let bytes = match is_stored {
+            true if elapsed < UPLOAD_TIME / 2 => bytes << 1,
+            true if elapsed < UPLOAD_TIME => bytes,
+            true | false => bytes >> 1,
+        };
+        self.settings.object_bytes = bytes.clamp(OBJECT_BYTES_MIN, self.object_bytes_max);
+    }
+
+    fn finish(&self, lane: &mut Lane, step: Step, result: Result<Outcome, TierError>) {
+        let (service, led) = (self.shard.service::<TierService>(), &lane.led);
+        let partition = &*led.partition;
+        let state = partition.tier_state().unwrap_or_default();
+        led.uploaded_end.set(lane.uploader.uploaded_end(&state));
+        led.remote_bytes.set(lane.uploader.remote_bytes());
+        let error = match result {
+            Ok(outcome) => {
+                led.has_adopted.set(true);
+                count_losses(service, partition, &outcome);
+                let mut unreadable = led.unreadable.borrow_mut();
+                unreadable.take_if(|(offset, _)| *offset < state.log_start);
+                drop(unreadable);
+                if let Some(warning) = &outcome.warning {
+                    service.handle_read_error(led.log, state.log_start, warning);
+                }
+                outcome.warning.filter(|warning| !warning.is_data_loss())
+            }
+            Err(error) => Some(error),
+        };
+        let Some(error) = error.filter(|_| led.is_current()) else {
+            // An adoption follows every failure, and says nothing about its cause.
+            let log = LocalLog(&self.shard, led);
+            let now = self.shard.clock().now();
+            if step != Step::Adopt || lane.uploader.poll(now, &log, &self.settings).is_none() {
+                led.error.take();
+                lane.backoff = Backoff::default();
+            }
+            return;
+        };
+        service.warn("upload or expire records", Some(partition), &error);
+        if matches!(error, TierError::Fenced(_)) {
+            service.fenced.replace(Some(error.clone()));
+        }
+        led.error.replace(Some(error));
+        lane.backoff.handle_failure(&self.shard);
+    }
+}
+
+fn count_losses(service: &TierService, partition: &Partition, outcome: &Outcome) {
+    for (records, cause) in [
+        (
+            outcome.skipped_offsets,
+            "were deleted locally before their upload",
+        ),
+        (
+            outcome.deleted_offsets,
+            "were deleted from the bucket after this backup was made",
+        ),
+    ] {
+        if records > 0 {
+            service.counters.lost.update(|count| count + records);
+            let local_start = partition.log().log_start_offset();
+            warn!(
+                ?partition,
+                records, local_start, "records {cause}; consumers skip them"
+            );
+        }
+    }
+}
+
+/// A partition as its uploader sees it.
+struct LocalLog<'a>(&'a Rc<Shard>, &'a Led);
+
+impl Log for LocalLog<'_> {
+    fn facts(&self) -> Facts {
+        let (shard, partition) = (self.0, &self.1.partition);
+        let config = partition.config();
+        let is_deleting = config.cleanup_policy.is_delete;
+        let stable_end = partition.readable_end(Isolation::ReadCommitted);
+        Facts {
+            state: partition.tier_state().unwrap_or_default(),
+            local_start: partition.log().log_start_offset(),
+            stable_end: stable_end.min(partition.replica().durable_end()),
+            keep_from: keep_from(shard, partition),
+            retention_ms: config
+                .retention_ms
+                .map(i64::unsigned_abs)
+                .filter(|_| is_deleting),
+            retention_bytes: config.retention_bytes.filter(|_| is_deleting),
+            wall_ms: shard.expiry_clock_ms(),
+            has_peers: partition.replica().has_peers(),
+            is_copying: !config.tiering.is_copy_disabled,
+            is_disk_full: partition.replica().engine().full_since().is_some(),
+        }
+    }
+
+    fn bytes_from(&self, offset: i64) -> u64 {
+        self.1.partition.log().bytes_from(offset)
+    }
+
+    fn segment_end_after(&self, offset: i64) -> Option<i64> {
+        let closed = self.1.partition.log().segments().closed;
+        closed
+            .iter()
+            .map(|segment| segment.next_offset)
+            .find(|end| *end > offset)
+    }
+
+    async fn read(&self, offsets: Range<i64>, bytes_max: usize) -> Result<Vec<Bytes>, String> {
+        // Compression runs on the shard, one block at a time.
+        self.0.yield_now().await;
+        let partition = &self.1.partition;
+        let read = partition
+            .read_parts(offsets, Isolation::ReadCommitted, bytes_max, true)
+            .await;
+        let read = read.map_err(|error| format!("failed to read the local log: {error}"))?;
+        match self.1.is_current() {
+            true => Ok(storage::join_parts(read.pieces)),
+            false => Err("this node no longer leads the partition".to_owned()),
+        }
+    }
+
+    async fn aborted_in(&self, pieces: &[Bytes]) -> Result<Vec<Aborted>, String> {
+        let found = self.1.partition.aborted_in(pieces).await;
+        let found = found.map_err(|error| format!("failed to read the local log: {error}"))?;
+        let convert = found.iter().map(|one| Aborted {
+            first_offset: one.first_offset,
+            last_offset: one.last_offset,
+            producer_id: one.producer_id,
+            epoch: one.epoch,
+        });
+        Ok(convert.collect())
+    }
+
+    async fn commit(&self, head: Option<ObjectRef>, log_start: i64) -> Result<(), String> {
+        let (partition, writer) = (&self.1.partition, (self.1.leadership, self.1.log.series));
+        let committed = partition.commit_tier_state(writer, log_start, |_| head);
+        // A partition without a majority must not stop the uploads of the others.
+        match monoio::time::timeout(COMMIT_TIMEOUT, committed).await {
+            Ok(result) => {
+                result.map_err(|cause| format!("failed to store the tier's state: {cause}"))
+            }
+            Err(_) if log_start == 0 && partition.evict_for_full_followers().await => Ok(()),
+            Err(_) => Err("no majority has stored the tier's state in time".to_owned()),
+        }
+    }
+}
