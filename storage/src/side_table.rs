@@ -50,6 +50,14 @@ pub struct SideTable {
 }
 
 impl SideTable {
+    /// The table of a log whose earlier terms are unknown; all of them count as the first.
+    pub(crate) fn restored() -> Self {
+        Self {
+            pruned_term: Some((1, 0)),
+            ..Self::default()
+        }
+    }
+
     /// Whether the invariants hold: what was read from a disk may break them.
     pub(crate) fn is_sound(&self) -> bool {
         let mut count = self.pruned_count;

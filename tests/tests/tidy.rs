@@ -202,6 +202,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "daemon-transform",
             "kafka-lite",
             "storage",
+            "tier",
         ],
     ),
 ];

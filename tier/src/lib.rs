@@ -15,7 +15,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod cache;
+pub mod check;
 pub mod claim;
 mod expiry;
 pub mod extent;
@@ -25,6 +27,7 @@ pub mod limits;
 mod object;
 mod planted;
 pub mod reader;
+pub mod restore;
 pub mod s3;
 mod state;
 pub mod store;

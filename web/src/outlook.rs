@@ -88,20 +88,22 @@ impl Trend {
 /// the other records reach this limit is its purpose.
 #[must_use]
 pub fn of_disk(disk: &Disk, logs: &Trend, lag: &Trend) -> Option<Finding> {
-    let (trend, subject, advice) = match disk.limit_bytes() {
+    let (trend, remaining, subject, advice) = match disk.limit_bytes() {
         Some(_) => (
             lag,
+            disk.remaining_bytes(),
             "unmirrored records will reach storage.bytes.max",
             "restore or speed up the mirror's link, or raise storage.bytes.max",
         ),
         None => (
             logs,
+            disk.usable_bytes,
             "the disk will be full",
             "free some space, lower the retention or set storage.bytes.max",
         ),
     };
-    let lasts = duration(trend.runs_out(disk.remaining_bytes())?);
-    let remaining = bytes(disk.remaining_bytes() as f64);
+    let lasts = duration(trend.runs_out(remaining)?);
+    let remaining = bytes(remaining as f64);
     let detail = format!("{subject} in {lasts} at the present rate; {remaining} are left");
     Some(Finding::warning("disk", detail, advice))
 }

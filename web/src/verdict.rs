@@ -42,6 +42,19 @@ pub struct Disk {
     pub bytes_max: Option<u64>,
     /// Bytes of records that the centre does not have.
     pub lag_bytes: u64,
+    /// Bytes that packing has saved.
+    pub saved_bytes: u64,
+    /// The remote tier, if the node leads a tiered partition.
+    pub tier: Option<Tier>,
+}
+
+/// The tiered partitions that a node leads, in uncompressed bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tier {
+    /// In the bucket.
+    pub remote_bytes: u64,
+    /// Only on the disk.
+    pub pending_bytes: u64,
 }
 
 impl Status {
@@ -114,12 +127,21 @@ impl Disk {
         self.bytes_max.filter(|limit| *limit <= reachable)
     }
 
-    /// Bytes that can still arrive before unmirrored records are deleted or refused. Below
-    /// `storage.bytes.max`, records that the centre has are deleted first.
+    /// The bytes of records that fit into `bytes` of the disk if they pack like the stored ones.
+    fn holds(&self, bytes: u64) -> u64 {
+        let more = u128::from(bytes) * u128::from(self.saved_bytes);
+        let more = more.checked_div(self.segment_bytes.into()).unwrap_or(0);
+        bytes.saturating_add(u64::try_from(more).unwrap_or(u64::MAX))
+    }
+
+    /// Bytes of records that can still arrive before those that are neither mirrored nor uploaded
+    /// are deleted or refused. Below `storage.bytes.max`, the others are deleted first.
     pub(crate) fn remaining_bytes(&self) -> u64 {
-        self.limit_bytes().map_or(self.usable_bytes, |limit| {
-            limit.saturating_sub(self.lag_bytes)
-        })
+        let pending_bytes = self.tier.map_or(0, |tier| tier.pending_bytes);
+        match self.limit_bytes() {
+            Some(limit) => (self.holds(limit)).saturating_sub(self.lag_bytes.max(pending_bytes)),
+            None => self.holds(self.usable_bytes),
+        }
     }
 
     /// How long they last if every record has to be kept; `None` while none arrive.
@@ -167,6 +189,7 @@ mod tests {
                 segment_bytes: 500,
                 bytes_max,
                 lag_bytes: 100,
+                ..Disk::default()
             }
             .remaining_bytes()
         };
@@ -175,5 +198,23 @@ mod tests {
             [1000, 500, 1000, 0]
         );
         assert_eq!(Disk::default().lasts_seconds(0.0), None);
+    }
+
+    #[test]
+    fn packing_stretches_the_limit_and_pending_uploads_use_it_up() {
+        let disk = Disk {
+            usable_bytes: 1000,
+            segment_bytes: 500,
+            bytes_max: Some(600),
+            lag_bytes: 1000,
+            saved_bytes: 2000,
+            tier: None,
+        };
+        assert_eq!(disk.remaining_bytes(), 2000);
+        let tier = Some(super::Tier {
+            remote_bytes: 9000,
+            pending_bytes: 2500,
+        });
+        assert_eq!(Disk { tier, ..disk }.remaining_bytes(), 500);
     }
 }

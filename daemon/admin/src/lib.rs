@@ -19,6 +19,7 @@ mod mqtt;
 mod page;
 pub mod process_info;
 mod recovery;
+mod tier;
 mod transforms;
 mod transport;
 
@@ -115,6 +116,8 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
             "/cluster/recovery",
             get(recovery::describe).post(recovery::carry_out),
         )
+        .route("/tier", get(tier::status))
+        .route("/tier/claim", post(tier::claim))
         .route("/mqtt", get(mqtt::status))
         .route("/mirrors", get(mirrors::status))
         .route("/mirrors/{name}/pause", post(mirrors::pause))

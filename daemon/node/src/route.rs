@@ -10,7 +10,7 @@ use crate::controller;
 use crate::shard::{Shard, ShardId};
 
 /// The controller's log: Kafka's id of the metadata topic.
-pub(crate) const CONTROLLER_KEY: LogKey = LogKey {
+pub const CONTROLLER_KEY: LogKey = LogKey {
     topic_id: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1],
     partition: 0,
 };

@@ -5,6 +5,7 @@
 //! run on helper threads, so neither the network nor TLS delays the shard.
 
 mod backoff;
+mod backup;
 mod downloads;
 mod limits;
 mod site;
@@ -60,6 +61,8 @@ pub struct TierService {
     claim: RefCell<site::ClaimState>,
     /// Why the site is not this broker's, as of the last verification.
     fenced: RefCell<Option<TierError>>,
+    /// On shard 0 of the controller, how its state objects fare.
+    backup: RefCell<backup::BackupStatus>,
     /// Why the last request failed.
     store_error: RefCell<Option<TierError>>,
     /// Since when an upload has been waiting for the link.
@@ -119,6 +122,7 @@ impl TierService {
             site_changed: Notify::default(),
             claim: RefCell::default(),
             fenced: RefCell::default(),
+            backup: RefCell::default(),
             store_error: RefCell::default(),
             waiting_since: Cell::default(),
             next_warning_at: Cell::default(),
@@ -175,6 +179,7 @@ impl Service for TierService {
         if shard.id() == 0 && shard.config().tier.is_configured() {
             drop(monoio::spawn(site::run(Rc::clone(shard))));
         }
+        backup::start(shard);
         status::register(shard);
     }
 

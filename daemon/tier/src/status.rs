@@ -27,6 +27,10 @@ pub struct TierStatus {
     pub fenced: Option<String>,
     /// Why the bucket cannot be used.
     pub error: Option<String>,
+    /// On the controller, when the bucket last had its current state, ms since 1970.
+    pub state_saved_at_ms: Option<i64>,
+    /// Why the controller's last attempt to save it failed.
+    pub state_error: Option<String>,
     /// The tiered partitions that the node leads.
     pub partitions: Vec<PartitionStatus>,
 }
@@ -102,6 +106,10 @@ impl TierStatus {
             let advice = "restore the object, or give its records up with `sluice topic trim`";
             (format!("tiered records cannot be read in {error}"), advice)
         });
+        let unsaved = self.state_error.as_ref().map(|error| {
+            let detail = format!("topics, users and group offsets are not backed up: {error}");
+            (detail, "see `sluice tier status` and the log")
+        });
         let downloads = first(|one| one.download_error.as_ref()).filter(|_| self.error.is_none());
         let downloads = downloads.map(|error| {
             (
@@ -111,7 +119,7 @@ impl TierStatus {
         });
         unreadable
             .into_iter()
-            .chain(stopped)
+            .chain(stopped.or(unsaved))
             .chain(downloads)
             .collect()
     }
@@ -137,6 +145,8 @@ pub async fn status(shard: &Rc<Shard>) -> TierStatus {
         let mut part = part.await;
         status.fenced = status.fenced.or(part.fenced);
         status.error = status.error.or(part.error);
+        status.state_saved_at_ms = status.state_saved_at_ms.or(part.state_saved_at_ms);
+        status.state_error = status.state_error.or(part.state_error);
         status.partitions.append(&mut part.partitions);
     }
     (status.partitions).sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
@@ -163,7 +173,10 @@ fn of_shard(shard: &Shard) -> TierStatus {
     if !shard.config().tier.is_configured() {
         error = site::stored(shard).err().filter(|_| !partitions.is_empty());
     }
+    let backup = service.backup.borrow();
     TierStatus {
+        state_saved_at_ms: backup.saved_at_ms,
+        state_error: backup.error.as_ref().map(ToString::to_string),
         fenced: fenced.as_ref().map(ToString::to_string),
         error: error.as_ref().map(ToString::to_string),
         partitions,

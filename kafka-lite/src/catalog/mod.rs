@@ -17,6 +17,7 @@ mod entries;
 mod load;
 mod moves;
 mod plan;
+mod restore;
 mod roles;
 mod shelf;
 mod snapshot;

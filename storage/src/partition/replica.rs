@@ -10,6 +10,7 @@ use crate::disk::{Clock, Disk};
 use crate::errors::{AppendError, ChangeError};
 use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
+use crate::side_table::SideTable;
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// First index from which all entries can be read without holes; 1 for a whole log.
@@ -48,6 +49,22 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             }
             Ok(shared.journal.flush().await?)
         }
+    }
+
+    /// Makes a new log begin at `offset`, where all earlier terms have ended. Only the next
+    /// checkpoint records it, so it is for a directory that is being restored.
+    ///
+    /// # Panics
+    /// If the log has an entry.
+    pub fn begin_restored(&self, offset: i64) {
+        let mut state = self.log.state.borrow_mut();
+        assert_eq!(state.next_index(), 1, "the log is new");
+        state.side = SideTable::restored();
+        (state.log_start_offset, state.durable_start_offset) = (offset, offset);
+        (state.log_end_offset, state.segments_end_offset) = (offset, offset);
+        (state.written_end_offset, state.write_goal) = (offset, offset);
+        let last_index = state.next_index() - 1;
+        state.durable.set_released(last_index);
     }
 
     /// Highest index that is known to be committed. After a crash it is that of the last

@@ -91,9 +91,13 @@ fn figures(overview: &Overview) -> Markup {
     let basis = wear.map(|(_, seconds)| format!("at the rate of the last {}", duration(seconds)));
     let lasts = disk.lasts_seconds(intake.bytes_per_second).map(duration);
     let remaining = bytes(disk.remaining_bytes() as f64);
-    let lasts_remark = match mirrors.is_empty() {
-        true => format!("{remaining} left, if nothing is deleted"),
-        false => format!("{remaining} left, if the link stays down"),
+    let lasts_remark = match (disk.tier, mirrors.is_empty()) {
+        (Some(tier), _) => {
+            let remote = bytes(tier.remote_bytes as f64);
+            format!("{remaining} left, if uploads stop; {remote} in the bucket")
+        }
+        (None, true) => format!("{remaining} left, if nothing is deleted"),
+        (None, false) => format!("{remaining} left, if the link stays down"),
     };
     let per_day = format!("{} a day", bytes(intake.bytes_per_second * 86_400.0));
     html! {

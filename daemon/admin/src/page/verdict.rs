@@ -15,13 +15,16 @@ use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use node::shard::control::NoAnswer;
 use node::verdict::Scope;
 use runtime::io::mount;
+use runtime::metrics::Sample;
 use runtime::metrics::prometheus;
 use security::access::Resource;
 use security::acl::Operation;
 use serde_json::{Value, json};
+use tier_service::TierStatus;
 use tokio::task::spawn_blocking;
-use web::verdict::{Disk, Finding};
+use web::verdict::{Disk, Finding, Tier};
 
+use super::history::total;
 use super::questions::{Asker, NodeChecks};
 use super::{views, wall_clock_ms, watch};
 use crate::access::Caller;
@@ -136,11 +139,16 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> Facts {
         .mirrors
         .iter()
         .filter_map(|(status, _)| status.get("lag_bytes")?.as_u64());
-    let disk = measure_disk(admin, lags.fold(watch::lag_bytes(&samples), u64::max)).await;
+    let tier =
+        (admin.control).ask_async(0, |shard| async move { tier_service::status(&shard).await });
+    let tier = tier.await.unwrap_or_default();
+    let lag_bytes = lags.fold(watch::lag_bytes(&samples), u64::max);
+    let disk = measure_disk(admin, lag_bytes, &samples, &tier).await;
     let config = &admin.process.config;
     let mut of_node = watch::findings(config, &samples, disk.as_ref());
     of_node.extend(clock());
-    of_node.extend(tier(admin).await);
+    let of_tier = |(detail, advice)| Finding::warning("tier", detail, advice);
+    of_node.extend(tier.warnings().into_iter().map(of_tier));
     let conditions = json!({
         "node": of_node,
         "site": watch::of_caps(&site.mirrors, wall_clock_ms()),
@@ -187,12 +195,24 @@ async fn ask_nodes(asker: Rc<Asker>) -> SiteFacts {
     }
 }
 
-async fn measure_disk(admin: &Admin, lag_bytes: u64) -> Option<Disk> {
+async fn measure_disk(
+    admin: &Admin,
+    lag_bytes: u64,
+    samples: &[Sample],
+    tier: &TierStatus,
+) -> Option<Disk> {
     let config = &admin.process.config;
     let (directory, reserve) = (config.data_dir.clone(), config.storage_reserve_bytes);
     let space = spawn_blocking(move || mount::space(&directory, reserve));
     let space = space.await.ok()?.ok()?;
+    let partitions = tier.partitions.iter();
+    let original_bytes = total(samples, "sluice_storage_packed_original_bytes");
     Some(Disk {
+        saved_bytes: original_bytes.saturating_sub(total(samples, "sluice_storage_packed_bytes")),
+        tier: (!tier.partitions.is_empty()).then(|| Tier {
+            remote_bytes: partitions.clone().map(|one| one.remote_bytes).sum(),
+            pending_bytes: partitions.map(|one| one.pending_bytes).sum(),
+        }),
         usable_bytes: space.free_bytes.saturating_sub(space.reserve_bytes()),
         segment_bytes: admin.process.disk_use.bytes(),
         bytes_max: config.storage_bytes_max,
@@ -204,12 +224,4 @@ fn clock() -> Option<Finding> {
     let advice = "enable NTP (`timedatectl set-ntp true`) or fit a real-time clock";
     (wall_clock_ms() < WALL_CLOCK_PLAUSIBLE_MS)
         .then(|| Finding::warning("clock", "the clock is not set".to_owned(), advice))
-}
-
-async fn tier(admin: &Admin) -> Vec<Finding> {
-    let status =
-        (admin.control).ask_async(0, |shard| async move { tier_service::status(&shard).await });
-    let warnings = status.await.map(|status| status.warnings());
-    let finding = |(detail, advice)| Finding::warning("tier", detail, advice);
-    warnings.into_iter().flatten().map(finding).collect()
 }

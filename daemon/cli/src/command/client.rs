@@ -24,6 +24,7 @@ use super::output::{Format, Output, Table};
 use super::produce::ProduceArguments;
 use super::segment::SegmentCommand;
 use super::site::SiteCommand;
+use super::tier::{TierCommand, WriteDirectory};
 use super::tls::TlsCommand;
 use super::tools::ToolCommand;
 use super::topic::TopicCommand;
@@ -77,6 +78,9 @@ pub enum ClientCommand {
     /// Create, list, delete and import access rules
     #[command(subcommand)]
     Acl(AclCommand),
+    /// Show, check and claim the bucket of tiered storage, and restore a site from it
+    #[command(subcommand)]
+    Tier(TierCommand),
     /// Unpack a packed segment
     #[command(subcommand)]
     Segment(SegmentCommand),
@@ -141,7 +145,7 @@ pub(super) enum CommandError {
 }
 
 /// Runs a command; says what failed on standard error.
-pub fn run(command: &ClientCommand) -> ExitCode {
+pub fn run(command: &ClientCommand, write_restored: WriteDirectory) -> ExitCode {
     let done = match command {
         ClientCommand::Topic(topic) => topic.run(),
         ClientCommand::Produce(produce) => produce.run(),
@@ -157,6 +161,7 @@ pub fn run(command: &ClientCommand) -> ExitCode {
         ClientCommand::Tls(tls) => tls.run(),
         ClientCommand::User(user) => user.run(),
         ClientCommand::Acl(acl) => acl.run(),
+        ClientCommand::Tier(tier) => tier.run(write_restored),
         ClientCommand::Segment(segment) => segment.run(),
         ClientCommand::Tool(tool) => tool.run(),
     };

@@ -30,6 +30,7 @@ mod secret;
 pub mod segment;
 pub mod site;
 pub mod terminal;
+pub mod tier;
 mod time;
 pub mod tls;
 pub mod tools;

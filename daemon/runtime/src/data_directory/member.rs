@@ -13,6 +13,7 @@ use super::{
     DataDirectoryError, Identity, JOINING, JOURNALS, MARKER, MARKER_NEW, OUTDATED, PROGRESS,
     Progress, REFUSED, is_present, read_small_file, replace_file,
 };
+use crate::io::blocking::sync_directory;
 
 /// Refuses a directory whose marker is acceptable and whose other files are not.
 pub(super) fn check(
@@ -47,6 +48,15 @@ pub(super) fn check(
 /// What the system says.
 pub fn mark_refused(root: &Path, reason: &str) -> io::Result<()> {
     replace_file(root, MARKER_NEW, REFUSED, &format!("{reason}\n"))
+}
+
+/// Takes [`mark_refused`] back.
+///
+/// # Errors
+/// What the system says.
+pub fn clear_refused(root: &Path) -> io::Result<()> {
+    fs::remove_file(root.join(REFUSED))?;
+    sync_directory(root)
 }
 
 /// Makes every later start rebuild the directory at `root`, for this reason.

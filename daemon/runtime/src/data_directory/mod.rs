@@ -22,7 +22,7 @@ mod unused;
 pub(crate) use self::barrier::raise_format;
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
-pub use self::member::{mark_outdated, mark_refused};
+pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::set_aside::{CorruptDirectory, SetAside, set_aside_directories};
 pub use self::unused::{OwnData, complete_discard, discard_if_unused, is_unused};

@@ -9,6 +9,7 @@ mod machine;
 mod ports;
 mod remote;
 mod remote_connection;
+mod tier;
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -174,6 +175,7 @@ pub(super) fn examine(
         checks.extend(ports::examine(config, broker));
         checks.extend(listeners::examine(config));
         checks.extend(remote::examine(config, broker));
+        checks.extend(tier::examine(config));
     }
     checks
 }

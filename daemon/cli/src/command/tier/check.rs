@@ -1,0 +1,180 @@
+//! `sluice tier check`
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use kafka_lite::catalog::CatalogSnapshot;
+use serde_json::{Value, json};
+use tier::backup::SiteState;
+use tier::check::{LogReport, check_log, stored_logs};
+use tier::key::{LogId, Site};
+
+use super::{Bucket, BucketOptions, complete, failed, partitions};
+use crate::command::admin_client::AdminOptions;
+use crate::command::client::CommandError;
+use crate::command::output::{Format, Output, Report, Table};
+use crate::command::time::rfc3339;
+
+const HELP: &str = "\
+It reads the bucket itself, outside the broker's link limits, and changes nothing. If the broker
+runs, it also finds out whether the newest objects are missing. Exits with 1 if an object is missing
+or corrupt. Orphans are harmless: they are deleted as retention passes them.
+
+Examples:
+  sudo sluice tier check
+  sluice tier check --config gateway.toml --download";
+
+const TITLES: [&str; 8] = [
+    "TOPIC",
+    "PARTITION",
+    "LOG-START",
+    "UPLOADED-END",
+    "OBJECTS",
+    "BYTES",
+    "ORPHANS",
+    "PROBLEMS",
+];
+
+/// Arguments of `check`.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct CheckArguments {
+    #[command(flatten)]
+    bucket: BucketOptions,
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Also download every object and verify its checksums
+    #[arg(long)]
+    download: bool,
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+impl CheckArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let mut bucket = self.bucket.open(Vec::new())?;
+        // Asked first, so that all that it has uploaded is listed afterwards.
+        let broker = self.ask_broker(&mut bucket);
+        let mut problems = Vec::new();
+        let state = newest_state(&bucket, &mut problems)?;
+        let catalog = state.as_ref().map(|state| &state.catalog);
+        let (mut table, mut ends) = (Table::new(&TITLES).fitted(2), BTreeMap::new());
+        for log in complete(stored_logs(&bucket.client, &bucket.site))? {
+            let (topic, report) = (topic_name(catalog, log), self.check(&bucket, log)?);
+            table.push(vec![
+                json!(topic),
+                json!(log.partition),
+                json!(report.log_start),
+                json!(report.end_offset),
+                json!(report.live_count),
+                json!(report.live_bytes),
+                json!(report.orphan_count),
+                json!(report.problems.len()),
+            ]);
+            let named = report.problems.iter();
+            problems.extend(named.map(|error| format!("{topic}-{}: {error}", log.partition)));
+            ends.insert((topic, i64::from(log.partition)), report.end_offset);
+        }
+        let led = broker.iter().flat_map(partitions);
+        let is_known = |topic: &str| catalog.is_some_and(|one| one.topic(topic).is_some());
+        problems.extend(led.filter_map(|one| missing_end(one, &ends, is_known)));
+        let mut listed = Table::new(&["PROBLEM"]);
+        problems
+            .iter()
+            .for_each(|line| listed.push(vec![json!(line)]));
+        let report = Report::default()
+            .field("SITE", bucket.site.root())
+            .field("STATE-WRITTEN", state.map(|one| rfc3339(one.written_at_ms)))
+            .field("COMPARED-WITH-BROKER", broker.is_some())
+            .table("PARTITIONS", table)
+            .table("PROBLEMS", listed);
+        Output::new(self.output).report(&report)?;
+        match problems.len() {
+            0 => Ok(()),
+            count => Err(failed(format!("objects are missing or corrupt ({count})"))),
+        }
+    }
+
+    /// The status of the broker if it runs and has this site. Without a configured name, the one in
+    /// its claim counts: the machine may have been renamed since.
+    fn ask_broker(&self, bucket: &mut Bucket) -> Option<Value> {
+        let status = self.admin.ask_json("/tier").ok()?;
+        let (root, tier) = (status.get("site")?.as_str()?, &bucket.config.tier);
+        let name = root.trim_end_matches('/').rsplit('/').next()?;
+        let site = Site::new(&tier.prefix, name);
+        if tier.site.is_none() && site.root() == root {
+            bucket.site = site;
+        }
+        (bucket.site.root() == root).then_some(status)
+    }
+
+    fn check(&self, bucket: &Bucket, log: LogId) -> Result<LogReport, CommandError> {
+        let check = || {
+            complete(check_log(
+                &bucket.client,
+                bucket.site.log(log),
+                self.download,
+            ))
+        };
+        let report = check()?;
+        // The broker may have deleted objects meanwhile.
+        Ok(if report.problems.is_empty() {
+            report
+        } else {
+            check()?
+        })
+    }
+}
+
+fn newest_state(
+    bucket: &Bucket,
+    problems: &mut Vec<String>,
+) -> Result<Option<SiteState>, CommandError> {
+    let mut problem = None;
+    // The broker may replace it meanwhile.
+    for _ in 0..2 {
+        let Some(newest) = bucket.states()?.into_iter().next() else {
+            break;
+        };
+        match complete(SiteState::read(&bucket.client, &newest)) {
+            Err(error) if error.is_data_loss() => problem = Some(format!("state: {error}")),
+            other => return Ok(Some(other?)),
+        }
+    }
+    problems.extend(problem);
+    Ok(None)
+}
+
+/// A deleted topic, or one that the state does not know yet, is named by its id.
+fn topic_name(catalog: Option<&CatalogSnapshot>, log: LogId) -> String {
+    let catalog = catalog.filter(|one| one.tier_series(&log.topic_id) == log.series);
+    match catalog.and_then(|one| one.topic_by_id(&log.topic_id)) {
+        Some(topic) => topic.name.to_string(),
+        None => format!(
+            "({:032x}-{})",
+            u128::from_be_bytes(log.topic_id),
+            log.series
+        ),
+    }
+}
+
+/// What is wrong if the bucket ends below what the broker has uploaded of a partition.
+fn missing_end(
+    partition: &Value,
+    ends: &BTreeMap<(String, i64), i64>,
+    is_known: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let number = |name: &str| partition.get(name)?.as_i64();
+    let topic = partition
+        .get("topic")?
+        .as_str()
+        .filter(|topic| is_known(topic))?;
+    let (index, uploaded_end) = (number("partition")?, number("uploaded_end")?);
+    let stored = ends.get(&(topic.to_owned(), index)).copied().unwrap_or(0);
+    let from = stored.max(number("log_start")?);
+    (from < uploaded_end).then(|| {
+        let last = uploaded_end - 1;
+        format!("{topic}-{index}: the objects with offsets {from} to {last} are missing")
+    })
+}

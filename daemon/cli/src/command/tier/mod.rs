@@ -1,0 +1,230 @@
+//! `sluice tier`: `status` and `claim` ask a broker; `check` and `restore` work on the bucket.
+
+mod check;
+mod restore;
+
+use std::future::Future;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+use clap::{Args, Subcommand};
+use config::load::{self, Flags};
+use config::tier::Client;
+use config::{Config, environment};
+use serde_json::Value;
+use tier::TierError;
+use tier::backup::SiteState;
+use tier::key::Site;
+
+use self::check::CheckArguments;
+pub use self::restore::{RestoreArguments, WriteDirectory};
+use super::admin_client::{AdminOptions, cells};
+use super::client::CommandError;
+use super::output::{Format, Output, Report, Table};
+use super::time::rfc3339;
+use crate::client::ClientError;
+
+const STATUS_HELP: &str = "\
+In a cluster it shows the partitions that the node leads.
+
+Examples:
+  sluice tier status
+  sluice tier status --admin gateway-2:9644 --output json";
+
+const CLAIM_HELP: &str = "\
+A broker that finds another one's claim stops uploading, evicting and deleting. This command fences
+the other one instead. To bring a site back on an empty data directory, use `sluice tier restore`.
+
+Examples:
+  sluice tier claim";
+
+/// Other sites that are named when the wanted one has no state.
+const SITES_SHOWN: usize = 10;
+
+/// The commands of `sluice tier`.
+#[derive(Debug, Subcommand)]
+pub enum TierCommand {
+    /// Show how far each tiered partition is uploaded
+    #[command(after_help = STATUS_HELP)]
+    Status(BrokerArguments),
+    /// Look for missing, corrupt and orphaned objects in the bucket
+    Check(CheckArguments),
+    /// Make this broker the owner of its site in the bucket
+    #[command(after_help = CLAIM_HELP)]
+    Claim(BrokerArguments),
+    /// Fill an empty data directory from the bucket
+    Restore(RestoreArguments),
+}
+
+/// Arguments of the commands that ask a broker.
+#[derive(Debug, Args)]
+pub struct BrokerArguments {
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+/// Which bucket and which site.
+#[derive(Debug, Args)]
+struct BucketOptions {
+    /// Configuration file with [tier] [default: /etc/sluice/sluice.toml and conf.d beside it]
+    #[arg(short, long, value_name = "FILE", value_parser = super::path_parser())]
+    config: Option<PathBuf>,
+    /// The site's name in the bucket [default: tier.site]
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
+}
+
+/// A site in a bucket.
+struct Bucket {
+    config: Config,
+    client: Client,
+    site: Site,
+}
+
+impl TierCommand {
+    pub(super) fn run(&self, write: WriteDirectory) -> Result<(), CommandError> {
+        match self {
+            Self::Status(arguments) => arguments.status(),
+            Self::Check(arguments) => arguments.run(),
+            Self::Claim(arguments) => arguments.claim(),
+            Self::Restore(arguments) => arguments.run(write),
+        }
+    }
+}
+
+impl BrokerArguments {
+    fn status(&self) -> Result<(), CommandError> {
+        let status = self.admin.ask_json("/tier")?;
+        let mut table = Table::new(&PARTITION_TITLES).fitted(2);
+        for partition in partitions(&status) {
+            table.push(cells(partition, &PARTITION_NAMES));
+        }
+        if status.get("is_configured") == Some(&Value::Bool(false)) && table.is_empty() {
+            return Err(failed("this broker has no [tier] configuration"));
+        }
+        let field = |name: &str| status.get(name).cloned();
+        let saved_at = field("state_saved_at_ms").and_then(|ms| ms.as_i64());
+        let report = Report::default()
+            .field("SITE", field("site"))
+            .field("GENERATION", field("generation"))
+            .field("FENCED", field("fenced"))
+            .field("ERROR", field("error"))
+            .field("STATE-SAVED", saved_at.map(rfc3339))
+            .field("STATE-ERROR", field("state_error"))
+            .table("PARTITIONS", table);
+        Ok(Output::new(self.output).report(&report)?)
+    }
+
+    fn claim(&self) -> Result<(), CommandError> {
+        self.admin.ask("POST", "/tier/claim")?;
+        let status = self.admin.ask_json("/tier")?;
+        let report = Report::default()
+            .field("SITE", status.get("site").cloned())
+            .field("GENERATION", status.get("generation").cloned());
+        Ok(Output::new(self.output).report(&report)?)
+    }
+}
+
+const PARTITION_TITLES: [&str; 10] = [
+    "TOPIC",
+    "PARTITION",
+    "LOG-START",
+    "LOCAL-START",
+    "UPLOADED-END",
+    "HIGH-WATERMARK",
+    "REMOTE-BYTES",
+    "PENDING-BYTES",
+    "ERROR",
+    "UNREADABLE",
+];
+const PARTITION_NAMES: [&str; 10] = [
+    "topic",
+    "partition",
+    "log_start",
+    "local_start",
+    "uploaded_end",
+    "high_watermark",
+    "remote_bytes",
+    "pending_bytes",
+    "error",
+    "unreadable",
+];
+
+/// The partitions in the response to `GET /tier`.
+fn partitions(status: &Value) -> &[Value] {
+    let partitions = status.get("partitions").and_then(Value::as_array);
+    partitions.map_or(&[], Vec::as_slice)
+}
+
+impl BucketOptions {
+    /// Reads the configuration as `sluice start` would with these flags.
+    fn open(&self, mut values: Vec<(&'static str, String)>) -> Result<Bucket, CommandError> {
+        let usage = |error: &dyn ToString| CommandError::Usage(error.to_string());
+        values.extend(self.site.clone().map(|site| ("tier.site", site)));
+        let file = self.config.clone();
+        let variables = environment::as_text(std::env::vars_os()).map_err(|error| usage(&error))?;
+        let loaded = load::load(&Flags { file, values }, variables.into_iter());
+        let config = loaded.map_err(|error| usage(&error))?;
+        if !config.tier.is_configured() {
+            return Err(usage(
+                &"the configuration has no [tier]; name its file with --config",
+            ));
+        }
+        Ok(Bucket {
+            client: Client::new(&config.tier).map_err(|error| usage(&error))?,
+            site: Site::new(&config.tier.prefix, &config.tier.site_name()),
+            config,
+        })
+    }
+}
+
+impl Bucket {
+    /// The manifests of the site's states, newest first; at least one.
+    fn states(&self) -> Result<Vec<(String, u64)>, CommandError> {
+        let states = complete(SiteState::list(&self.client, &self.site))?;
+        if !states.is_empty() {
+            return Ok(states);
+        }
+        let prefix = match self.config.tier.prefix.as_str() {
+            "" => String::new(),
+            prefix => format!("{prefix}/"),
+        };
+        let names = complete(tier::restore::site_names(
+            &self.client,
+            &prefix,
+            SITES_SHOWN,
+        ))?;
+        let hint = match names.is_empty() {
+            true => "nothing is stored there; check tier.bucket and tier.prefix".to_owned(),
+            false => format!("choose with --site among {}", names.join(", ")),
+        };
+        Err(failed(format!(
+            "the bucket has no state below {}; {hint}",
+            self.site.root()
+        )))
+    }
+}
+
+/// Runs a future whose only waits are those of the blocking client.
+pub(super) fn complete<T>(
+    future: impl Future<Output = Result<T, TierError>>,
+) -> Result<T, TierError> {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => Err(TierError::Local("a request did not complete".to_owned())),
+    }
+}
+
+impl From<TierError> for CommandError {
+    fn from(error: TierError) -> Self {
+        failed(error.to_string())
+    }
+}
+
+fn failed(line: impl Into<String>) -> CommandError {
+    ClientError::Other(line.into()).into()
+}

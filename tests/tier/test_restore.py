@@ -1,0 +1,302 @@
+"""`sluice tier restore`, `check`, `status` and `claim`, the doctor and the page."""
+
+import json
+import shutil
+import time
+
+import pytest
+from test_tiered_topics import mirror_table, mirrored
+
+from mqtt_client import PUBACK, Client
+from support import Broker, page, run_sluice, tiered, transforms, wait_until
+from support.cluster import Cluster
+from support.kafka import EARLIEST, LATEST, Connection
+
+
+def tier(broker, *arguments, check=True):
+    """Runs a command that reads the bucket with the broker's configuration."""
+    flags = ("--config", broker.write_config(), "--output", "json")
+    return broker.cli("tier", *arguments, *flags, check=check)
+
+
+def report(broker, *arguments, check=True):
+    return json.loads(tier(broker, *arguments, check=check).stdout)
+
+
+def wait_until_saved(broker):
+    """Waits for a state that was begun after this call."""
+    for _ in range(2):
+        now_ms = time.time() * 1000
+        wait_until(
+            lambda ms=now_ms: (broker.admin_json("/tier")["state_saved_at_ms"] or 0) > ms,
+            "a state object",
+        )
+
+
+def refuse_records(bucket):
+    bucket.fault = lambda method, key: "down" if method == "PUT" and "/logs/" in key else None
+
+
+def committed(broker, group, topic):
+    topics = [{"name": topic, "partition_indexes": [0]}]
+    with Connection(broker.bootstrap) as kafka:
+
+        def attempt():
+            kafka.ask("FindCoordinator", 2, key=group, key_type=0)
+            response = kafka.ask("OffsetFetch", 5, group_id=group, topics=topics)
+            return response.error_code == 0 and response.topics[0].partitions
+
+        return wait_until(attempt, f"the offset of {group}")[0].committed_offset
+
+
+def producer_id(broker):
+    with Connection(broker.bootstrap) as kafka:
+        fields = {"transactional_id": None, "transaction_timeout_ms": 1000}
+        return kafka.ask("InitProducerId", 1, **fields).producer_id
+
+
+def topic_ids(broker):
+    with Connection(broker.bootstrap) as kafka:
+        topics = kafka.ask("Metadata", 10, topics=None).topics
+    return {one.name: one.topic_id for one in topics if not one.name.startswith("__")}
+
+
+@pytest.mark.parametrize("store", ["bucket", "seaweed_bucket"])
+def test_a_destroyed_gateway_returns_with_its_topics_users_and_offsets(tmp_path, request, store):
+    bucket = request.getfixturevalue(store)
+    with Broker(tmp_path / "old", bucket.settings) as old:
+        tiered.create(old, "t", "-p", 2)
+        old.cli("topic", "create", "plain")
+        old.cli("user", "create", "ada", stdin="correct horse\n")
+        tiered.fill(old, "t", range(1000))
+        tiered.fill(old, "plain", range(20))
+        tiered.wait_until_evicted(old, "t")
+        refuse_records(bucket)
+        tiered.fill(old, "t", range(1000, 1200), salt="lost")
+        for group, topic, offset in [("a", "t", 5), ("a", "t", 400), ("b", "t", 1200)]:
+            page.commit(old.bootstrap, group, topic, offset)
+        page.commit(old.bootstrap, "b", "plain", 20)
+        sensor = Client(old.mqtt_port, "sensor")
+        for number, (topic, payload) in enumerate([("a", "1"), ("b", "2"), ("a", "")], 1):
+            sensor.publish(topic, payload, 1, number, retain=True)
+            sensor.expect(PUBACK, number)
+        ids, last_id = topic_ids(old), producer_id(old)
+        wait_until_saved(old)
+    bucket.fail_all(None)
+    new = Broker(tmp_path / "new", bucket.settings | {"shards": 2})
+    before = dict(bucket.objects)
+    planned = report(new, "restore", "--dry-run")
+    assert (bucket.objects, new.data_dir.exists()) == (before, False)
+    bucket.fail_randomly(2, 0.1)
+    restored = report(new, "restore")
+    bucket.fail_all(None)
+    lost = {(one["topic"], one["partition"]): one["lost"] for one in restored["partitions"]}
+    assert lost["t", 0] == "records from offset 1000 on"
+    assert lost["t", 1] == "ALL records: none was uploaded"
+    assert lost["plain", 0] == "ALL records: the topic is not tiered"
+    assert (restored["users"], restored["offsets_moved_back"]) == (1, 2)
+    assert planned["partitions"] == restored["partitions"]
+    with new:
+        tiered.assert_whole(new, "t", 1000)
+        assert topic_ids(new) == ids
+        assert producer_id(new) > last_id + 100_000
+        assert "ada" in new.cli("user", "list").stdout
+        offsets = [committed(new, *one) for one in (("a", "t"), ("b", "t"), ("b", "plain"))]
+        assert offsets == [400, 1000, 0]
+        reader = Client(new.mqtt_port, "reader")
+        reader.subscribe(1, ("#", 1))
+        assert reader.message()[:2] == ("b", b"2")
+        assert reader.is_quiet()
+        tiered.fill(new, "t", range(1000, 2000))
+        tiered.wait_until_evicted(new, "t")
+        new.kill()
+        new.start()
+        tiered.assert_whole(new, "t", 2000)
+        assert report(new, "check", "--download")["problems"] == []
+        assert " WARN " not in new.log().replace("WARN the last run", "")
+
+
+@pytest.mark.default
+def test_a_restore_fences_the_old_broker_until_it_claims_again(tmp_path, broker, bucket):
+    tiered.create(broker, "t")
+    tiered.fill(broker, "t", range(200))
+    wait_until(lambda: tiered.offset(broker, "t", tiered.LATEST_TIERED) == 199, "the upload")
+    wait_until_saved(broker)
+    refused = tier(broker, "restore", check=False)
+    assert (refused.returncode, "holds a broker's data" in refused.stderr) == (2, True)
+    new = Broker(tmp_path / "new", bucket.settings)
+    assert (
+        "choose with --site among site" in tier(new, "restore", "--site", "x", check=False).stderr
+    )
+    generation = report(new, "restore")["generation"]
+    tiered.wait_for_status(broker, "another broker has claimed")
+    assert "another broker" in broker.cli("tier", "status").stdout
+    claimed = json.loads(broker.cli("tier", "claim", "--output", "json").stdout)
+    assert claimed["generation"] == generation + 1
+    tiered.wait_for_status(broker, "another broker has claimed", is_shown=False)
+    with new:
+        tiered.assert_whole(new, "t", 200)
+        tiered.wait_for_status(new, "another broker has claimed")
+
+
+def test_a_mirror_and_a_transform_continue_where_the_restored_log_ends(tmp_path, bucket):
+    with Broker(tmp_path / "centre") as centre:
+        table = mirror_table(centre, "")
+        with Broker(tmp_path / "old", bucket.settings, table) as old:
+            for topic in ("t", "raw", "clean"):
+                tiered.create(old, topic)
+            transforms.deploy_builtin(old, "keep", "keep", "--var FIELDS=n -i raw -o clean")
+            tiered.fill(old, "t", range(400))
+            tiered.wait_until_evicted(old, "t")
+            refuse_records(bucket)
+            tiered.fill(old, "t", range(400, 600))
+            transforms.produce(old, "raw", ['{"n":1}', '{"n":2}'])
+            transforms.read_until(old, "clean", '{"n":2}')
+            mirrored(centre, 600)
+            old.stop()
+            old.start()
+            wait_until_saved(old)
+        bucket.fail_all(None)
+        new = Broker(tmp_path / "new", bucket.settings, table)
+        assert report(new, "restore")["offsets_moved_back"] == 1
+        with new:
+            tiered.fill(new, "t", range(400, 500), salt="new")
+            expected = tiered.values(range(600)) + tiered.values(range(400, 500), "new")
+            assert mirrored(centre, 700) == expected
+            transforms.produce(new, "raw", ['{"n":3}'])
+            assert transforms.read_until(new, "clean", '{"n":3}') == ['{"n":3}']
+
+
+def test_a_cluster_is_restored_on_one_node_and_grows_again(tmp_path, bucket):
+    with Cluster(tmp_path / "old", 3, bucket.settings) as old:
+        node = old.nodes[0]
+        wait_until(lambda: node.admin_json("/cluster")["protocol_version"] >= 3, "the version")
+        tiered.create(old, "t", "--replication-factor", 3)
+        old.wait_until_in_sync("t")
+        tiered.fill(old.leader("t"), "t", range(600))
+        tiered.wait_until_evicted(old.leader("t"), "t")
+        groups = {f"group-{number}": number for number in range(6)}
+        for group, offset in groups.items():
+            page.commit(old.coordinator(group).bootstrap, group, "t", offset)
+        wait_until_saved(old.node(old.metadata().controller_id))
+    new = Cluster(tmp_path / "new", 3, bucket.settings)
+    tier(new.nodes[0], "restore")
+    with new:
+        new.wait_for_partitions("t", lambda one: len(one.isr) == 3, "three replicas")
+        assert {one: committed(new.coordinator(one), one, "t") for one in groups} == groups
+        leader = new.leader("t")
+        leader.kill()
+        successor = new.leader("t", among=new.others(leader))
+        assert tiered.offset(successor, "t", LATEST) == 600
+        tiered.assert_whole(successor, "t", 600)
+
+
+def test_only_changed_parts_of_the_state_are_uploaded_and_old_ones_deleted(broker, bucket):
+    def keys():
+        return {key for key in bucket.objects.copy() if "/state/" in key}
+
+    broker.cli("topic", "create", "t")
+    page.commit(broker.bootstrap, "a", "t", 0)
+    wait_until_saved(broker)
+    before, puts = keys(), bucket.requests["PUT"]
+    wait_until_saved(broker)
+    assert (keys(), bucket.requests["PUT"]) == (before, puts)
+    page.commit(broker.bootstrap, "a", "t", 1)
+    wait_until_saved(broker)
+    assert (len(keys() - before), len(before - keys())) == (2, 2)
+    bucket.objects.pop(max(keys()))
+    wait_until_saved(broker)
+    assert len(keys()) == len(before)
+    bucket.fault = lambda method, key: "down" if method == "PUT" and "/state/" in key else None
+    page.commit(broker.bootstrap, "a", "t", 2)
+    wait_until(lambda: broker.admin_json("/tier")["state_error"], "the failure")
+    assert " tier " in broker.status_text()
+
+
+def test_an_empty_gateway_that_claims_the_site_leaves_the_old_state(tmp_path, broker, bucket):
+    tiered.create(broker, "t")
+    tiered.fill(broker, "t", range(400))
+    tiered.wait_until_evicted(broker, "t")
+    wait_until_saved(broker)
+    broker.kill()
+    with Broker(tmp_path / "new", bucket.settings) as new:
+        tiered.wait_for_status(new, "another broker has claimed")
+        new.cli("tier", "claim")
+        wait_until_saved(new)
+    shutil.rmtree(new.data_dir)
+    (older,) = report(new, "restore", "--dry-run")["other_states"]
+    tier(new, "restore", "--state", older)
+    with new:
+        tiered.assert_whole(new, "t", 400)
+
+
+def test_check_names_missing_corrupt_and_orphaned_objects(broker, bucket):
+    def problems(*flags):
+        result = tier(broker, "check", *flags, check=False)
+        found = [one["problem"] for one in json.loads(result.stdout)["problems"]]
+        assert result.returncode == bool(found), result.stderr
+        return found
+
+    tiered.create(broker, "t")
+    # More objects than one level of the index has.
+    for first in range(0, 5600, 140):
+        tiered.fill(broker, "t", range(first, first + 140))
+        wait_until(lambda at=first: tiered.offset(broker, "t", -5) >= at, "an upload")
+    tiered.wait_until_evicted(broker, "t")
+    wait_until_saved(broker)
+    keys, sound = bucket.log_keys(), dict(bucket.objects)
+    (row,) = report(broker, "check", "--download")["partitions"]
+    assert len(keys) > 33
+    assert (row["topic"], row["objects"], row["orphans"]) == ("t", len(keys), 0)
+    bucket.objects[keys[-1] + "-copy"] = b"x"
+    assert report(broker, "check")["partitions"][0]["orphans"] == 1
+    del bucket.objects[keys[-2]]
+    assert problems() == [f"t-0: object {keys[-2]} is missing from the bucket"]
+    bucket.objects[keys[-2]] = b"x" + sound[keys[-2]][1:]
+    assert (problems(), len(problems("--download"))) == ([], 1)
+    bucket.objects[keys[-2]] = sound[keys[-2]]
+    del bucket.objects[keys[0]]
+    (problem,) = problems()
+    assert problem.endswith("to 5599 are missing")
+
+
+def test_a_restore_skips_a_corrupt_newest_object_and_refuses_a_corrupt_state(
+    tmp_path, broker, bucket
+):
+    tiered.create(broker, "t")
+    tiered.fill(broker, "t", range(1000))
+    tiered.wait_until_evicted(broker, "t")
+    wait_until_saved(broker)
+    broker.kill()
+    newest, before = bucket.log_keys()[:2]
+    bucket.objects[newest] = bucket.objects[newest][:-1]
+    new = Broker(tmp_path / "new", bucket.settings)
+    for key in [key for key in bucket.objects if "/state/" in key]:
+        sound = bucket.objects[key]
+        bucket.objects[key] = sound[:-1] + bytes([sound[-1] ^ 1])
+        refused = tier(new, "restore", check=False)
+        assert (refused.returncode, f"{key} is corrupt" in refused.stderr) == (1, True)
+        assert not new.data_dir.exists()
+        bucket.objects[key] = sound
+    assert newest in report(new, "restore")["skipped_objects"][0]["problem"]
+    with new:
+        assert tiered.offset(new, "t", EARLIEST) == 0
+        tiered.assert_whole(new, "t", int(before.rsplit("-", 1)[1]))
+
+
+def test_the_doctor_and_the_page_show_the_bucket(broker, bucket):
+    def line():
+        result = run_sluice("doctor", "-c", broker.config_file, "--output", "json", check=False)
+        return next(one for one in json.loads(result.stdout)["checks"] if one["name"] == "tier")
+
+    tiered.create(broker, "t")
+    tiered.fill(broker, "t", range(1000))
+    tiered.wait_until_evicted(broker, "t")
+    assert "kB in the bucket" in page.get(broker, "/").text
+    assert line()["status"] == "ok"
+    bucket.fail_all("down")
+    assert line()["status"] == "warning"
+    bucket.fail_all(None)
+    bucket.credentials_file.write_text("[default]\naws_access_key_id=a\naws_secret_access_key=b\n")
+    assert line()["status"] == "failed"
+    assert "X-Amz" not in line()["detail"]

@@ -1,0 +1,471 @@
+//! The state object: what a site needs beside its records in order to be restored.
+//!
+//! It is a manifest and parts. A part holds a piece of the catalog or live records of a topic in
+//! which a service keeps its state. It is named by its digest, so only changed parts are uploaded.
+//!
+//! Invariants        1. a manifest is written after its parts, and older keys are deleted after it.
+//!                   2. no key of a later generation or of another cluster is deleted.
+//! Layout            docs/formats/tier-state.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
+use std::ops::Range;
+
+use bytes::Bytes;
+use kafka_lite::catalog::{
+    CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, OFFSETS_TOPIC, TRANSFORMS_TOPIC,
+};
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchHeader, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
+};
+use md5::{Digest, Md5};
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+use storage::block::{self, BLOCK_BYTES, BlockEntry, BlockWriter};
+
+use crate::key::Site;
+use crate::limits::{DOCUMENT_BYTES_MAX, LISTING_KEYS_MAX, UNPACKED_BYTES_MAX};
+use crate::store::{Request, Store, TierError};
+
+/// The topics whose live records are saved. MQTT sessions and transactions cannot continue on a
+/// restored site, so theirs are not.
+pub const SAVED_TOPICS: [&str; 5] = [
+    OFFSETS_TOPIC,
+    MIRROR_TOPIC,
+    MQTT_RETAINED_TOPIC,
+    TRANSFORMS_TOPIC,
+    "_schemas",
+];
+
+const MAGIC: [u8; 4] = *b"SLST";
+const VERSION: [u8; 4] = 1_u32.to_be_bytes();
+
+/// Stands for the catalog where a part names its log.
+const CATALOG: LogKey = LogKey {
+    topic_id: [0; 16],
+    partition: 0,
+};
+
+/// The logs of the site, wherever their leaders are.
+#[expect(async_fn_in_trait, reason = "futures stay on their thread")]
+pub trait Logs {
+    /// Reads committed batches from `offset` or the log start on, without aborted records.
+    ///
+    /// # Errors
+    /// `Local`.
+    async fn read(&self, log: LogKey, offset: i64) -> Result<LogPiece, TierError>;
+}
+
+/// What one read returns.
+#[derive(Clone, Debug, Default)]
+pub struct LogPiece {
+    /// Whole batches; none at the end.
+    pub batches: Vec<Bytes>,
+    /// The last stable offset.
+    pub end_offset: i64,
+    /// The leader's term.
+    pub term: u32,
+}
+
+/// The site that writes a state, after it has verified its claim.
+#[derive(Clone, Copy, Debug)]
+pub struct Writer<'a> {
+    /// Its keys.
+    pub site: &'a Site,
+    /// The generation of its claim.
+    pub generation: u32,
+    /// Its cluster id.
+    pub cluster_id: &'a str,
+}
+
+/// One record batch in one block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Part {
+    log: LogKey,
+    /// MD5 of the block.
+    digest: [u8; 16],
+    stored_bytes: u32,
+    unpacked_bytes: u32,
+    crc: u32,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Manifest {
+    written_at_ms: i64,
+    /// The highest term of the saved logs.
+    term: u32,
+    parts: Vec<Part>,
+}
+
+/// A state that was read from the bucket.
+#[derive(Debug)]
+pub struct SiteState {
+    /// The key of its manifest.
+    pub key: String,
+    /// When it last changed, by the site's clock.
+    pub written_at_ms: i64,
+    /// The highest term of the saved logs.
+    pub term: u32,
+    /// The catalog.
+    pub catalog: CatalogSnapshot,
+    /// Batches with the live records of [`SAVED_TOPICS`].
+    pub batches: BTreeMap<LogKey, Vec<Bytes>>,
+}
+
+/// Uploads the states of one process.
+#[derive(Debug, Default)]
+pub struct Backup {
+    /// Rises with each attempt, so that no key is written twice.
+    number: u32,
+    /// The key and the parts of the last manifest.
+    last: Option<(String, Vec<Part>)>,
+}
+
+fn local(error: impl ToString) -> TierError {
+    TierError::Local(error.to_string())
+}
+
+fn directory(site: &Site) -> String {
+    format!("{}state/", site.root())
+}
+
+/// The generation and the cluster in a key below [`directory`], and the rest of its name.
+fn parse_key(key: &str) -> Option<(u32, u32, &str)> {
+    let mut fields = key.rsplit('/').next()?.splitn(3, '-');
+    let mut number = || u32::from_str_radix(fields.next()?, 16).ok();
+    Some((!number()?, number()?, fields.next()?))
+}
+
+fn is_manifest(key: &str) -> bool {
+    parse_key(key).is_some_and(|(_, _, rest)| u32::from_str_radix(rest, 16).is_ok())
+}
+
+impl Writer<'_> {
+    fn cluster(&self) -> u32 {
+        crc32c::crc32c(self.cluster_id.as_bytes())
+    }
+
+    fn prefix(&self) -> String {
+        let (generation, cluster) = (!self.generation, self.cluster());
+        format!("{}{generation:08x}-{cluster:08x}-", directory(self.site))
+    }
+
+    fn may_delete(&self, key: &str) -> bool {
+        parse_key(key).is_some_and(|(generation, cluster, _)| {
+            generation <= self.generation && cluster == self.cluster()
+        })
+    }
+}
+
+impl Part {
+    fn key(&self, prefix: &str) -> String {
+        format!("{prefix}part-{:032x}", u128::from_be_bytes(self.digest))
+    }
+}
+
+impl Manifest {
+    fn encode(&self) -> Result<Bytes, TierError> {
+        let body = postcard::to_allocvec(self).map_err(local)?;
+        let crc = crc32c::crc32c(&body).to_be_bytes();
+        Ok([&MAGIC[..], &VERSION, &crc, &body].concat().into())
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
+        let rest = bytes.strip_prefix(&MAGIC).ok_or("it is not a state")?;
+        let rest = (rest.strip_prefix(&VERSION)).ok_or("its version needs a later release")?;
+        match rest.split_first_chunk() {
+            Some((crc, body)) if u32::from_be_bytes(*crc) == crc32c::crc32c(body) => {
+                postcard::from_bytes(body).map_err(|_| "it cannot be decoded")
+            }
+            Some(_) | None => Err("its CRC is wrong"),
+        }
+    }
+}
+
+/// All keys below a prefix with their sizes, in order.
+pub(crate) async fn list_all(
+    store: &impl Store,
+    prefix: &str,
+) -> Result<Vec<(String, u64)>, TierError> {
+    let mut keys: Vec<(String, u64)> = Vec::new();
+    loop {
+        let after = keys.last().map(|(key, _)| key.clone());
+        let mut page = store.list(prefix, after, LISTING_KEYS_MAX).await?;
+        keys.append(&mut page.keys);
+        if !page.is_truncated {
+            return Ok(keys);
+        }
+    }
+}
+
+/// Calls `visit` with each record of whole batches, and returns the offset after them.
+pub(crate) fn visit_records(
+    mut batches: &[u8],
+    mut visit: impl FnMut(&Record<'_>) -> Result<(), TierError>,
+) -> Result<Option<i64>, TierError> {
+    let (mut next_offset, mut scratch) = (None, Vec::new());
+    while let Some((batch, rest)) = BatchView::split_first(batches).map_err(local)? {
+        batch.check_crc().map_err(local)?;
+        if !batch.header().is_control() {
+            let records = batch.records(&DecompressLimits::default(), &mut scratch);
+            for record in records.map_err(local)? {
+                visit(&record.map_err(local)?)?;
+            }
+        }
+        (next_offset, batches) = (Some(batch.header().next_offset()), rest);
+    }
+    Ok(next_offset)
+}
+
+/// Adds `record` with this value to a batch.
+pub(crate) fn copy_record(
+    builder: &mut BatchBuilder,
+    record: &Record<'_>,
+    value: Option<&[u8]>,
+) -> Result<(), TierError> {
+    let headers: Vec<RecordHeader<'_>> = record.headers.collect();
+    let appended = builder.append(record.timestamp, record.key, value, &headers);
+    appended.map_err(local)
+}
+
+fn new_batch() -> BatchBuilder {
+    BatchBuilder::new(BatchOptions::default())
+}
+
+/// The parts of one state, while they are written.
+struct Upload<'a, S> {
+    store: &'a S,
+    prefix: String,
+    /// The keys that the bucket had before.
+    listed: BTreeSet<String>,
+    manifest: Manifest,
+}
+
+impl<S: Store> Upload<'_, S> {
+    async fn add(&mut self, log: LogKey, batch: BatchBuilder) -> Result<(), TierError> {
+        let mut frame = Vec::new();
+        let entry = {
+            let (batch, mut writer) = (batch.finish().map_err(local)?, BlockWriter::new());
+            writer.push(&BatchHeader::decode(&batch).map_err(local)?, &batch);
+            writer.finish(&mut frame).map_err(local)?
+        };
+        let part = Part {
+            log,
+            digest: Md5::digest(&frame).into(),
+            stored_bytes: entry.stored_bytes,
+            unpacked_bytes: entry.unpacked_bytes,
+            crc: entry.crc,
+        };
+        let key = part.key(&self.prefix);
+        if !self.listed.contains(&key) {
+            self.store.send(Request::Put(key, frame.into())).await?;
+        }
+        self.manifest.parts.push(part);
+        Ok(())
+    }
+
+    async fn add_catalog(&mut self, catalog: &CatalogSnapshot) -> Result<(), TierError> {
+        for chunk in catalog.encode().map_err(local)?.chunks(BLOCK_BYTES) {
+            let mut batch = new_batch();
+            batch.append(0, None, Some(chunk), &[]).map_err(local)?;
+            self.add(CATALOG, batch).await?;
+        }
+        Ok(())
+    }
+
+    /// The offsets of the latest record of each key, unless that is a tombstone. Only a hash of
+    /// each key is kept, so that memory does not depend on the size of the records.
+    async fn live_offsets(&mut self, logs: &impl Logs, log: LogKey) -> Result<Vec<i64>, TierError> {
+        let (mut latest, mut unread) = (BTreeMap::new(), 0..i64::MAX);
+        while !unread.is_empty() {
+            let term = read_on(logs, log, &mut unread, |record| {
+                let mut hasher = DefaultHasher::new();
+                hasher.write(record.key.unwrap_or_default());
+                match record.value {
+                    Some(_) => latest.insert(hasher.finish(), record.offset),
+                    None => latest.remove(&hasher.finish()),
+                };
+                Ok(())
+            });
+            self.manifest.term = self.manifest.term.max(term.await?);
+        }
+        let mut offsets: Vec<i64> = latest.into_values().collect();
+        offsets.sort_unstable();
+        Ok(offsets)
+    }
+
+    async fn add_log(&mut self, logs: &impl Logs, log: LogKey) -> Result<(), TierError> {
+        let live = self.live_offsets(logs, log).await?;
+        let Some((first, last)) = live.first().zip(live.last()) else {
+            return Ok(());
+        };
+        let (mut unread, mut copied) = (*first..last + 1, 0);
+        let (mut open, mut full) = (None, Vec::new());
+        while !unread.is_empty() {
+            let copy = |record: &Record<'_>| {
+                if live.get(copied) == Some(&record.offset) {
+                    copied += 1;
+                    copy_record(open.get_or_insert_with(new_batch), record, record.value)?;
+                    full.extend(open.take_if(|batch| batch.uncompressed_bytes() >= BLOCK_BYTES));
+                }
+                Ok(())
+            };
+            read_on(logs, log, &mut unread, copy).await?;
+            for batch in full.drain(..).chain(open.take_if(|_| unread.is_empty())) {
+                self.add(log, batch).await?;
+            }
+        }
+        match copied == live.len() {
+            true => Ok(()),
+            false => Err(local("a compaction has overtaken the reader")),
+        }
+    }
+}
+
+/// Visits the records of the next batches of `unread`, and shortens it. Returns the leader's term.
+async fn read_on(
+    logs: &impl Logs,
+    log: LogKey,
+    unread: &mut Range<i64>,
+    mut visit: impl FnMut(&Record<'_>) -> Result<(), TierError>,
+) -> Result<u32, TierError> {
+    let (piece, start) = (logs.read(log, unread.start).await?, unread.start);
+    unread.end = unread.end.min(piece.end_offset);
+    for batches in &piece.batches {
+        unread.start = visit_records(batches, &mut visit)?.unwrap_or(unread.start);
+    }
+    if unread.start <= start {
+        unread.start = unread.end;
+    }
+    Ok(piece.term)
+}
+
+impl Backup {
+    /// Uploads the state unless the bucket has it already, and deletes older ones. `verify` checks
+    /// the claim before that. Returns whether it wrote a manifest.
+    ///
+    /// # Errors
+    /// The store's, or `Local` if a log cannot be read. The last state then stays.
+    pub async fn run(
+        &mut self,
+        (store, writer): (&impl Store, Writer<'_>),
+        (catalog, logs): (&CatalogSnapshot, &impl Logs),
+        now_ms: i64,
+        verify: impl AsyncFnOnce() -> Result<(), TierError>,
+    ) -> Result<bool, TierError> {
+        let listed = list_all(store, &directory(writer.site)).await?;
+        let mut upload = Upload {
+            store,
+            prefix: writer.prefix(),
+            listed: listed.into_iter().map(|(key, _)| key).collect(),
+            manifest: Manifest::default(),
+        };
+        upload.add_catalog(catalog).await?;
+        for topic in SAVED_TOPICS.iter().filter_map(|name| catalog.topic(name)) {
+            let topic_id = topic.topic_id;
+            for partition in (0..).take(topic.partitions.len()) {
+                upload
+                    .add_log(
+                        logs,
+                        LogKey {
+                            topic_id,
+                            partition,
+                        },
+                    )
+                    .await?;
+            }
+        }
+        let Upload {
+            prefix,
+            mut listed,
+            mut manifest,
+            ..
+        } = upload;
+        let is_current = |(key, parts): &(String, Vec<Part>)| {
+            key.starts_with(&prefix) && listed.contains(key) && *parts == manifest.parts
+        };
+        let (key, is_new) = match self.last.take().filter(is_current) {
+            Some((key, _)) => (key, false),
+            None => {
+                self.number += 1;
+                manifest.written_at_ms = now_ms;
+                let key = format!("{prefix}{:08x}", !self.number);
+                store
+                    .send(Request::Put(key.clone(), manifest.encode()?))
+                    .await?;
+                (key, true)
+            }
+        };
+        listed.retain(|other| writer.may_delete(other) && *other != key);
+        for part in &manifest.parts {
+            listed.remove(&part.key(&prefix));
+        }
+        self.last = Some((key, manifest.parts));
+        if !listed.is_empty() {
+            verify().await?;
+        }
+        for key in listed {
+            store.send(Request::Delete(key)).await?;
+        }
+        Ok(is_new)
+    }
+}
+
+impl SiteState {
+    /// The keys and sizes of the site's manifests, newest first.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn list(store: &impl Store, site: &Site) -> Result<Vec<(String, u64)>, TierError> {
+        let mut keys = list_all(store, &directory(site)).await?;
+        keys.retain(|(key, _)| is_manifest(key));
+        Ok(keys)
+    }
+
+    /// Downloads and verifies the state of a listed manifest.
+    ///
+    /// # Errors
+    /// The store's, or `Corrupt`.
+    pub async fn read(store: &impl Store, (key, size): &(String, u64)) -> Result<Self, TierError> {
+        let corrupt = |key: &str, reason: &dyn ToString| TierError::Corrupt {
+            key: key.to_owned(),
+            reason: reason.to_string(),
+        };
+        if !(1..=DOCUMENT_BYTES_MAX as u64).contains(size) {
+            return Err(corrupt(key, &format!("it has {size} bytes")));
+        }
+        let body = store.send(Request::Get(key.clone(), 0..*size)).await?.body;
+        let manifest = Manifest::decode(&body).map_err(|reason| corrupt(key, &reason))?;
+        let prefix = key.trim_end_matches(|one| one != '-');
+        let mut batches: BTreeMap<LogKey, Vec<Bytes>> = BTreeMap::new();
+        for part in &manifest.parts {
+            let entry = BlockEntry {
+                base_offset: 0,
+                next_offset: 0,
+                max_timestamp: -1,
+                stored_bytes: part.stored_bytes.max(1),
+                unpacked_bytes: part.unpacked_bytes.min(UNPACKED_BYTES_MAX),
+                crc: part.crc,
+            };
+            let (key, mut batch) = (part.key(prefix), Vec::new());
+            let request = Request::Get(key.clone(), 0..entry.stored_bytes.into());
+            let frame = store.send(request).await?.body;
+            block::unpack(&entry, &frame, &mut batch).map_err(|error| corrupt(&key, &error))?;
+            batches.entry(part.log).or_default().push(batch.into());
+        }
+        let mut snapshot = Vec::new();
+        for batch in batches.remove(&CATALOG).unwrap_or_default() {
+            visit_records(&batch, |record| {
+                snapshot.extend_from_slice(record.value.unwrap_or_default());
+                Ok(())
+            })?;
+        }
+        Ok(Self {
+            key: key.clone(),
+            written_at_ms: manifest.written_at_ms,
+            term: manifest.term,
+            catalog: CatalogSnapshot::decode(&snapshot).map_err(|error| corrupt(key, &error))?,
+            batches,
+        })
+    }
+}

@@ -1,0 +1,262 @@
+//! What a new data directory gets from the bucket: a catalog, the services' state, and for each
+//! tiered log the note that names its objects. No record of a tiered log is downloaded.
+//!
+//! Invariants        1. every log begins in a term above all that the lost site can have had, so
+//!                      readers that know a later offset find out that it is gone.
+//!                   2. no stored position lies beyond the end of its log.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kafka_lite::catalog::{
+    Catalog, CatalogSnapshot, Command, OFFSETS_TOPIC, TIER_CLAIM_KEY, TIER_SPACE, TRANSFORMS_TOPIC,
+};
+use kafka_lite::group::records::{RecordKey, decode_key, decode_offset_value, encode_offset_value};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record};
+use storage::LogKey;
+
+use crate::State;
+use crate::backup::{SiteState, copy_record, visit_records};
+use crate::claim::Ownership;
+use crate::key::{LogId, ObjectId, Site};
+use crate::limits::LISTING_KEYS_MAX;
+use crate::reader::{Footers, Object, Reader};
+use crate::store::{Store, TierError};
+
+/// Terms that the lost site may have had after it last wrote to the bucket.
+const SKIPPED_TERMS: u32 = 1_000_000;
+
+/// A site as it is restored.
+#[derive(Debug)]
+pub struct Restored {
+    /// The controller's log.
+    pub commands: Vec<Command>,
+    /// The term in which every log begins.
+    pub term: u32,
+    /// All other logs, in the order of their names.
+    pub logs: Vec<RestoredLog>,
+    /// Committed offsets and checkpoints that were moved back to the end of their logs.
+    pub clamped_count: usize,
+    /// Why newer objects than the restored ones could not be used.
+    pub problems: Vec<TierError>,
+}
+
+/// One partition.
+#[derive(Debug)]
+pub struct RestoredLog {
+    /// Its topic's id and its number.
+    pub key: LogKey,
+    /// Its topic.
+    pub topic: String,
+    /// The shard that it belongs to if there are as many.
+    pub home: u16,
+    /// Its note, if it is tiered. The log begins at [`State::end_offset`].
+    pub tier: Option<State>,
+    /// The largest timestamp of its newest object with records.
+    pub max_timestamp: Option<i64>,
+    /// Batches to append.
+    pub batches: Vec<Bytes>,
+}
+
+impl RestoredLog {
+    /// The offset at which the local log begins.
+    pub fn local_start(&self) -> i64 {
+        self.tier.map_or(0, |state| state.end_offset())
+    }
+}
+
+impl Restored {
+    /// Finds the newest object of each tiered log. `ownership` is the claim that the new directory
+    /// continues. It writes nothing.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn plan(
+        (store, site): (&impl Store, &Site),
+        mut state: SiteState,
+        ownership: &Ownership,
+        node_id: i32,
+    ) -> Result<Self, TierError> {
+        let mut restored = Self {
+            commands: state.catalog.restore_commands(node_id),
+            term: state.term,
+            logs: Vec::new(),
+            clamped_count: 0,
+            problems: Vec::new(),
+        };
+        restored.commands.push(Command::SetEntry {
+            space: TIER_SPACE.to_owned(),
+            key: TIER_CLAIM_KEY.to_owned(),
+            value: Some(ownership.encode()),
+        });
+        let mut catalog = Catalog::new();
+        for command in &restored.commands {
+            drop(catalog.apply(command));
+        }
+        for topic in catalog.view().topics_by_name() {
+            let (topic_id, series) = (topic.topic_id, state.catalog.tier_series(&topic.topic_id));
+            for (partition, assignment) in (0..).zip(topic.partitions.iter()) {
+                let key = LogKey {
+                    topic_id,
+                    partition,
+                };
+                let mut log = RestoredLog {
+                    key,
+                    topic: topic.name.to_string(),
+                    home: assignment.replicas.first().map_or(0, |one| one.shard),
+                    tier: None,
+                    max_timestamp: None,
+                    batches: state.batches.remove(&key).unwrap_or_default(),
+                };
+                if series % 2 == 1 {
+                    let prefix = site.log(LogId {
+                        topic_id,
+                        series,
+                        partition,
+                    });
+                    let footers = &Footers::new(0);
+                    let reader = Reader {
+                        store,
+                        footers,
+                        prefix,
+                    };
+                    restored.adopt(&reader, series, &mut log).await?;
+                }
+                restored.logs.push(log);
+            }
+        }
+        restored.term = restored.term.saturating_add(SKIPPED_TERMS);
+        restored.clamp_positions(catalog.view())?;
+        Ok(restored)
+    }
+
+    async fn adopt<S: Store>(
+        &mut self,
+        reader: &Reader<'_, S>,
+        series: u32,
+        log: &mut RestoredLog,
+    ) -> Result<(), TierError> {
+        let mut state = State {
+            series,
+            ..State::default()
+        };
+        if let Some((object, footer)) = self.newest_readable(reader).await? {
+            (state.head, state.log_start) = (Some(object), footer.log_start);
+            let last = footer
+                .as_run(object)
+                .or_else(|| footer.index.last().copied());
+            log.max_timestamp = last.map(|run| run.max_timestamp).filter(|time| *time >= 0);
+        }
+        log.tier = Some(state);
+        Ok(())
+    }
+
+    async fn newest_readable<S: Store>(
+        &mut self,
+        reader: &Reader<'_, S>,
+    ) -> Result<Option<Object>, TierError> {
+        let (mut after, mut keys_max) = (None, 1);
+        loop {
+            let mut page = reader.store.list(&reader.prefix, after, keys_max).await?;
+            for (key, size_bytes) in &page.keys {
+                let Some(id) = ObjectId::parse(key) else {
+                    continue;
+                };
+                self.term = self.term.max(id.term);
+                match reader.open(id, *size_bytes).await {
+                    Err(error) if error.is_data_loss() => self.problems.push(error),
+                    other => return other.map(Some),
+                }
+            }
+            if !page.is_truncated {
+                return Ok(None);
+            }
+            (after, keys_max) = (page.keys.pop().map(|(key, _)| key), LISTING_KEYS_MAX);
+        }
+    }
+
+    /// A mirror's cursors need nothing: it compares their terms with the log's.
+    fn clamp_positions(&mut self, catalog: &CatalogSnapshot) -> Result<(), TierError> {
+        let ends = self.logs.iter().map(|log| (log.key, log.local_start()));
+        let ends: BTreeMap<LogKey, i64> = ends.collect();
+        for log in &mut self.logs {
+            let clamp = |record: &Record<'_>| match log.topic.as_str() {
+                OFFSETS_TOPIC => clamp_committed(record, catalog, &ends),
+                TRANSFORMS_TOPIC => clamp_checkpoint(record, &ends),
+                _ => None,
+            };
+            for batch in &mut log.batches {
+                let mut builder = BatchBuilder::new(BatchOptions::default());
+                visit_records(batch, |record| {
+                    let clamped = clamp(record);
+                    self.clamped_count += usize::from(clamped.is_some());
+                    copy_record(&mut builder, record, clamped.as_deref().or(record.value))
+                })?;
+                let rebuilt = builder.finish();
+                *batch = rebuilt
+                    .map_err(|error| TierError::Local(error.to_string()))?
+                    .into();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The new value of a committed offset that lies beyond the end of its log.
+fn clamp_committed(
+    record: &Record<'_>,
+    catalog: &CatalogSnapshot,
+    ends: &BTreeMap<LogKey, i64>,
+) -> Option<Bytes> {
+    let RecordKey::Offset {
+        topic, partition, ..
+    } = decode_key(record.key?).ok()?
+    else {
+        return None;
+    };
+    let topic_id = catalog.topic(&topic)?.topic_id;
+    let end = *ends.get(&LogKey {
+        topic_id,
+        partition,
+    })?;
+    let mut committed = decode_offset_value(record.value?).ok()?;
+    (committed.offset > end).then(|| {
+        (committed.offset, committed.leader_epoch) = (end, None);
+        encode_offset_value(&committed)
+    })
+}
+
+/// The same for the checkpoint of a transform, as docs/formats/transforms.md describes it.
+fn clamp_checkpoint(record: &Record<'_>, ends: &BTreeMap<LogKey, i64>) -> Option<Bytes> {
+    let input = record.key?.strip_prefix(&[1, 1])?.get(8..)?;
+    let (topic_id, partition) = input.split_first_chunk()?;
+    let end = *ends.get(&LogKey {
+        topic_id: *topic_id,
+        partition: i32::from_be_bytes(partition.try_into().ok()?),
+    })?;
+    let (offset, rest) = record.value?.strip_prefix(&[1])?.split_first_chunk()?;
+    (i64::from_be_bytes(*offset) > end)
+        .then(|| [&[1], &end.to_be_bytes()[..], rest].concat().into())
+}
+
+/// The first names below `prefix`, which is empty or ends with `/`: the sites of a bucket.
+///
+/// # Errors
+/// The store's.
+pub async fn site_names(
+    store: &impl Store,
+    prefix: &str,
+    count_max: usize,
+) -> Result<Vec<String>, TierError> {
+    let (mut names, mut after) = (Vec::new(), None);
+    while names.len() < count_max
+        && let Some((key, _)) = store.list(prefix, after, 1).await?.keys.into_iter().next()
+    {
+        let rest = key.strip_prefix(prefix).unwrap_or(&key);
+        let name = rest.split('/').next().unwrap_or(rest);
+        // `0` is the character after `/`.
+        after = Some(format!("{prefix}{name}0").max(key.clone()));
+        names.push(name.to_owned());
+    }
+    Ok(names)
+}
