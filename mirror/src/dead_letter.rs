@@ -13,7 +13,7 @@ use crate::origin::{ORIGIN_HEADER, Origin, origins};
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 
 /// Header of a dead letter that says why it was refused.
-const ERROR_HEADER: &[u8] = b"_error";
+pub const ERROR_HEADER: &[u8] = b"_error";
 
 /// Header of a dead letter that names the mirror and the target partition: `NAME/PARTITION`.
 const TARGET_HEADER: &[u8] = b"_mirror";

@@ -25,6 +25,17 @@ pub enum Uplink {
     Unknown,
 }
 
+impl Uplink {
+    /// Reads the response to a check: whether the node got through, or `None` if it cannot try.
+    #[must_use]
+    pub fn reported(has_uplink: Option<bool>) -> Self {
+        has_uplink.map_or(
+            Self::Unknown,
+            |is_up| if is_up { Self::Up } else { Self::Down },
+        )
+    }
+}
+
 /// What to do, beside asking the replicas while there is an outage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {

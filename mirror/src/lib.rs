@@ -30,6 +30,7 @@ macro_rules! planted {
 
 mod backoff;
 pub mod batching;
+pub mod bridge;
 mod dead_letter;
 pub mod downlink;
 pub mod handover;
@@ -46,6 +47,7 @@ mod pace;
 pub mod planted;
 pub mod progress;
 mod random;
+mod rate;
 mod schedule;
 mod selection;
 mod sequence;
@@ -55,7 +57,7 @@ pub mod time;
 mod warnings;
 
 pub use batching::{Batching, BuildFault, Built, Timestamps};
-pub use dead_letter::DEAD_LETTER_SUFFIX;
+pub use dead_letter::{DEAD_LETTER_SUFFIX, ERROR_HEADER};
 pub use downlink::{Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics};
 pub use link::creation::TopicSettings;
 pub use mirror::{CLOCK_HEADER, Mirror, STATUS_TOPIC, SourceStart, StatusRecord};

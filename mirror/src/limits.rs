@@ -216,6 +216,37 @@ pub const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// Different warnings of one kind in that time. At the bound: further ones are only in the status.
 pub const WARNINGS_PER_KIND_MAX: usize = 8;
 
+/// Bytes of messages that a bridge has read for its broker, beside the first one. At the bound:
+/// nothing more is read.
+pub const BRIDGE_QUEUE_BYTES: usize = 512 << 10;
+
+/// Bytes that count for each message of a bridge beside its topic and payload.
+pub const BRIDGE_MESSAGE_OVERHEAD_BYTES: usize = 256;
+
+/// Bytes of dead letters that a bridge writes at once; a larger one goes alone.
+pub const BRIDGE_LETTERS_BYTES: usize = 256 << 10;
+
+/// Bytes of the last accepted message up to which a bridge keeps it as a control message.
+pub const BRIDGE_CONTROL_BYTES_MAX: usize = 256 << 10;
+
+/// Connections lost with one message alone in flight before it is suspected, and those that must
+/// then be lost directly after an accepted control message before it becomes a dead letter.
+pub const BRIDGE_REFUSALS: (u32, u32) = (3, 3);
+
+/// A connection that is lost after this time with a large message may just be unreliable, so it
+/// takes this many of them to count as one refusal.
+pub const BRIDGE_SLOW_LOSS: (Duration, u32) = (Duration::from_secs(5), 4);
+
+/// Time for which messages become dead letters untried, after two of their topic that were no
+/// larger were refused. It keeps a forbidden topic from delaying the others.
+pub const BRIDGE_REFUSED_TOPIC_TIME: Duration = Duration::from_secs(60);
+
+/// Topics whose refusals a bridge remembers. At the bound: the oldest is forgotten.
+pub const BRIDGE_REFUSED_TOPICS_MAX: usize = 256;
+
+/// How far a bridge may catch up with its rate after a timer was late.
+pub const BRIDGE_RATE_SLACK: Duration = Duration::from_millis(10);
+
 const _: () = assert!(BATCH_BYTES_DEFAULT < REQUEST_BYTES_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX < RESPONSE_BYTES_MAX);
 

@@ -14,6 +14,7 @@ use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
 use crate::options::Options;
+use crate::rate::Rate;
 use crate::time::Now;
 
 /// Binary logarithm of the parts of the month's bytes of which a crash may forget one.
@@ -66,7 +67,7 @@ pub(crate) enum Gate {
 /// The gate.
 #[derive(Debug)]
 pub(crate) struct Schedule {
-    rate: Option<u64>,
+    rate: Rate,
     month_bytes_max: Option<u64>,
     /// In a cluster: a month, and the own bytes at which this shard stops in it.
     allowance: Option<Usage>,
@@ -81,14 +82,12 @@ pub(crate) struct Schedule {
     written_at: Duration,
     /// That write has failed.
     is_retry_due: bool,
-    /// The rate is kept when nothing is sent before this time.
-    clear_at: Duration,
 }
 
 impl Schedule {
     pub(crate) fn new(options: &Options, usage: Usage) -> Self {
         Self {
-            rate: options.rate_bytes_per_second.filter(|rate| *rate > 0),
+            rate: Rate::new(options.rate_bytes_per_second),
             month_bytes_max: options.month_bytes_max,
             allowance: None,
             others_bytes: 0,
@@ -98,7 +97,6 @@ impl Schedule {
             written: usage,
             written_at: Duration::ZERO,
             is_retry_due: false,
-            clear_at: Duration::ZERO,
         }
     }
 
@@ -106,7 +104,7 @@ impl Schedule {
     pub(crate) fn gate(&self, now: &Now) -> Gate {
         match self.shut_until(now) {
             Some(until) => Gate::ClosedUntil(until),
-            None if self.clear_at > now.monotonic => Gate::ClosedUntil(self.clear_at),
+            None if self.rate.clear_at > now.monotonic => Gate::ClosedUntil(self.rate.clear_at),
             None => Gate::Open,
         }
     }
@@ -140,7 +138,7 @@ impl Schedule {
     pub(crate) fn share(&mut self, now: &Now, limits: (Option<u64>, Option<u64>), share: Share) {
         let (rate, month_bytes) = limits;
         let part = |rate: u64| rate.div_euclid(share.other_senders + 1).max(1);
-        self.rate = rate.filter(|rate| *rate > 0).map(part);
+        self.rate.per_second = rate.filter(|rate| *rate > 0).map(part);
         self.settle_month(now);
         let Usage { month, bytes: own } = self.usage;
         // Without a clock, the others' month may be this one.
@@ -219,11 +217,7 @@ impl Schedule {
 
     /// Spends the rate on bytes that leave.
     pub(crate) fn spend(&mut self, now: &Now, bytes: u64) {
-        if let Some(rate) = self.rate {
-            let micros = bytes.saturating_mul(1_000_000).div_ceil(rate);
-            let from = self.clear_at.max(now.monotonic);
-            self.clear_at = from + Duration::from_micros(micros);
-        }
+        self.rate.spend(now.monotonic, bytes);
     }
 
     /// Bytes of the present month.
@@ -440,9 +434,9 @@ mod tests {
             assert!(!schedule.is_month_spent(&now));
             schedule.count(&now, 700);
         }
-        assert_eq!(schedule.rate, Some(900));
+        assert_eq!(schedule.rate.per_second, Some(900));
         schedule.share(&now, limits, share(700, 2));
-        assert_eq!(schedule.rate, Some(300));
+        assert_eq!(schedule.rate.per_second, Some(300));
         schedule.count(&now, 99);
         assert!(!schedule.is_month_spent(&now));
         schedule.count(&now, 1);

@@ -150,7 +150,10 @@ impl Bridge {
             failures,
         };
         self.counts.connects += 1;
-        if !session_present {
+        if self.filters.is_empty() {
+            // A bridge that only forwards needs no session.
+            self.is_subscribed = true;
+        } else if !session_present {
             self.counts.sessions_lost += 1;
             self.is_subscribed = false;
         }
@@ -197,6 +200,24 @@ impl Bridge {
             message,
             is_stored: false,
         });
+    }
+
+    /// A message came that the bridge has forwarded itself: it is only acknowledged.
+    pub fn handle_echo(&mut self, packet_id: Option<u16>) {
+        let message = Message::default();
+        self.held_bytes += size_bytes(&message);
+        self.held.push_back(Held {
+            packet_id,
+            message,
+            is_stored: true,
+        });
+    }
+
+    /// The broker has acknowledged a forwarded message, so the next pause is the shortest.
+    pub fn handle_forwarded(&mut self) {
+        if let Link::Up { failures, .. } = &mut self.link {
+            *failures = 0;
+        }
     }
 
     /// What became of a batch: for each message why it was refused, if it was. Outcomes that are

@@ -18,6 +18,7 @@ pub mod bridge;
 pub mod connection;
 pub mod encode;
 pub mod filter;
+pub mod forward;
 pub mod framing;
 pub mod inbound;
 pub mod limits;

@@ -147,6 +147,17 @@ pub const BRIDGE_HELD_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of messages that a bridge gives to the log at once. A larger message goes alone.
 pub const BRIDGE_BATCH_BYTES_MAX: usize = 128 * 1024;
 
+/// Time in ms for which a bridge expects a forwarded message back through its own subscriptions.
+/// A later echo is stored as a message of the broker.
+pub const BRIDGE_ECHO_MS: u64 = 60_000;
+
+/// Echoes that a bridge expects, about 60 bytes each. At the bound the oldest is given up.
+pub const BRIDGE_ECHOES_MAX: usize = 8_192;
+
+/// Bytes of messages that one read of a forwarding bridge is made into, beside the last one. The
+/// rest of a batch is read again.
+pub const BRIDGE_CHUNK_BYTES: usize = 1 << 20;
+
 /// Filters in one SUBSCRIBE of a bridge; AWS IoT Core disconnects a client that sends more. The
 /// others follow in further packets.
 pub const BRIDGE_FILTERS_PER_PACKET_MAX: usize = 8;

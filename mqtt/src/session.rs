@@ -29,6 +29,9 @@ const WINDOW: u8 = b'W';
 /// First byte of the key of a last will.
 const WILL: u8 = b'L';
 
+/// First byte of the key of a bridge's cursor.
+const FORWARD: u8 = b'F';
+
 /// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
@@ -232,6 +235,8 @@ pub enum SessionKey {
     Window(String),
     /// Of a last will: the client identifier.
     Will(String),
+    /// Of how far a bridge has forwarded a partition: its name.
+    Forward(String, PartitionName),
 }
 
 /// Why a record cannot be read.
@@ -249,7 +254,7 @@ pub enum SessionFormatError {
 }
 
 impl SessionKey {
-    /// The name whose owner keeps it: a client identifier, or the filter of a group.
+    /// The name whose owner keeps it: a client identifier, the filter of a group, or a bridge.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -257,6 +262,7 @@ impl SessionKey {
             | Self::Intent(name, _)
             | Self::Group(name)
             | Self::Window(name)
+            | Self::Forward(name, _)
             | Self::Will(name) => name,
         }
     }
@@ -272,6 +278,16 @@ impl SessionKey {
             }
             Self::Window(client_id) => [&[WINDOW], client_id.as_bytes()].concat(),
             Self::Will(client_id) => [&[WILL], client_id.as_bytes()].concat(),
+            Self::Forward(bridge, name) => {
+                let partition = name.partition.to_be_bytes();
+                [
+                    &[FORWARD][..],
+                    &name.topic_id,
+                    &partition,
+                    bridge.as_bytes(),
+                ]
+                .concat()
+            }
             Self::Group(filter) => [&[GROUP], filter.as_bytes()].concat(),
         }
     }
@@ -293,6 +309,15 @@ impl SessionKey {
             }
             [WINDOW, client_id @ ..] => Ok(Self::Window(text(client_id)?)),
             [WILL, client_id @ ..] => Ok(Self::Will(text(client_id)?)),
+            [FORWARD, rest @ ..] => {
+                let (topic_id, rest) = rest.split_first_chunk().ok_or(SessionFormatError::Key)?;
+                let (index, bridge) = rest.split_first_chunk().ok_or(SessionFormatError::Key)?;
+                let name = PartitionName {
+                    topic_id: *topic_id,
+                    partition: i32::from_be_bytes(*index),
+                };
+                Ok(Self::Forward(text(bridge)?, name))
+            }
             [GROUP, filter @ ..] => Ok(Self::Group(text(filter)?)),
             _ => Err(SessionFormatError::Key),
         }

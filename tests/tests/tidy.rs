@@ -102,6 +102,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "daemon-node",
             "daemon-runtime",
             "kafka-lite",
+            "mirror",
             "mqtt",
             "security",
             "storage",

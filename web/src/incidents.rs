@@ -106,6 +106,12 @@ const COUNTERS: &[Counter] = counters! {
     SESSIONS_LOST_METRIC => Loss,
         "bridge {name} lost its session and the messages queued in it {count}", "time",
         "enable persistence at the bridged broker";
+    "sluice_mqtt_bridge_dead_letters_total" => Loss,
+        "bridge {name} could not forward {count}, now in a dead-letter topic", "message",
+        "the header `_error` of each has the reason";
+    "sluice_mqtt_bridge_missing_records_total" => Loss,
+        "bridge {name} lost {count} that it had not forwarded", "record",
+        "to outlast an outage, raise storage.bytes.max";
     "sluice_transform_dead_letters_total" => Loss,
         "transform {name} failed on {count}, now in its dead-letter topic", "record",
         "see `sluice transform logs`";

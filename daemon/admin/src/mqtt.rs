@@ -172,6 +172,19 @@ fn bridge_json(bridge: &BridgeStatus) -> Value {
         "unacknowledged": bridge.unacknowledged,
         "reconnects": bridge.counts.connects.saturating_sub(1),
         "sessions_lost": bridge.counts.sessions_lost.saturating_sub(1),
+        "subscribes": bridge.is_subscribing,
+        "forward": bridge.forward.as_ref().map(|forward| json!({
+            "messages": forward.counts.messages,
+            "bytes": forward.counts.bytes,
+            "lag_records": forward.lag_records,
+            "lag_seconds": forward.lag_seconds,
+            "in_flight": forward.in_flight,
+            "dead_letters": forward.counts.dead_letters,
+            "missing_records": forward.counts.missing_records,
+            "loops": forward.counts.loops,
+            "expired": forward.counts.expired,
+            "fault": forward.fault,
+        })),
     })
 }
 

@@ -20,6 +20,7 @@ pub mod load;
 pub mod memory;
 pub mod mirror;
 pub mod mqtt_bridge;
+pub mod mqtt_forward;
 pub mod oauth;
 mod own_data;
 pub mod passwords;
@@ -256,11 +257,15 @@ impl Config {
     }
 
     /// Bytes that the bridges hold on the control thread: what is not acknowledged, and what is
-    /// read ahead of it.
+    /// read ahead of it. One that forwards also has its queue, the last read and the echoes, and
+    /// a large message at each end of the queue.
     pub fn mqtt_bridge_bytes(&self) -> u64 {
         let of = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let packet = u64::from(self.mqtt_packet_max_bytes);
+        let bridges = self.mqtt_bridges.iter();
+        let forwarding = bridges.filter(|one| one.forward.is_enabled()).count();
         of(self.mqtt_bridges.len()) * (of(BRIDGE_HELD_BYTES_MAX) + packet)
+            + of(forwarding) * ((3 << 20) + 2 * packet)
     }
 
     /// Whether MQTT clients without a user name are let in.

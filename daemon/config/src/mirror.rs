@@ -355,14 +355,8 @@ impl MirrorConfig {
                 self.batch_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
             }
             "linger.ms" => self.linger = milliseconds(value, 3_600_000)?,
-            "keep.after.mirrored.ms" => {
-                self.keep_after_mirrored = milliseconds(value, KEEP_MS_MAX)?;
-            }
-            "rate.bytes.per.second" => {
-                let per_second = clean(value).trim_end_matches("/s");
-                self.rate_bytes_per_second =
-                    unless("off", per_second, |text| size(text, 100, u64::MAX))?;
-            }
+            "keep.after.mirrored.ms" => self.keep_after_mirrored = keep_time(value)?,
+            "rate.bytes.per.second" => self.rate_bytes_per_second = byte_rate(value)?,
             "month.bytes.max" => {
                 self.month_bytes_max = unless("off", value, |text| size(text, 1 << 20, u64::MAX))?;
             }
@@ -371,9 +365,7 @@ impl MirrorConfig {
                 self.status_interval = unless("off", value, parse)?.map(Duration::from_secs);
             }
             "status.topic" => self.status_topic = status_topic(clean(value))?,
-            "when.full" => {
-                self.drops_oldest = one_of(value, &[("drop_oldest", true), ("reject", false)])?;
-            }
+            "when.full" => self.drops_oldest = drops_oldest(value)?,
             _ => return Err(None),
         }
         Ok(())
@@ -545,6 +537,22 @@ pub(super) fn filled_in(text: &str) -> Result<&str, Option<String>> {
 
 fn milliseconds(text: &str, most: u64) -> Result<Duration, String> {
     value::milliseconds(text, 0, most).map(Duration::from_millis)
+}
+
+/// Reads how long a mirror or a bridge keeps what it has sent.
+pub(super) fn keep_time(text: &str) -> Result<Duration, String> {
+    milliseconds(text, KEEP_MS_MAX)
+}
+
+/// Reads the bytes per second of a mirror or a bridge.
+pub(super) fn byte_rate(text: &str) -> Result<Option<u64>, String> {
+    let per_second = clean(text).trim_end_matches("/s");
+    unless("off", per_second, |text| size(text, 100, u64::MAX))
+}
+
+/// Reads `when.full` of a mirror or a bridge.
+pub(super) fn drops_oldest(text: &str) -> Result<bool, String> {
+    one_of(text, &[("drop_oldest", true), ("reject", false)])
 }
 
 /// Reads the name of a mirror or a bridge.

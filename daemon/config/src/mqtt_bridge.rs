@@ -15,13 +15,14 @@ use mqtt::message::Qos;
 
 use super::hint::{self, Hint};
 use super::mirror::{expected, filled_in, name};
+use super::mqtt_forward::ForwardConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
 use super::value::{self, TimeUnit, duration, list, path};
 use super::{Config, HostPort, machine_name};
 
 /// Every key of a bridge.
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 20] = [
     "name",
     "address",
     "client.id",
@@ -33,6 +34,15 @@ const KEYS: [&str; 11] = [
     "filters",
     "topic.prefix",
     "keep.alive.seconds",
+    "forward",
+    "forward.prefix",
+    "forward.retain",
+    "forward.message.max.bytes",
+    "forward.rate.messages.per.second",
+    "forward.rate.bytes.per.second",
+    "forward.in.flight.max",
+    "forward.keep.ms",
+    "forward.when.full",
 ];
 
 /// Names in Mosquitto's bridges, with our key for the same purpose and unit.
@@ -85,6 +95,8 @@ pub struct BridgeConfig {
     pub topic_prefix: String,
     /// `keep.alive.seconds`
     pub keep_alive: Duration,
+    /// `forward` and `forward.*`
+    pub forward: ForwardConfig,
 }
 
 impl Default for BridgeConfig {
@@ -100,6 +112,7 @@ impl Default for BridgeConfig {
             filters: Vec::new(),
             topic_prefix: String::new(),
             keep_alive: Duration::from_secs(30),
+            forward: ForwardConfig::default(),
         }
     }
 }
@@ -117,12 +130,17 @@ impl Table for BridgeConfig {
                 return Err(Some(reason.to_owned()));
             }
             _ if !KEYS.contains(&key) => return Err(None),
+            "filters" if values.is_empty() => self.filters.clear(),
             "filters" => self.filters = filters(values)?,
+            "forward" => self.forward.set_filters(values)?,
             _ => {
                 let [value] = values else {
                     return Err(Some("expected a single value".to_owned()));
                 };
-                return self.apply_single(key, value);
+                return match key.strip_prefix("forward.") {
+                    Some(key) => self.forward.apply(key, value),
+                    None => self.apply_single(key, value),
+                };
             }
         }
         Ok(())
@@ -136,7 +154,9 @@ impl Table for BridgeConfig {
         let of_no_use = |key: &str| Err(format!("{key} is of no use without mqtts://"));
         let checked = if self.address.host.is_empty() {
             missing("address")
-        } else if self.filters.is_empty() {
+        } else if !self.forward.is_enabled() && self.forward != ForwardConfig::default() {
+            missing("forward")
+        } else if self.filters.is_empty() && !self.forward.is_enabled() {
             missing("filters")
         } else if self.password_file.is_some() && self.username.is_none() {
             missing("username")
@@ -360,7 +380,6 @@ mod tests {
             Err("qos=0 or qos=1 is expected, not `qos=2`".to_owned())
         );
         let mut config = BridgeConfig::default();
-        assert!(config.apply("filters", &[]).is_err());
         assert!(config.apply("filters", &vec!["a".to_owned(); 65]).is_err());
     }
 
@@ -397,6 +416,33 @@ mod tests {
         }
         let config = with(&[("topic.prefix", "north/")]).unwrap();
         assert_eq!(config.topic_prefix, "north/");
+    }
+
+    #[test]
+    fn a_bridge_may_only_forward() {
+        let check = |rows: &[(&str, &str)]| {
+            let all = [&[("name", "p"), ("address", "mqtt://b")], rows].concat();
+            with(&all)?.check()
+        };
+        assert_eq!(
+            check(&[("forward", "a/#"), ("forward.prefix", "$aws/")]),
+            Ok(())
+        );
+        for (rows, cause) in [
+            (&[][..], "filters of bridge p is missing"),
+            (
+                &[("forward.prefix", "a/")],
+                "forward of bridge p is missing",
+            ),
+            (&[("forward", "a/#/b")], "a topic filter"),
+            (&[("forward", "a qos=0")], "QoS 1"),
+            (&[("forward", "$SYS/#")], "not stored"),
+            (&[("forward.prefix", "a/+/")], "beginning of a topic"),
+            (&[("forward.in.flight.max", "0")], "1"),
+        ] {
+            let error = check(rows).unwrap_err();
+            assert!(error.contains(cause), "{rows:?}: {error}");
+        }
     }
 
     #[test]

@@ -64,7 +64,13 @@ impl Config {
         });
         let bridges = self.mqtt_bridges.iter().map(|one| {
             let session = (&one.name, &one.address, &one.client_id);
-            format!("{session:?}{:?}", (&one.filters, &one.topic_prefix))
+            // Nothing without it, so that the checksum stays that of earlier releases.
+            let forward = Some(&one.forward).filter(|forward| forward.is_enabled());
+            let forward = forward.map_or_else(String::new, |forward| format!("{forward:?}"));
+            format!(
+                "{session:?}{:?}{forward}",
+                (&one.filters, &one.topic_prefix)
+            )
         });
         // The home refuses the clients of a node that differs in these.
         let login = (

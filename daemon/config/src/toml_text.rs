@@ -59,7 +59,9 @@ fn repair(line: &str) -> String {
         let mut prefixes = name
             .match_indices('.')
             .filter_map(|(end, _)| name.get(..end));
-        keys::find(name).is_some() && prefixes.any(|prefix| keys::find(prefix).is_some())
+        // A bridge has `forward` and `forward.prefix`.
+        name.starts_with("forward.")
+            || keys::find(name).is_some() && prefixes.any(|prefix| keys::find(prefix).is_some())
     };
     match line.split_once('=') {
         Some((name, value)) if extends_a_key(name.trim()) => {

@@ -18,6 +18,7 @@ use mirror::{
 };
 use node::append::{Location, append_request, own_request};
 use node::controller;
+use node::dead_letter::append_to;
 use node::partition::{AppendRequest, Author, Isolation, Partition};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
@@ -28,7 +29,7 @@ use tracing::{debug, info, warn};
 
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
-use super::runner::{Runner, append_to, now};
+use super::runner::{Runner, now};
 use super::sources::{Source, Sources};
 use super::state::{self, write_state};
 use super::transport::Transport;

@@ -102,10 +102,9 @@ async fn ask(runner: Rc<Runner>, node: i32) {
     let timeout = LINK_CHECK_TIME + MIRROR_CONTROL_TIMEOUT;
     let called = peers::call(shard, node, CheckUplink { mirror }, Bytes::new(), timeout);
     let uplink = match called.await {
-        Ok((Some(true), _)) => Uplink::Up,
-        Ok((None, _)) => Uplink::Unknown,
+        Ok((has_uplink, _)) => Uplink::reported(has_uplink),
         Err(CallError::NotSent) if peers::is_up(shard, node) => Uplink::Unknown,
-        Ok((Some(false), _)) | Err(_) => Uplink::Down,
+        Err(_) => Uplink::Down,
     };
     (runner.handover.borrow_mut()).handle_report(shard.clock().now(), node, uplink);
 }

@@ -6,6 +6,7 @@
 use config::mirror::MirrorConfig;
 use kafka_lite::catalog::is_internal;
 use mirror::SourceKey;
+use node::housekeeping::{unknown_hold, when_full_for};
 use node::partition::Partition;
 use node::shard::Shard;
 use node::shard::service::RetentionHold;
@@ -42,12 +43,7 @@ impl RetentionHold for MirrorService {
             let priority = config.priority_of(partition.topic()).or_else(of_retry)?;
             Some(config.drops_oldest.then_some(priority))
         });
-        // One that keeps them decides for all, and so does the one to which they matter most.
-        let all: Option<Vec<u8>> = wanted.collect();
-        match all.map(|all| all.into_iter().min().unwrap_or(u8::MAX)) {
-            Some(priority) => Unmirrored::Goes { priority },
-            None => Unmirrored::Stays,
-        }
+        when_full_for(wanted)
     }
 }
 

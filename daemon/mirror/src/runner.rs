@@ -19,9 +19,8 @@ use mirror::{
     Claimed, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
     StateResponse,
 };
-use node::controller;
-use node::partition::{Author, Partition};
-use node::peers;
+use node::dead_letter::append_to;
+use node::partition::Partition;
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, SharedLink};
 use runtime::memory_budget::Reservation;
@@ -464,19 +463,4 @@ pub(super) fn now(shard: &Shard) -> Now {
         is_synchronised: wall_ms >= WALL_CLOCK_PLAUSIBLE_MS,
         is_disputed: !shard.is_time_agreed(),
     }
-}
-
-/// Appends a batch to the first partition of a dead-letter topic, which is created if it is
-/// missing: one that takes what others refuse for its size.
-pub(super) async fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> bool {
-    let message_bytes = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
-    let made = controller::ensure_partitions(shard, name.clone(), 1, message_bytes);
-    if made.await.is_err() {
-        return false;
-    }
-    let catalog = shard.catalog();
-    let topic = catalog.topic(&name);
-    let Some(topic) = topic else { return false };
-    let appended = peers::append_to_leader(shard, topic, 0, Author::Broker, batch);
-    appended.await.is_ok()
 }

@@ -61,7 +61,7 @@ use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Registry;
 use node::partition::{Leadership, Partition, RemoteWaits};
-use node::shard::service::{Loading, Service};
+use node::shard::service::{Loading, RetentionHold, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
 use node::state::{self, Acks};
 use runtime::memory_budget::MemoryBudget;
@@ -112,6 +112,7 @@ pub struct MqttService {
     /// Number of the next wait for a partition of another shard.
     next_wait: Cell<u64>,
     wills: WillService,
+    forwarding: bridge::Forwarding,
     home: Home,
     watches: Watches,
     /// Counts connections that look for the home node, not bytes.
@@ -149,6 +150,7 @@ impl MqttService {
             remote_waits: RemoteWaits::default(),
             next_wait: Cell::new(0),
             wills: WillService::default(),
+            forwarding: bridge::Forwarding::default(),
             home: Home::default(),
             watches: Watches::default(),
             relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
@@ -244,6 +246,7 @@ impl Service for MqttService {
             // Without a listener of its own a node may still lead partitions, or be the home.
             leader_reads::register(shard);
             relay::register(shard);
+            bridge::register(shard);
         } else if !shard.config().serves_mqtt() {
             return;
         }
@@ -289,6 +292,18 @@ impl Service for MqttService {
         if shard.is_clustered() && &**partition.topic() == MQTT_SESSIONS_TOPIC {
             home::resign(shard);
         }
+    }
+
+    fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
+        bridge::may_return(shard, partition, node)
+    }
+
+    fn handle_catalog_changed(&self) {
+        self.forwarding.handle_catalog_changed();
+    }
+
+    fn retention_hold(&self) -> Option<&dyn RetentionHold> {
+        Some(&self.forwarding)
     }
 
     fn handle_rights_changed(&self, shard: &Rc<Shard>) {

@@ -186,3 +186,32 @@ pub(crate) const MQTT_WILL_SEARCHES_MAX: u64 = 16;
 /// Time before a takeover in a cluster. A relay passes on the end of a connection only after its
 /// CONNECT, and a client that has left must not evict anybody.
 pub(crate) const MQTT_TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
+
+/// Bytes of a partition that a forwarding bridge reads at once. The first batch comes whole.
+pub(crate) const MQTT_FORWARD_READ_BYTES: usize = 128 * 1024;
+
+/// How long a bridge's read waits for a leader. Short, since the other partitions wait meanwhile.
+pub(crate) const MQTT_FORWARD_LEADER_WAIT: Duration = Duration::from_millis(250);
+
+/// Pause of a bridge between two looks at a partition that grows: many commits are one look.
+pub(crate) const MQTT_FORWARD_WATCH_PAUSE: Duration = Duration::from_millis(10);
+
+/// Pause before a bridge repeats a read or a write of the gateway's own logs that has failed.
+pub(crate) const MQTT_FORWARD_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time between announcements of all holds of a bridge, for nodes that have restarted. Changed
+/// ones are announced with each save. A node that misses one only keeps records longer.
+pub(crate) const MQTT_FORWARD_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Cursors of a bridge in one batch or one announcement, at most 250 bytes each.
+pub(crate) const MQTT_FORWARD_CURSORS_AT_ONCE: usize = 1_000;
+
+/// Time in which a forwarding bridge's broker must acknowledge bytes, in TCP's sense. It finds a
+/// dead link while a large message keeps the pings from passing.
+pub(crate) const MQTT_FORWARD_SEGMENT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Time that a stop waits for the cursors of the bridges; then their last second is sent again.
+pub(crate) const MQTT_FORWARD_STOP_WAIT: Duration = Duration::from_secs(2);
+
+/// Time between two checks whether a forwarding bridge of the home has its uplink.
+pub(crate) const MQTT_FORWARD_UPLINK_INTERVAL: Duration = Duration::from_secs(1);

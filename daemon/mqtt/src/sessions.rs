@@ -32,7 +32,7 @@ use tracing::{info, warn};
 use super::fetch::{CORRUPT_STATE, Unreadable, scan};
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
-use super::{MqttService, home, leader_reads, refusals, retained, shares, wills};
+use super::{MqttService, bridge, home, leader_reads, refusals, retained, shares, wills};
 
 /// A key with its value; `None` is a tombstone.
 type Pair = (SessionKey, Option<Vec<u8>>);
@@ -137,6 +137,7 @@ pub(super) fn unload(shard: &Shard) {
     sessions(shard).is_loaded.set(false);
     sessions(shard).store.take();
     wills::unload(shard);
+    bridge::unload_cursors(shard);
 }
 
 fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
@@ -145,6 +146,10 @@ fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
         let loaded = match key {
             SessionKey::Group(name) => {
                 shares::receive(shard, name, value);
+                continue;
+            }
+            SessionKey::Forward(name, partition) => {
+                bridge::load_cursor(shard, (name, *partition), value);
                 continue;
             }
             SessionKey::Will(client_id) => wills::load(shard, client_id, value),
@@ -179,6 +184,11 @@ pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) {
     if exist(shard) {
         sessions(shard).loaded.taken().await;
     }
+}
+
+/// Whether the only replica of the stored state is corrupt.
+pub(super) fn is_corrupt(shard: &Shard) -> bool {
+    sessions(shard).is_corrupt.get()
 }
 
 /// Opens the session of a client, on its owner shard.

@@ -9,6 +9,7 @@
 pub mod admission;
 pub mod append;
 pub mod controller;
+pub mod dead_letter;
 pub mod health;
 pub mod housekeeping;
 pub mod ingest;

@@ -145,8 +145,13 @@ fn configuration_lines(config: &Config) -> String {
         text.push_str(&format!("  Mirror  {} to {addresses}\n", mirror.name));
     }
     for bridge in &config.mqtt_bridges {
+        let way = match (bridge.filters.is_empty(), bridge.forward.is_enabled()) {
+            (true, _) => "to",
+            (false, true) => "to and from",
+            (false, false) => "from",
+        };
         text.push_str(&format!(
-            "  Bridge  {} from {}\n",
+            "  Bridge  {} {way} {}\n",
             bridge.name, bridge.address
         ));
     }

@@ -395,6 +395,7 @@ async fn serve(
         .map_err(failure("failed to handle signals"))?;
     info!("stopping");
     drop((bridges, supervision));
+    bridge::save_cursors(&admin.bridges, &control).await;
     membership::record_rejection(process);
     let Some(line) = reason else {
         service_manager::stopping();

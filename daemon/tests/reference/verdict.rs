@@ -45,6 +45,7 @@ const HARMLESS: &[(&str, &str)] = &[
         "nothing is lost; a lasting fault is reported",
     ),
     ("mirror_loops_total", "the centre has these records"),
+    ("mqtt_bridge_expired_total", "the publisher asked for it"),
     ("mqtt_retained_index_limit_bytes", "a size"),
     (
         "storage_producers_forgotten_total",

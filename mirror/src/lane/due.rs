@@ -55,11 +55,7 @@ impl Lane {
 
     /// First offset that was mirrored less than `keep` ago, or that a crash may need.
     pub(crate) fn keep_from(&self, now: &Now, keep: Duration) -> i64 {
-        let held = self.hold_from();
-        match keep.is_zero() {
-            true => held,
-            false => held.min(self.marks.kept_from(now, keep)),
-        }
+        self.marks.keep_from(now, keep, self.hold_from())
     }
 
     /// With its first record a lane's begin is written down, once: what is removed from then on is

@@ -73,6 +73,15 @@ impl Marks {
         old.last().map_or(self.released, |mark| mark.offset)
     }
 
+    /// First offset that retention must leave, if a crash would need those from `held` on.
+    #[must_use]
+    pub(crate) fn keep_from(&self, now: &Now, keep: Duration, held: i64) -> i64 {
+        match keep.is_zero() {
+            true => held,
+            false => held.min(self.kept_from(now, keep)),
+        }
+    }
+
     /// Lets go of what has had its time, and marks how far the lane is if that is due; returns
     /// whether there is something new to write down.
     pub(crate) fn advance(&mut self, now: &Now, keep: Duration, cursor: i64) -> bool {

@@ -141,7 +141,7 @@ impl SessionStore {
         value: Option<&[u8]>,
     ) -> Result<(), SessionFormatError> {
         match key {
-            SessionKey::Group(_) | SessionKey::Will(_) => {}
+            SessionKey::Group(_) | SessionKey::Will(_) | SessionKey::Forward(..) => {}
             SessionKey::Session(name) => {
                 let session = value.map(Session::decode).transpose()?;
                 self.update(name, |client| client.session = session);

@@ -104,6 +104,10 @@ impl StatusArguments {
         if !bridges.is_empty() {
             report = report.table("BRIDGES", bridges);
         }
+        let forwarding = forwarding(&status);
+        if !forwarding.is_empty() {
+            report = report.table("FORWARDING", forwarding);
+        }
         let shares = table("shared_subscriptions", &SHARE_TITLES, &SHARE_NAMES);
         let clients = table("clients", &CLIENT_TITLES, &CLIENT_NAMES);
         let report = report.table("SHARED-SUBSCRIPTIONS", shares);
@@ -111,6 +115,36 @@ impl StatusArguments {
         Ok(Output::new(self.output).report(&report)?)
     }
 }
+
+/// One row for each bridge that forwards.
+fn forwarding(status: &Value) -> Table {
+    let mut table = Table::new(&FORWARD_TITLES);
+    let bridges = status.get("bridges").and_then(Value::as_array);
+    for bridge in bridges.into_iter().flatten() {
+        if let Some(forward) = bridge.get("forward").filter(|one| one.is_object()) {
+            table.push([cells(bridge, &["name"]), cells(forward, &FORWARD_NAMES)].concat());
+        }
+    }
+    table
+}
+
+const FORWARD_TITLES: [&str; 7] = [
+    "BRIDGE",
+    "FORWARDED",
+    "LAG-RECORDS",
+    "LAG-SECONDS",
+    "DEAD-LETTERS",
+    "MISSING-RECORDS",
+    "FAULT",
+];
+const FORWARD_NAMES: [&str; 6] = [
+    "messages",
+    "lag_records",
+    "lag_seconds",
+    "dead_letters",
+    "missing_records",
+    "fault",
+];
 
 /// Titles and names of what `status` shows of each rule.
 const RULE_TITLES: [&str; 2] = ["RULE", "MESSAGES"];

@@ -4,17 +4,20 @@
 //! gives up on a late PINGRESP even while a large message is arriving.
 //!
 //! Invariants:
-//! 1. The session is persistent (`clean_session=false`), and subscriptions have QoS 0 or 1.
+//! 1. With subscriptions the session is persistent (`clean_session=false`). They have QoS 0 or 1.
 //! 2. At most one large packet is in memory, and a small payload does not pin the read buffer.
+//! 3. Writing never keeps the bridge from reading: the broker may be waiting to write too.
 
+use std::collections::VecDeque;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use config::mqtt_bridge::BridgeConfig;
 use config::security::{read_password, tls};
 use mqtt::bridge::BridgeFilter;
@@ -26,13 +29,16 @@ use rumqttc::{
 };
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
 use runtime::stream::tls_error;
+use runtime::sys::socket::give_up_after;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::limits::{MQTT_BRIDGE_CONNECT_SECONDS, MQTT_READ_AHEAD_BYTES};
+use crate::limits::{
+    MQTT_BRIDGE_CONNECT_SECONDS, MQTT_FORWARD_SEGMENT_TIMEOUT, MQTT_READ_AHEAD_BYTES,
+};
 use crate::refusals;
 
 const TIMEOUT: Duration = Duration::from_secs(MQTT_BRIDGE_CONNECT_SECONDS);
@@ -44,6 +50,8 @@ pub(super) enum Received {
     Subscribed(Vec<bool>),
     /// A message, with its packet identifier if it is to be acknowledged.
     Published(Option<u16>, Message),
+    /// PUBACK for a forwarded message.
+    Acknowledged(u16),
     /// Nothing that the bridge has to know.
     Nothing,
 }
@@ -58,10 +66,25 @@ pub(super) struct Dialler {
 
 /// An open connection.
 pub(super) struct Client {
-    stream: Box<dyn Stream>,
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+}
+
+/// Its incoming half.
+pub(super) struct Reader {
+    stream: ReadHalf<Box<dyn Stream>>,
     input: BytesMut,
     has_progress: Arc<AtomicBool>,
     packet_bytes_max: usize,
+}
+
+/// Its outgoing half.
+pub(super) struct Writer {
+    stream: WriteHalf<Box<dyn Stream>>,
+    output: VecDeque<Bytes>,
+    /// Packets after those in `output`, which are written together.
+    collected: BytesMut,
+    needs_flush: bool,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -84,7 +107,7 @@ impl Dialler {
         packet_bytes_max: usize,
     ) -> Result<Self, String> {
         let mut connect = Connect::new(client_id);
-        connect.clean_session = false;
+        connect.clean_session = config.filters.is_empty();
         connect.keep_alive = u16::try_from(config.keep_alive.as_secs()).unwrap_or(u16::MAX);
         if let Some(username) = &config.username {
             let password = match &config.password_file {
@@ -119,6 +142,12 @@ impl Dialler {
         let host = config.address.host.as_str();
         let socket = TcpStream::connect((host, config.address.port)).await;
         let socket = socket.and_then(|socket| socket.set_nodelay(true).map(|()| socket));
+        let socket = socket.and_then(|socket| match config.forward.is_enabled() {
+            true => {
+                give_up_after(socket.as_raw_fd(), MQTT_FORWARD_SEGMENT_TIMEOUT).map(|()| socket)
+            }
+            false => Ok(socket),
+        });
         let has_progress = Arc::default();
         let watched = Watched {
             socket: socket.map_err(|error| error.to_string())?,
@@ -146,16 +175,13 @@ impl Dialler {
                 })?)
             }
         };
-        let mut client = Client {
-            stream,
-            input: BytesMut::new(),
-            has_progress,
-            packet_bytes_max: self.packet_bytes_max,
-        };
+        let mut client = Client::new(stream, has_progress, self.packet_bytes_max);
         let hinted = |reason: String| reason + hint;
-        let connect = vec![Packet::Connect(self.connect.clone())];
-        client.send(connect).await.map_err(hinted)?;
-        let Packet::ConnAck(connack) = client.read().await.map_err(hinted)? else {
+        client
+            .writer
+            .queue(&Packet::Connect(self.connect.clone()))?;
+        client.writer.write().await.map_err(hinted)?;
+        let Packet::ConnAck(connack) = client.reader.read().await.map_err(hinted)? else {
             return Err("the broker's first packet is not a CONNACK".to_owned());
         };
         let reason = match connack.code {
@@ -173,31 +199,83 @@ impl Dialler {
 }
 
 impl Client {
+    fn new(
+        stream: Box<dyn Stream>,
+        has_progress: Arc<AtomicBool>,
+        packet_bytes_max: usize,
+    ) -> Self {
+        let (incoming, outgoing) = tokio::io::split(stream);
+        Self {
+            reader: Reader {
+                stream: incoming,
+                input: BytesMut::new(),
+                has_progress,
+                packet_bytes_max,
+            },
+            writer: Writer {
+                stream: outgoing,
+                output: VecDeque::new(),
+                collected: BytesMut::new(),
+                needs_flush: false,
+            },
+        }
+    }
+}
+
+impl Writer {
+    /// Whether [`Writer::write`] has work.
+    pub(super) fn is_pending(&self) -> bool {
+        self.needs_flush
+    }
+
+    /// Adds a packet to those that are to be written.
+    ///
+    /// Errors: why the connection cannot be used any more.
+    pub(super) fn queue(&mut self, packet: &Packet) -> Result<(), String> {
+        self.needs_flush = true;
+        let encoded = packet.write(&mut self.collected, usize::MAX).map(drop);
+        encoded.map_err(|error| format!("failed to encode a packet: {error}"))
+    }
+
+    /// Writes all that is queued. Safe to cancel.
+    ///
+    /// Errors: why the connection cannot be used any more.
+    pub(super) async fn write(&mut self) -> Result<(), String> {
+        if !self.collected.is_empty() {
+            // Not split off, which would keep the buffer of a large message.
+            let collected = std::mem::take(&mut self.collected);
+            self.output.push_back(collected.freeze());
+        }
+        while let Some(first) = self.output.front_mut() {
+            match self.stream.write(first).await {
+                Ok(0) => return Err("the broker takes no more bytes".to_owned()),
+                Ok(count) if count < first.len() => first.advance(count),
+                Ok(_) => drop(self.output.pop_front()),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        self.stream
+            .flush()
+            .await
+            .map_err(|error| error.to_string())?;
+        self.needs_flush = false;
+        Ok(())
+    }
+}
+
+impl Reader {
     /// Whether bytes have arrived since the last call.
     pub(super) fn take_progress(&self) -> bool {
         self.has_progress.swap(false, Ordering::Relaxed)
     }
 
-    /// Sends packets.
-    ///
-    /// Errors: why the connection cannot be used any more.
-    pub(super) async fn send(&mut self, packets: Vec<Packet>) -> Result<(), String> {
-        if packets.is_empty() {
-            return Ok(());
-        }
-        let mut output = BytesMut::new();
-        for packet in packets {
-            let encoded = packet.write(&mut output, usize::MAX);
-            encoded.map_err(|error| format!("failed to encode a packet: {error}"))?;
-        }
-        let sent = async {
-            self.stream.write_all(&output).await?;
-            self.stream.flush().await
-        };
-        match tokio::time::timeout(TIMEOUT, sent).await {
-            Ok(sent) => sent.map_err(|error| error.to_string()),
-            Err(_elapsed) => Err("timeout writing to the broker".to_owned()),
-        }
+    /// The next packet if it is a PUBACK that has arrived already. Taking those together lets
+    /// their successors share a write.
+    pub(super) fn next_acknowledgement(&mut self) -> Option<u16> {
+        const PUBACK: [u8; 2] = [0x40, 2];
+        let packet_id = u16::from_be_bytes(*self.input.strip_prefix(&PUBACK)?.first_chunk()?);
+        self.input.advance(PUBACK.len() + size_of::<u16>());
+        Some(packet_id)
     }
 
     /// The next packet; `prefix` is put before the topic of a message. Safe to cancel.
@@ -210,6 +288,9 @@ impl Client {
             return Ok(Received::Subscribed(
                 suback.return_codes.iter().map(granted).collect(),
             ));
+        }
+        if let Packet::PubAck(puback) = &packet {
+            return Ok(Received::Acknowledged(puback.pkid));
         }
         let Packet::Publish(mut publish) = packet else {
             return Ok(Received::Nothing);
@@ -267,7 +348,7 @@ pub(super) fn subscribe(filters: &[BridgeFilter]) -> Packet {
         SubscribeFilter::new(one.filter.clone(), qos)
     });
     let mut subscribe = Subscribe::new_many(all);
-    // No other packet of ours has an identifier, and one SUBSCRIBE is open at a time.
+    // Forwarded messages have higher identifiers, and one SUBSCRIBE is open at a time.
     subscribe.pkid = 1;
     Packet::Subscribe(subscribe)
 }
@@ -275,6 +356,14 @@ pub(super) fn subscribe(filters: &[BridgeFilter]) -> Packet {
 /// Acknowledges the message with QoS 1 of this packet identifier.
 pub(super) fn acknowledge(packet_id: u16) -> Packet {
     Packet::PubAck(PubAck::new(packet_id))
+}
+
+/// The PUBLISH of a forwarded message.
+pub(super) fn publish(forwarded: mirror::bridge::Publish) -> Packet {
+    let message = forwarded.message;
+    let mut publish = Publish::from_bytes(&*message.topic, QoS::AtLeastOnce, message.payload);
+    (publish.pkid, publish.retain) = (forwarded.packet_id, message.is_retained);
+    Packet::Publish(publish)
 }
 
 fn published(publish: Publish, prefix: &str) -> Result<Received, String> {

@@ -19,12 +19,27 @@ impl BridgeTask {
         collector.number(&UNACKNOWLEDGED, &labels, unacknowledged);
         collector.number(&CONNECTS, &labels, counts.connects);
         collector.number(&SESSIONS_LOST, &labels, counts.sessions_lost);
+        let Some(forward) = status.forward else {
+            return;
+        };
+        for (family, value) in [
+            (&FORWARDED, forward.counts.messages),
+            (&FORWARDED_BYTES, forward.counts.bytes),
+            (&LAG, forward.lag_records),
+            (&LAG_SECONDS, forward.lag_seconds),
+            (&DEAD_LETTERS, forward.counts.dead_letters),
+            (&MISSING, forward.counts.missing_records),
+            (&LOOPS, forward.counts.loops),
+            (&EXPIRED, forward.counts.expired),
+        ] {
+            collector.number(family, &labels, value);
+        }
     }
 }
 
 static UP: Family = Family {
     name: "sluice_mqtt_bridge_up",
-    help: "1 while the bridge is subscribed at its broker.",
+    help: "1 while the bridge is connected to its broker, and subscribed if it has filters.",
     kind: Kind::Gauge,
 };
 static RECEIVED: Family = Family {
@@ -55,5 +70,45 @@ static CONNECTS: Family = Family {
 static SESSIONS_LOST: Family = Family {
     name: "sluice_mqtt_bridge_sessions_lost_total",
     help: "Connections for which the bridged broker had no session, the first one included.",
+    kind: Kind::Counter,
+};
+static FORWARDED: Family = Family {
+    name: "sluice_mqtt_bridge_forwarded_total",
+    help: "Forwarded messages that the bridged broker acknowledged.",
+    kind: Kind::Counter,
+};
+static FORWARDED_BYTES: Family = Family {
+    name: "sluice_mqtt_bridge_forwarded_bytes_total",
+    help: "Bytes of the topics and payloads of those messages.",
+    kind: Kind::Counter,
+};
+static LAG: Family = Family {
+    name: "sluice_mqtt_bridge_forward_lag_records",
+    help: "Records that the bridge has yet to examine or to get acknowledged.",
+    kind: Kind::Gauge,
+};
+static LAG_SECONDS: Family = Family {
+    name: "sluice_mqtt_bridge_forward_lag_seconds",
+    help: "Age of the oldest message that the bridge has read and not forwarded.",
+    kind: Kind::Gauge,
+};
+static DEAD_LETTERS: Family = Family {
+    name: "sluice_mqtt_bridge_dead_letters_total",
+    help: "Messages that could not be forwarded and are in a dead-letter topic.",
+    kind: Kind::Counter,
+};
+static MISSING: Family = Family {
+    name: "sluice_mqtt_bridge_missing_records_total",
+    help: "Records that were deleted before the bridge had read them.",
+    kind: Kind::Counter,
+};
+static LOOPS: Family = Family {
+    name: "sluice_mqtt_bridge_loops_total",
+    help: "Messages that were not forwarded because they came from that broker.",
+    kind: Kind::Counter,
+};
+static EXPIRED: Family = Family {
+    name: "sluice_mqtt_bridge_expired_total",
+    help: "Messages that were not forwarded because their message expiry had passed.",
     kind: Kind::Counter,
 };

@@ -1,16 +1,22 @@
-//! Bridges to other MQTT brokers: what they publish becomes records here.
+//! Bridges to other MQTT brokers: what they publish becomes records here, and stored messages are
+//! forwarded to them.
 //!
 //! What it is        one task per bridge on the control thread: [`client`] speaks to the broker, a
 //!                   shard appends, the core `mqtt::bridge` decides.
 //! What it is not    the mapping: that is the listener's (`mqtt_server::bridged`).
 //! Invariants        1. every connection has a client of its own: an acknowledgement cannot reach
 //!                      another connection than the one on which its message came.
-//!                   2. in a cluster only the MQTT home dials.
+//!                   2. in a cluster only the MQTT home keeps a connection.
 //! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
-//! Reading order     [`start`], [`BridgeTask::run`], [`client`].
+//! Reading order     [`start`], [`BridgeTask::run`], [`session`], [`client`], [`forward`].
 
 mod client;
+mod forward;
 mod metrics;
+mod reads;
+mod session;
+mod state;
+mod uplink;
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,18 +24,24 @@ use std::time::{Duration, Instant};
 
 use config::Config;
 use config::mqtt_bridge::BridgeConfig;
-use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeState, KeepAlive};
+use mirror::bridge::ForwardStatus;
+use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeState};
+use mqtt::forward::Echoes;
 use mqtt::limits::BRIDGE_RETRY_MS;
 use node::health::trouble;
-use node::shard::ShardId;
 use node::shard::control::Control;
-use rumqttc::Packet;
+use node::shard::{Shard, ShardId};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use self::client::{Client, Dialler, Received};
-use crate::limits::MQTT_BRIDGE_HOME_INTERVAL;
+use self::client::Dialler;
+use self::forward::Forward;
+use self::session::Session;
+pub(crate) use self::state::{Forwarding, load_cursor, unload_cursors};
+use self::uplink::Uplinks;
+pub(crate) use self::uplink::may_return;
+use crate::limits::{MQTT_BRIDGE_HOME_INTERVAL, MQTT_FORWARD_STOP_WAIT};
 use crate::{MqttService, bridged, home};
 
 /// Why a bridge to this gateway itself is given up.
@@ -45,6 +57,9 @@ pub struct BridgeTask {
     /// The shard that appends for it.
     shard: ShardId,
     core: Mutex<Bridge>,
+    forward: Option<Arc<Forward>>,
+    echoes: Mutex<Echoes>,
+    uplinks: Uplinks,
     started: Instant,
     /// There may be something for the broker or for the log.
     work: Notify,
@@ -67,6 +82,10 @@ pub struct BridgeStatus {
     pub counts: BridgeCounts,
     /// Messages that the remote broker has not acknowledged yet.
     pub unacknowledged: usize,
+    /// Whether it has filters to subscribe to.
+    pub is_subscribing: bool,
+    /// How far it is, if it forwards.
+    pub forward: Option<ForwardStatus>,
 }
 
 /// Makes the bridges of a configuration; nothing is dialled yet.
@@ -81,12 +100,16 @@ pub fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>, Strin
             let packet_bytes = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
             let dialler = read_dialler(bridge, &client_id, packet_bytes)?;
             let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
-            let number = u16::try_from(number).unwrap_or_default();
+            let shard = u16::try_from(number).unwrap_or_default() % shards.max(1);
+            let forward = || Arc::new(Forward::new(bridge, &config.mqtt_bridges, shard));
             Ok(Arc::new(BridgeTask {
                 config: bridge.clone(),
                 client_id: client_id.into(),
                 dialler: Mutex::new(dialler),
-                shard: number % shards.max(1),
+                shard,
+                forward: bridge.forward.is_enabled().then(forward),
+                echoes: Mutex::default(),
+                uplinks: Uplinks::default(),
                 core: Mutex::new(Bridge::new(bridge.filters.clone(), seed)),
                 started: Instant::now(),
                 work: Notify::new(),
@@ -113,8 +136,37 @@ pub fn start(
     let mut tasks = JoinSet::new();
     for bridge in bridges {
         tasks.spawn(Arc::clone(bridge).run(Arc::clone(control), is_clustered));
+        if is_clustered && bridge.forward.is_some() {
+            tasks.spawn(Arc::clone(bridge).check_on_request());
+            for id in control.shards() {
+                let (bridge, control) = (Arc::clone(bridge), Arc::clone(control));
+                tasks.spawn(async move {
+                    let added = control.call::<()>(id, |shard, _answer| {
+                        state::forwarding(shard).bridges.borrow_mut().push(bridge);
+                    });
+                    let _unanswered = added.await;
+                });
+            }
+        }
     }
     tasks
+}
+
+/// Stores how far the bridges have forwarded, after they have ended and before the shards stop.
+pub async fn save_cursors(bridges: &[Arc<BridgeTask>], control: &Control) {
+    let saving = async {
+        for forward in bridges.iter().filter_map(|one| one.forward.as_ref()) {
+            forward.save(control, false).await;
+        }
+    };
+    let _late: Result<(), _> = tokio::time::timeout(MQTT_FORWARD_STOP_WAIT, saving).await;
+}
+
+/// Serves the bridges of other nodes.
+pub(crate) fn register(shard: &Shard) {
+    reads::register(shard);
+    state::register(shard);
+    uplink::register(shard);
 }
 
 impl BridgeTask {
@@ -145,36 +197,56 @@ impl BridgeTask {
             error: core.error().map(str::to_owned),
             counts: core.counts(),
             unacknowledged: core.held(),
+            is_subscribing: !self.config.filters.is_empty(),
+            forward: self.forward.as_deref().map(Forward::status),
         }
     }
 
     /// Runs the bridge whenever this node is the home.
     async fn run(self: Arc<Self>, control: Arc<Control>, is_clustered: bool) {
         if !is_clustered {
-            return self.keep_connected(&control).await;
+            return self.operate(&control).await;
         }
+        let mut term = None;
         loop {
-            self.wait_for_role(&control, true).await;
+            if term.is_none() {
+                term = self.next_term(&control, None).await;
+            }
             tokio::select! {
-                () = self.keep_connected(&control) => {}
-                () = self.wait_for_role(&control, false) => {}
+                () = self.operate(&control) => {}
+                () = self.watch_uplink(&control), if self.forward.is_some() => {}
+                next = self.next_term(&control, term) => term = next,
             }
             let now_ms = self.now_ms();
             let reason = "this node is no longer the MQTT home".to_owned();
             self.core().handle_lost(now_ms, reason);
+            if let Some(forward) = &self.forward {
+                forward.reset();
+            }
         }
     }
 
-    async fn wait_for_role(&self, control: &Control, is_home: bool) {
+    /// The term in which this node is the home, once that is not `known`.
+    async fn next_term(&self, control: &Control, known: Option<u32>) -> Option<u32> {
         loop {
-            let role = control.ask_async(self.shard, |shard| async move {
+            let term = control.ask_async(self.shard, |shard| async move {
                 home::establish(&shard).await;
-                home::is_here(&shard)
+                home::term(&shard).filter(|_| home::is_here(&shard))
             });
-            if role.await == Ok(is_home) {
-                return;
+            match term.await {
+                Ok(term) if term != known => return term,
+                Ok(_) | Err(_) => tokio::time::sleep(MQTT_BRIDGE_HOME_INTERVAL).await,
             }
-            tokio::time::sleep(MQTT_BRIDGE_HOME_INTERVAL).await;
+        }
+    }
+
+    /// Keeps the connection and the forwarding going, for ever.
+    async fn operate(self: &Arc<Self>, control: &Arc<Control>) {
+        match &self.forward {
+            Some(forward) => {
+                tokio::join!(self.keep_connected(control), forward.run(control));
+            }
+            None => self.keep_connected(control).await,
         }
     }
 
@@ -200,7 +272,7 @@ impl BridgeTask {
     async fn serve(self: &Arc<Self>, control: &Arc<Control>) -> String {
         let dialled = Instant::now();
         let dialler = self.dialler().clone();
-        let (mut client, session_present) = match dialler.dial(&self.config).await {
+        let (client, session_present) = match dialler.dial(&self.config).await {
             Ok(accepted) => accepted,
             Err(reason) => return reason,
         };
@@ -209,15 +281,10 @@ impl BridgeTask {
         }
         let now_ms = self.now_ms();
         self.core().handle_connected(now_ms, session_present);
+        self.handle_accepted();
         let (bridge, address) = (&self.config.name, &self.config.address);
         info!(%bridge, %address, session_present, "the bridged broker is connected");
-        let period_ms = u64::try_from(self.config.keep_alive.as_millis()).unwrap_or(u64::MAX);
-        let mut keep_alive = KeepAlive::new(period_ms, now_ms);
-        loop {
-            if let Err(reason) = self.turn(&mut client, &mut keep_alive, control).await {
-                return reason;
-            }
-        }
+        Session::new(self, control, client).serve().await
     }
 
     /// Whether the broker that has accepted is this gateway, whatever address leads here: what it
@@ -234,59 +301,6 @@ impl BridgeTask {
             }
         }
         false
-    }
-
-    /// Sends what is due, gives a batch to the log, and takes a packet if there is room for one.
-    async fn turn(
-        self: &Arc<Self>,
-        client: &mut Client,
-        keep_alive: &mut KeepAlive,
-        control: &Arc<Control>,
-    ) -> Result<(), String> {
-        client.send(self.due_packets(keep_alive)).await?;
-        let now_ms = self.now_ms();
-        let batch = self.core().poll_batch(now_ms);
-        if let Some(batch) = batch {
-            tokio::spawn(Arc::clone(self).append(Arc::clone(control), batch));
-        }
-        let can_receive = self.core().can_receive();
-        let left = Duration::from_millis(keep_alive.poll_timeout().saturating_sub(now_ms));
-        let received = tokio::select! {
-            biased;
-            received = client.receive(&self.config.topic_prefix), if can_receive => Some(received?),
-            () = self.wait_for_work() => None,
-            () = tokio::time::sleep(left) => None,
-        };
-        if client.take_progress() || received.is_some() || !can_receive {
-            keep_alive.handle_progress(self.now_ms());
-        } else if keep_alive.has_timed_out(self.now_ms()) {
-            return Err("keep-alive timeout: no response to PINGREQ".to_owned());
-        }
-        match received {
-            Some(Received::Subscribed(granted)) => self.core().handle_subscribed(&granted)?,
-            Some(Received::Published(packet_id, message)) => {
-                self.core().handle_publish(packet_id, message);
-            }
-            Some(Received::Nothing) | None => {}
-        }
-        Ok(())
-    }
-
-    /// The subscription, acknowledgements and ping that are to be sent now.
-    fn due_packets(&self, keep_alive: &mut KeepAlive) -> Vec<Packet> {
-        let mut core = self.core();
-        let subscribe = core.poll_subscribe();
-        let mut packets = Vec::from_iter(subscribe.as_deref().map(client::subscribe));
-        while let Some(packet_id) = core.next_acknowledgement() {
-            packets.push(client::acknowledge(packet_id));
-            core.handle_acknowledged();
-        }
-        packets.extend(
-            keep_alive
-                .poll_ping(self.now_ms())
-                .then_some(Packet::PingReq),
-        );
-        packets
     }
 
     /// Outlives the connection: the next batch waits for this one in any case.
@@ -348,6 +362,10 @@ impl BridgeTask {
 
     fn dialler(&self) -> MutexGuard<'_, Dialler> {
         self.dialler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn echoes(&self) -> MutexGuard<'_, Echoes> {
+        self.echoes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn core(&self) -> MutexGuard<'_, Bridge> {

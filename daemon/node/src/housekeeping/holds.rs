@@ -58,3 +58,23 @@ pub(super) fn when_full(shard: &Shard, partition: &Partition) -> Unmirrored {
     }
     Unmirrored::Goes { priority: lowest }
 }
+
+/// What a mirror or a bridge holds of a partition until it knows how far it is.
+pub fn unknown_hold(partition: &Partition) -> i64 {
+    // A follower knows only the floor, which its leader keeps below what is held.
+    let floor = match partition.replica().has_peers() && !partition.is_ready() {
+        true => partition.replica().floor_offset(),
+        false => 0,
+    };
+    floor.max(partition.log().log_start_offset())
+}
+
+/// The verdict of all that forward a partition: each one's priority, or `None` if it lets no record
+/// go. One that keeps them decides for all, and so does the one to which they matter most.
+pub fn when_full_for(priorities: impl Iterator<Item = Option<u8>>) -> Unmirrored {
+    let all: Option<Vec<u8>> = priorities.collect();
+    match all.map(|all| all.into_iter().min().unwrap_or(u8::MAX)) {
+        Some(priority) => Unmirrored::Goes { priority },
+        None => Unmirrored::Stays,
+    }
+}

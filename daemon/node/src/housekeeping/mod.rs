@@ -20,7 +20,7 @@ mod retention;
 mod room;
 mod scrub;
 
-pub use holds::keep_from;
+pub use holds::{keep_from, unknown_hold, when_full_for};
 pub(crate) use log_start_requests::handle_log_start_request;
 pub use retention::check_interval;
 pub(crate) use room::RoomOrders;

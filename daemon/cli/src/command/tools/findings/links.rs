@@ -12,12 +12,41 @@ pub(in super::super) fn bridge(status: &Value) -> Check {
     let field = |name| text(status, name).unwrap_or("?");
     let name = format!("bridge {}", field("name"));
     let detail = format!("{} at {}", field("state"), field("address"));
+    if let Some(forward) = status.get("forward").filter(|one| one.is_object()) {
+        return forwarding_bridge(&name, &detail, status, forward);
+    }
     if field("state") == "running" {
         let stored = count(number(status, "stored"), "message");
         return Check::ok(&name, format!("{detail}, {stored} stored"));
     }
     let error = text(status, "error").map_or_else(String::new, |error| format!(": {error}"));
     Check::warning(&name, format!("{name} receives nothing ({detail}){error}"))
+        .advise("check that broker and the bridge's login")
+}
+
+fn forwarding_bridge(name: &str, detail: &str, status: &Value, forward: &Value) -> Check {
+    let mut lag = format!("lag {}", count(number(forward, "lag_records"), "record"));
+    if let age @ 1.. = number(forward, "lag_seconds") {
+        lag = format!("{lag}, the oldest {} old", duration(age));
+    }
+    let (state, error) = (text(status, "state"), text(status, "error"));
+    let error = error.map_or_else(String::new, |error| format!(": {error}"));
+    let problem = match (text(forward, "fault"), state) {
+        (Some(fault), _) => format!("cannot forward: {fault}"),
+        (None, Some("running")) => {
+            let mut figures = format!(
+                "{} forwarded",
+                count(number(forward, "messages"), "message")
+            );
+            if status.get("subscribes") == Some(&Value::Bool(true)) {
+                figures = format!("{} stored, {figures}", number(status, "stored"));
+            }
+            return Check::ok(name, format!("{detail}, {figures}, {lag}"));
+        }
+        (None, Some("paused")) => format!("receives nothing ({detail}){error}"),
+        (None, _) => format!("forwards nothing ({detail}){error}"),
+    };
+    Check::warning(name, format!("{name} {problem}; {lag}"))
         .advise("check that broker and the bridge's login")
 }
 

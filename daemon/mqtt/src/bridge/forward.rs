@@ -1,0 +1,328 @@
+//! The tasks of a bridge that forwards, beside its connection: they find and watch the partitions,
+//! read them, write dead letters and store the cursors. The rules are `mirror::bridge`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
+use mirror::bridge::{ForwardStatus, Forwarder, LogBounds, StoredCursor};
+use mirror::{Now, SourceKey};
+use node::shard::control::Control;
+use node::shard::{Shard, ShardId};
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::reads::{self, Query, Selector};
+use super::state::{self, Holds, Stored, log_key};
+use crate::limits::{
+    MQTT_CURSOR_SAVE_INTERVAL, MQTT_FORWARD_CURSORS_AT_ONCE, MQTT_FORWARD_RETRY_PAUSE,
+    MQTT_FORWARD_SWEEP_INTERVAL, MQTT_FORWARD_WATCH_PAUSE,
+};
+
+/// What can fail, each with a fault of its own in the status.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    State,
+    DeadLetters,
+    Open(SourceKey),
+}
+
+/// The forwarding of one bridge.
+pub(super) struct Forward {
+    config: BridgeConfig,
+    selector: Arc<Selector>,
+    shard: ShardId,
+    core: Mutex<Forwarder>,
+    faults: Mutex<BTreeMap<Task, String>>,
+    started: Instant,
+    /// There may be something to read.
+    readable: Notify,
+    /// There may be dead letters.
+    refused: Notify,
+    /// There may be something to send.
+    pub(super) sendable: Notify,
+}
+
+impl Forward {
+    pub(super) fn new(config: &BridgeConfig, all: &[BridgeConfig], shard: ShardId) -> Self {
+        Self {
+            config: config.clone(),
+            selector: Arc::new(Selector::new(config, all)),
+            shard,
+            core: Mutex::new(Forwarder::new(config.forward.options)),
+            faults: Mutex::default(),
+            started: Instant::now(),
+            readable: Notify::new(),
+            refused: Notify::new(),
+            sendable: Notify::new(),
+        }
+    }
+
+    pub(super) fn core(&self) -> MutexGuard<'_, Forwarder> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn faults(&self) -> MutexGuard<'_, BTreeMap<Task, String>> {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn now(&self) -> Now {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH);
+        let wall_ms = since.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0));
+        Now {
+            monotonic: self.started.elapsed(),
+            wall_ms,
+            is_synchronised: wall_ms >= WALL_CLOCK_PLAUSIBLE_MS,
+            is_disputed: true,
+        }
+    }
+
+    pub(super) fn status(&self) -> ForwardStatus {
+        let mut status = self.core().status(&self.now());
+        status.fault = self.faults().values().next().cloned().or(status.fault);
+        status
+    }
+
+    /// The connection has changed the queue.
+    pub(super) fn wake(&self) {
+        self.readable.notify_one();
+        self.refused.notify_one();
+    }
+
+    /// This node no longer forwards.
+    pub(super) fn reset(&self) {
+        self.core().reset();
+        self.faults().clear();
+    }
+
+    /// Forwards from the stored cursors on, until it is dropped.
+    pub(super) async fn run(self: &Arc<Self>, control: &Arc<Control>) {
+        let stored = loop {
+            let name = self.config.name.clone();
+            let loaded = self.on_shard(control, |shard| state::load(shard, name));
+            match self.note(Task::State, loaded.await) {
+                Some(stored) => break stored,
+                None => sleep(MQTT_FORWARD_RETRY_PAUSE).await,
+            }
+        };
+        tokio::join!(
+            self.follow_catalog(control, stored),
+            self.read(control),
+            self.write_letters(control),
+            self.keep_saving(control),
+        );
+    }
+
+    /// Runs a task on the bridge's shard, for as long as it takes.
+    async fn on_shard<T: Send + 'static, F: Future<Output = Result<T, String>> + 'static>(
+        &self,
+        control: &Control,
+        task: impl FnOnce(Rc<Shard>) -> F + Send + 'static,
+    ) -> Result<T, String> {
+        let called = control.call(self.shard, |shard, answer| {
+            let task = task(Rc::clone(shard));
+            // The bridge may have ended meanwhile.
+            drop(monoio::spawn(async move { drop(answer.send(task.await)) }));
+        });
+        called.await.map_err(|error| error.to_string())?
+    }
+
+    /// Keeps the fault of a task for the status, and logs a new one.
+    fn note<T>(&self, task: Task, result: Result<T, String>) -> Option<T> {
+        let mut faults = self.faults();
+        match &result {
+            Ok(_) => drop(faults.remove(&task)),
+            Err(reason) => {
+                let is_new = !faults.values().any(|known| known == reason);
+                if is_new {
+                    warn!(bridge = %self.config.name, reason, "failed to forward; retrying");
+                }
+                faults.insert(task, reason.clone());
+            }
+        }
+        result.ok()
+    }
+
+    /// Keeps one watcher for each partition that may hold messages.
+    async fn follow_catalog(self: &Arc<Self>, control: &Arc<Control>, mut stored: Stored) {
+        let (mut tasks, mut version) = (JoinSet::new(), None);
+        let mut watchers: BTreeMap<SourceKey, AbortHandle> = BTreeMap::new();
+        loop {
+            let config = self.config.clone();
+            let found = self.on_shard(control, move |shard| async move {
+                Ok(state::sources(shard, config, version).await)
+            });
+            // It fails only when the process ends.
+            let Ok((found_version, sources)) = found.await else {
+                return;
+            };
+            version = Some(found_version);
+            for (key, watcher) in watchers.extract_if(.., |key, _| !sources.contains_key(key)) {
+                watcher.abort();
+                self.faults().remove(&Task::Open(key));
+                self.core().handle_source_deleted(key);
+            }
+            while tasks.try_join_next().is_some() {}
+            for (key, topic) in sources {
+                watchers.entry(key).or_insert_with(|| {
+                    let (source, cursor) = ((key, topic), stored.remove(&key));
+                    tasks.spawn(Arc::clone(self).watch(Arc::clone(control), source, cursor))
+                });
+            }
+        }
+    }
+
+    /// Opens a partition and tells the core how it grows.
+    async fn watch(
+        self: Arc<Self>,
+        control: Arc<Control>,
+        (key, topic): (SourceKey, Arc<str>),
+        stored: Option<Vec<u8>>,
+    ) {
+        let mut known = self.open(&control, (key, topic), stored).await;
+        loop {
+            self.readable.notify_one();
+            let query = Query::Change(known);
+            let changed = self.on_shard(&control, move |shard| reads::ask(shard, key, query));
+            let Ok((bounds, ..)) = changed.await else {
+                sleep(MQTT_FORWARD_RETRY_PAUSE).await;
+                continue;
+            };
+            known = bounds;
+            self.core().handle_source_moved(key, bounds);
+            self.readable.notify_one();
+            sleep(MQTT_FORWARD_WATCH_PAUSE).await;
+        }
+    }
+
+    async fn open(
+        &self,
+        control: &Control,
+        (key, topic): (SourceKey, Arc<str>),
+        stored: Option<Vec<u8>>,
+    ) -> LogBounds {
+        let stored = stored.and_then(|value| {
+            let decoded = StoredCursor::decode(&value).inspect_err(|error| {
+                let bridge = &self.config.name;
+                warn!(%bridge, %topic, %error, "unreadable cursor; forwarding from the log start");
+            });
+            decoded.ok()
+        });
+        let query = Query::EndOfEpoch(stored.as_ref().map_or(0, StoredCursor::leader_epoch));
+        let mut is_first = true;
+        loop {
+            let asked = self.on_shard(control, move |shard| reads::ask(shard, key, query));
+            let asked = asked.await;
+            // A new topic takes a moment to get its leaders.
+            if std::mem::take(&mut is_first) && asked.is_err() {
+                continue;
+            }
+            let asked = asked.map_err(|reason| format!("failed to read topic {topic}: {reason}"));
+            if let Some((bounds, epoch_end, _)) = self.note(Task::Open(key), asked) {
+                let (stored, now) = (stored.map(|one| (one, epoch_end)), self.now());
+                (self.core()).handle_source(&now, (key, topic), stored, bounds);
+                return bounds;
+            }
+            sleep(MQTT_FORWARD_RETRY_PAUSE).await;
+        }
+    }
+
+    async fn read(&self, control: &Control) {
+        loop {
+            let next = self.core().poll_read();
+            let Some(next) = next else {
+                self.readable.notified().await;
+                continue;
+            };
+            let selector = Arc::clone(&self.selector);
+            let read = self.on_shard(control, move |shard| reads::read(shard, selector, next));
+            let read = read.await;
+            self.core().handle_read(next, read);
+            self.sendable.notify_one();
+            self.refused.notify_one();
+        }
+    }
+
+    async fn write_letters(&self, control: &Control) {
+        let mut warned_at: Option<Instant> = None;
+        loop {
+            let letters = self.core().dead_letters();
+            let Some(letters) = letters else {
+                self.refused.notified().await;
+                continue;
+            };
+            let (count, bridge) = (letters.messages.len(), self.config.name.clone());
+            let first = letters.messages.first();
+            let reason = first.map(|(message, reason)| format!("{:?}: {reason}", message.topic));
+            let written = self.on_shard(control, |shard| {
+                reads::write_letters(shard, bridge, letters)
+            });
+            let Some(topic) = self.note(Task::DeadLetters, written.await) else {
+                sleep(MQTT_FORWARD_RETRY_PAUSE).await;
+                continue;
+            };
+            if warned_at.is_none_or(|at| at.elapsed() >= mirror::limits::WARNING_INTERVAL) {
+                warned_at = Some(Instant::now());
+                let bridge = &self.config.name;
+                warn!(%bridge, topic, reason, "a message cannot be forwarded and is a dead letter");
+            }
+            self.core().handle_dead_letters(count);
+            self.readable.notify_one();
+        }
+    }
+
+    async fn keep_saving(&self, control: &Control) {
+        let (mut swept_at, mut missing) = (Instant::now(), self.status().counts.missing_records);
+        loop {
+            sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+            self.core().retry_reads();
+            self.readable.notify_one();
+            let is_sweep = swept_at.elapsed() >= MQTT_FORWARD_SWEEP_INTERVAL;
+            self.save(control, is_sweep).await;
+            if is_sweep {
+                swept_at = Instant::now();
+                let before = std::mem::replace(&mut missing, self.status().counts.missing_records);
+                if let records @ 1.. = missing - before {
+                    let bridge = &self.config.name;
+                    warn!(%bridge, records, "data loss: records were deleted before forwarding");
+                }
+            }
+        }
+    }
+
+    /// Stores the cursors that have moved, and announces their holds, or all in a sweep.
+    pub(super) async fn save(&self, control: &Control, is_sweep: bool) {
+        let mut now = self.now();
+        if is_sweep {
+            now.is_disputed = control.ask(self.shard, |one| one.is_time_agreed()).await != Ok(true);
+        }
+        let saves = self.core().poll_saves(&now, is_sweep);
+        for part in saves.chunks(MQTT_FORWARD_CURSORS_AT_ONCE) {
+            let (name, copy) = (self.config.name.clone(), part.to_vec());
+            let saved = self.on_shard(control, |shard| state::save(shard, name, copy));
+            if self.note(Task::State, saved.await).is_some() {
+                self.core().handle_saved(part);
+            }
+        }
+        let holds: Vec<_> = {
+            let core = self.core();
+            let keys: Vec<SourceKey> = match is_sweep {
+                true => core.sources().collect(),
+                false => saves.iter().map(|save| save.key).collect(),
+            };
+            let hold = |key| Some((log_key(key), core.hold(&now, key)?));
+            keys.into_iter().filter_map(hold).collect()
+        };
+        for part in holds.chunks(MQTT_FORWARD_CURSORS_AT_ONCE) {
+            let (bridge, holds) = (self.config.name.clone(), part.to_vec());
+            let holds = Holds { bridge, holds };
+            // A shard that misses it only keeps records longer.
+            let _silent = (control.ask(self.shard, |shard| state::announce(shard, holds))).await;
+        }
+    }
+}

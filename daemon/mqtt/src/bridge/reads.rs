@@ -1,0 +1,329 @@
+//! What a forwarding bridge does with the logs: reads at their leaders, and dead letters.
+//!
+//! Invariants        1. only stable records are read: none of an open or aborted transaction.
+//!                   2. a batch that cannot be decoded stops its partition; it is never skipped.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
+};
+use mirror::bridge::{Chunk, DeadLetters, LogBounds, Message};
+use mirror::limits::TOPIC_BYTES_MAX;
+use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
+use mqtt::forward::{Selected, Selection};
+use mqtt::limits::BRIDGE_CHUNK_BYTES;
+use mqtt::mapping::OutgoingRule;
+use mqtt::record::{RETAIN, StoredMessage};
+use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::partition::{Isolation, Partition, ReadSignal};
+use node::peers::Call;
+use node::shard::Shard;
+use node::{dead_letter, housekeeping};
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+
+use super::state::log_key;
+use crate::limits::{
+    MQTT_CALL_TIMEOUT, MQTT_FORWARD_LEADER_WAIT, MQTT_FORWARD_READ_BYTES, MQTT_WATCH_WAIT,
+};
+use crate::refusals;
+
+/// Header of a dead letter: `BRIDGE/PARTITION/OFFSET` of its record.
+const BRIDGE_HEADER: &[u8] = b"_bridge";
+
+/// What a leader is asked for, beside the bounds of its log.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Query {
+    /// The offset at which the first leader epoch after this one begins.
+    EndOfEpoch(i32),
+    /// Nothing, once the bounds are no longer these or some time has passed.
+    Change(LogBounds),
+    /// Stable batches from this offset on, as the payload.
+    Records(i64),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct ForwardRead {
+    key: LogKey,
+    query: Query,
+}
+
+impl Call for ForwardRead {
+    const ID: u16 = 69;
+    type Response = Result<(LogBounds, i64), String>;
+}
+
+impl LeaderCall for ForwardRead {
+    const LEADER_TIMEOUT: Duration = MQTT_FORWARD_LEADER_WAIT;
+    const RESPONSE_TIMEOUT: Duration = MQTT_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = true;
+
+    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        Some(self.key)
+    }
+
+    async fn handle(self, shard: &Rc<Shard>, led: &Rc<Partition>, _: Bytes) -> Answered<Self> {
+        let (before, log) = (bounds(led), led.log());
+        match self.query {
+            Query::EndOfEpoch(epoch) => {
+                let end = log.end_offset_of_term(epoch.unsigned_abs());
+                let end = end.map_or(before.log_start_offset, |(_, end)| end);
+                (Ok((before, end)), Vec::new())
+            }
+            Query::Change(known) => {
+                if known == before {
+                    let signal = ReadSignal::new();
+                    led.watch(&signal);
+                    let _idle: Result<(), _> =
+                        monoio::time::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
+                }
+                // After a change of leader the epoch would not describe this log.
+                let after = if led.is_ready() { bounds(led) } else { before };
+                (Ok((after, 0)), Vec::new())
+            }
+            Query::Records(offset) => {
+                let offsets = offset.max(before.log_start_offset)..before.stable_offset;
+                match read_checked(shard, led, offsets).await {
+                    Ok(pieces) => (Ok((before, 0)), pieces),
+                    Err(reason) => (Err(reason), Vec::new()),
+                }
+            }
+        }
+    }
+
+    /// A deposed leader's log would set a cursor back. Its committed records are right.
+    fn needs_confirmation(&self) -> bool {
+        matches!(self.query, Query::EndOfEpoch(_))
+    }
+}
+
+fn bounds(partition: &Partition) -> LogBounds {
+    LogBounds {
+        log_start_offset: partition.log().log_start_offset(),
+        stable_offset: partition.readable_end(Isolation::ReadCommitted),
+        leader_epoch: partition.leader_epoch(),
+    }
+}
+
+/// Reads up to the first batch whose checksum is wrong, and reports that one if it is the next.
+async fn read_checked(
+    shard: &Rc<Shard>,
+    partition: &Rc<Partition>,
+    offsets: std::ops::Range<i64>,
+) -> Result<Vec<Bytes>, String> {
+    let first_offset = offsets.start;
+    if offsets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let read = partition
+        .read_stable(offsets, MQTT_FORWARD_READ_BYTES)
+        .await;
+    let mut valid = Vec::new();
+    for piece in read.map_err(|error| error.to_string())? {
+        let mut rest: &[u8] = &piece;
+        while let Ok(Some((view, after))) = BatchView::split_first(rest)
+            && view.check_crc().is_ok()
+        {
+            rest = after;
+        }
+        let valid_bytes = piece.len() - rest.len();
+        valid.extend(Some(piece.slice(..valid_bytes)).filter(|front| !front.is_empty()));
+        if valid_bytes < piece.len() && valid.is_empty() {
+            // Corruption on the disk halts the log, and a cluster repairs it.
+            let examined = housekeeping::examine(shard, partition, first_offset).await;
+            if examined.is_ok() {
+                partition.log().forget_cached();
+            }
+            return Err(format!("the batch at offset {first_offset} is corrupt"));
+        } else if valid_bytes < piece.len() {
+            break;
+        }
+    }
+    Ok(valid)
+}
+
+/// Serves the reads of other nodes.
+pub(super) fn register(shard: &Shard) {
+    serve_leader::<ForwardRead>(shard);
+}
+
+/// Asks the leader of a partition. Returns its bounds, the end of an epoch, and batches.
+pub(super) async fn ask(
+    shard: Rc<Shard>,
+    key: SourceKey,
+    query: Query,
+) -> Result<(LogBounds, i64, Vec<Bytes>), String> {
+    let key = log_key(key);
+    let called = node::call_leader(&shard, ForwardRead { key, query }, Bytes::new()).await;
+    let (response, pieces) = called.map_err(|error| error.to_string())?;
+    response.map(|(bounds, offset)| (bounds, offset, pieces))
+}
+
+/// What decides which records of a bridge's partitions are sent.
+pub(super) struct Selector {
+    selection: Selection,
+    /// The client identifiers of the bridges to the same broker.
+    own_clients: Vec<String>,
+}
+
+impl Selector {
+    pub(super) fn new(bridge: &BridgeConfig, all: &[BridgeConfig]) -> Self {
+        let is_same = |other: &&BridgeConfig| {
+            other.address == bridge.address || other.address.is_reached_by(&bridge.address)
+        };
+        let same = all.iter().filter(is_same);
+        Self {
+            selection: bridge.forward.selection.clone(),
+            own_clients: same.map(BridgeConfig::client_identifier).collect(),
+        }
+    }
+
+    /// Adds a message to a chunk if it is to be sent; returns the bytes that this takes.
+    fn add(&self, chunk: &mut Chunk, offset: i64, stored: StoredMessage, now_ms: i64) -> usize {
+        match self.selection.select(&stored, &self.own_clients, now_ms) {
+            Selected::Other => {}
+            Selected::Loop => chunk.loops += 1,
+            Selected::Expired => chunk.expired += 1,
+            Selected::Forward(topic, refusal) => {
+                let message = Message {
+                    offset,
+                    timestamp_ms: stored.timestamp_ms,
+                    topic,
+                    payload: stored.message.payload,
+                    is_retained: stored.message.retain && !self.selection.clears_retain,
+                };
+                let bytes = message.size_bytes();
+                chunk.messages.push((message, refusal));
+                return bytes;
+            }
+        }
+        0
+    }
+}
+
+/// The next messages of a partition.
+pub(super) async fn read(
+    shard: Rc<Shard>,
+    selector: Arc<Selector>,
+    (key, offset): (SourceKey, i64),
+) -> Result<Chunk, String> {
+    let bytes = MQTT_FORWARD_READ_BYTES as u64;
+    let _memory = shard.budgets().mqtt_reads.reserve(bytes).await;
+    let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
+    let (bounds, _, pieces) = ask(Rc::clone(&shard), key, Query::Records(offset)).await?;
+    let catalog = shard.catalog();
+    let topic = catalog.topic_by_id(&key.topic_id.0);
+    let topic: &str = &topic.ok_or("it was deleted")?.name;
+    let (rule, now_ms) = (
+        shard.config().mqtt_publish_rules.rule(topic),
+        shard.expiry_clock_ms(),
+    );
+    let first_offset = offset.max(bounds.log_start_offset);
+    let (mut chunk, mut bytes) = (Chunk::default(), 0);
+    chunk.end_offset = visit(&pieces, first_offset, |record| {
+        if let Some(stored) = message_of(topic, rule, record) {
+            bytes += selector.add(&mut chunk, record.offset, stored, now_ms);
+        }
+        bytes < BRIDGE_CHUNK_BYTES
+    })?;
+    chunk.bounds = bounds;
+    Ok(chunk)
+}
+
+/// Visits the records from `first_offset` on until `take` returns false; returns the next offset.
+fn visit(
+    pieces: &[Bytes],
+    first_offset: i64,
+    mut take: impl FnMut(&Record<'_>) -> bool,
+) -> Result<i64, String> {
+    let (mut next, mut scratch) = (first_offset, Vec::new());
+    for piece in pieces {
+        let mut rest: &[u8] = piece;
+        while let Ok(Some((view, after))) = BatchView::split_first(rest) {
+            let failed = |error: &dyn std::error::Error| format!("offset {next}: {error}");
+            if !view.header().is_control() {
+                let records = view.records(&DecompressLimits::default(), &mut scratch);
+                let records = match records {
+                    Ok(records) => records,
+                    // The records before it are sent first.
+                    Err(_) if next > first_offset => return Ok(next),
+                    Err(error) => return Err(failed(&error)),
+                };
+                for record in records {
+                    let record = record.map_err(|error| failed(&error))?;
+                    if record.offset >= first_offset && !take(&record) {
+                        return Ok(record.offset + 1);
+                    }
+                }
+            }
+            (rest, next) = (after, next.max(view.header().next_offset()));
+        }
+    }
+    Ok(next)
+}
+
+/// The message that a subscriber would get for a record. A rule may match a dead-letter topic.
+fn message_of(
+    topic: &str,
+    rule: Option<&OutgoingRule>,
+    record: &Record<'_>,
+) -> Option<StoredMessage> {
+    let is_letter = || {
+        record
+            .headers
+            .last()
+            .is_some_and(|one| one.key == ERROR_HEADER)
+    };
+    if topic.ends_with(DEAD_LETTER_SUFFIX) && is_letter() {
+        return None;
+    }
+    StoredMessage::read(record).or_else(|| {
+        let mapped = rule?.message(topic, record);
+        if mapped.is_none() {
+            let offset = record.offset;
+            refusals::UNDELIVERABLE.reached(format_args!(
+                "topic {topic} offset {offset}: its key gives no valid MQTT topic name"
+            ));
+        }
+        mapped
+    })
+}
+
+/// Appends dead letters; returns their topic.
+pub(super) async fn write_letters(
+    shard: Rc<Shard>,
+    bridge: String,
+    letters: DeadLetters,
+) -> Result<String, String> {
+    let source = letters
+        .topic
+        .get(..TOPIC_BYTES_MAX - DEAD_LETTER_SUFFIX.len());
+    let name = [source.unwrap_or(&letters.topic), DEAD_LETTER_SUFFIX].concat();
+    let failed = || format!("failed to write to topic {name}");
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for (message, reason) in &letters.messages {
+        let place = format!("{bridge}/{}/{}", letters.source.partition, message.offset);
+        let retain = message.is_retained.then_some((RETAIN, "true"));
+        let own = [(BRIDGE_HEADER, place.as_str()), (ERROR_HEADER, reason)];
+        let headers = retain.into_iter().chain(own);
+        let headers = Vec::from_iter(headers.map(|(key, value)| RecordHeader {
+            key,
+            value: Some(value.as_bytes()),
+        }));
+        // Of now, so that retention does not take it at once after a long outage.
+        let (key, value) = (message.topic.as_bytes(), &message.payload[..]);
+        let added = builder.append(shard.wall_clock_ms(), Some(key), Some(value), &headers);
+        added.map_err(|_| failed())?;
+    }
+    let batch = builder.finish().map_err(|_| failed())?;
+    match dead_letter::append_to(&shard, name.clone(), batch.into()).await {
+        true => Ok(name),
+        false => Err(failed()),
+    }
+}

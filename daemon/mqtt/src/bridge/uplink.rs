@@ -1,0 +1,174 @@
+//! Moves the MQTT home, and so its bridges, to a node that reaches a broker to which this one
+//! cannot forward. The rule is the mirror's: `mirror::handover`.
+
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
+use mirror::handover::{Handover, Step, Uplink};
+use mirror::limits::{LINK_CHECK_TIME, LINK_PROOF_TIME};
+use mqtt::bridge::BridgeState;
+use node::append::Location;
+use node::partition::Partition;
+use node::peers::{self, Call, CallError};
+use node::shard::Shard;
+use node::shard::control::Control;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tracing::warn;
+
+use super::BridgeTask;
+use super::state::forwarding;
+use crate::limits::{MQTT_FORWARD_UPLINK_INTERVAL, MQTT_LEADER_POLL_INTERVAL, MQTT_STATUS_TIMEOUT};
+
+/// What a bridge knows of the uplinks of the nodes. Shards use it too.
+#[derive(Default)]
+pub(super) struct Uplinks {
+    handover: Mutex<Handover>,
+    /// When the broker last accepted a connection of this node.
+    accepted_at: Mutex<Option<Duration>>,
+    check_wanted: Notify,
+}
+
+/// Asks a node to connect to the broker of a bridge. The response is `None` without that bridge.
+#[derive(Serialize, Deserialize)]
+struct CheckBroker {
+    bridge: String,
+}
+
+impl Call for CheckBroker {
+    const ID: u16 = 71;
+    type Response = Option<bool>;
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl BridgeTask {
+    /// The broker has accepted a connection.
+    pub(super) fn handle_accepted(&self) {
+        *lock(&self.uplinks.accepted_at) = Some(self.started.elapsed());
+    }
+
+    fn has_uplink(&self) -> bool {
+        let is_recent = |at| self.started.elapsed() < at + LINK_PROOF_TIME;
+        let is_connected = matches!(
+            self.core().state(),
+            BridgeState::Running | BridgeState::Paused
+        );
+        is_connected || lock(&self.uplinks.accepted_at).is_some_and(is_recent)
+    }
+
+    /// Connects once whenever a check is wanted, for ever.
+    pub(super) async fn check_on_request(self: Arc<Self>) {
+        loop {
+            self.uplinks.check_wanted.notified().await;
+            let dialler = self.dialler().clone();
+            if !self.has_uplink() && dialler.dial(&self.config).await.is_ok() {
+                self.handle_accepted();
+            }
+        }
+    }
+
+    /// Watches the uplink while this node is the home.
+    pub(super) async fn watch_uplink(self: &Arc<Self>, control: &Control) {
+        // An outage of an earlier term does not count.
+        lock(&self.uplinks.handover).poll(self.started.elapsed(), false);
+        loop {
+            tokio::time::sleep(MQTT_FORWARD_UPLINK_INTERVAL).await;
+            let is_cut_off = !self.has_uplink();
+            let step = lock(&self.uplinks.handover).poll(self.started.elapsed(), is_cut_off);
+            let preferred = Vec::from_iter(lock(&self.uplinks.handover).take_preferred());
+            if step == Step::Redial {
+                self.uplinks.check_wanted.notify_one();
+            }
+            if step != Step::Wait || !preferred.is_empty() {
+                let bridge = Arc::clone(self);
+                let taken = control.ask(self.shard, |shard| {
+                    take_step(shard, bridge, step, preferred)
+                });
+                // The next step follows in any case.
+                let _silent = taken.await;
+            }
+        }
+    }
+}
+
+/// Goes to the shard that leads `__mqtt_sessions`, and asks the other nodes or hands over there.
+fn take_step(shard: &Rc<Shard>, bridge: Arc<BridgeTask>, step: Step, mut nodes: Vec<i32>) {
+    let catalog = shard.catalog();
+    let topic = catalog.topic(MQTT_SESSIONS_TOPIC);
+    let Some(place) = topic.and_then(|topic| Location::find(shard, topic, 0)) else {
+        return;
+    };
+    shard.send(place.shard, move |there| {
+        let Some(partition) = there.state().partitions().get(place.topic_id, 0) else {
+            return;
+        };
+        // Two bridges with their uplinks on different nodes would keep disconnecting all clients.
+        let bridges = forwarding(there).bridges.borrow();
+        if step != Step::Wait && !bridges.iter().any(|one| one.has_uplink()) {
+            let catalog = there.catalog();
+            let all = catalog.nodes().keys().copied();
+            nodes.extend(all.filter(|node| partition.can_hand_over_to(*node)));
+            if let Step::HandOver(heirs) = step
+                && let Some(node) = partition.hand_over_to(&heirs)
+            {
+                let bridge = &bridge.config.name;
+                warn!(%bridge, node, "this node cannot reach the broker; moving the MQTT home");
+            }
+        }
+        for node in nodes {
+            if lock(&bridge.uplinks.handover).poll_ask(bridge.started.elapsed(), node) {
+                drop(monoio::spawn(ask(
+                    Rc::clone(there),
+                    Arc::clone(&bridge),
+                    node,
+                )));
+            }
+        }
+    });
+}
+
+async fn ask(shard: Rc<Shard>, task: Arc<BridgeTask>, node: i32) {
+    let (bridge, timeout) = (
+        task.config.name.clone(),
+        LINK_CHECK_TIME + MQTT_STATUS_TIMEOUT,
+    );
+    let called = peers::call(&shard, node, CheckBroker { bridge }, Bytes::new(), timeout);
+    let uplink = match called.await {
+        Ok((has_uplink, _)) => Uplink::reported(has_uplink),
+        Err(CallError::NotSent) if peers::is_up(&shard, node) => Uplink::Unknown,
+        Err(_) => Uplink::Down,
+    };
+    lock(&task.uplinks.handover).handle_report(task.started.elapsed(), node, uplink);
+}
+
+/// Serves the checks that other nodes ask for.
+pub(super) fn register(shard: &Shard) {
+    peers::serve(shard, |shard, _from, call: CheckBroker, _| async move {
+        let bridges = forwarding(&shard).bridges.borrow().clone();
+        let Some(bridge) = bridges.iter().find(|one| one.config.name == call.bridge) else {
+            return (None, Bytes::new());
+        };
+        bridge.uplinks.check_wanted.notify_one();
+        let deadline = bridge.started.elapsed() + LINK_CHECK_TIME;
+        while !bridge.has_uplink() && bridge.started.elapsed() < deadline {
+            monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+        }
+        (Some(bridge.has_uplink()), Bytes::new())
+    });
+}
+
+/// Whether the home may return to its preferred node: only if that reaches all the brokers.
+pub(crate) fn may_return(shard: &Shard, partition: &Partition, node: i32) -> bool {
+    let bridges = forwarding(shard).bridges.borrow();
+    let is_refused = |one: &&Arc<BridgeTask>| {
+        !lock(&one.uplinks.handover).may_return(one.started.elapsed(), node)
+    };
+    // Each one has to note the node, so none is skipped.
+    &**partition.topic() != MQTT_SESSIONS_TOPIC || bridges.iter().filter(is_refused).count() == 0
+}

@@ -1,0 +1,312 @@
+//! How far each partition is read, acknowledged and stored, and what retention must leave.
+//!
+//! Layout            key `F` of `docs/formats/mqtt-sessions.md`.
+//! Invariants        1. a stored cursor holds only below the end of its leader epoch: the log may
+//!                      have lost its end since, and grown again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Chunk;
+use crate::output::SourceKey;
+use crate::progress::{Marks, ProgressError};
+use crate::time::Now;
+
+const VERSION: u8 = 1;
+
+/// A partition as its leader has it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogBounds {
+    /// First offset that is there.
+    pub log_start_offset: i64,
+    /// Exclusive end of the records that are committed, and decided if they are transactional.
+    pub stable_offset: i64,
+    /// The leader's epoch.
+    pub leader_epoch: i32,
+}
+
+/// What retention must leave of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// First offset that a crash would send again.
+    pub hold_from: i64,
+    /// First offset that was forwarded too recently, or not at all.
+    pub keep_from: i64,
+}
+
+/// A cursor as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredCursor {
+    offset: i64,
+    marks: Marks,
+}
+
+/// A cursor that is to be stored.
+#[derive(Clone, Debug)]
+pub struct Save {
+    /// The partition.
+    pub key: SourceKey,
+    /// The record's value; `None` deletes it.
+    pub value: Option<Vec<u8>>,
+    offset: i64,
+}
+
+impl StoredCursor {
+    /// Reads a value.
+    ///
+    /// # Errors
+    /// [`ProgressError`].
+    pub fn decode(value: &[u8]) -> Result<Self, ProgressError> {
+        let short = ProgressError::Damaged { field: "cursor" };
+        let (version, rest) = value.split_first().ok_or(short)?;
+        if *version != VERSION {
+            return Err(ProgressError::Version { got: *version });
+        }
+        let (offset, marks) = rest.split_first_chunk().ok_or(short)?;
+        Ok(Self {
+            offset: i64::from_be_bytes(*offset),
+            marks: Marks::decode(marks)?,
+        })
+    }
+
+    /// The leader epoch in which the records below it were read, or a later one.
+    #[must_use]
+    pub fn leader_epoch(&self) -> i32 {
+        self.marks.leader_epoch
+    }
+}
+
+#[derive(Debug)]
+struct Source {
+    topic: Arc<str>,
+    stable_offset: i64,
+    /// First offset that was not examined.
+    read_offset: i64,
+    /// Its messages in the queue.
+    queued: usize,
+    /// First offset that may still have to be sent.
+    cursor: i64,
+    /// The cursor that a crash would start from.
+    stored_offset: i64,
+    is_stored: bool,
+    /// It waits for its turn to be read, is being read, or waits for a retry.
+    is_listed: bool,
+    marks: Marks,
+}
+
+/// All partitions of a bridge.
+#[derive(Debug)]
+pub(super) struct Cursors {
+    keep: Duration,
+    sources: BTreeMap<SourceKey, Source>,
+    turns: VecDeque<SourceKey>,
+    retries: Vec<SourceKey>,
+    faults: BTreeMap<SourceKey, String>,
+    unsaved: BTreeSet<SourceKey>,
+}
+
+impl Cursors {
+    pub(super) fn new(keep: Duration) -> Self {
+        Self {
+            keep,
+            sources: BTreeMap::new(),
+            turns: VecDeque::new(),
+            retries: Vec::new(),
+            faults: BTreeMap::new(),
+            unsaved: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn add(
+        &mut self,
+        now: &Now,
+        (key, topic): (SourceKey, Arc<str>),
+        stored: Option<(StoredCursor, i64)>,
+        bounds: LogBounds,
+    ) {
+        let is_stored = stored.is_some();
+        let (cursor, mut marks) = match stored {
+            Some((stored, epoch_end)) => {
+                let cursor = stored.offset.min(epoch_end).min(bounds.stable_offset);
+                if cursor < stored.offset {
+                    self.unsaved.insert(key);
+                }
+                (cursor, stored.marks)
+            }
+            None => (bounds.log_start_offset, Marks::default()),
+        };
+        marks.begin(now, bounds.leader_epoch);
+        let source = Source {
+            topic,
+            stable_offset: cursor,
+            read_offset: cursor,
+            queued: 0,
+            cursor,
+            stored_offset: cursor,
+            is_stored,
+            is_listed: false,
+            marks,
+        };
+        self.sources.insert(key, source);
+    }
+
+    /// Forgets a partition and has its cursor deleted; returns the records that were not read.
+    pub(super) fn remove(&mut self, key: SourceKey) -> u64 {
+        self.faults.remove(&key);
+        self.unsaved.insert(key);
+        let source = self.sources.remove(&key);
+        source.map_or(0, |one| count(one.read_offset, one.stable_offset))
+    }
+
+    /// Returns the records that were deleted before they were read.
+    pub(super) fn handle_moved(&mut self, key: SourceKey, bounds: LogBounds) -> u64 {
+        let Some(source) = self.sources.get_mut(&key) else {
+            return 0;
+        };
+        source.stable_offset = source.stable_offset.max(bounds.stable_offset);
+        source.marks.leader_epoch = source.marks.leader_epoch.max(bounds.leader_epoch);
+        let missing = count(source.read_offset, bounds.log_start_offset);
+        self.advance_read(key, bounds.log_start_offset, 0);
+        missing
+    }
+
+    /// The offsets below `end_offset` are examined, and so many of them were queued now.
+    pub(super) fn advance_read(&mut self, key: SourceKey, end_offset: i64, queued: usize) {
+        let Some(source) = self.sources.get_mut(&key) else {
+            return;
+        };
+        source.read_offset = source.read_offset.max(end_offset);
+        source.queued += queued;
+        if source.queued == 0 {
+            source.cursor = source.read_offset;
+        }
+        // The start is stored too, so that what is deleted from there on counts after a crash.
+        let has_begun = !source.is_stored && source.stable_offset > source.stored_offset;
+        if has_begun || source.cursor != source.stored_offset {
+            self.unsaved.insert(key);
+        }
+        if source.read_offset < source.stable_offset && !source.is_listed {
+            source.is_listed = true;
+            self.turns.push_back(key);
+        }
+    }
+
+    /// The first queued message of a partition, at `offset`, needs no more sending.
+    pub(super) fn pass(&mut self, key: SourceKey, offset: i64) {
+        if let Some(source) = self.sources.get_mut(&key) {
+            source.queued -= 1;
+            source.cursor = match source.queued {
+                0 => source.read_offset,
+                _ => offset + 1,
+            };
+            self.unsaved.insert(key);
+        }
+    }
+
+    pub(super) fn next_read(&mut self) -> Option<(SourceKey, i64)> {
+        let mut keys = std::iter::from_fn(|| self.turns.pop_front());
+        keys.find_map(|key| Some((key, self.sources.get(&key)?.read_offset)))
+    }
+
+    /// Returns the topic if the result of the read is to be used.
+    pub(super) fn handle_read_ended(
+        &mut self,
+        key: SourceKey,
+        offset: i64,
+        read: Result<&Chunk, &String>,
+    ) -> Option<Arc<str>> {
+        let source = self.sources.get_mut(&key)?;
+        match read {
+            Ok(_) => self.faults.remove(&key),
+            Err(reason) => {
+                let fault = format!("failed to read topic {}: {reason}", source.topic);
+                self.faults.insert(key, fault)
+            }
+        };
+        if source.read_offset == offset && !read.is_ok_and(|chunk| chunk.end_offset > offset) {
+            // A new leader may not have committed as much yet.
+            self.retries.push(key);
+            return None;
+        }
+        source.is_listed = false;
+        if source.read_offset != offset {
+            self.advance_read(key, offset, 0);
+            return None;
+        }
+        Some(Arc::clone(&source.topic))
+    }
+
+    pub(super) fn retry_reads(&mut self) {
+        for key in std::mem::take(&mut self.retries) {
+            if let Some(source) = self.sources.get_mut(&key) {
+                source.is_listed = false;
+                self.advance_read(key, 0, 0);
+            }
+        }
+    }
+
+    pub(super) fn poll_saves(&mut self, now: &Now, is_sweep: bool) -> Vec<Save> {
+        for (key, source) in self.sources.iter_mut().take_while(|_| is_sweep) {
+            if source.marks.advance(now, self.keep, source.cursor) {
+                self.unsaved.insert(*key);
+            }
+        }
+        let save = |key: &SourceKey| {
+            let source = self.sources.get(key);
+            Save {
+                key: *key,
+                value: source.map(|one| {
+                    let (offset, marks) = (one.cursor.to_be_bytes(), one.marks.encode(now));
+                    [&[VERSION][..], &offset, &marks].concat()
+                }),
+                offset: source.map_or(0, |one| one.cursor),
+            }
+        };
+        self.unsaved.iter().map(save).collect()
+    }
+
+    pub(super) fn handle_saved(&mut self, saves: &[Save]) {
+        for save in saves {
+            let is_current = match self.sources.get_mut(&save.key) {
+                Some(source) => {
+                    (source.stored_offset, source.is_stored) = (save.offset, true);
+                    source.cursor == save.offset
+                }
+                None => save.value.is_none(),
+            };
+            if is_current {
+                self.unsaved.remove(&save.key);
+            }
+        }
+    }
+
+    pub(super) fn hold(&self, now: &Now, key: SourceKey) -> Option<Hold> {
+        let source = self.sources.get(&key)?;
+        Some(Hold {
+            hold_from: source.stored_offset,
+            keep_from: source.marks.keep_from(now, self.keep, source.stored_offset),
+        })
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = SourceKey> {
+        self.sources.keys().copied()
+    }
+
+    pub(super) fn lag_records(&self) -> u64 {
+        let sources = self.sources.values();
+        sources
+            .map(|one| count(one.cursor, one.stable_offset))
+            .sum()
+    }
+
+    pub(super) fn fault(&self) -> Option<String> {
+        self.faults.values().next().cloned()
+    }
+}
+
+fn count(first_offset: i64, end_offset: i64) -> u64 {
+    u64::try_from(end_offset.saturating_sub(first_offset)).unwrap_or(0)
+}

@@ -1,0 +1,352 @@
+//! A forwarder between logs and a broker in virtual time, with lost connections and crashes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use kafka_lite::primitive::Uuid;
+
+use super::{Chunk, ForwardOptions, Forwarder, LogBounds, Message, Publish, StoredCursor};
+use crate::limits::BRIDGE_QUEUE_BYTES;
+use crate::output::SourceKey;
+use crate::random::Random;
+use crate::time::Now;
+
+const STEP: Duration = Duration::from_millis(5);
+
+struct World {
+    now: Now,
+    random: Random,
+    forwarder: Forwarder,
+    /// A message with the topic `other` matches no filter.
+    logs: [Vec<Message>; 2],
+    log_start: i64,
+    /// The leader epoch, and the offset at which it began.
+    epoch: (i32, i64),
+    stored: BTreeMap<SourceKey, Vec<u8>>,
+    wire: VecDeque<Publish>,
+    connect_at: Duration,
+    accepts: fn(&Message) -> bool,
+    /// Chance in 1,000 that a step loses the connection.
+    loss: u64,
+    received: Vec<Message>,
+    letters: Vec<Message>,
+}
+
+fn key(partition: usize) -> SourceKey {
+    SourceKey {
+        topic_id: Uuid([1; 16]),
+        partition: i32::try_from(partition).unwrap(),
+    }
+}
+
+fn offset(index: usize) -> i64 {
+    i64::try_from(index).unwrap()
+}
+
+impl World {
+    fn new(seed: u64, options: ForwardOptions) -> Self {
+        let mut world = Self {
+            now: Now::default(),
+            random: Random::new(seed),
+            forwarder: Forwarder::new(options),
+            logs: Default::default(),
+            log_start: 0,
+            epoch: (1, 0),
+            stored: BTreeMap::new(),
+            wire: VecDeque::new(),
+            connect_at: Duration::ZERO,
+            accepts: |_| true,
+            loss: 0,
+            received: Vec::new(),
+            letters: Vec::new(),
+        };
+        world.restart();
+        world
+    }
+
+    fn bounds(&self, partition: usize) -> LogBounds {
+        let stable_offset = offset(self.logs[partition].len());
+        LogBounds {
+            log_start_offset: self.log_start.min(stable_offset),
+            stable_offset,
+            leader_epoch: self.epoch.0,
+        }
+    }
+
+    fn restart(&mut self) {
+        self.forwarder.reset();
+        self.wire.clear();
+        for partition in 0..2 {
+            let stored = self.stored.get(&key(partition)).map(|value| {
+                let stored = StoredCursor::decode(value).unwrap();
+                let is_older = stored.leader_epoch() < self.epoch.0;
+                (stored, if is_older { self.epoch.1 } else { i64::MAX })
+            });
+            let (source, bounds) = ((key(partition), "t".into()), self.bounds(partition));
+            (self.forwarder).handle_source(&self.now, source, stored, bounds);
+        }
+    }
+
+    fn append(&mut self, partition: usize, topic: &str, bytes: usize) {
+        let message = Message {
+            offset: offset(self.logs[partition].len()),
+            timestamp_ms: offset(partition),
+            topic: topic.into(),
+            payload: vec![0; bytes].into(),
+            is_retained: false,
+        };
+        self.logs[partition].push(message);
+        let bounds = self.bounds(partition);
+        self.forwarder.handle_source_moved(key(partition), bounds);
+    }
+
+    fn read(&mut self) {
+        let Some((source, first)) = self.forwarder.poll_read() else {
+            return;
+        };
+        let partition = usize::try_from(source.partition).unwrap();
+        let log = self.logs[partition].iter();
+        let found = Vec::from_iter(log.skip(usize::try_from(first).unwrap()).take(30));
+        let matching = found.iter().filter(|one| &*one.topic != "other");
+        let chunk = Chunk {
+            bounds: self.bounds(partition),
+            end_offset: first + offset(found.len()),
+            messages: matching.map(|one| ((*one).clone(), None)).collect(),
+            ..Chunk::default()
+        };
+        let is_failing = self.random.below(1000) < self.loss;
+        let read = Some(chunk).filter(|_| !is_failing);
+        (self.forwarder).handle_read((source, first), read.ok_or_else(String::new));
+    }
+
+    fn exchange(&mut self) {
+        let mut is_lost = self.random.below(1000) < self.loss;
+        for publish in std::mem::take(&mut self.wire) {
+            if !(self.accepts)(&publish.message) {
+                is_lost = true;
+                break;
+            }
+            self.received.push(publish.message);
+            if !is_lost {
+                assert!((self.forwarder).handle_acknowledged(&self.now, publish.packet_id));
+            }
+        }
+        if is_lost {
+            self.forwarder.handle_lost(&self.now, false);
+            self.connect_at = self.now.monotonic + Duration::from_millis(500);
+        } else {
+            let sent = std::iter::from_fn(|| self.forwarder.poll_publish(&self.now));
+            self.wire = sent.collect();
+        }
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for step in 1..=seconds * 200 {
+            self.now.monotonic += STEP;
+            self.read();
+            if self.now.monotonic >= self.connect_at {
+                self.exchange();
+            }
+            if let Some(letters) = self.forwarder.dead_letters() {
+                self.forwarder.handle_dead_letters(letters.messages.len());
+                (self.letters).extend(letters.messages.into_iter().map(|one| one.0));
+            }
+            if step.is_multiple_of(150) {
+                self.forwarder.retry_reads();
+                let saves = self.forwarder.poll_saves(&self.now, true);
+                let values = saves
+                    .iter()
+                    .map(|one| (one.key, one.value.clone().unwrap()));
+                self.stored.extend(values);
+                self.forwarder.handle_saved(&saves);
+            }
+        }
+    }
+
+    /// The offsets of a partition in the order of their first arrival.
+    fn arrived(&self, partition: usize) -> Vec<i64> {
+        let (mut offsets, partition) = (Vec::new(), offset(partition));
+        for message in &self.received {
+            if message.timestamp_ms == partition && !offsets.contains(&message.offset) {
+                offsets.push(message.offset);
+            }
+        }
+        offsets
+    }
+
+    fn letter_offsets(&self) -> Vec<i64> {
+        self.letters.iter().map(|one| one.offset).collect()
+    }
+}
+
+#[test]
+fn all_arrives_in_order_through_losses_and_crashes_and_is_held_until_then() {
+    for seed in 0..10 {
+        let mut world = World::new(seed, ForwardOptions::default());
+        world.loss = 100;
+        for round in 0..20 {
+            for number in 0..40 {
+                world.append(number % 2, ["a", "b", "other"][number % 3], 10);
+            }
+            world.run(1);
+            let held = world.forwarder.hold(&world.now, key(0)).unwrap().hold_from;
+            let released = world.logs[0].iter().filter(|one| one.offset < held);
+            let mut released = released.filter(|one| &*one.topic != "other");
+            assert!(released.all(|one| world.received.contains(one)), "{seed}");
+            if round % 3 == 0 {
+                world.restart();
+            }
+        }
+        world.loss = 0;
+        world.run(5);
+        for partition in 0..2 {
+            let log = world.logs[partition].iter();
+            let expected = log.filter(|one| &*one.topic != "other");
+            let expected = Vec::from_iter(expected.map(|one| one.offset));
+            assert_eq!(world.arrived(partition), expected, "{seed}");
+        }
+        assert_eq!(world.forwarder.status(&world.now).lag_records, 0);
+    }
+}
+
+#[test]
+fn a_refused_message_becomes_a_dead_letter_wherever_it_is() {
+    for (place, topic) in [(0, "a"), (0, "b"), (1, "a"), (57, "a"), (99, "b")] {
+        let mut world = World::new(1, ForwardOptions::default());
+        world.accepts = |message| message.payload.len() < 1000;
+        for number in 0..100 {
+            match number == place {
+                true => world.append(0, topic, 2 << 20),
+                false => world.append(0, "a", 10),
+            }
+        }
+        world.run(10);
+        assert_eq!(world.letter_offsets(), [place]);
+        let others = Vec::from_iter((0..100).filter(|number| *number != place));
+        assert_eq!(world.arrived(0), others);
+        let hold = world.forwarder.hold(&world.now, key(0)).unwrap();
+        assert_eq!(hold.hold_from, 100);
+    }
+}
+
+#[test]
+fn a_forbidden_topic_does_not_delay_the_others_for_long() {
+    let mut world = World::new(1, ForwardOptions::default());
+    world.accepts = |message| &*message.topic == "a";
+    for number in 0..2000 {
+        world.append(0, ["secret", "a"][number % 2], 10);
+    }
+    world.run(10);
+    assert_eq!((world.arrived(0).len(), world.letters.len()), (1000, 1000));
+    world.accepts = |_| true;
+    world.run(60);
+    world.append(0, "secret", 10);
+    world.run(1);
+    assert_eq!(world.arrived(0).last(), Some(&2000));
+}
+
+#[test]
+fn a_broker_that_takes_nothing_makes_no_dead_letters() {
+    for (accepted_before, seconds) in [(0, 100), (0, 101), (5, 100), (5, 101)] {
+        let mut world = World::new(1, ForwardOptions::default());
+        for number in 0..20 {
+            if number == accepted_before {
+                world.run(1);
+                world.accepts = |_| false;
+            }
+            world.append(0, "a", 10);
+        }
+        world.run(seconds);
+        assert!(world.forwarder.status(&world.now).fault.is_some());
+        world.accepts = |_| true;
+        world.run(2);
+        assert_eq!(world.arrived(0), Vec::from_iter(0..20));
+        assert_eq!(world.letters, []);
+    }
+}
+
+#[test]
+fn the_rates_and_the_window_hold() {
+    let options = ForwardOptions::default();
+    let by_messages = ForwardOptions {
+        rate_messages_per_second: Some(500),
+        ..options
+    };
+    let by_bytes = ForwardOptions {
+        rate_bytes_per_second: Some(50_000),
+        ..options
+    };
+    let by_window = ForwardOptions {
+        in_flight_max: 3,
+        ..options
+    };
+    for (options, expected) in [(by_messages, 1000), (by_bytes, 1000), (by_window, 1200)] {
+        let mut world = World::new(1, options);
+        (0..2000).for_each(|_| world.append(0, "a", 99));
+        world.run(2);
+        let count = world.received.len();
+        assert!((expected - 10..=expected + 6).contains(&count), "{count}");
+    }
+}
+
+#[test]
+fn an_outage_takes_bounded_memory_and_what_is_deleted_meanwhile_is_counted() {
+    let mut world = World::new(1, ForwardOptions::default());
+    world.connect_at = Duration::from_secs(10);
+    (0..1000).for_each(|_| world.append(0, "a", 10_000));
+    world.run(2);
+    assert!(world.forwarder.queue_bytes < BRIDGE_QUEUE_BYTES + 31 * 10_300);
+    assert_eq!(world.forwarder.status(&world.now).lag_records, 1000);
+    world.log_start = 400;
+    world.restart();
+    world.run(12);
+    assert_eq!(world.arrived(0), Vec::from_iter(400..1000));
+    assert_eq!(world.forwarder.counts.missing_records, 400);
+}
+
+#[test]
+fn records_that_take_the_offsets_of_lost_ones_are_sent() {
+    let mut world = World::new(1, ForwardOptions::default());
+    (0..20).for_each(|_| world.append(0, "a", 10));
+    world.run(2);
+    world.logs[0].truncate(12);
+    world.epoch = (2, 12);
+    (0..20).for_each(|_| world.append(0, "b", 10));
+    world.received.clear();
+    world.restart();
+    world.run(2);
+    assert_eq!(world.arrived(0), Vec::from_iter(12..32));
+}
+
+#[test]
+fn forwarded_records_are_kept_for_their_time_also_across_a_restart() {
+    let options = ForwardOptions {
+        keep: Duration::from_secs(30),
+        ..ForwardOptions::default()
+    };
+    let mut world = World::new(1, options);
+    (0..20).for_each(|_| world.append(0, "a", 10));
+    for (seconds, keep_from) in [(2, 0), (25, 0), (31, 20)] {
+        world.restart();
+        world.run(seconds);
+        let hold = world.forwarder.hold(&world.now, key(0)).unwrap();
+        assert_eq!((hold.hold_from, hold.keep_from), (20, keep_from));
+    }
+    let value = &world.stored[&key(0)];
+    assert!((0..value.len()).all(|end| StoredCursor::decode(&value[..end]).is_err()));
+}
+
+#[test]
+fn a_missing_acknowledgement_is_overdue_later_for_a_large_message() {
+    for (bytes, seconds) in [(10, 35), (100_000, 135)] {
+        let mut world = World::new(1, ForwardOptions::default());
+        world.append(0, "a", bytes);
+        world.read();
+        world.forwarder.poll_publish(&world.now).unwrap();
+        let due = world.forwarder.poll_timeout(&world.now).unwrap();
+        assert_eq!(due, Duration::from_secs(seconds));
+        assert!(!world.forwarder.is_overdue(&world.now));
+        world.now.monotonic = due;
+        assert!(world.forwarder.is_overdue(&world.now));
+    }
+}

@@ -1,0 +1,83 @@
+"""A forwarding bridge on three nodes: failovers, retention on other nodes, and a single uplink."""
+
+import time
+
+import pytest
+
+from support import wait_until
+from support.forwarding import LimitedBroker, bridge_table, numbered, publish, wait_for_counts
+
+
+@pytest.fixture
+def cloud():
+    with LimitedBroker() as broker:
+        yield broker
+
+
+def start_site(make_cluster, tables, **configs):
+    site = make_cluster(start=False)
+    for node, table in zip(site.nodes, tables, strict=True):
+        node.tables = table
+    site.start()
+    site.create_topic("mqtt", 3, configs=configs)
+    return site
+
+
+def home(site):
+    return site.node(wait_until(lambda: site.live()[0].admin_json("/mqtt")["home_node"], "a home"))
+
+
+def spread(first, end, size=0):
+    return [(f"plant/{n % 7}", b"%d " % n + bytes(size)) for n in range(first, end)]
+
+
+def assert_all_in_order(cloud, messages):
+    wait_until(lambda: len(cloud.first_copies()) == len(messages), "all messages")
+    firsts = list(dict.fromkeys((one.topic, one.payload) for one in cloud.arrivals))
+    assert sorted(firsts, key=lambda one: one[0]) == sorted(messages, key=lambda one: one[0])
+
+
+def test_every_message_arrives_in_order_when_each_node_is_killed(make_cluster, cloud):
+    table = bridge_table(cloud.port, **{"forward.rate.messages.per.second": 200})
+    site = start_site(make_cluster, [table] * 3)
+    for turn, node in enumerate(site.nodes):
+        publish(home(site).mqtt_port, spread(turn * 600, (turn + 1) * 600))
+        wait_until(lambda at=turn: len(cloud.first_copies()) > at * 600 + 300, "a part")
+        node.kill()
+        assert_all_in_order(cloud, spread(0, (turn + 1) * 600))
+        site.heal()
+    assert len(cloud.arrivals) < 2 * 1800
+
+
+def test_leaders_on_other_nodes_keep_what_the_home_has_not_forwarded(make_cluster, cloud):
+    cloud.is_up = False
+    table = bridge_table(cloud.port, **{"forward.keep.ms": 0})
+    settings = '"log.retention.check.interval.ms" = 200\n'
+    configs = {"retention.ms": 500, "segment.bytes": 65536}
+    site = start_site(make_cluster, [settings + table] * 3, **configs)
+    messages, first = spread(0, 400, 10_000), home(site)
+    publish(first.mqtt_port, messages)
+    for node in site.nodes:
+        wait_for_counts(node, lag_records=400)
+    time.sleep(15)
+    assert home(site) is first
+    first.kill()
+    time.sleep(5)
+    cloud.is_up = True
+    assert_all_in_order(cloud, messages)
+    wait_until(lambda: sum(len(site.read("mqtt", one)) for one in range(3)) < 100, "retention")
+
+
+def test_the_home_moves_to_the_only_node_that_reaches_the_broker(make_cluster, cloud):
+    with LimitedBroker() as second, LimitedBroker() as third:
+        # Each stands for the broker as one node sees it.
+        views = [cloud, second, third]
+        for view in views:
+            view.is_up = False
+        site = start_site(make_cluster, [bridge_table(view.port) for view in views])
+        first = home(site)
+        publish(first.mqtt_port, numbered(0, 100))
+        with_modem = site.others(first)[-1]
+        views[with_modem.index].is_up = True
+        assert_all_in_order(views[with_modem.index], numbered(0, 100))
+        assert home(site) is with_modem

@@ -1,0 +1,160 @@
+"""A bridge that forwards, and a broker on loopback with the limits of a cloud service."""
+
+import contextlib
+import json
+import socket
+import struct
+import threading
+import time
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple, Self
+
+from mqtt_client import PINGREQ, PUBACK, PUBLISH, Client, Closed, packet, publish_packet
+
+from .broker import Broker
+from .waiting import wait_until
+
+CONNECT = 1
+WINDOW = 50
+
+
+class Arrival(NamedTuple):
+    """A message that the broker has accepted."""
+
+    topic: str
+    payload: bytes
+    is_retained: bool
+
+
+class Limits(NamedTuple):
+    """Above a rate a message is dropped without a PUBACK; any other violation disconnects."""
+
+    payload_bytes: int = 1 << 28
+    topic_bytes: int = 65535
+    slashes: int = 65535
+    messages_per_second: int = 1 << 30
+    bytes_per_second: int = 1 << 40
+    connect_interval: float = 0
+    takes_retained: bool = True
+
+
+AWS_IOT = Limits(128 << 10, 256, 7, 100, 512 << 10, connect_interval=1)
+EVENT_GRID = Limits(512 << 10, 256, 65535, 1000, 1 << 20, takes_retained=False)
+
+
+class LimitedBroker:
+    """Takes publishes with QoS 1 and records them. It has no subscriptions."""
+
+    def __init__(self, limits: Limits | None = None) -> None:
+        self.limits = limits or Limits()
+        self.is_allowed: Callable[[str], bool] = lambda _topic: True
+        self.is_up = True
+        self.arrivals: list[Arrival] = []
+        self.throttled = 0
+        self.connections = 0
+        self._connected_at = float("-inf")
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port: int = self._listener.getsockname()[1]
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+
+    def first_copies(self) -> list[bytes]:
+        """The payloads in the order of their first arrival."""
+        return list(dict.fromkeys(one.payload for one in list(self.arrivals)))
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                connection, _ = self._listener.accept()
+                threading.Thread(target=self._serve, args=(connection,), daemon=True).start()
+
+    def _serve(self, connection: socket.socket) -> None:
+        # Only its framing is used.
+        peer = Client.__new__(Client)
+        peer.socket, peer.buffer = connection, b""
+        recent: list[tuple[float, int]] = []
+        with connection, contextlib.suppress(Closed):
+            while True:
+                kind, flags, body = peer.receive()
+                if not self.is_up:
+                    return
+                if kind == CONNECT:
+                    if time.monotonic() < self._connected_at + self.limits.connect_interval:
+                        return
+                    self._connected_at = time.monotonic()
+                    self.connections += 1
+                    peer.send(packet(0x20, b"\0\0"))
+                elif kind == PINGREQ:
+                    peer.send(packet(0xD0, b""))
+                elif (kind, flags >> 1 & 3) != (PUBLISH, 1) or not self._take(
+                    peer, bool(flags & 1), body, recent
+                ):
+                    return
+
+    def _take(
+        self, peer: Client, is_retained: bool, body: bytes, recent: list[tuple[float, int]]
+    ) -> bool:
+        limits, end = self.limits, 2 + struct.unpack(">H", body[:2])[0]
+        topic, packet_id, payload = body[2:end], body[end : end + 2], body[end + 2 :]
+        if (
+            len(payload) > limits.payload_bytes
+            or len(topic) > limits.topic_bytes
+            or topic.count(b"/") > limits.slashes
+            or (is_retained and not limits.takes_retained)
+            or not self.is_allowed(topic.decode())
+        ):
+            return False
+        # Over five seconds, so that a pause of this thread does not look like a burst.
+        now, seconds = time.monotonic(), 5
+        recent[:] = [one for one in recent[-seconds * 1000 :] if one[0] > now - seconds]
+        if (
+            len(recent) >= seconds * limits.messages_per_second
+            or sum(size for _, size in recent) >= seconds * limits.bytes_per_second
+        ):
+            self.throttled += 1
+            return True
+        if limits != Limits():
+            recent.append((now, len(payload)))
+        self.arrivals.append(Arrival(topic.decode(), payload, is_retained))
+        peer.send(packet(0x40, packet_id))
+        return True
+
+
+def bridge_table(port: int, **keys: object) -> str:
+    """A bridge `cloud` that forwards `plant/#`. Its keys are bare, as in the manual."""
+    values = {"name": "cloud", "address": f"mqtt://127.0.0.1:{port}", "forward": ["plant/#"]}
+    lines = [f"{key} = {json.dumps(value)}\n" for key, value in (values | keys).items()]
+    return "[[mqtt.bridge]]\n" + "".join(lines)
+
+
+def publish(port: int, messages: Iterable[tuple[str, bytes]], retain: bool = False) -> None:
+    """Publishes with QoS 1 and waits for all acknowledgements."""
+    client, waiting = Client(port, "sensor"), list(messages)
+    for first in range(0, len(waiting), WINDOW):
+        window = list(enumerate(waiting[first : first + WINDOW], 1))
+        packets = (publish_packet(*one, 1, number, retain=retain) for number, one in window)
+        client.send(b"".join(packets))
+        for number, _ in window:
+            client.expect(PUBACK, number)
+    client.disconnect()
+
+
+def numbered(first: int, end: int, topic: str = "plant/a") -> list[tuple[str, bytes]]:
+    """Messages whose payloads are these numbers."""
+    return [(topic, b"%d" % number) for number in range(first, end)]
+
+
+def forwarding(broker: Broker) -> Any:
+    """What the status says of the first bridge's forwarding."""
+    return broker.admin_json("/mqtt")["bridges"][0]["forward"]
+
+
+def wait_for_counts(broker: Broker, **counts: int) -> None:
+    """Waits until the status has these values."""
+    wait_until(lambda: counts.items() <= forwarding(broker).items(), f"the counts {counts}")
