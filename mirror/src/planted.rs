@@ -26,8 +26,8 @@ pub enum Bug {
     SkipsBacklogSearch,
     /// The backlog of a deleted topic is not counted.
     DeletedBacklogNotCounted,
-    /// A replay builds batches before its request is marked as rewound.
-    SendsBeforeRewindIsMarked,
+    /// A replay builds batches without marking its request as rewound.
+    RewindIsNotMarked,
     /// A replay keeps the offset at the target from before the centre lost its records.
     ReplayKeepsTargetOffset,
     /// A wildcard matches the topic of a schema registry.

@@ -75,7 +75,7 @@ impl Lane {
     /// Whether a replay keeps the lane from building batches.
     pub(crate) fn awaits_rewind(&self) -> bool {
         self.replaying.as_ref().is_some_and(|one| {
-            let is_marked = one.stored == Some(one.replay) || planted!(SendsBeforeRewindIsMarked);
+            let is_marked = one.stored == Some(one.replay) || planted!(RewindIsNotMarked);
             !(one.replay.is_rewound && is_marked)
         })
     }
@@ -139,7 +139,9 @@ impl Lane {
             return None;
         }
         let replaying = self.replaying.as_deref_mut()?;
-        let is_changed = |stored: Replay| stored.is_rewound != replaying.replay.is_rewound;
+        let is_changed = |stored: Replay| {
+            stored.is_rewound != replaying.replay.is_rewound && !planted!(RewindIsNotMarked)
+        };
         let is_due = replaying.stored.is_none_or(is_changed);
         replaying.writing = is_due.then_some(replaying.replay);
         replaying.writing

@@ -80,12 +80,34 @@ fn a_crash_before_the_rewind_is_marked_repeats_nothing() {
     crash_without_the_mark();
 }
 
+/// The centre is restored to a shorter log, takes the first batch, and its answer is lost.
+fn cut_after_a_restore() {
+    let mut world = World::new(4, 1, Weather::CALM, |_| {});
+    world.append(0, 10);
+    world.run_until(10_000);
+    world.centre.lose_end(TOPIC, 0, usize::MAX);
+    request(&mut world, 0);
+    while world.centre.seen(TOPIC).is_empty() {
+        world.run_until(world.now_ms + 1);
+    }
+    world.cut_once(1_000);
+    world.centre.append_foreign(TOPIC, 0, 5, 10);
+    world.centre.forget_producers();
+    world.run_until(100_000);
+    assert_eq!(world.seen_with_gaps(), (Vec::from_iter(0..10), vec![]));
+}
+
+#[test]
+fn a_batch_is_looked_for_from_the_end_of_the_restored_target() {
+    cut_after_a_restore();
+}
+
 #[test]
 fn the_planted_bugs_of_a_replay_are_found() {
-    plant(Some(Bug::SendsBeforeRewindIsMarked));
+    plant(Some(Bug::RewindIsNotMarked));
     catch_unwind(crash_without_the_mark).expect_err("found");
     plant(Some(Bug::ReplayKeepsTargetOffset));
-    assert!((0..40).any(|seed| catch_unwind(|| replay_in_a_storm(seed)).is_err()));
+    catch_unwind(cut_after_a_restore).expect_err("found");
 }
 
 #[test]
