@@ -24,13 +24,13 @@ const FIXED_SHARD_BYTES: u64 = 6 * 1024 * 1024;
 const SHARD_BUDGETS_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// Share of each budget in per cent of a shard's part, with what happens when it is used up.
-const REQUESTS_PERCENT: u64 = 16; // sockets are not read
+const REQUESTS_PERCENT: u64 = 17; // sockets are not read
 const RESPONSES_PERCENT: u64 = 9; // fetches return less
 const APPEND_BUFFERS_PERCENT: u64 = 12; // buffers are written back early, produce waits
 const BATCH_CACHE_PERCENT: u64 = 2; // the oldest is evicted
 const INDEXES_PERCENT: u64 = 2; // closed segments' indexes are read from disk
 const PARTITIONS_PERCENT: u64 = 30; // topic creation is refused
-const CONNECTIONS_PERCENT: u64 = 4; // further connections keep a small read buffer
+const CONNECTIONS_PERCENT: u64 = 3; // further connections keep a small read buffer
 const GROUPS_PERCENT: u64 = 2; // joining is refused
 const TRANSACTIONAL_IDS_PERCENT: u64 = 1; // idle ids are evicted, then new ones refused
 const FETCH_SESSIONS_PERCENT: u64 = 2; // fetches name all their partitions each time
@@ -299,7 +299,7 @@ impl ShardPlan {
     }
 
     /// The shares that their users account for themselves, with their names.
-    pub fn self_accounted(&self) -> [(&'static str, u64); 12] {
+    pub fn self_accounted(&self) -> [(&'static str, u64); 13] {
         [
             ("append_buffers", self.append_buffers_bytes),
             ("batch_cache", self.batch_cache_bytes),

@@ -90,13 +90,3 @@ impl MirrorService {
         Some(held.unwrap_or(unknown))
     }
 }
-
-/// What is held while the progress is unknown.
-fn unknown_hold(partition: &Partition) -> i64 {
-    // A follower knows only the floor, which its leader keeps below what is held.
-    let floor = match partition.replica().has_peers() && !partition.is_ready() {
-        true => partition.replica().floor_offset(),
-        false => 0,
-    };
-    floor.max(partition.first_offset())
-}

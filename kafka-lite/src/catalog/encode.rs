@@ -95,13 +95,31 @@ impl Catalog {
     /// Encodes the whole catalog.
     ///
     /// # Errors
+    /// As [`CatalogSnapshot::encode`].
+    pub fn encode(&self) -> Result<Vec<u8>, CatalogFormatError> {
+        self.view().encode()
+    }
+
+    /// Decodes a catalog.
+    ///
+    /// # Errors
+    /// As [`CatalogSnapshot::decode`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, CatalogFormatError> {
+        CatalogSnapshot::decode(bytes).map(Self::restore)
+    }
+}
+
+impl CatalogSnapshot {
+    /// Encodes the whole catalog.
+    ///
+    /// # Errors
     /// [`CatalogFormatError::Malformed`] when memory runs out; nothing else is known.
     pub fn encode(&self) -> Result<Vec<u8>, CatalogFormatError> {
         let mut out = Vec::with_capacity(1 << 10);
         out.extend_from_slice(&MAGIC);
-        let moves = Some(MovesImage::of(self.view())).filter(|one| *one != MovesImage::default());
-        let additions = Some(Additions::of(self.view()))
-            .filter(|one| moves.is_some() || *one != Additions::default());
+        let moves = Some(MovesImage::of(self)).filter(|one| *one != MovesImage::default());
+        let additions =
+            Some(Additions::of(self)).filter(|one| moves.is_some() || *one != Additions::default());
         let version = match additions {
             Some(_) if moves.is_some() => SNAPSHOT_VERSION_MOVES,
             Some(_) => SNAPSHOT_VERSION_ADDITIONS,
@@ -109,7 +127,7 @@ impl Catalog {
         };
         out.extend_from_slice(&version.to_be_bytes());
         out.extend_from_slice(&[0; 6]);
-        let mut out = postcard::to_extend(&Image::of(self.view()), out).map_err(malformed)?;
+        let mut out = postcard::to_extend(&Image::of(self), out).map_err(malformed)?;
         if let Some(additions) = additions {
             out = postcard::to_extend(&additions, out).map_err(malformed)?;
         }
@@ -151,7 +169,7 @@ impl Catalog {
             }
             _ => whole(body)?,
         };
-        image.into_catalog(additions, moves)
+        image.into_snapshot(additions, moves)
     }
 }
 
@@ -234,11 +252,11 @@ impl Image {
         }
     }
 
-    fn into_catalog(
+    fn into_snapshot(
         self,
         mut additions: Additions,
         mut moved: MovesImage,
-    ) -> Result<Catalog, CatalogFormatError> {
+    ) -> Result<CatalogSnapshot, CatalogFormatError> {
         let mut view = CatalogSnapshot::new();
         view.entries = Entries::from_image(&additions.entries);
         view.node_states = Arc::new(additions.node_states);
@@ -287,7 +305,7 @@ impl Image {
                 }),
             );
         }
-        Ok(Catalog::restore(view))
+        Ok(view)
     }
 }
 

@@ -66,7 +66,7 @@ pub fn unknown_hold(partition: &Partition) -> i64 {
         true => partition.replica().floor_offset(),
         false => 0,
     };
-    floor.max(partition.log().log_start_offset())
+    floor.max(partition.first_offset())
 }
 
 /// The verdict of all that forward a partition: each one's priority, or `None` if it lets no record
