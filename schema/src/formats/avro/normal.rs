@@ -1,0 +1,285 @@
+//! The normal form of an Avro schema, and the part of it that the library gets.
+//!
+//! The normal form has full names, no `namespace`, no object around a bare type, and sorted
+//! members. It keeps defaults, documentation and other attributes.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+
+use super::PRIMITIVES;
+use crate::limits::{ELEMENTS_MAX, NESTING_MAX, SCHEMA_BYTES_MAX};
+
+/// Attributes of the skeleton, under names that the library does not interpret. It would copy a
+/// type for each alias, and expand defaults without a limit.
+pub(super) const ALIASES: &str = "_aliases";
+pub(super) const HAS_DEFAULT: &str = "_default";
+pub(super) const SCALE: &str = "_scale";
+
+const NAME_BYTES_MAX: usize = 512;
+
+/// Normalises the documents of one bundle.
+#[derive(Default)]
+pub(super) struct Writer {
+    /// The named types of the present document.
+    defined: BTreeSet<String>,
+    /// The library copies a type for each named type around it; this counts those copies.
+    copies: usize,
+    name_bytes: usize,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Scope<'a> {
+    namespace: &'a str,
+    depth: usize,
+    records: usize,
+}
+
+fn is_primitive(name: &str) -> bool {
+    PRIMITIVES.iter().any(|(_, one)| *one == name)
+}
+
+impl Writer {
+    pub(super) fn normalize(&mut self, document: Value) -> Result<Value, String> {
+        self.defined.clear();
+        self.schema(document, Scope::default())
+    }
+
+    fn count(&mut self, elements: usize, text: &str, scope: Scope<'_>) -> Result<(), String> {
+        self.copies += elements * scope.records;
+        self.name_bytes += text.len() * (1 + scope.records);
+        if self.copies > ELEMENTS_MAX || self.name_bytes > 8 * SCHEMA_BYTES_MAX {
+            return Err("it nests too many fields; define its records side by side".to_owned());
+        }
+        Ok(())
+    }
+
+    fn full_name(&mut self, name: &str, scope: Scope<'_>) -> Result<String, String> {
+        let full_name = if name.contains('.') || scope.namespace.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{}.{name}", scope.namespace)
+        };
+        if full_name.len() > NAME_BYTES_MAX {
+            return Err(format!("a name has more than {NAME_BYTES_MAX} bytes"));
+        }
+        self.count(1, &full_name, scope)?;
+        Ok(full_name.trim_start_matches('.').to_owned())
+    }
+
+    fn schema(&mut self, schema: Value, scope: Scope<'_>) -> Result<Value, String> {
+        if scope.depth > NESTING_MAX {
+            return Err(format!("it has more than {NESTING_MAX} levels of types"));
+        }
+        self.count(1, "", scope)?;
+        let inner = Scope {
+            depth: scope.depth + 1,
+            ..scope
+        };
+        match schema {
+            Value::String(name) if is_primitive(&name) => Ok(name.into()),
+            // As in Java, a simple name also finds a type without a namespace.
+            Value::String(name) => {
+                let full_name = self.full_name(&name, scope)?;
+                let is_global = !self.defined.contains(&full_name) && self.defined.contains(&name);
+                Ok(if is_global { name } else { full_name }.into())
+            }
+            Value::Array(variants) => variants
+                .into_iter()
+                .map(|one| self.schema(one, inner))
+                .collect(),
+            Value::Object(members) => self.object(members, inner),
+            other @ (Value::Null | Value::Bool(_) | Value::Number(_)) => {
+                Err(format!("{other} is no type"))
+            }
+        }
+    }
+
+    fn object(
+        &mut self,
+        mut members: Map<String, Value>,
+        scope: Scope<'_>,
+    ) -> Result<Value, String> {
+        let kind = members.get("type").and_then(Value::as_str);
+        match kind.ok_or("an object has no \"type\" that is a string")? {
+            "record" | "error" | "enum" | "fixed" => self.named(&mut members, scope)?,
+            "array" => self.member(&mut members, "items", scope)?,
+            "map" => self.member(&mut members, "values", scope)?,
+            name if is_primitive(name) && members.len() > 1 => {}
+            name => return self.schema(name.into(), scope),
+        }
+        Ok(members.into())
+    }
+
+    fn member(
+        &mut self,
+        members: &mut Map<String, Value>,
+        name: &str,
+        scope: Scope<'_>,
+    ) -> Result<(), String> {
+        let member = members
+            .get_mut(name)
+            .ok_or_else(|| format!("\"{name}\" is missing"))?;
+        *member = self.schema(member.take(), scope)?;
+        Ok(())
+    }
+
+    fn named(&mut self, members: &mut Map<String, Value>, scope: Scope<'_>) -> Result<(), String> {
+        let own = members.remove("namespace");
+        let namespace = own
+            .as_ref()
+            .and_then(Value::as_str)
+            .unwrap_or(scope.namespace);
+        let name = members.get("name").and_then(Value::as_str);
+        let name = name.ok_or("a record, enum or fixed has no \"name\"")?;
+        let name = self.full_name(name, Scope { namespace, ..scope })?;
+        if is_primitive(&name) || !self.defined.insert(name.clone()) {
+            return Err(format!("the type {name} is defined twice"));
+        }
+        let namespace = name.rsplit_once('.').map_or("", |(namespace, _)| namespace);
+        let scope = Scope {
+            namespace,
+            records: scope.records + 1,
+            ..scope
+        };
+        self.aliases(members, scope)?;
+        for symbol in members
+            .get("symbols")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+        {
+            self.count(1, symbol.as_str().ok_or("a symbol is no string")?, scope)?;
+        }
+        for field in members
+            .get_mut("fields")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            let field = field
+                .as_object_mut()
+                .ok_or_else(|| format!("a field of {name} is no object"))?;
+            let field_name = field.get("name").and_then(Value::as_str);
+            let field_name = field_name.ok_or_else(|| format!("a field of {name} has no name"))?;
+            let field_name = self.full_name(
+                field_name,
+                Scope {
+                    namespace: "",
+                    ..scope
+                },
+            )?;
+            self.aliases(
+                field,
+                Scope {
+                    namespace: "",
+                    ..scope
+                },
+            )?;
+            let normalized = self.member(field, "type", scope);
+            normalized.map_err(|reason| format!("field {field_name}: {reason}"))?;
+            if field.get("order").is_some_and(|order| order == "ascending") {
+                field.remove("order");
+            }
+        }
+        members.insert("name".to_owned(), name.as_str().into());
+        Ok(())
+    }
+
+    fn aliases(
+        &mut self,
+        members: &mut Map<String, Value>,
+        scope: Scope<'_>,
+    ) -> Result<(), String> {
+        let Some(aliases) = members.remove("aliases") else {
+            return Ok(());
+        };
+        let mut names = BTreeSet::new();
+        for alias in aliases.as_array().ok_or("\"aliases\" is no array")? {
+            names.insert(self.full_name(alias.as_str().ok_or("an alias is no string")?, scope)?);
+        }
+        if !names.is_empty() {
+            members.insert("aliases".to_owned(), json!(names));
+        }
+        Ok(())
+    }
+}
+
+/// What determines the encoding and the resolution of a schema in normal form.
+pub(super) fn skeleton(schema: &Value) -> Value {
+    // The dot keeps a name without a namespace out of the enclosing one.
+    let rooted = |name: &str| {
+        json!(if name.contains('.') {
+            name.to_owned()
+        } else {
+            format!(".{name}")
+        })
+    };
+    let members = match schema {
+        Value::Array(variants) => return variants.iter().map(skeleton).collect(),
+        Value::String(name) if !is_primitive(name) => return rooted(name),
+        Value::Object(members) => members,
+        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {
+            return schema.clone();
+        }
+    };
+    let kind = members
+        .get("type")
+        .and_then(Value::as_str)
+        .unwrap_or_default();
+    let mut kept = Map::new();
+    kept.insert(
+        "type".to_owned(),
+        json!(if kind == "error" { "record" } else { kind }),
+    );
+    for (name, value) in members {
+        let (name, value) = match (kind, name.as_str(), value) {
+            ("array", "items", _) | ("map", "values", _) => (name.as_str(), skeleton(value)),
+            ("record" | "error", "fields", Value::Array(fields)) => {
+                ("fields", fields.iter().map(field).collect())
+            }
+            ("record" | "error" | "enum" | "fixed", "name", Value::String(name)) => {
+                ("name", rooted(name))
+            }
+            ("record" | "error" | "enum" | "fixed", "aliases", _) => (ALIASES, value.clone()),
+            ("enum", "symbols", _)
+            | ("enum", "default", Value::String(_))
+            | ("fixed", "size", _) => (name.as_str(), value.clone()),
+            _ => continue,
+        };
+        kept.insert(name.to_owned(), value);
+    }
+    let scale = members
+        .get("scale")
+        .and_then(Value::as_u64)
+        .unwrap_or(0)
+        .min(1_000);
+    if members
+        .get("logicalType")
+        .is_some_and(|one| one == "decimal")
+    {
+        match kind {
+            "fixed" => drop(kept.insert(SCALE.to_owned(), json!(scale))),
+            "bytes" => {
+                return json!({"type": "bytes", "logicalType": "decimal", "precision": 1_000, "scale": scale});
+            }
+            _ => {}
+        }
+    }
+    kept.into()
+}
+
+fn field(field: &Value) -> Value {
+    let mut kept = Map::new();
+    for (name, value) in field.as_object().into_iter().flatten() {
+        let (name, value) = match name.as_str() {
+            "name" => ("name", value.clone()),
+            "type" => ("type", skeleton(value)),
+            "aliases" => (ALIASES, value.clone()),
+            "default" => (HAS_DEFAULT, Value::Null),
+            _ => continue,
+        };
+        kept.insert(name.to_owned(), value);
+    }
+    kept.into()
+}

@@ -1,0 +1,121 @@
+//! Checks that come before a parser, and the budget of a recursive walk.
+
+use std::cell::Cell;
+
+use serde_json::Value;
+
+use crate::limits::{ELEMENTS_MAX, JSON_NESTING_MAX, RECURSION_MAX, STEPS_MAX};
+
+/// The characters of JSON text, each with whether it is inside a string.
+fn characters(text: &str) -> impl Iterator<Item = (char, bool)> {
+    let (mut in_string, mut is_escaped) = (false, false);
+    let text = text.trim_start_matches('\u{feff}');
+    text.chars().map(move |character| {
+        in_string ^= character == '"' && !is_escaped;
+        is_escaped = in_string && character == '\\' && !is_escaped;
+        (character, in_string)
+    })
+}
+
+/// JSON text without the white space between its tokens.
+pub(super) fn minified(text: &str) -> String {
+    let kept = characters(text).filter(|(one, in_string)| *in_string || !one.is_ascii_whitespace());
+    kept.map(|(character, _)| character).collect()
+}
+
+/// Counts the values in JSON text and checks their nesting. An object counts as four, because its
+/// map is allocated for eleven members.
+pub(super) fn json_elements(text: &str) -> Result<usize, String> {
+    let (mut depth, mut elements) = (0_usize, 1);
+    for (character, _) in characters(text).filter(|(_, in_string)| !in_string) {
+        match character {
+            '{' => (depth, elements) = (depth + 1, elements + 4),
+            '[' => (depth, elements) = (depth + 1, elements + 1),
+            '}' | ']' => depth = depth.saturating_sub(1),
+            ',' => elements += 1,
+            _ => {}
+        }
+        if depth > JSON_NESTING_MAX {
+            return Err(format!(
+                "it has more than {JSON_NESTING_MAX} levels of brackets"
+            ));
+        }
+    }
+    Ok(elements)
+}
+
+pub(super) fn check_elements(elements: usize) -> Result<(), String> {
+    if elements > ELEMENTS_MAX {
+        return Err(format!("it has more than {ELEMENTS_MAX} elements"));
+    }
+    Ok(())
+}
+
+pub(super) fn parse_json(text: &str) -> Result<Value, String> {
+    check_elements(json_elements(text)?)?;
+    let parsed = serde_json::from_str(text.trim_start_matches('\u{feff}'));
+    parsed.map_err(|error| format!("it is not JSON: {error}"))
+}
+
+/// The documents of a bundle in a JSON format: its dependencies, and last the schema itself.
+pub(super) fn parse_documents(bundle: &crate::Bundle) -> Result<Vec<Value>, String> {
+    let dependencies = bundle.dependencies.iter().map(|one| &one.definition);
+    let texts = dependencies
+        .chain([&bundle.definition])
+        .map(|one| one.text.as_str());
+    check_elements(texts.clone().map(json_elements).sum::<Result<_, _>>()?)?;
+    texts.map(parse_json).collect()
+}
+
+/// Steps and depth that a walk may still use. Once it has run out, every step fails.
+#[derive(Default)]
+pub(super) struct Budget {
+    steps: Cell<usize>,
+    depth: Cell<usize>,
+}
+
+impl Budget {
+    pub(super) fn spend(&self, steps: usize) -> Result<(), String> {
+        self.steps.set(self.steps.get().saturating_add(steps));
+        if self.steps.get() > STEPS_MAX {
+            return Err(format!(
+                "it takes more than {STEPS_MAX} steps or {RECURSION_MAX} levels"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Takes a step one level down.
+    pub(super) fn descend<T>(&self, walk: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        let depth = self.depth.get();
+        self.spend(if depth < RECURSION_MAX { 1 } else { usize::MAX })?;
+        self.depth.set(depth + 1);
+        let result = walk();
+        self.depth.set(depth);
+        result
+    }
+}
+
+/// The steps for handling a text.
+pub(super) const fn steps_for(text: &str) -> usize {
+    1 + (text.len() >> 8)
+}
+
+/// Reads a base-128 number from the front of `bytes`.
+pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// Reads a signed number as Avro writes it.
+pub(super) fn zigzag(bytes: &mut &[u8]) -> Option<i64> {
+    let number = varint(bytes)?;
+    Some((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
+}
