@@ -194,6 +194,7 @@ fn services(shard: &Shard) -> Services {
         .with(Rc::new(MirrorService::default()))
         .with(TierService::new(shard))
         .with(Rc::new(TransformService::default()))
+        .with(Rc::new(schema_service::SchemaService::default()))
 }
 
 /// Handles messages of other threads, for ever.

@@ -19,6 +19,7 @@ use crate::limits::FUTURE_MAX_MS;
 use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER};
 use crate::output::SourceKey;
 use crate::progress::{Intent, Producer};
+use crate::schemas::{Translation, Unknown, with_id};
 use crate::selection::{Selected, SourceKind, select};
 
 /// Stands for the wall clock in the intent of a batch without timestamps.
@@ -61,6 +62,8 @@ pub struct Batching<'a> {
     pub gap_start: Option<i64>,
     /// Codec.
     pub compression: Compression,
+    /// `None` leaves schema ids as they are.
+    pub translation: Option<Translation<'a>>,
 }
 
 /// What becomes of the timestamps of a batch.
@@ -129,6 +132,9 @@ pub enum BuildFault {
     /// The target batch cannot be built.
     #[error("failed to build a batch: {0}")]
     Target(#[from] BuildError),
+    /// A record names a schema whose id at the centre is not known yet.
+    #[error("a schema id is not translated yet")]
+    Schema(Unknown),
 }
 
 /// Builds a batch from `pieces`, whole source batches one after the other.
@@ -171,6 +177,8 @@ struct Building<'a> {
     /// Records of the range that were taken or skipped.
     visited: i64,
     origin: Vec<u8>,
+    /// The key and the value with the centre's schema ids.
+    translated: [Vec<u8>; 2],
 }
 
 impl<'a> Building<'a> {
@@ -189,6 +197,7 @@ impl<'a> Building<'a> {
             bytes: 0,
             visited: 0,
             origin: Vec::new(),
+            translated: Default::default(),
         }
     }
 
@@ -249,7 +258,21 @@ impl<'a> Building<'a> {
             self.built.is_full = true;
             return Ok(false);
         }
-        self.append(record, headers)?;
+        let ids = match self
+            .batching
+            .translation
+            .map(|one| one.translate(record))
+            .transpose()
+        {
+            Ok(ids) => ids.unwrap_or_default(),
+            // The records before it need not wait for its schema.
+            Err(Unknown::Mapping(..)) if count > 0 && self.batching.bytes_max.is_some() => {
+                self.built.is_full = true;
+                return Ok(false);
+            }
+            Err(unknown) => return Err(BuildFault::Schema(unknown)),
+        };
+        self.append(record, headers, ids)?;
         self.bytes = self.bytes.saturating_add(size);
         self.built.end_offset = record.offset.saturating_add(1);
         Ok(true)
@@ -259,6 +282,7 @@ impl<'a> Building<'a> {
         &mut self,
         record: &Record<'_>,
         headers: Vec<RecordHeader<'_>>,
+        [key_id, value_id]: [Option<i32>; 2],
     ) -> Result<(), BuildFault> {
         let timestamp = self.timestamp(record.timestamp);
         let original = record.timestamp.to_be_bytes();
@@ -274,8 +298,12 @@ impl<'a> Building<'a> {
             headers.push(header(GAP_HEADER, gap));
         }
         headers.push(header(ORIGIN_HEADER, &self.origin));
-        self.builder
-            .append(timestamp, record.key, record.value, &headers)?;
+        let [key, value] = &mut self.translated;
+        let (key, value) = (
+            with_id(record.key, key_id, key),
+            with_id(record.value, value_id, value),
+        );
+        self.builder.append(timestamp, key, value, &headers)?;
         self.built.records += 1;
         self.built.max_timestamp = self.built.max_timestamp.max(timestamp);
         self.built.first_timestamp.get_or_insert(timestamp);

@@ -122,6 +122,8 @@ pub(crate) struct Lane {
     /// Records from here on were appended by this process: its clock corrects them.
     pub(crate) own_offset: i64,
     pub(crate) high_watermark: i64,
+    /// Records below it were committed before the local schemas were last listed.
+    pub(crate) schemas_listed_below: i64,
     pub(crate) batches: VecDeque<Batch>,
     /// First offset that was not looked at; ahead of the last intent where records were passed
     /// over.
@@ -203,6 +205,7 @@ impl Lane {
             log_start_offset: 0,
             own_offset: 0,
             high_watermark: 0,
+            schemas_listed_below: 0,
             batches: progress.in_flight.iter().map(batch).collect(),
             read_offset: progress.next_offset(),
             reading: None,

@@ -49,6 +49,7 @@ pub mod progress;
 mod random;
 mod rate;
 mod schedule;
+pub mod schemas;
 mod selection;
 mod sequence;
 mod status;

@@ -257,3 +257,8 @@ pub const STATUS_PARTITIONS: i32 = 6;
 /// not wait for it.
 pub const STATUS_RETRY_PAUSE: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(3600));
+
+/// First and longest pause after the centre's registry has not given a schema an id. Each attempt
+/// costs a metered link several kilobytes, and a refusal lasts until an operator acts.
+pub const SCHEMA_RETRY_PAUSE: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(300));

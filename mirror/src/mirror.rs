@@ -38,6 +38,7 @@ mod report;
 mod send;
 mod start;
 mod survey;
+mod translate;
 mod unplaced;
 
 use heartbeat::Heartbeat;
@@ -69,6 +70,7 @@ pub struct Mirror {
     schedule: Schedule,
     pace: Pace,
     heartbeat: Heartbeat,
+    schemas: translate::Schemas,
     /// The centre has asked that no batch leaves before this time.
     throttled_until: Duration,
     was_month_spent: bool,
@@ -114,6 +116,7 @@ impl Mirror {
             pace: Pace::new(options.rate_bytes_per_second),
             throttled_until: Duration::ZERO,
             heartbeat: Heartbeat::default(),
+            schemas: translate::Schemas::default(),
             was_month_spent: false,
             counted_bytes: 0,
             options,

@@ -32,6 +32,8 @@ pub struct Options {
     pub mapping: PartitionMapping,
     /// Whether a target topic that is missing is created.
     pub create_topics: bool,
+    /// `None` forwards schema ids unchanged.
+    pub schemas: Option<crate::schemas::SchemaOptions>,
     /// Codec on the link.
     pub compression: Compression,
     /// Bytes of records in one batch before compression.
@@ -73,6 +75,7 @@ impl Options {
             spelling: SiteSpelling::default(),
             mapping: PartitionMapping::Sticky,
             create_topics: true,
+            schemas: None,
             compression: Compression::Zstd,
             batch_bytes: limits::BATCH_BYTES_DEFAULT,
             linger: Duration::from_millis(500),

@@ -30,6 +30,8 @@ pub enum Bug {
     RewindIsNotMarked,
     /// A replay keeps the offset at the target from before the centre lost its records.
     ReplayKeepsTargetOffset,
+    /// The centre's id of a schema is used before the mapping to it is durable.
+    IntentBeforeMapping,
     /// A wildcard matches the topic of a schema registry.
     WildcardMatchesSchemas,
     /// The downlink continues at its offset without checking the record before it.

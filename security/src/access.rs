@@ -190,6 +190,34 @@ impl Access {
         is_allowed && !is_denied
     }
 
+    /// Whether the client may apply the operation to a subject of the schema registry. Who reads or
+    /// writes the topic `T` may read `T-key` and `T-value`, unless a rule denies it.
+    #[must_use]
+    pub fn allows_subject(&self, operation: Operation, subject: &str) -> bool {
+        let Self::ByRules {
+            index,
+            user,
+            address,
+        } = self
+        else {
+            return matches!(self, Self::Everything);
+        };
+        let name = format!("{}{subject}", acl::SUBJECT_PREFIX);
+        let mut is_denied = false;
+        index.visit(user, Resource::topic(&name), |acl| {
+            is_denied |= acl.permission == Permission::Deny && applies(acl, operation, *address);
+        });
+        let topic = (subject.strip_suffix("-value")).or_else(|| subject.strip_suffix("-key"));
+        let uses = |name: &str| {
+            self.allows(Operation::Read, Resource::topic(name))
+                || self.allows(Operation::Write, Resource::topic(name))
+        };
+        // A registration tells whether the subject has a schema, as a lookup does.
+        let is_implied =
+            operation == Operation::Read && !is_denied && (uses(&name) || topic.is_some_and(uses));
+        is_implied || self.allows(operation, Resource::topic(&name))
+    }
+
     /// Whether there is any Kafka topic that the client may write to (KIP-679).
     #[must_use]
     pub fn may_write_some_topic(&self) -> bool {

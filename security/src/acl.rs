@@ -17,6 +17,9 @@ pub const SPACE: &str = "acls";
 /// Starts the resource name of a rule for MQTT.
 pub const MQTT_PREFIX: &str = "mqtt:";
 
+/// A rule for a subject of the schema registry is one for a topic of this prefix and the subject.
+pub const SUBJECT_PREFIX: &str = "subject:";
+
 /// The name of the one cluster resource.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
 

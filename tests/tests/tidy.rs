@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 27] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -36,6 +36,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "kafka-lite",
             "mirror",
             "mqtt",
+            "schema",
             "security",
             "tier",
             "transform",
@@ -48,8 +49,9 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "daemon-runtime",
             "kafka-lite",
             "mirror",
-            "security",
             "mqtt",
+            "schema",
+            "security",
             "tier",
             "transform",
             "storage",
@@ -115,8 +117,10 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "daemon-schema",
             "kafka-lite",
             "mirror",
+            "schema",
             "storage",
         ],
     ),
@@ -146,6 +150,20 @@ const ARROWS: [(&str, &[&str]); 26] = [
         ],
     ),
     (
+        "daemon-schema",
+        &[
+            "cluster",
+            "daemon-access",
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "schema",
+            "security",
+            "storage",
+        ],
+    ),
+    (
         "daemon-http",
         &[
             "cluster",
@@ -153,6 +171,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "daemon-schema",
             "http-api",
             "kafka-lite",
             "schema",
@@ -174,6 +193,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "daemon-mqtt",
             "daemon-node",
             "daemon-runtime",
+            "daemon-schema",
             "daemon-tier",
             "daemon-transform",
             "kafka-lite",
@@ -199,9 +219,11 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "daemon-mqtt",
             "daemon-node",
             "daemon-runtime",
+            "daemon-schema",
             "daemon-tier",
             "daemon-transform",
             "kafka-lite",
+            "schema",
             "storage",
             "tier",
         ],

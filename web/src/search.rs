@@ -6,7 +6,7 @@
 //!
 //! Invariant         [`Found::searched`] has been examined whole, wherever the caller stops.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use kafka_lite::producer::AbortedTransaction;
@@ -130,6 +130,7 @@ pub struct Search {
     window_bytes: usize,
     examined_bytes: usize,
     next_offset: i64,
+    decoded: BTreeMap<i64, [Option<String>; 2]>,
 }
 
 impl Excerpt {
@@ -227,6 +228,7 @@ impl Search {
             window_rows: VecDeque::new(),
             window_bytes: 0,
             examined_bytes: 0,
+            decoded: BTreeMap::new(),
         }
     }
 
@@ -234,6 +236,13 @@ impl Search {
     #[must_use]
     pub fn poll_read(&self) -> Option<i64> {
         (self.next_offset < self.window.end && self.missing() > 0).then_some(self.next_offset)
+    }
+
+    /// Takes the JSON of keys and values in the next batches, by offset. It stands for their bytes.
+    pub fn set_decoded(&mut self, decoded: BTreeMap<i64, [Option<String>; 2]>) {
+        let texts = decoded.values().flatten().flatten();
+        self.examined_bytes += texts.map(String::len).sum::<usize>();
+        self.decoded = decoded;
     }
 
     /// Takes the whole batches that the read has returned.
@@ -313,7 +322,11 @@ impl Search {
         let mut scratch = Vec::new();
         let records = batch.records(&self.limits, &mut scratch);
         for record in records.map_err(|error| error.to_string())? {
-            let record = record.map_err(|error| error.to_string())?;
+            let mut record = record.map_err(|error| error.to_string())?;
+            if let Some([key, value]) = self.decoded.get(&record.offset) {
+                record.key = key.as_ref().map(String::as_bytes).or(record.key);
+                record.value = value.as_ref().map(String::as_bytes).or(record.value);
+            }
             let is_wanted = self.window.contains(&record.offset) && self.missing() > 0;
             match is_wanted
                 .then(|| self.filter.select(&record, uncommitted))

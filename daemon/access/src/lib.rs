@@ -71,7 +71,8 @@ impl AccessService {
         })
     }
 
-    fn index(&self, catalog: &CatalogSnapshot) -> Arc<AclIndex> {
+    /// The access rules of this catalog.
+    pub fn index(&self, catalog: &CatalogSnapshot) -> Arc<AclIndex> {
         let version = catalog.entries_changed_at(acl::SPACE);
         let current = |kept: &VersionedIndex| {
             let kept = kept.as_ref().filter(|(at, _)| *at == version);

@@ -56,11 +56,31 @@ pub fn check_together(config: &Config) -> Result<(), Fault> {
     }
     check_listeners(config)?;
     check_mqtt_access(config)?;
+    check_schemas(config)?;
     let shards = config.shards.unwrap_or(1);
     match config.memory_bytes {
         Some(memory_bytes) => check_memory(config, memory_bytes, shards),
         None => Ok(()),
     }
+}
+
+fn check_schemas(config: &Config) -> Result<(), Fault> {
+    let translating = config
+        .mirrors
+        .iter()
+        .find(|one| one.schemas.options().is_some());
+    let reason = match (config.serves_schemas(), translating) {
+        (true, _) if !schema::IS_BUILT => {
+            "this binary was built without the Cargo feature `schemas`".to_owned()
+        }
+        (false, Some(mirror)) => format!(
+            "mirror {} has a schemas.url, which needs this node's own registry; set schemas.listen",
+            mirror.name
+        ),
+        _ => return Ok(()),
+    };
+    let key = "schemas.listen";
+    Err(Fault { key, reason })
 }
 
 /// Each listener has an address of its own; port 0 lets the system choose.

@@ -23,12 +23,13 @@ const VARIABLE_PREFIX: &str = "SLUICE_";
 const SERVICE_HOST: &str = "_SERVICE_HOST";
 
 /// Variables of the client commands, which no key stands for.
-pub const CLIENT_VARIABLES: [&str; 11] = [
+pub const CLIENT_VARIABLES: [&str; 12] = [
     "SLUICE_ADMIN",
     "SLUICE_BROKERS",
     "SLUICE_PASSWORD",
     "SLUICE_PASSWORD_FILE",
     "SLUICE_PROFILE",
+    "SLUICE_REGISTRY",
     "SLUICE_SASL_MECHANISM",
     "SLUICE_TLS",
     "SLUICE_TLS_CA",

@@ -27,6 +27,7 @@ pub mod passwords;
 pub mod plan;
 pub mod profile;
 pub mod proxy;
+pub mod registry;
 pub mod security;
 mod shared;
 mod tables;

@@ -23,7 +23,7 @@ use super::tls_files::TlsFiles;
 use super::value::{self, boolean, broker_addresses, clean, list, one_of, path, size, unless};
 
 /// Every key of a mirror.
-const KEYS: [&str; 40] = [
+const KEYS: [&str; 45] = [
     "name",
     "bootstrap",
     "topics",
@@ -59,6 +59,11 @@ const KEYS: [&str; 40] = [
     "ssl.certificate.location",
     "ssl.key.location",
     "ssl.server.name",
+    "schemas.url",
+    "schemas.username",
+    "schemas.password.file",
+    "schemas.ca.location",
+    "schemas.topics",
     "downlink.topics",
     "downlink.target",
     "downlink.start",
@@ -119,6 +124,8 @@ pub struct MirrorConfig {
     pub sasl_password_file: Option<PathBuf>,
     /// `sasl.oauthbearer.*`
     pub oauth: OAuthConfig,
+    /// `schemas.*`
+    pub schemas: crate::registry::RegistryConfig,
     /// `proxy.*`
     pub proxy: ProxyConfig,
     /// `ssl.*.location`
@@ -222,6 +229,7 @@ impl Default for MirrorConfig {
             sasl_username: None,
             sasl_password_file: None,
             oauth: OAuthConfig::default(),
+            schemas: crate::registry::RegistryConfig::default(),
             proxy: ProxyConfig::default(),
             tls_files: TlsFiles::default(),
             ssl_server_name: None,
@@ -275,7 +283,10 @@ impl MirrorConfig {
     /// What is expected; `None` for an unknown key.
     pub fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
         match key {
-            "sasl.password" | "proxy.password" | "sasl.oauthbearer.client.secret" => {
+            "sasl.password"
+            | "schemas.password"
+            | "proxy.password"
+            | "sasl.oauthbearer.client.secret" => {
                 return Err(Some(format!(
                     "put the password in a file and set {key}.file"
                 )));
@@ -292,6 +303,7 @@ impl MirrorConfig {
             }
             "bootstrap" => self.apply_bootstrap(values)?,
             "topics" => self.topics = each(values, pattern)?,
+            "schemas.topics" => self.schemas.topics = Some(each(values, pattern)?),
             "windows" => self.windows = each(values, window)?,
             _ => {
                 let [value] = values else {
@@ -319,6 +331,9 @@ impl MirrorConfig {
     }
 
     fn apply_single(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
+        if let Some(key) = key.strip_prefix("schemas.") {
+            return self.schemas.apply(key, value);
+        }
         if let Some(key) = key.strip_prefix("proxy.") {
             return self.proxy.apply(key, value);
         }
@@ -407,6 +422,7 @@ impl MirrorConfig {
         }
         self.check_security()
             .and_then(|()| self.proxy.check())
+            .and_then(|()| self.schemas.check())
             .and_then(|()| self.downlink.check())
             .map_err(|reason| format!("mirror.{reason} (mirror {})", self.name))
     }
@@ -464,6 +480,7 @@ impl MirrorConfig {
             &oauth.secret_file,
             &oauth.token_file,
             &proxy.password_file,
+            &self.schemas.password_file,
         ];
         files.into_iter().flatten()
     }
@@ -691,7 +708,10 @@ mod tests {
     #[test]
     fn the_guide_lists_every_key_once_and_every_key_is_taken() {
         let guide = include_str!("../../../docs/mirror.md");
-        let rows = guide.lines().filter(|line| line.starts_with("| `"));
+        let tables = guide.split("\n\n").filter(|text| text.starts_with("| Key"));
+        let rows = tables
+            .flat_map(str::lines)
+            .filter(|row| row.starts_with("| `"));
         let cells = rows.filter_map(|row| row.split('|').nth(1));
         let mut documented: Vec<&str> = cells
             .flat_map(|cell| cell.split('`').skip(1).step_by(2))

@@ -45,6 +45,9 @@ impl Security {
     pub fn load(config: &MirrorConfig) -> Result<Self, String> {
         let protocol = config.security_protocol;
         let proxy = config.proxy.load()?;
+        if config.schemas.options().is_some() {
+            crate::registry::RemoteRegistry::load(config)?;
+        }
         Ok(Self {
             tokens: match config.sasl_mechanism == Some(Mechanism::OAuthBearer) {
                 true => Some(Arc::new(config.oauth.load(proxy.as_ref())?)),

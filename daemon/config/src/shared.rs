@@ -57,8 +57,11 @@ impl Config {
                 one.downlink.start,
             );
             let centre = one.bootstrap.iter().map(|address| format!("{address:?}"));
+            // Nothing for a mirror without them, whose checksum earlier releases share.
+            let schemas = one.schemas.options().map(|options| format!("{options:?}"));
+            let schemas = schemas.unwrap_or_default();
             format!(
-                "{routing:?}{limits:?}{retention:?}{downlink:?}{}",
+                "{routing:?}{limits:?}{retention:?}{downlink:?}{schemas}{}",
                 sorted(centre)
             )
         });

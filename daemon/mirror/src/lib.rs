@@ -24,6 +24,7 @@ mod replies;
 pub mod report;
 pub mod retry;
 mod runner;
+mod schemas;
 mod sources;
 mod state;
 mod token;
@@ -212,6 +213,7 @@ impl MirrorService {
             spelling,
             mapping: config.mapping,
             create_topics: config.create_topics,
+            schemas: config.schemas.options(),
             compression: config.compression,
             batch_bytes: config.batch_bytes,
             linger: config.linger,

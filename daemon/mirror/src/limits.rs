@@ -76,3 +76,14 @@ pub(crate) const MIRROR_LINK_CHECK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time for the leader of a partition to store a replay; below the admin API's own timeout.
 pub(crate) const MIRROR_REPLAY_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// First and longest pause while a downlink waits for the centre's schema registry.
+pub(crate) const MIRROR_SCHEMA_PAUSE: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(60));
+
+/// Ids in one batch of a downlink that the centre's registry may not know. Beyond them the records
+/// are taken for binary data that begins with a zero, and no further id is asked for.
+pub(crate) const MIRROR_UNKNOWN_IDS_MAX: usize = 8;
+
+/// Ids of a downlink's records that a shard remembers. Above it they are looked up again.
+pub(crate) const MIRROR_FETCHED_IDS_MAX: usize = 1_000;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use mirror::SourceKey;
 use mirror::downlink::{Returned, fingerprints};
+use mirror::schemas::Ids;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::{Isolation, Partition};
 use node::peers::Call;
@@ -45,7 +46,7 @@ pub(super) async fn find(
             match node::call_leader(shard, call.clone(), Bytes::new()).await {
                 Ok((found, _)) => found,
                 // Without a leader the originals count as no longer stored.
-                Err(_) => compare(None, &call.records, is_in_target).await,
+                Err(_) => compare(shard, None, &call.records, is_in_target).await,
             },
         );
     }
@@ -79,8 +80,13 @@ impl LeaderCall for Compare {
         })
     }
 
-    async fn handle(self, _: &Rc<Shard>, partition: &Rc<Partition>, _: Bytes) -> Answered<Self> {
-        let replies = compare(Some(partition), &self.records, self.is_in_target);
+    async fn handle(
+        self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        _: Bytes,
+    ) -> Answered<Self> {
+        let replies = compare(shard, Some(partition), &self.records, self.is_in_target);
         (replies.await, Vec::new())
     }
 }
@@ -90,12 +96,13 @@ pub(crate) fn serve(shard: &Shard) {
 }
 
 async fn compare(
+    shard: &Rc<Shard>,
     partition: Option<&Partition>,
     records: &[Returned],
     is_in_target: bool,
 ) -> Vec<i64> {
     let mut replies = Vec::new();
-    let mut originals: BTreeMap<i64, u64> = BTreeMap::new();
+    let mut originals: Originals = BTreeMap::new();
     let mut readable = partition;
     let end = records
         .last()
@@ -105,20 +112,45 @@ async fn compare(
         if let Some(partition) = readable
             && last_read.is_none_or(|last| *last < record.offset)
         {
-            match read_originals(partition, record.offset, end).await {
+            match read_originals(shard, partition, record.offset, end).await {
                 Some(read) => originals = read,
                 None => readable = None,
             }
         }
-        if !record.is_copy(originals.get(&record.offset).copied(), is_in_target) {
+        let forms = originals.get(&record.offset);
+        let original = forms.and_then(|forms| {
+            forms
+                .iter()
+                .find(|one| **one == record.fingerprint)
+                .or_else(|| forms.first())
+        });
+        if !record.is_copy(original.copied(), is_in_target) {
             replies.push(record.centre_offset);
         }
     }
     replies
 }
 
+/// By offset, the fingerprints of a record as it is stored and as each mirror has translated it.
+type Originals = BTreeMap<i64, Vec<u64>>;
+
+fn all_forms(pieces: &[Bytes], translations: &[Ids]) -> Originals {
+    let mut originals = Originals::new();
+    for ids in [&Ids::new()].into_iter().chain(translations) {
+        for (offset, fingerprint) in fingerprints(pieces, ids) {
+            originals.entry(offset).or_default().push(fingerprint);
+        }
+    }
+    originals
+}
+
 /// Fingerprints from `first` on, empty if that offset is not stored; `None` if reads keep failing.
-async fn read_originals(partition: &Partition, first: i64, end: i64) -> Option<BTreeMap<i64, u64>> {
+async fn read_originals(
+    shard: &Rc<Shard>,
+    partition: &Partition,
+    first: i64,
+    end: i64,
+) -> Option<Originals> {
     for _ in 0..MIRROR_ORIGINAL_READ_ATTEMPTS {
         let end = end.min(partition.high_watermark());
         if partition.is_deleted() || !(partition.log().log_start_offset()..end).contains(&first) {
@@ -132,7 +164,13 @@ async fn read_originals(partition: &Partition, first: i64, end: i64) -> Option<B
             )
             .await
         {
-            Ok(pieces) => return Some(fingerprints(&pieces)),
+            Ok(pieces) => {
+                if let Some(translations) =
+                    super::schemas::translations(shard, partition.topic(), &pieces).await
+                {
+                    return Some(all_forms(&pieces, &translations));
+                }
+            }
             Err(error) => warn!(?partition, %error, "failed to read a record for the downlink"),
         }
         monoio::time::sleep(MIRROR_STATE_RETRY).await;

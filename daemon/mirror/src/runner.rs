@@ -53,6 +53,7 @@ pub(crate) struct Runner {
     pub(super) handover: RefCell<Handover>,
     /// Leaderships that were handed to a node with an uplink.
     pub(super) handovers: Cell<u64>,
+    pub(super) registry: super::schemas::Registry,
     is_draining: Cell<bool>,
     /// At the last input: whether the wall clock was set, and its distance to the monotonic one.
     clock: Cell<Option<(bool, i64)>>,
@@ -85,6 +86,7 @@ impl Runner {
             retried_letters: Cell::new(0),
             handover: RefCell::default(),
             handovers: Cell::new(0),
+            registry: super::schemas::Registry::default(),
             is_draining: Cell::new(false),
             clock: Cell::default(),
             has_told_mappings: Cell::new(false),
@@ -195,6 +197,9 @@ impl Runner {
             let output = self.mirror.borrow_mut().poll_output();
             let Some(output) = output else { break };
             self.carry_out(output);
+        }
+        while let Some(output) = self.mirror.borrow_mut().poll_schema_output() {
+            drop(monoio::spawn(Rc::clone(self).carry_out_schema(output)));
         }
         while let Some(warning) = self.mirror.borrow_mut().poll_warning() {
             warn!(mirror = %self.config.name, "{warning}");

@@ -19,7 +19,7 @@ use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
 use node::append::Location;
 use node::health;
-use node::ingest::is_transformed;
+use node::ingest::{is_transformed, judges_records};
 use node::partition::AppendResult;
 use node::peers::Sequence;
 use node::shard::Shard;
@@ -73,8 +73,8 @@ pub(crate) async fn append_all(
         match place_of(shard, publisher, message).await {
             Ok((place, target)) => {
                 let record = OwnRecord::new(shard, place, message, &target, client_id);
-                // A transform refuses a batch whole, so there each message has its own.
-                let is_alone = is_transformed(shard, place.topic_id);
+                // A transform or a schema refuses a batch whole, so there each message has its own.
+                let is_alone = judges_records(shard, place.topic_id);
                 add(&mut groups, place, (number, target, record), is_alone);
             }
             Err(code) => {

@@ -26,7 +26,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
 use mqtt::store::Outcome;
 use node::append::Location;
-use node::ingest::{is_name_transformed, is_transformed};
+use node::ingest::{is_name_transformed, judges_records};
 use node::partition::{AppendFault, AppendResult};
 use node::peers::Sequence;
 use node::shard::Shard;
@@ -61,7 +61,7 @@ pub(super) struct PublishBatch {
 struct Group {
     place: Location,
     /// A transform refuses a batch whole, so each message then has its own.
-    is_transformed: bool,
+    is_judged: bool,
     builder: BatchBuilder,
     tokens: Vec<PublishToken>,
     /// Each with its index in the batch.
@@ -218,7 +218,7 @@ impl PublishBatch {
         } = ready;
         let is_full = |group: &Group| {
             group.builder.uncompressed_bytes() + record.size_bytes() > MQTT_BATCH_BYTES_MAX
-                || group.is_transformed
+                || group.is_judged
         };
         let mut number = self.groups.iter().position(|group| group.place == place);
         if let Some(full) = number.filter(|number| self.groups.get(*number).is_some_and(is_full)) {
@@ -230,7 +230,7 @@ impl PublishBatch {
         if number == self.groups.len() {
             self.groups.push(Group {
                 place,
-                is_transformed: is_transformed(shard, place.topic_id),
+                is_judged: judges_records(shard, place.topic_id),
                 builder: BatchBuilder::new(BatchOptions::default()),
                 tokens: Vec::new(),
                 retained: Vec::new(),
@@ -528,7 +528,7 @@ pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
         fault.error,
         ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError
     );
-    let is_of_transform = !is_storage && !fault.is_unknown && is_transformed(shard, place.topic_id);
+    let is_of_transform = !is_storage && !fault.is_unknown && judges_records(shard, place.topic_id);
     // The partition reports its size limit itself, and a transform its refusals.
     if !is_too_large && !is_of_transform {
         refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));

@@ -2,13 +2,16 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::ProduceFault;
+use kafka_lite::topic_config::SchemaValidation;
 
 use crate::partition::{
-    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Partition,
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Partition,
 };
 use crate::shard::Shard;
 use crate::shard::service::Preview;
@@ -21,6 +24,13 @@ pub fn is_transformed(shard: &Rc<Shard>, topic_id: Uuid) -> bool {
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&topic_id.0);
     topic.is_some_and(|topic| is_name_transformed(shard, &topic.name))
+}
+
+/// Whether one record of a client may get its batch refused, by a transform or a schema.
+pub fn judges_records(shard: &Rc<Shard>, topic_id: Uuid) -> bool {
+    let catalog = shard.catalog();
+    let is_validated = |topic: &Arc<Topic>| SchemaValidation::may_be_set(&topic.configs);
+    catalog.topic_by_id(&topic_id.0).is_some_and(is_validated) || is_transformed(shard, topic_id)
 }
 
 /// As [`is_transformed`], for a topic that need not exist.
@@ -53,8 +63,21 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Appends the batch as it is.
+    /// Appends the batch as it is, if it is what its topic requires.
     pub fn append(self) {
+        let is_of_client = self.request.author != Author::Broker && self.partition.is_ready();
+        let Some(shard) = self.partition.shard().filter(|_| is_of_client) else {
+            return self.append_validated();
+        };
+        let mut services = shard.services();
+        match services.find(|one| one.validates_ingest(&shard, &self.partition)) {
+            Some(service) => service.handle_validation(&shard, self),
+            None => self.append_validated(),
+        }
+    }
+
+    /// Appends the batch without a check against schemas.
+    pub fn append_validated(self) {
         (self.partition).append(self.request, self.observer, self.number);
     }
 
@@ -89,7 +112,7 @@ impl Incoming {
     pub fn refuse_as_follower(mut self) {
         // No leadership has term 0.
         self.request.term = Some(0);
-        self.append();
+        self.append_validated();
     }
 
     /// Counts and describes a rule that the batch breaks, as the partition would.

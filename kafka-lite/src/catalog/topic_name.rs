@@ -23,6 +23,12 @@ pub const MQTT_RETAINED_TOPIC: &str = "__mqtt_retained";
 /// The topic of the modules and checkpoints of transforms, with one partition.
 pub const TRANSFORMS_TOPIC: &str = "__sluice_transforms";
 
+/// The topic of a schema registry. It belongs to the broker only while its own registry is on.
+pub const SCHEMAS_TOPIC: &str = "_schemas";
+
+/// The broker config that says so.
+pub const SCHEMA_REGISTRY_CONFIG: &str = "sluice.schema.registry.enable";
+
 /// The audit trail, with one partition. Unlike the other internal topics it is not compacted.
 pub const AUDIT_TOPIC: &str = "__sluice_audit";
 

@@ -172,6 +172,8 @@ pub static BROKER_CONFIGS: &[ConfigDefinition] = &[
         "Accepted for compatibility; a broker has one log directory."),
     fixed("sasl.enabled.mechanisms", ConfigKind::List, Some(""), ConfigRule::Any,
         "Mechanisms that listeners with SASL accept."),
+    fixed("sluice.schema.registry.enable", ConfigKind::Boolean, Some("false"), ConfigRule::Any,
+        "Whether this node has a schema registry's listener, and so protects the topic _schemas."),
     fixed("socket.request.max.bytes", ConfigKind::Int, Some("8388608"), at_least(1),
         "Largest request; Kafka's default is 100 MiB."),
     fixed("transaction.max.timeout.ms", ConfigKind::Int, Some("900000"), at_least(1),

@@ -33,7 +33,7 @@ pub use alter::{
 pub use broker_table::{BROKER_CONFIGS, broker_config};
 pub use definition::{ConfigDefinition, ConfigKind, ConfigRule, Synonym, SynonymUnit};
 pub use layers::{ConfigLayers, ConfigSource, ConfigSynonym, DescribedConfig};
-pub use resolved::{CleanupPolicy, TopicConfig};
+pub use resolved::{CleanupPolicy, SchemaValidation, TopicConfig};
 pub use tiering::{TIER_SYSTEM_CONFIG, Tiering, is_tiered};
 pub use topic_table::{TOPIC_CONFIGS, topic_config};
 

@@ -22,6 +22,25 @@ pub struct CleanupPolicy {
     pub is_compact: bool,
 }
 
+/// What a topic requires of clients' records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SchemaValidation {
+    /// `confluent.key.schema.validation`.
+    pub requires_key_id: bool,
+    /// `confluent.value.schema.validation`.
+    pub requires_value_id: bool,
+    /// `sluice.value.schema.subject`.
+    pub json_subject: Option<String>,
+}
+
+impl SchemaValidation {
+    /// Whether a topic sets one of these configs, which have no defaults in the broker's.
+    #[must_use]
+    pub fn may_be_set(topic: &ConfigMap) -> bool {
+        topic.keys().any(|name| name.contains(".schema."))
+    }
+}
+
 /// Configs of one topic.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicConfig {
@@ -69,6 +88,8 @@ pub struct TopicConfig {
     pub segment_ms: i64,
     /// `remote.*` and `local.retention.*`.
     pub tiering: Tiering,
+    /// `None` if it requires nothing.
+    pub validation: Option<SchemaValidation>,
 }
 
 impl TopicConfig {
@@ -100,7 +121,14 @@ impl TopicConfig {
                 level: i32::try_from(level).unwrap_or_default(),
             }
         };
+        let subject = text("sluice.value.schema.subject").trim().to_owned();
+        let validation = SchemaValidation {
+            requires_key_id: is_true(&text("confluent.key.schema.validation")),
+            requires_value_id: is_true(&text("confluent.value.schema.validation")),
+            json_subject: Some(subject).filter(|subject| !subject.is_empty()),
+        };
         Self {
+            validation: Some(validation).filter(|one| *one != SchemaValidation::default()),
             cleanup_policy: CleanupPolicy {
                 is_delete: has_policy("delete"),
                 is_compact: has_policy("compact"),
@@ -144,6 +172,7 @@ impl TopicConfig {
         Self {
             // As in Kafka, a broker-wide codec does not apply to internal topics.
             compression: None,
+            validation: None,
             max_message_bytes: config.max_message_bytes.max(INTERNAL_BATCH_BYTES_MAX),
             message_timestamp_after_max_ms: i64::MAX,
             message_timestamp_before_max_ms: i64::MAX,

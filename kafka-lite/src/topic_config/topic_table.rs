@@ -1,6 +1,6 @@
 //! The table of topic configs.
 //!
-//! What it is        every topic config of Kafka 4.3, in the order of its name.
+//! What it is        every topic config of Kafka 4.3 and those for schemas, in the order of names.
 //! What it is not    broker configs: see `broker_table`.
 //! Source            Kafka 4.3 `TopicConfig`, `LogConfig`, `ServerTopicConfigSynonyms`. Where a
 //!                   default or a limit differs from Kafka's, the documentation text says so.
@@ -86,6 +86,10 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
     row("compression.zstd.level", ConfigKind::Int, "3", ConfigRule::Range { min: -131_072, max: 22 },
         &[same("compression.zstd.level")],
         "Level used when compression.type is zstd."),
+    row("confluent.key.schema.validation", ConfigKind::Boolean, "false", ConfigRule::Any, &[],
+        "Whether a client's keys must begin with the id of a version of the subject TOPIC-key."),
+    row("confluent.value.schema.validation", ConfigKind::Boolean, "false", ConfigRule::Any, &[],
+        "Whether a client's values must begin with the id of a version of the subject TOPIC-value."),
     row("delete.retention.ms", ConfigKind::Long, "86400000", at_least(0),
         &[same("log.cleaner.delete.retention.ms")],
         "How long tombstones stay after compaction, so that readers from the start see deletions."),
@@ -171,6 +175,8 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
     row("segment.ms", ConfigKind::Long, "604800000", at_least(1),
         &[same("log.roll.ms"), hours("log.roll.hours")],
         "Age of a segment at which the next one starts, even if it is not full."),
+    row("sluice.value.schema.subject", ConfigKind::String, "", ConfigRule::Any, &[],
+        "A subject whose latest JSON schema a client's values must follow."),
     row("unclean.leader.election.enable", ConfigKind::Boolean, "false",
         ConfigRule::Only { value: "false", reason: "a replica that lacks committed records never leads" },
         &[same("unclean.leader.election.enable")],

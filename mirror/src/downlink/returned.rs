@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::origin::{Site, is_mirror_header, is_mirrored, stable_hash};
 use crate::output::SourceKey;
+use crate::schemas::{Ids, ids_of, with_id};
 
 /// A fetched record that claims to be a copy of a local one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,13 +60,19 @@ pub(super) fn find(batches: &[u8], site: &Site) -> BTreeMap<SourceKey, Vec<Retur
     found
 }
 
-/// The fingerprints of the records of local batches, by offset.
+/// The fingerprints of the records of local batches, by offset, with these schema ids translated.
 #[must_use]
-pub fn fingerprints(pieces: &[impl AsRef<[u8]>]) -> BTreeMap<i64, u64> {
-    let mut all = BTreeMap::new();
+pub fn fingerprints(pieces: &[impl AsRef<[u8]>], ids: &Ids) -> BTreeMap<i64, u64> {
+    let (mut all, mut key, mut value) = (BTreeMap::new(), Vec::new(), Vec::new());
     for piece in pieces {
         visit(piece.as_ref(), |_, record| {
-            all.insert(record.offset, fingerprint(record));
+            let [key_id, value_id] = ids_of(record).map(|id| ids.get(&id?).copied());
+            let translated = Record {
+                key: with_id(record.key, key_id, &mut key),
+                value: with_id(record.value, value_id, &mut value),
+                ..*record
+            };
+            all.insert(record.offset, fingerprint(&translated));
         });
     }
     all

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Mirror, SourceStart};
-use crate::batching::{self, Built};
+use crate::batching::{self, BuildFault, Built};
 use crate::dead_letter::dead_letter;
 use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
 use crate::limits::{KEY_LANES_MAX, READ_BYTES_MAX, READS_MAX};
@@ -258,7 +258,8 @@ impl Mirror {
 
     /// Reads what must be built again, or what is new.
     fn read(&mut self, now: &Now, lane: &mut Lane) {
-        if lane.reading.is_some() || !lane.has_paused(now) || lane.must_recut {
+        let must_wait = !lane.has_paused(now) || self.schemas.is_awaited_by(lane);
+        if lane.reading.is_some() || must_wait || lane.must_recut {
             return;
         }
         let rebuild = lane.next_rebuild();
@@ -383,6 +384,7 @@ impl Mirror {
         };
         let mut built = match batching::build(pieces, &batching) {
             Ok(built) => built,
+            Err(BuildFault::Schema(unknown)) => return self.find_out(now, lane, unknown),
             Err(fault) => {
                 lane.last_fault = Some(fault.to_string());
                 return lane.retry_later(now, &mut self.random);
@@ -433,10 +435,11 @@ impl Mirror {
             return;
         };
         let batching = self.batching(lane, Some(&intent), now);
-        let (built, compression) = (
-            batching::build(pieces, &batching).ok(),
-            batching.compression,
-        );
+        let compression = batching.compression;
+        let built = match batching::build(pieces, &batching) {
+            Err(BuildFault::Schema(unknown)) => return self.find_out(now, lane, unknown),
+            built => built.ok(),
+        };
         match built {
             Some(mut built) if built.records == intent.records => {
                 batching::stamp(&mut built.batch, producer, &intent);

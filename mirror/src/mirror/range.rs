@@ -51,6 +51,7 @@ impl Mirror {
             timestamps: lane.timestamps(now),
             shift_ms: if is_own { self.clock_shift_ms } else { 0 },
             gap_start: lane.gap_start(),
+            translation: self.translation(lane),
             compression: lane.compression(now, self.options.compression),
         };
         match intent {

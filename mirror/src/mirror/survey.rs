@@ -47,6 +47,7 @@ impl Mirror {
         }
         let batching = Batching {
             records_max: 1,
+            translation: None,
             ..self.batching(lane, None, now)
         };
         let gap = batching

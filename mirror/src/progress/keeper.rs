@@ -22,6 +22,7 @@ use crate::limits::ACTIVE_WRITER_TIMEOUT;
 use crate::naming::SiteSpelling;
 use crate::output::SourceKey;
 use crate::schedule::{Share, Usage};
+use crate::schemas::Mapping;
 
 /// Key and value of a state record.
 pub type StateRecord = (Vec<u8>, Vec<u8>);
@@ -83,6 +84,10 @@ pub enum StateRequest {
         /// Whether the sender has records to send.
         is_active: bool,
     },
+    /// Reads the value of a key.
+    Get(Vec<u8>),
+    /// Stores a [`Mapping`], unless its key has one for the same centre.
+    KeepMapping(StateRecord),
 }
 
 /// The response to the [`StateRequest`] of the same name.
@@ -106,7 +111,7 @@ pub enum StateResponse {
     },
     /// To `Write` and `SetPaused`.
     Stored,
-    /// To `KeepFound`: the value that holds.
+    /// To `KeepFound`, `Get` and `KeepMapping`: the value that holds, empty if there is none.
     Found(Vec<u8>),
     /// To `Poll`.
     Polled {
@@ -135,7 +140,7 @@ pub struct StateKeeper {
     table: ProgressTable,
     /// The highest epoch that has claimed each source of each mirror, committed or not.
     claims: BTreeMap<(String, SourceKey), i32>,
-    /// Values of [`StateKey::Found`] that were accepted first and may not be committed yet.
+    /// Values of [`StateKey::Found`] and mappings that were accepted first, committed or not.
     found: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Process and sequence of each shard's latest write.
     latest: BTreeMap<WriterId, (u64, u64)>,
@@ -192,6 +197,14 @@ impl StateKeeper {
                 let first = first.or_insert_with(|| self.table.first_found(key, &found));
                 Admitted::Store((key.clone(), first.clone()))
             }
+            StateRequest::Get(_) => Admitted::Read,
+            StateRequest::KeepMapping((key, value)) => {
+                let accepted = self.found.get(key).map(Vec::as_slice);
+                let first =
+                    Mapping::first(accepted.or_else(|| self.table.get(key)), value).to_vec();
+                self.found.insert(key.clone(), first.clone());
+                Admitted::Store((key.clone(), first))
+            }
             StateRequest::SetPaused(mirror, is_paused) => {
                 let key = StateKey::Control(mirror.clone()).encode();
                 Admitted::Store((key, vec![u8::from(*is_paused)]))
@@ -222,7 +235,9 @@ impl StateKeeper {
                 ..
             } => self.claimed(mirror, source_key(*source), centre_topic.as_deref()),
             StateRequest::Write(_) | StateRequest::SetPaused(..) => StateResponse::Stored,
-            StateRequest::KeepFound((key, _)) => {
+            StateRequest::KeepFound((key, _))
+            | StateRequest::KeepMapping((key, _))
+            | StateRequest::Get(key) => {
                 StateResponse::Found(self.table.get(key).unwrap_or_default().to_vec())
             }
             StateRequest::Poll { mirror, .. } => StateResponse::Polled {

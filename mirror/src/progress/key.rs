@@ -19,6 +19,7 @@ const KIND_SPELLING: u8 = 7;
 const KIND_CLAIM: u8 = 8;
 const KIND_NODE_USAGE: u8 = 9;
 const KIND_REPLAY: u8 = 10;
+const KIND_SCHEMA: u8 = 12;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +53,8 @@ pub enum StateKey {
     Claim(String, SourceKey),
     /// Bytes that a node and shard of a cluster has sent for this mirror in a month.
     NodeUsage(String, i32, u16),
+    /// The id that this mirror's records carry for this registry, subject and local schema id.
+    Schema(String, String, String, i32),
     /// The latest replay of a lane of this mirror.
     Replay(String, LaneKey),
 }
@@ -113,6 +116,13 @@ impl StateKey {
                 out.text(mirror);
                 lane.encode(&mut out);
             }
+            Self::Schema(mirror, registry, subject, id) => {
+                out.number(&[KIND_SCHEMA]);
+                for text in [mirror, registry, subject] {
+                    out.text(text);
+                }
+                out.number(&id.to_be_bytes());
+            }
             Self::Control(mirror) => {
                 out.number(&[KIND_CONTROL]);
                 out.text(mirror);
@@ -172,6 +182,15 @@ impl StateKey {
             KIND_LANE => Self::Lane(mirror, LaneKey::decode(&mut reader)?),
             KIND_MARKS => Self::Marks(mirror, LaneKey::decode(&mut reader)?),
             KIND_REPLAY => Self::Replay(mirror, LaneKey::decode(&mut reader)?),
+            KIND_SCHEMA => {
+                let (registry, subject) = (reader.text("registry")?, reader.text("subject")?);
+                Self::Schema(
+                    mirror,
+                    registry,
+                    subject,
+                    i32::from_be_bytes(reader.take("id")?),
+                )
+            }
             KIND_CONTROL => Self::Control(mirror),
             KIND_USAGE => Self::Usage(mirror, u16::from_be_bytes(reader.take("shard")?)),
             KIND_DOWNLINK => {
@@ -218,6 +237,7 @@ mod tests {
             StateKey::Lane("m".to_owned(), lane),
             StateKey::Marks("m".to_owned(), lane),
             StateKey::Replay("m".to_owned(), lane),
+            StateKey::Schema("m".to_owned(), "r".to_owned(), "s".to_owned(), 7),
             StateKey::Control("m".to_owned()),
             StateKey::Retry("m".to_owned(), Uuid([2; 16])),
             StateKey::Usage("m".to_owned(), 3),

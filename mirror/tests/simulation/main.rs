@@ -27,6 +27,7 @@ mod replay;
 mod replication;
 mod retention;
 mod scan;
+mod schemas;
 mod target;
 mod world;
 

@@ -19,6 +19,7 @@ use crate::random::Random;
 mod image;
 mod judge;
 mod log;
+mod registry;
 mod scene;
 mod source;
 mod trouble;
@@ -83,6 +84,10 @@ enum Event {
         lane: LaneKey,
         pieces: Vec<Bytes>,
     },
+    Schema {
+        life: u64,
+        step: registry::Step,
+    },
     Append,
     Cut,
     Crash,
@@ -104,6 +109,7 @@ pub(crate) struct World {
     random: Random,
     pub(crate) weather: Weather,
     pub(crate) centre: Centre,
+    pub(crate) registries: registry::Registries,
     /// Other clusters, by the host that leads to them.
     pub(crate) strangers: BTreeMap<String, Centre>,
     hosts: BTreeMap<(u64, ConnectionId), String>,
@@ -167,6 +173,7 @@ impl World {
             random: Random::new(seed, 2),
             weather,
             centre,
+            registries: registry::Registries::default(),
             strangers: BTreeMap::new(),
             hosts: BTreeMap::new(),
             mirror: Mirror::new(&now, options.clone(), Usage::default(), seed),
@@ -293,6 +300,7 @@ impl World {
         while let Some(output) = self.mirror.poll_output() {
             self.carry_out_one(output);
         }
+        self.carry_out_schemas();
         self.warnings
             .extend(std::iter::from_fn(|| self.mirror.poll_warning()));
     }
@@ -482,6 +490,7 @@ impl World {
             Event::Read { life, lane, pieces } if life == present => {
                 self.mirror.handle_read(&now, lane, Ok(pieces));
             }
+            Event::Schema { life, step } => self.handle_schema_step(life == present, step),
             Event::Append => self.append_some(),
             Event::Cut => self.cut(),
             Event::Crash => self.crash(),

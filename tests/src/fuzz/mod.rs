@@ -23,6 +23,7 @@ pub mod mutate;
 pub mod record_batches;
 pub mod recovery;
 pub mod requests;
+pub mod schemas;
 pub mod stored;
 pub mod websocket;
 
@@ -40,7 +41,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
     Target {
         name: "requests",
         check: requests::check,
@@ -88,6 +89,12 @@ pub const TARGETS: [Target; 9] = [
         check: host_calls::check,
         corpus: host_calls::corpus,
         input_bytes_max: 512,
+    },
+    Target {
+        name: "schemas",
+        check: schemas::check,
+        corpus: schemas::corpus,
+        input_bytes_max: 2 * 1024,
     },
     Target {
         name: "links",

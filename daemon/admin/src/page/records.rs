@@ -140,7 +140,9 @@ impl FindRecords {
             && search.examined_bytes() < self.bytes_max
             && (reads < SEARCH_READS_MIN || shard.clock().now() < deadline)
         {
-            if let Err(error) = read_into(&mut search, partition, offset..end).await {
+            if let Err(error) =
+                read_into(&mut search, (shard, partition), offset..end, limits).await
+            {
                 fault = Some(format!("offset {offset} cannot be read: {error}"));
                 break;
             }
@@ -155,12 +157,14 @@ impl FindRecords {
 
 async fn read_into(
     search: &mut Search,
-    partition: &Partition,
+    (shard, partition): (&Rc<Shard>, &Partition),
     offsets: Range<i64>,
+    limits: DecompressLimits,
 ) -> Result<(), ReadError> {
     let last_stable_offset = partition.last_stable_offset();
     let read = partition.read(offsets, Isolation::ReadUncommitted, READ_BYTES);
     let pieces = read.await?;
+    search.set_decoded(Box::pin(schema_service::decode_batches(shard, &pieces, limits)).await);
     let transactions = Transactions {
         last_stable_offset,
         aborted: &partition.aborted_in(&pieces).await?,

@@ -12,7 +12,7 @@ use kafka_lite::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_lite::error_code::ErrorCode;
 use security::acl::{
     ANY, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
-    USER_PREFIX, WILDCARD,
+    SUBJECT_PREFIX, USER_PREFIX, WILDCARD,
 };
 use security::mosquitto;
 use security::principal::check_user;
@@ -91,10 +91,13 @@ pub struct RuleArguments {
     /// An MQTT topic filter, in which %u is the user and %c the client identifier
     #[arg(long = "mqtt", value_name = "FILTER")]
     filters: Vec<String>,
+    /// A subject of the schema registry
+    #[arg(long = "subject", value_name = "NAME")]
+    subjects: Vec<String>,
     /// The cluster: users, ACLs, quotas, broker configs and the admin listener
     #[arg(long)]
     cluster: bool,
-    /// The names of --topic, --group and --transactional-id are prefixes
+    /// The names of --topic, --group, --transactional-id and --subject are prefixes
     #[arg(long)]
     prefixed: bool,
     /// Only for clients at this IP address
@@ -219,7 +222,11 @@ impl RuleArguments {
         let cluster = self
             .cluster
             .then(|| (Cluster, Literal, CLUSTER_NAME.to_owned()));
-        let named = topics.chain(groups).chain(ids);
+        let subjects = self.subjects.iter().map(|name| match name.as_str() {
+            WILDCARD => (Topic, Prefixed, SUBJECT_PREFIX.to_owned()),
+            name => (Topic, pattern, format!("{SUBJECT_PREFIX}{name}")),
+        });
+        let named = topics.chain(groups).chain(ids).chain(subjects);
         named.chain(filters).chain(cluster).collect()
     }
 

@@ -1,6 +1,7 @@
 //! One question to the admin listener of a running broker.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -91,12 +92,15 @@ fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, 
         headers: &login,
         body,
     };
-    let response = exchange(&request, &remote.host);
+    let response = exchange(&request, Login::current().admin_tls.clone(), &remote.host);
     Ok(body_of(address, response).map_err(ClientError::Other)?)
 }
 
-fn exchange(request: &Request<'_>, server_name: &str) -> Result<Response, HttpError> {
-    let tls = Login::current().admin_tls.clone();
+pub(super) fn exchange(
+    request: &Request<'_>,
+    tls: Option<Arc<rustls::ClientConfig>>,
+    server_name: &str,
+) -> Result<Response, HttpError> {
     let stream = secure(dial(request.host)?, tls, server_name)?;
     stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
     request.send(stream, ADMIN_RESPONSE_BYTES_MAX)

@@ -22,6 +22,7 @@ use super::mirror::MirrorCommand;
 use super::mqtt::MqttCommand;
 use super::output::{Format, Output, Table};
 use super::produce::ProduceArguments;
+use super::schema::SchemaCommand;
 use super::segment::SegmentCommand;
 use super::site::SiteCommand;
 use super::tier::{TierCommand, WriteDirectory};
@@ -66,6 +67,9 @@ pub enum ClientCommand {
     /// Create, test, deploy and manage transforms, built in or in WebAssembly
     #[command(subcommand)]
     Transform(TransformCommand),
+    /// List, get, register and check schemas
+    #[command(subcommand)]
+    Schema(SchemaCommand),
     /// Set up the gateways of a site, with TLS and a mirror
     #[command(subcommand)]
     Site(SiteCommand),
@@ -155,6 +159,7 @@ pub fn run(command: &ClientCommand, write_restored: WriteDirectory) -> ExitCode 
         ClientCommand::Mirror(mirror) => mirror.run(),
         ClientCommand::Fleet(fleet) => fleet.run(),
         ClientCommand::Demo(demo) => demo.run(),
+        ClientCommand::Schema(schema) => schema.run(),
         ClientCommand::Mqtt(mqtt) => mqtt.run(),
         ClientCommand::Transform(transform) => transform.run(),
         ClientCommand::Site(site) => site.run(),

@@ -20,14 +20,14 @@ use crate::client::login::Login;
 const PASSWORD_VARIABLE: &str = "SLUICE_PASSWORD";
 
 /// The flags that say where the broker is.
-const ADDRESS_FLAGS: [&str; 2] = ["brokers", "admin"];
+const ADDRESS_FLAGS: [&str; 3] = ["brokers", "admin", "registry"];
 
 /// Name, form of the value and help of each flag. Its variable is its name in capitals.
 const FLAGS: [(&str, &str, &str); 8] = [
     (
         "profile",
         "FILE",
-        "TOML file with values for these flags, --brokers and --admin",
+        "TOML file with values for these flags, --brokers, --admin and --registry",
     ),
     ("username", "NAME", "Log in as this user"),
     (
@@ -144,7 +144,8 @@ pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
     let chosen = chosen.map_err(|reason| format!("--tls: {reason}"))?;
     let mut login = Login::default();
     let has_tls = chosen.unwrap_or_else(|| files != TlsFiles::default());
-    if has_tls || raw_value(matches, "admin").is_some_and(is_https) {
+    let asks_for_tls = |flag| raw_value(matches, flag).is_some_and(is_https);
+    if has_tls || asks_for_tls("admin") || asks_for_tls("registry") {
         let names = ["--tls-ca", "--tls-certificate", "--tls-key"];
         login.admin_tls = Some(Arc::new(client_tls(&files, names)?));
         login.tls = login.admin_tls.clone().filter(|_| has_tls);

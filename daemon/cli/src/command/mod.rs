@@ -26,6 +26,7 @@ mod output;
 pub mod produce;
 mod progress;
 mod recover;
+pub mod schema;
 mod secret;
 pub mod segment;
 pub mod site;

@@ -244,6 +244,10 @@ impl Partition {
         Some(self.last_append_ms.get()).filter(|time_ms| *time_ms != 0)
     }
 
+    pub(crate) fn shard(&self) -> Option<Rc<Shard>> {
+        self.shard.upgrade()
+    }
+
     /// Topic name.
     pub fn topic(&self) -> &Arc<str> {
         &self.topic

@@ -108,6 +108,17 @@ pub trait Service: 'static {
         incoming.append();
     }
 
+    /// Whether clients' batches for this partition go to [`Self::handle_validation`], after any
+    /// transform. It is asked for every batch.
+    fn validates_ingest(&self, _shard: &Shard, _partition: &Partition) -> bool {
+        false
+    }
+
+    /// Takes a client's batch. Batches of one partition must be passed on in their order.
+    fn handle_validation(&self, _shard: &Rc<Shard>, incoming: Incoming) {
+        incoming.append_validated();
+    }
+
     /// The batches that a mirror forwards in the place of the stored ones, if the service
     /// transforms them. They have the stored offsets.
     fn read_for_mirror(&self, _shard: &Rc<Shard>, _read: &MirrorRead<'_>) -> Option<Reading> {

@@ -75,7 +75,12 @@ impl From<String> for NotOpened {
 impl ShardState {
     /// State that is not open yet.
     pub fn new(shard: &Shard) -> Self {
-        let static_configs = Arc::new(shard.config().broker_configs.clone());
+        let mut static_configs = shard.config().broker_configs.clone();
+        if shard.config().serves_schemas() {
+            let name = kafka_lite::catalog::SCHEMA_REGISTRY_CONFIG;
+            static_configs.insert(name.to_owned(), "true".to_owned());
+        }
+        let static_configs = Arc::new(static_configs);
         Self {
             partitions: PartitionSet::new(shard),
             remote_waits: RemoteWaits::default(),

@@ -204,6 +204,13 @@ fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
+/// The `Host` header, without the port that the scheme implies.
+pub fn host_header(host: &str, port: u16, has_tls: bool) -> String {
+    let address = authority(host, port);
+    let implied = if has_tls { ":443" } else { ":80" };
+    address.strip_suffix(implied).unwrap_or(&address).to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};

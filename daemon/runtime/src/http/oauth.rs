@@ -10,7 +10,7 @@ use rustls::ClientConfig;
 use serde_json::Value;
 
 use super::proxy::{self, Proxy};
-use super::{HttpError, Request, Response, authority, basic_authorization};
+use super::{HttpError, Request, Response, basic_authorization, host_header};
 use crate::limits::TOKEN_RESPONSE_BYTES_MAX;
 use crate::stream::blocking::BlockingStream;
 use crate::stream::refusal::{ClientKeys, explain_to_client};
@@ -80,13 +80,6 @@ impl TokenRequest<'_> {
         let stream = BlockingStream::new(socket, self.tls.clone(), self.host)?;
         request.send(stream, TOKEN_RESPONSE_BYTES_MAX)
     }
-}
-
-/// Leaves out the port that the scheme implies.
-fn host_header(host: &str, port: u16, has_tls: bool) -> String {
-    let address = authority(host, port);
-    let implied = if has_tls { ":443" } else { ":80" };
-    address.strip_suffix(implied).unwrap_or(&address).to_owned()
 }
 
 fn form_encode(text: &str) -> String {

@@ -107,7 +107,7 @@ impl Planner<'_> {
         edits: Vec<ConfigEdit>,
     ) -> Result<Command, CatalogFault> {
         let growth_bytes = self.check_config_room(&topic.configs, &edits)?;
-        let command = config_command(topic, edits)?;
+        let command = config_command(topic, self.is_own(&topic.name), edits)?;
         self.planned_config_bytes += growth_bytes;
         Ok(command)
     }
@@ -147,7 +147,11 @@ impl Planner<'_> {
 }
 
 /// The broker's topics keep the cleanup policy that their content needs.
-fn config_command(topic: &Arc<Topic>, edits: Vec<ConfigEdit>) -> Result<Command, CatalogFault> {
+fn config_command(
+    topic: &Arc<Topic>,
+    is_own: bool,
+    edits: Vec<ConfigEdit>,
+) -> Result<Command, CatalogFault> {
     let breaks = |edit: &ConfigEdit| {
         edit.name == "cleanup.policy" && edit.value.as_deref() != Some("compact")
     };
@@ -166,7 +170,7 @@ fn config_command(topic: &Arc<Topic>, edits: Vec<ConfigEdit>) -> Result<Command,
         );
         return Err(CatalogFault::new(ErrorCode::InvalidConfig, message));
     }
-    if topic.is_internal() && edits.iter().any(breaks) {
+    if is_own && edits.iter().any(breaks) {
         let message = format!(
             "Topic '{}' is internal and must stay compacted.",
             topic.name

@@ -24,8 +24,8 @@ use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::{Catalog, CatalogFault, config_bytes};
 use super::topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
-    OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC, check_topic_name, collision_key,
-    is_internal,
+    OFFSETS_TOPIC, SCHEMA_REGISTRY_CONFIG, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC,
+    check_topic_name, collision_key, is_internal,
 };
 use crate::error_code::ErrorCode;
 use crate::limits;
@@ -167,7 +167,7 @@ impl<'a> Planner<'a> {
         topic_id: TopicId,
     ) -> Result<Command, CatalogFault> {
         self.check_new_name(topic.name)?;
-        if is_internal(topic.name) || topic.name == METADATA_TOPIC {
+        if self.is_own(topic.name) || topic.name == METADATA_TOPIC {
             let message = format!(
                 "Topic '{}' is internal and is created by the broker.",
                 topic.name
@@ -198,7 +198,7 @@ impl<'a> Planner<'a> {
         if name == TRANSACTIONS_TOPIC {
             return Err(CatalogFault::unknown_topic());
         }
-        if is_internal(name) {
+        if self.is_own(name) {
             return self.create_internal_topic(name, topic_id);
         }
         if !self.layers.broker_flag("auto.create.topics.enable") {
@@ -231,7 +231,7 @@ impl<'a> Planner<'a> {
             OFFSETS_TOPIC => number("offsets.topic.num.partitions"),
             TRANSACTIONS_TOPIC => crate::transaction::limits::PARTITION_COUNT.into(),
             MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | MQTT_RETAINED_TOPIC | TRANSFORMS_TOPIC => 1,
-            AUDIT_TOPIC => 1,
+            AUDIT_TOPIC | SCHEMAS_TOPIC => 1,
             _ => return Err(CatalogFault::unknown_topic()),
         };
         let count = usize::try_from(count).unwrap_or(1);
@@ -248,10 +248,17 @@ impl<'a> Planner<'a> {
             ("retention.ms", Some("-1")),
             ("segment.bytes", Some("4194304")),
         ];
-        let configs: &[_] = if name == AUDIT_TOPIC {
-            &of_audit
-        } else {
-            &configs
+        // To the rest of the broker it is an ordinary topic, so defaults for clients would apply.
+        let of_schemas = [
+            ("compression.type", Some("producer")),
+            ("flush.messages", Some("1")),
+            ("max.message.bytes", Some("1048588")),
+        ];
+        let of_schemas = [&configs[..], &of_schemas].concat();
+        let configs: &[_] = match name {
+            AUDIT_TOPIC => &of_audit,
+            SCHEMAS_TOPIC => &of_schemas,
+            _ => &configs,
         };
         let edits = replace_topic_configs(&ConfigMap::new(), configs, &self.layers)?;
         self.check_factor(factor)?;
@@ -305,12 +312,26 @@ impl<'a> Planner<'a> {
         self.catalog.view()
     }
 
+    /// Whether clients must leave the topic to the broker.
+    fn is_own(&self, name: &str) -> bool {
+        is_internal(name)
+            || name == SCHEMAS_TOPIC && self.layers.broker_flag(SCHEMA_REGISTRY_CONFIG)
+    }
+
+    fn refuse_own(&self, topic: &Topic, what: &str) -> Result<(), CatalogFault> {
+        if !self.is_own(&topic.name) {
+            return Ok(());
+        }
+        let message = format!("Topic '{}' is internal and cannot be {what}.", topic.name);
+        Err(CatalogFault::new(ErrorCode::InvalidTopicException, message))
+    }
+
     fn delete(&self, topic: &Topic) -> Result<Command, CatalogFault> {
         if !self.layers.broker_flag("delete.topic.enable") {
             let message = "Topic deletion is disabled.";
             return Err(CatalogFault::new(ErrorCode::TopicDeletionDisabled, message));
         }
-        refuse_internal(topic, "deleted")?;
+        self.refuse_own(topic, "deleted")?;
         Ok(Command::DeleteTopic {
             topic_id: topic.topic_id,
         })
@@ -321,7 +342,7 @@ impl<'a> Planner<'a> {
             .view()
             .topic(request.name)
             .ok_or_else(CatalogFault::unknown_topic)?;
-        refuse_internal(topic, "given partitions")?;
+        self.refuse_own(topic, "given partitions")?;
         let current = topic.partitions.len();
         let added = partitions_to_add(current, request)?;
         self.check_topic_size(current + added)?;
@@ -545,14 +566,6 @@ fn partitions_to_add(current: usize, request: &NewPartitions<'_>) -> Result<usiz
         ));
     }
     Ok(wanted - current)
-}
-
-fn refuse_internal(topic: &Topic, what: &str) -> Result<(), CatalogFault> {
-    if !topic.is_internal() {
-        return Ok(());
-    }
-    let message = format!("Topic '{}' is internal and cannot be {what}.", topic.name);
-    Err(CatalogFault::new(ErrorCode::InvalidTopicException, message))
 }
 
 /// The names that stand more than once.

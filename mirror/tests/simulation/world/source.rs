@@ -91,7 +91,10 @@ impl World {
                 usize::try_from(self.random.between(8, 300)).expect("small"),
                 0x55,
             );
-            let key = self.random.below(50).to_be_bytes();
+            let mut key = self.random.below(50).to_be_bytes().to_vec();
+            if self.registries.is_used {
+                key = self.key_with_schema(&key);
+            }
             builder
                 .append(timestamp, Some(&key), Some(&value), headers)
                 .expect("room");

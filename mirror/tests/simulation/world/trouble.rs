@@ -29,6 +29,7 @@ impl World {
             | Event::Written { .. }
             | Event::DeadLetter { .. }
             | Event::Read { .. }
+            | Event::Schema { .. }
             | Event::Append
             | Event::Cut
             | Event::Crash => true,

@@ -26,6 +26,7 @@ use super::client::{BrokerOptions, CommandError, no_partition, partition_number,
 use super::complain;
 use super::interrupt::Interrupt;
 use super::progress::Progress;
+use super::schema::{Decoder, RegistryOptions};
 use super::terminal::has_raw_records;
 use super::time::now_ms;
 use crate::client::Cluster;
@@ -59,6 +60,7 @@ Examples:
   sluice consume orders -o -10 -e
   sluice consume orders -o @-1h -n 1 -p 0
   sluice consume orders -g billing
+  sluice consume orders --decode -f '%v\\n'
 
 With -g, reading resumes at the group's committed offsets; -o applies to partitions without one.
 Take a few records with -n: what a reader such as `head` leaves in the pipe is not committed.
@@ -120,6 +122,11 @@ pub struct ConsumeArguments {
     /// Share the partitions with other consumers of this group, and commit what was printed
     #[arg(short, long, conflicts_with = "partitions")]
     group: Option<String>,
+    /// Show keys and values that begin with a schema id as JSON
+    #[arg(long)]
+    decode: bool,
+    #[command(flatten)]
+    registry: RegistryOptions,
     #[command(flatten)]
     brokers: BrokerOptions,
 }
@@ -216,6 +223,7 @@ fn report_if_above_the_end(positions: &BTreeMap<TopicPartition, Position>) {
 struct Printer<'a> {
     format: &'a RecordFormat,
     is_raw: bool,
+    decoder: Option<Decoder<'a>>,
     interrupt: &'a Interrupt,
     writer: Writer,
     printed: u64,
@@ -230,6 +238,7 @@ impl<'a> Printer<'a> {
         Self {
             format: &arguments.format,
             is_raw: has_raw_records(arguments.raw),
+            decoder: arguments.decode.then(|| Decoder::new(&arguments.registry)),
             interrupt,
             writer: Writer::default(),
             printed: 0,
@@ -288,11 +297,29 @@ impl<'a> Printer<'a> {
         verdict
     }
 
-    fn add(&mut self, delivery: &Delivery<'_>) -> io::Result<()> {
+    fn add(&mut self, delivery: &Delivery<'_>) -> Result<(), CommandError> {
+        let stored = delivery.record;
+        let (key, value) = match &mut self.decoder {
+            Some(decoder) => (
+                decoder.decode(stored.key, stored.offset)?,
+                decoder.decode(stored.value, stored.offset)?,
+            ),
+            None => (None, None),
+        };
+        let record = &Record {
+            key: key.as_ref().map(String::as_bytes).or(stored.key),
+            value: value.as_ref().map(String::as_bytes).or(stored.value),
+            ..*stored
+        };
         self.printed += 1;
-        self.progress.advance(1, size_bytes(delivery.record));
-        self.format
-            .write(delivery, self.printed, self.is_raw, self.writer.text())
+        self.progress.advance(1, size_bytes(stored));
+        let shown = Delivery {
+            record,
+            ..*delivery
+        };
+        Ok(self
+            .format
+            .write(&shown, self.printed, self.is_raw, self.writer.text())?)
     }
 
     /// Whether a signal has come, or the group waits for its member to join again: whoever has as

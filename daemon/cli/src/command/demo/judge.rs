@@ -134,6 +134,7 @@ mod tests {
             });
             source.append(0, None, Some(b"x"), &[]).unwrap();
             let batching = Batching {
+                translation: None,
                 centre: "",
                 kind: mirror::SourceKind::Clients,
                 mirror: "centre",

@@ -188,6 +188,8 @@ pub(super) fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
             &mirror.oauth.secret_file,
             &mirror.oauth.authorities,
             &mirror.proxy.password_file,
+            &mirror.schemas.password_file,
+            &mirror.schemas.authorities,
         ]
     });
     let of_listeners = config

@@ -1,0 +1,111 @@
+//! The schema registry on the shards. The HTTP front end, the mirror and the page use it.
+//!
+//! What it is        the leader of `_schemas` holds the index and handles all requests, and every
+//!                   shard caches the parsed schemas with which it validates and decodes records.
+//! Invariants        1. a broker on which the registry is off allocates nothing for it, and leaves
+//!                   the topic to whoever else uses it. 2. parsers run only on a helper thread.
+//! Reading order     `store`, `calls`, `cache`, then `validation` and `decode`.
+
+mod cache;
+mod calls;
+mod decode;
+mod limits;
+mod store;
+mod validation;
+mod worker;
+
+use std::cell::{OnceCell, RefCell};
+use std::rc::Rc;
+
+use kafka_lite::catalog::SCHEMAS_TOPIC;
+use node::ingest::Incoming;
+use node::partition::{Leadership, Partition};
+use node::shard::Shard;
+use node::shard::service::{Loading, Service};
+use runtime::io::helper_thread::Helper;
+
+pub use self::calls::{Found, Rights, find, keep_remote, local_ids, request};
+pub use self::decode::{Decoded, decode_batches};
+pub use self::store::Served;
+use self::store::Store;
+
+/// The registry's state on one shard.
+#[derive(Default)]
+pub struct SchemaService {
+    /// While this shard leads the topic.
+    leadership: RefCell<Option<(Rc<Partition>, Leadership)>>,
+    /// Loaded with the leadership, or, if the registry is off here, when another node asks.
+    store: RefCell<Option<Rc<Store>>>,
+    helper: OnceCell<Helper>,
+    cache: cache::Cache,
+    queues: validation::Queues,
+}
+
+impl SchemaService {
+    fn store(&self, shard: &Rc<Shard>) -> Option<Rc<Store>> {
+        let (partition, leadership) = self.leadership.borrow().clone()?;
+        let mut store = self.store.borrow_mut();
+        let open = || Store::open(shard, &partition, leadership);
+        Some(Rc::clone(store.get_or_insert_with(open)))
+    }
+
+    /// Whether the partition is the registry's, which clients must not write to.
+    fn owns(&self, shard: &Shard, partition: &Partition) -> bool {
+        is_of_registry(partition)
+            && (shard.config().serves_schemas() || self.store.borrow().is_some())
+    }
+}
+
+fn is_of_registry(partition: &Partition) -> bool {
+    **partition.topic() == *SCHEMAS_TOPIC && partition.index() == 0
+}
+
+impl Service for SchemaService {
+    fn start(&self, shard: &Rc<Shard>) {
+        calls::serve(shard);
+        limits::register();
+        let service = Rc::clone(shard.service::<Self>());
+        shard.register_collector(move |collector| {
+            if let Some(store) = &*service.store.borrow() {
+                store.collect(collector);
+            }
+        });
+    }
+
+    fn handle_leadership_gained(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        leadership: Leadership,
+    ) -> Option<Loading> {
+        if is_of_registry(partition) {
+            self.store.take();
+            self.leadership
+                .replace(Some((Rc::clone(partition), leadership)));
+            if shard.config().serves_schemas() {
+                self.store(shard);
+            }
+        }
+        None
+    }
+
+    fn handle_leadership_lost(&self, _shard: &Rc<Shard>, partition: &Partition) {
+        if is_of_registry(partition) {
+            self.leadership.take();
+            self.store.take();
+        }
+    }
+
+    fn validates_ingest(&self, shard: &Shard, partition: &Partition) -> bool {
+        partition.config().validation.is_some()
+            || self.queues.has(partition.topic())
+            || self.owns(shard, partition)
+    }
+
+    fn handle_validation(&self, shard: &Rc<Shard>, incoming: Incoming) {
+        if self.owns(shard, &incoming.partition) {
+            return validation::refuse_own_topic(incoming);
+        }
+        self.queues.push(shard, incoming);
+    }
+}

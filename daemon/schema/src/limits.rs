@@ -1,0 +1,77 @@
+//! The limits and intervals of the schema service, and the events that report them.
+
+use std::time::Duration;
+
+use node::limit_events::Limit;
+use node::shard::Shard;
+
+/// Time that a request waits for a leader of the topic, which covers a failover.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Time for the leader's response to a request, which may wait for the parsing of others.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time for the leader's response to a lookup. It is short because produced batches wait for it.
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time for which a shard trusts the versions of a subject, or that an id is unknown.
+pub(crate) const SUBJECT_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// The same for the schema of an id, which changes only if it is deleted and imported anew.
+pub(crate) const SCHEMA_AGE_MAX: Duration = Duration::from_secs(300);
+
+/// Memory of an entry of the cache, apart from its contents.
+pub(crate) const CACHE_ENTRY_BYTES: usize = 1024;
+
+/// Bytes at which a batch of the topic is closed. Only a permanent deletion needs several.
+pub(crate) const BATCH_BYTES: usize = 128 << 10;
+
+/// Time that a produced batch waits for its validation. Then it gets an error that is retried.
+pub(crate) const VALIDATION_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Batches that one job of the helper thread validates, which spreads the cost of the hand-over.
+pub(crate) const VALIDATED_BATCHES_MAX: usize = 64;
+
+/// Schemas with which one read of the page is decoded. Records of others are shown as bytes.
+pub(crate) const DECODED_SCHEMAS_MAX: usize = 16;
+
+/// Bytes of JSON that one read of the page is decoded to. Further records are shown as bytes.
+pub(crate) const DECODED_BYTES_MAX: usize = 2 << 20;
+
+/// Memory of the index: 3 MB of 130 MB. A registration above it is refused.
+pub(crate) fn index_bytes_max(shard: &Shard) -> usize {
+    usize::try_from(shard.process().memory_bytes.div_euclid(43)).unwrap_or(usize::MAX)
+}
+
+/// Memory of a shard's cache: 1 MB of 130 MB. Above it the least recently used entry is dropped.
+pub(crate) fn cache_bytes_max(shard: &Shard) -> usize {
+    let shards = usize::from(shard.shard_count().max(1));
+    index_bytes_max(shard).div_euclid(3 * shards)
+}
+
+pub(crate) static FAILED: Limit = Limit::new(
+    "schema_registry_failed",
+    "the schema registry cannot serve a request",
+    "the log names the cause; see docs/schemas.md",
+);
+pub(crate) static TOO_LARGE: Limit = Limit::new(
+    "schema_registry_size",
+    "the schema registry refused a request above one of its limits",
+    "delete unused versions permanently, or raise `memory`",
+);
+pub(crate) static INVALID_RECORD: Limit = Limit::new(
+    "schema_validation",
+    "a record that does not follow its topic's schema was refused",
+    "the log names the topic and the violation",
+);
+pub(crate) static SKIPPED: Limit = Limit::new(
+    "schema_record_skipped",
+    "a record in _schemas is no record of a registry and was skipped",
+    "find out which client wrote to the topic while the registry was off",
+);
+
+pub(crate) fn register() {
+    for limit in [&FAILED, &TOO_LARGE, &INVALID_RECORD, &SKIPPED] {
+        limit.register();
+    }
+}

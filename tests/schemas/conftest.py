@@ -1,0 +1,16 @@
+"""Fixtures of the tests of the schema registry."""
+
+import pytest
+
+from support import Broker
+from support.registry import listen
+
+
+@pytest.fixture
+def broker(tmp_path):
+    """A gateway with two shards, whose `registry` is on."""
+    gateway = Broker(tmp_path / "gateway", {"shards": 2})
+    gateway.registry = listen(gateway)
+    with gateway:
+        yield gateway
+        print(gateway.log())

@@ -1,0 +1,180 @@
+"""The mirror gives records the ids of the centre's registry, and brings down those of commands."""
+
+import contextlib
+import json
+import time
+
+import pytest
+
+from relay import Relay
+from support import Broker, wait_until
+from support.cluster import Cluster
+from support.kafka import Connection, Record, batch
+from support.registry import avro, batch_of, id_of, listen, serialised
+
+
+class Centre(Broker):
+    """A centre and its registry, which a gateway reaches through two relays."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.registry = listen(self)
+        self.relays = [Relay(self.bootstrap), Relay(self.registry.address)]
+        self.settings["kafka.advertise"] = self.relays[0].bootstrap
+
+    def __exit__(self, *arguments):
+        for relay in self.relays:
+            relay.close()
+        super().__exit__(*arguments)
+
+    def mirror(self, keys=""):
+        kafka, registry = (relay.bootstrap for relay in self.relays)
+        table = f'[[mirror]]\nname = "hq"\nsite = "plant"\nbootstrap = "{kafka}"\nlinger.ms = 0\n'
+        return table + f'target = "{{site}}.{{topic}}"\nschemas.url = "http://{registry}"\n' + keys
+
+    def set_online(self, is_online):
+        for relay in self.relays:
+            relay.mend() if is_online else relay.cut()
+
+    def records(self, topic, count):
+        def arrived():
+            with contextlib.suppress(AssertionError), Connection(self.bootstrap) as kafka:
+                records = kafka.read(topic)
+                return records if len(records) >= count else None
+
+        return wait_until(arrived, f"{count} records of {topic}")
+
+
+@pytest.fixture
+def centre(tmp_path):
+    with Centre(tmp_path / "centre") as started:
+        yield started
+
+
+def gateway_of(centre, directory, keys=""):
+    gateway = Broker(directory / "gateway", tables=centre.mirror(keys))
+    gateway.registry = listen(gateway)
+    return gateway
+
+
+@pytest.mark.default
+def test_an_offline_producer_is_decoded_at_the_centre_with_its_own_registry(centre, tmp_path):
+    from confluent_kafka import Producer
+    from confluent_kafka.schema_registry import SchemaRegistryClient
+    from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+    from confluent_kafka.serialization import SerializationContext
+
+    centre.registry.adopt("plant.readings-value", avro("kelvin"), 41)
+    centre.set_online(False)
+    with gateway_of(centre, tmp_path) as gateway:
+        local = SchemaRegistryClient({"url": gateway.registry.url})
+        producer = Producer({"bootstrap.servers": gateway.bootstrap})
+        sent = [{"kelvin": 290}, {"kelvin": 291, "bar": 2}, {"kelvin": 292}]
+        for reading in sent:
+            serialiser = AvroSerializer(local, avro(*reading)["schema"])
+            value = serialiser(reading, SerializationContext("readings", "value"))
+            producer.produce("readings", value, key=b"\0\0\0\0\x07binary")
+        assert producer.flush(60) == 0
+        gateway.kill()
+        gateway.start()
+        centre.set_online(True)
+        records = centre.records("plant.readings", 3)
+    decode = AvroDeserializer(SchemaRegistryClient({"url": centre.registry.url}))
+    context = SerializationContext("plant.readings", "value")
+    assert [decode(one.value, context) for one in records] == sent
+    assert [id_of(one.value) == 41 for one in records] == [True, False, True]
+    assert {one.key for one in records} == {b"\0\0\0\0\x07binary"}
+
+
+def test_a_refused_schema_holds_its_partition_and_shows_in_the_verdict(centre, tmp_path):
+    centre.registry.adopt("plant.t-value", avro("a"), 1)
+    with gateway_of(centre, tmp_path) as gateway, Connection(gateway.bootstrap) as kafka:
+        gateway.registry.ask("PUT", "/config", {"compatibility": "NONE"})
+        ids = [gateway.registry.register("t-value", avro(name)) for name in "ab"]
+        gateway.cli("topic", "create", "t")
+        gateway.cli("mirror", "pause", "hq")
+        kafka.produce("t", 0, batch_of(*(serialised(one, 1) for one in [*ids, ids[0]])))
+        # The text stays for the mirror.
+        for query in ("", "?permanent=true"):
+            gateway.registry.ask("DELETE", f"/subjects/t-value{query}")
+        gateway.cli("mirror", "resume", "hq")
+        wait_until(lambda: "registry refused" in gateway.status_text(), "the verdict")
+        wait_until(lambda: "HTTP 409" in gateway.cli("mirror", "status").stdout, "the reason")
+        assert [id_of(one.value) for one in centre.records("plant.t", 1)] == [1]
+        centre.registry.ask("PUT", "/config/plant.t-value", {"compatibility": "NONE"})
+        assert len(centre.records("plant.t", 3)) == 3
+
+
+def user_of(version):
+    schema = {"type": "record", "name": "Command", "fields": [{"name": "r", "type": "Reading"}]}
+    reference = {"name": "Reading", "subject": "base", "version": version}
+    return {"schema": json.dumps(schema), "references": [reference]}
+
+
+def test_references_get_the_centres_versions_and_commands_decode_offline(centre, tmp_path):
+    centre.registry.adopt("base", avro("a", "central"), 1)
+    centre.registry.adopt("commands-value", user_of(1), 2)
+    centre.cli("topic", "create", "commands", "-b", centre.relays[0].bootstrap)
+    with gateway_of(centre, tmp_path, 'downlink.topics = ["commands"]\n') as gateway:
+        gateway.registry.register("base", avro("a"))
+        local = gateway.registry.register("up-value", user_of(1))
+        gateway.cli("topic", "create", "up")
+        with Connection(gateway.bootstrap) as kafka:
+            kafka.produce("up", 0, batch_of(serialised(local, 5)))
+        remote = id_of(centre.records("plant.up", 1)[0].value)
+        assert centre.registry.ask("GET", f"/schemas/ids/{remote}")["references"][0]["version"] == 2
+
+        centre.relays[1].cut()
+        with Connection(centre.bootstrap) as kafka:
+            kafka.produce("commands", 0, batch_of(serialised(2, 3, 4), serialised(999, 0)))
+        wait_until(lambda: "cannot be reached" in gateway.status_text(), "the verdict")
+        centre.relays[1].mend()
+        command = ["consume", "commands", "-f", r"%v\n", "--decode"]
+        command += ["--registry", gateway.registry.address]
+        wait_until(lambda: gateway.cli("consume", "commands", "-e").stdout, "the commands")
+        centre.set_online(False)
+        gateway.kill()
+        gateway.start()
+        assert gateway.cli(*command, "-n", "1").stdout == '{"r":{"a":3,"central":4}}\n'
+
+
+def test_a_translated_record_that_comes_back_is_no_reply(centre, tmp_path):
+    centre.registry.adopt("plant.t-value", avro("a"), 1)
+    keys = 'topics = ["t"]\ndownlink.topics = ["plant.t"]\n'
+    with gateway_of(centre, tmp_path, keys) as gateway:
+        local = gateway.registry.register("t-value", avro("a"))
+        gateway.cli("topic", "create", "t")
+        with Connection(gateway.bootstrap) as kafka:
+            kafka.produce("t", 0, batch_of(serialised(local, 5)))
+        [copy] = centre.records("plant.t", 1)
+        reply = Record(None, serialised(1, 6), int(time.time() * 1000), copy.headers)
+        with Connection(centre.bootstrap) as kafka:
+            kafka.produce("plant.t", 0, batch([reply]))
+
+        def brought():
+            return gateway.cli("consume", "plant.t", "-e", "-f", r"%v{hex}\n", check=False).stdout
+
+        assert wait_until(brought, "the reply").split() == [reply.value.hex()]
+
+
+def test_each_record_arrives_once_with_one_id_while_leaders_are_killed(centre, tmp_path):
+    cluster = Cluster(tmp_path)
+    registries = {node: listen(node) for node in cluster.nodes}
+    for node in cluster.nodes:
+        node.tables += centre.mirror()
+    with cluster:
+        cluster.create_topic("t")
+        fields, expected = ["a"], []
+        for cycle, topic in enumerate(["t", "_schemas", "__sluice_mirror"] * 2):
+            fields.append(f"f{cycle}")
+            centre.registry.adopt("plant.t-value", avro(*fields), cycle + 1)
+            local = registries[cluster.leader("t")].register("t-value", avro(*fields))
+            numbers = [[number] * len(fields) for number in range(20)]
+            cluster.produce("t", 0, batch_of(*(serialised(local, *one) for one in numbers)))
+            expected += [serialised(cycle + 1, *one) for one in numbers]
+            cluster.leader(topic).kill()
+            centre.records("plant.t", len(expected))
+            cluster.heal()
+            for name in ("t", "_schemas"):
+                cluster.wait_until_in_sync(name)
+        assert [one.value for one in centre.records("plant.t", 1)] == expected
