@@ -351,9 +351,10 @@ impl Tail {
                 .ok()?
             {
                 let record = record.ok()?;
-                // Another lane of the source may write into the same partition.
+                // Another lane of the source may write into the same partition. Under our own
+                // producer id the key is not asked, since its schema id may have been translated.
                 let lanes = progress.lanes;
-                let is_by_key = lanes > 1 && !lane.source.is_retry();
+                let is_by_key = lanes > 1 && !is_own;
                 if is_by_key && lane_of(record.key, &lane.source, lanes) != lane.lane {
                     continue;
                 }
