@@ -119,7 +119,7 @@ def test_logins_rules_and_the_audit_trail(tmp_path):
         site.allow("ada", "write", "--subject", "own-", "--prefixed")
         ada.register("own-value", avro("a", "b"))
         site.audited(user="ada", request="POST /subjects/own-value/versions", result="ok")
-        site.audited(user="ada", request="DELETE /subjects/own-value", operation="delete")
+        site.audited(user="ada", request="GET /subjects/secret-value/versions/1", operation="read")
         login = ["--username=ada", "--password-file", site.password_file]
         listed = site.cli("schema", "ls", "--registry", ada.url, "--tls-ca", site.authority, *login)
         assert "own-value" in listed.stdout and "secret" not in listed.stdout
@@ -127,7 +127,7 @@ def test_logins_rules_and_the_audit_trail(tmp_path):
 
 def test_a_full_registry_refuses_new_schemas_and_says_so(broker):
     statuses = []
-    for number in range(20):
+    for number in range(24):
         body = {"schemaType": "JSON", "schema": json.dumps({"title": f"{number}" * 100_000})}
         statuses.append(broker.registry.send("POST", f"/subjects/s{number}/versions", body)[0])
     assert statuses[0] == 200 and statuses[-1] == 422

@@ -140,6 +140,7 @@ def test_references_get_the_centres_versions_and_commands_decode_offline(centre,
 
 def test_a_translated_record_that_comes_back_is_no_reply(centre, tmp_path):
     centre.registry.adopt("plant.t-value", avro("a"), 1)
+    centre.cli("topic", "create", "plant.t")
     keys = 'topics = ["t"]\ndownlink.topics = ["plant.t"]\n'
     with gateway_of(centre, tmp_path, keys) as gateway:
         local = gateway.registry.register("t-value", avro("a"))

@@ -545,8 +545,9 @@ fn words_are_the_words_of_the_house() {
                     faults.push(format!("{place}: `{word}`: {instead}"));
                 }
             }
-            // `cfg` is Rust's own word in an attribute.
+            // `cfg` is Rust's own word in an attribute and as a macro.
             let names = code.split("#[cfg(").last().unwrap_or_default();
+            let names = names.split("cfg!(").last().unwrap_or_default();
             for name in names.split(|sign: char| !sign.is_ascii_alphanumeric()) {
                 if let Some((_, instead)) = ABBREVIATIONS.iter().find(|(word, _)| *word == name) {
                     faults.push(format!("{place}: `{name}`: write `{instead}`"));

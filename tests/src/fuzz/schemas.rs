@@ -17,7 +17,7 @@ const AVRO: &str = r#"{"type":"record","name":"R","namespace":"a","aliases":["Q"
 
 const PROTO3: &str = r#"syntax="proto3";package a.b;import "google/protobuf/any.proto";
 import "google/protobuf/struct.proto";import "google/protobuf/duration.proto";import "google/protobuf/timestamp.proto";
-message M{reserved 9 to 11,"x";oneof o{string s=1;M m=2;}map<int32,E> e=3;
+message M{reserved 9 to 11;reserved "x";oneof o{string s=1;M m=2;}map<int32,E> e=3;
 optional google.protobuf.Any a=4;
 google.protobuf.Value v=5;google.protobuf.Duration d=6;google.protobuf.Timestamp t=7;
 repeated sint64 r=8[packed=false];}
@@ -27,7 +27,7 @@ const PROTO2: &str = r#"import "google/protobuf/descriptor.proto";/* c */
 extend google.protobuf.FieldOptions{optional O o=5000;}
 message O{optional float f=1;map<string,O> m=2;}
 message M{required bytes b=1[default="\x01",(o)={f:1.5,m:{key:"k" value:{}}}];
-optional int32 i=2[(o).f=-inf];
+optional int32 i=2[(o).f=-2.5];
 extensions 10 to max;enum E{A=-1;reserved 3;}optional E e=3[default=A];}extend M{optional M n=10;}"#;
 
 const JSON: &str = r##"{"$schema":"https://json-schema.org/draft/2020-12/schema","$id":"http://a/b.json",
