@@ -119,7 +119,7 @@ def test_logins_rules_and_the_audit_trail(tmp_path):
         site.allow("ada", "write", "--subject", "own-", "--prefixed")
         ada.register("own-value", avro("a", "b"))
         site.audited(user="ada", request="POST /subjects/own-value/versions", result="ok")
-        site.audited(user="ada", request="GET /subjects/secret-value/versions/1", operation="read")
+        site.audited(user="ada", request="DELETE /subjects/own-value", operation="Delete")
         login = ["--username=ada", "--password-file", site.password_file]
         listed = site.cli("schema", "ls", "--registry", ada.url, "--tls-ca", site.authority, *login)
         assert "own-value" in listed.stdout and "secret" not in listed.stdout
