@@ -121,6 +121,7 @@ def test_avro_compatibility_agrees_with_java(broker):
     lines = "".join(f"{reader}\n{writer}\n" for reader, writer in pairs)
     verdicts = run("java", "-cp", "libs/*", "AvroOracle.java", input=lines, cwd=directory).split()
     assert min(verdicts.count("COMPATIBLE"), verdicts.count("INCOMPATIBLE")) > 300
+    differences = []
     for number, ((reader, writer), verdict) in enumerate(zip(pairs, verdicts, strict=True)):
         path = f"/subjects/s{number}/versions"
         status, result = broker.registry.send("POST", path, {"schema": writer})
@@ -128,4 +129,6 @@ def test_avro_compatibility_agrees_with_java(broker):
             check = f"/compatibility{path}/1?verbose=true"
             status, result = broker.registry.send("POST", check, {"schema": reader})
         ours = {True: "COMPATIBLE", False: "INCOMPATIBLE"}.get(result.get("is_compatible"))
-        assert (ours or "INVALID") == verdict, (reader, writer, result)
+        if (ours or "INVALID") != verdict:
+            differences.append(f"Java: {verdict}, here: {result}\n  {reader}\n  {writer}")
+    assert not differences, f"{len(differences)}\n" + "\n".join(sorted(differences, key=len)[:12])

@@ -23,6 +23,8 @@ const NAME_BYTES_MAX: usize = 512;
 pub(super) struct Writer {
     /// The named types of the present document.
     defined: BTreeSet<String>,
+    /// Those of them whose definition has not ended yet.
+    open: BTreeSet<String>,
     /// The library copies a type for each named type around it; this counts those copies.
     copies: usize,
     name_bytes: usize,
@@ -78,12 +80,7 @@ impl Writer {
         };
         match schema {
             Value::String(name) if is_primitive(&name) => Ok(name.into()),
-            // As in Java, a simple name also finds a type without a namespace.
-            Value::String(name) => {
-                let full_name = self.full_name(&name, scope)?;
-                let is_global = !self.defined.contains(&full_name) && self.defined.contains(&name);
-                Ok(if is_global { name } else { full_name }.into())
-            }
+            Value::String(name) => self.reference(name, scope).map(Value::from),
             Value::Array(variants) => variants
                 .into_iter()
                 .map(|one| self.schema(one, inner))
@@ -93,6 +90,21 @@ impl Writer {
                 Err(format!("{other} is no type"))
             }
         }
+    }
+
+    /// As in Java, a simple name also finds a type without a namespace, unless it stands inside
+    /// that type. There only a leading dot does.
+    fn reference(&mut self, name: String, scope: Scope<'_>) -> Result<String, String> {
+        let full_name = self.full_name(&name, scope)?;
+        let is_complete = self.defined.contains(&name) && !self.open.contains(&name);
+        let needs_dot = !scope.namespace.is_empty() && !full_name.contains('.');
+        Ok(if needs_dot && self.open.contains(&full_name) {
+            format!(".{full_name}")
+        } else if is_complete && !self.defined.contains(&full_name) {
+            name
+        } else {
+            full_name
+        })
     }
 
     fn object(
@@ -136,6 +148,7 @@ impl Writer {
         if is_primitive(&name) || !self.defined.insert(name.clone()) {
             return Err(format!("the type {name} is defined twice"));
         }
+        self.open.insert(name.clone());
         let namespace = name.rsplit_once('.').map_or("", |(namespace, _)| namespace);
         let scope = Scope {
             namespace,
@@ -182,6 +195,7 @@ impl Writer {
                 field.remove("order");
             }
         }
+        self.open.remove(&name);
         members.insert("name".to_owned(), name.as_str().into());
         Ok(())
     }
