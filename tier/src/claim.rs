@@ -44,7 +44,7 @@ impl Claim {
         )
     }
 
-    fn parse(key: &str) -> Option<Self> {
+    pub(crate) fn parse(key: &str) -> Option<Self> {
         let (generation, token) = key.rsplit('/').next()?.split_once('-')?;
         Some(Self {
             generation: !u32::from_str_radix(generation, 16).ok()?,
@@ -130,7 +130,8 @@ impl Ownership {
             .send(Request::Put(claim.key(site), Bytes::new()))
             .await?;
         self.verify(store, site).await?;
-        (self.confirmed, self.floor) = (Some(claim), claim.generation);
+        // A foreign claim of this generation may still arrive, but its writer then lists this one.
+        (self.confirmed, self.floor) = (Some(claim), claim.generation.saturating_add(1));
         self.attempts.clear();
         save(&self).await?;
         for old in listed

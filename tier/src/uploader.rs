@@ -331,6 +331,7 @@ impl Uploader {
         if let Some((object, footer)) = newest
             && footer.base == tip.map(|head| head.id)
             && footer.log_start <= facts.state.log_start
+            && !skips_local_records(&facts, &footer)
             && (self.tip == Some(object) || has_same_history(log, &facts, &footer).await?)
         {
             tip = Some(object);
@@ -540,6 +541,15 @@ async fn follow_deletions(log: &impl Log, published: i64) -> Result<u64, TierErr
     let start = published.min(local_start).max(state.log_start);
     log.commit(head, start).await.map_err(TierError::Local)?;
     Ok(start.abs_diff(state.log_start))
+}
+
+/// Whether the object follows a gap whose records this log has, because its writer dropped them for
+/// space. Such an object is committed before the next one is written, so only the newest can.
+fn skips_local_records(facts: &Facts, footer: &Footer) -> bool {
+    let previous_end = footer.index.last().map_or(0, |run| run.last.id.end_offset);
+    let first_offset = footer.blocks.first().map(|block| block.base_offset);
+    first_offset.unwrap_or(footer.id.end_offset)
+        > (previous_end.max(facts.state.end_offset())).max(facts.local_start)
 }
 
 /// Whether the chain ends with a batch that this log has. After a restore it may not.

@@ -61,6 +61,8 @@ pub(super) struct Bucket {
     written: RefCell<BTreeMap<String, Bytes>>,
     /// Requests that have timed out and are still to be applied.
     late: RefCell<Vec<Request>>,
+    /// The keys that such requests have written for the first time.
+    pub(super) late_keys: RefCell<Vec<String>>,
 }
 
 impl Bucket {
@@ -72,11 +74,17 @@ impl Bucket {
             requests: Cell::new(0),
             written: RefCell::default(),
             late: RefCell::default(),
+            late_keys: RefCell::default(),
         }
     }
 
     pub(super) fn apply_late(&self) {
         for request in self.late.take() {
+            if let Request::Put(key, _) = &request
+                && !self.written.borrow().contains_key(key)
+            {
+                self.late_keys.borrow_mut().push(key.clone());
+            }
             drop(self.apply(request));
         }
     }

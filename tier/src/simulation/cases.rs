@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::pin::pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -114,6 +115,45 @@ fn of_two_racing_copies_at_most_one_claims_the_site() {
         (1..200).contains(&winners),
         "both outcomes occur: {winners}"
     );
+}
+
+#[test]
+fn a_late_claim_of_the_same_generation_fences_only_its_writer() {
+    let world = World::new(0);
+    // Returns what the claimant saves before its request, and what after it.
+    let claim = |token| {
+        let mut saved = Vec::new();
+        let save = async |next: &Ownership| {
+            saved.push(next.clone());
+            Ok(())
+        };
+        let ownership = Ownership::new("site".to_owned());
+        block_on(ownership.claim(&world.bucket, &world.site, (token, false), save)).unwrap();
+        saved
+    };
+    let loser = claim(1).remove(0);
+    let mut late = world.bucket.objects.take();
+    let winner = claim(2).remove(1);
+    world.bucket.objects.borrow_mut().append(&mut late);
+    block_on(winner.verify(&world.bucket, &world.site)).unwrap();
+    block_on(loser.verify(&world.bucket, &world.site)).unwrap_err();
+}
+
+#[test]
+fn a_restored_backup_uploads_what_the_original_has_dropped() {
+    let (mut run, _) = uploaded([1]);
+    (0..3).for_each(|_| run.produce(&run.partition));
+    let mut backup = run.partition.borrow().clone();
+    run.partition.borrow_mut().local_start = 3 * RECORDS;
+    run.settle();
+    assert!(super::claim(&run.world, &mut backup, false));
+    run.partition = Rc::new(RefCell::new(backup));
+    run.elect();
+    run.settle();
+    run.partition.borrow_mut().local_start = 4 * RECORDS;
+    run.produce(&run.partition);
+    run.settle();
+    run.audit();
 }
 
 /// Carries out the downloads that the cache permits.

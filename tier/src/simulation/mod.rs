@@ -16,7 +16,7 @@ use std::time::Duration;
 use self::bucket::block_on;
 use self::site::{Batch, Leader, Partition, RECORDS, World, aborted};
 use crate::TierError;
-use crate::claim::Ownership;
+use crate::claim::{Claim, Ownership};
 use crate::key::ObjectId;
 use crate::planted::{Bug, PLANTED, is_planted};
 use crate::reader::Footers;
@@ -245,7 +245,23 @@ impl Run {
                 self.poll(self.tasks.len() - 1);
                 self.leader.is_idle.get()
             });
-            assert!(is_idle, "stalled: the leader keeps working");
+            let error = self.leader.error.take();
+            assert!(is_idle, "stalled: the leader keeps working after {error:?}");
+        }
+    }
+
+    /// A claim of a later generation that timed out may arrive after the owner's. The owner cannot
+    /// tell it from a takeover, so the operator has to claim. No other fencing is excused.
+    fn claim_after_late_claim(&self) {
+        let (world, mut partition) = (&self.world, self.partition.borrow_mut());
+        let verified = block_on(partition.ownership.verify(&world.bucket, &world.site));
+        let is_later = |key: &String| {
+            let late = Claim::parse(key).filter(|_| key.starts_with(&world.site.claims()));
+            let owned = partition.ownership.confirmed;
+            late.is_some_and(|late| owned.is_some_and(|own| late.generation > own.generation))
+        };
+        if verified.is_err() && world.bucket.late_keys.borrow().iter().any(is_later) {
+            assert!(claim(world, &mut partition, true));
         }
     }
 
@@ -254,6 +270,7 @@ impl Run {
         let world = Rc::clone(&self.world);
         world.bucket.failure_percent.set(0);
         world.bucket.apply_late();
+        self.claim_after_late_claim();
         self.produce(&self.partition);
         self.settle();
         let end = self.partition.borrow().end();
@@ -309,11 +326,14 @@ fn simulate(seed: u64) -> Vec<Step> {
 #[test]
 fn acknowledged_records_survive_faults_failovers_and_clones() {
     let seeds = std::env::var("TIER_SEEDS").map_or(24, |text| text.parse().unwrap());
-    let mut steps = Vec::new();
+    let (mut steps, mut failed) = (Vec::new(), Vec::new());
     for seed in 0..seeds {
-        let result = catch_unwind(|| simulate(seed));
-        steps.extend(result.unwrap_or_else(|_| panic!("seed {seed} has failed")));
+        match catch_unwind(|| simulate(seed)) {
+            Ok(done) => steps.extend(done),
+            Err(_) => failed.push(seed),
+        }
     }
+    assert!(failed.is_empty(), "the seeds {failed:?} have failed");
     for step in [
         Step::Adopt,
         Step::Commit,

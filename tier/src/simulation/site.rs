@@ -173,6 +173,8 @@ pub(super) struct Leader {
     /// The step that runs, and whether the site was superseded when it began.
     step: Cell<(Step, bool)>,
     pub(super) is_idle: Cell<bool>,
+    /// Why its last failed step has failed.
+    pub(super) error: RefCell<Option<TierError>>,
 }
 
 impl Leader {
@@ -186,6 +188,7 @@ impl Leader {
             is_deposed: Cell::new(false),
             step: Cell::new((Step::Adopt, false)),
             is_idle: Cell::new(false),
+            error: RefCell::default(),
         })
     }
 
@@ -220,7 +223,10 @@ impl Leader {
             let Some(step) = step else { continue };
             self.step.set((step, self.with(|one| one.is_superseded)));
             // As in the broker, uploads may rely on a verification that is out of date.
-            if step == Step::Adopt && ownership.verify(&world.bucket, &world.site).await.is_err() {
+            if step == Step::Adopt
+                && let Err(error) = ownership.verify(&world.bucket, &world.site).await
+            {
+                self.error.replace(Some(error));
                 continue;
             }
             let (reader, context) = (world.reader(&footers), (&ownership, &world.site, &settings));
@@ -230,7 +236,10 @@ impl Leader {
             {
                 Ok(_) => world.steps.borrow_mut().push(step),
                 Err(error @ TierError::Corrupt { .. }) => panic!("unreadable: {error}"),
-                Err(_) => continue,
+                Err(error) => {
+                    self.error.replace(Some(error));
+                    continue;
+                }
             }
             self.with(|partition| {
                 partition.uploaded_end = uploader.uploaded_end(&partition.state);
