@@ -123,10 +123,10 @@ impl Lane {
     async fn run(&self) -> Result<std::convert::Infallible, Stopped> {
         self.retry(async || self.write_checkpoint(None).await)
             .await?;
-        let (checkpoint, log) = (self.stored.borrow().0.next_offset, self.partition.log());
+        let checkpoint = self.stored.borrow().0.next_offset;
         // Without a checkpoint it begins at the start of the log, and has skipped nothing.
         let mut offset = if checkpoint == 0 {
-            log.log_start_offset()
+            self.partition.first_offset()
         } else {
             checkpoint
         };
@@ -208,9 +208,15 @@ impl Lane {
     /// Also returns the Sparkplug births that the pass has read.
     async fn transform(&self, offset: i64) -> Result<(Pass, Output, Reservation), String> {
         let (running, partition) = (&self.running, &self.partition);
+        let first = offset.max(partition.first_offset());
+        if partition.is_remote(first) {
+            // The transform's other partitions must not wait for this download.
+            let downloaded = partition.read_stable(first..first + 1, 1).await;
+            downloaded.map_err(|error| format!("failed to read the input: {error}"))?;
+        }
         let lock = running.lock().await;
         self.check().map_err(|Stopped| STOPPED)?;
-        let first = offset.max(partition.log().log_start_offset());
+        let first = offset.max(partition.first_offset());
         let end = partition.readable_end(Isolation::ReadCommitted).max(first);
         let mut pass = read_pass(&self.shard, partition, (first, end)).await?;
         let result = running.run(&self.shard, &lock, &mut pass, || self.check().is_err());
