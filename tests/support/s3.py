@@ -155,7 +155,8 @@ class Bucket:
     def serve(self, method: str, target: str, headers: dict[str, str], body: bytes) -> Response:
         """The response to a request that no fault has stopped."""
         url = urlsplit(target)
-        key, query = url.path.removeprefix(f"/{NAME}/"), dict(parse_qsl(url.query))
+        key = url.path.removeprefix(f"/{NAME}/")
+        query = dict(parse_qsl(url.query, keep_blank_values=True))
         if self._upstream:
             response = _forward(self._upstream, method, target, headers, body)
         else:

@@ -8,7 +8,7 @@ import pytest
 from test_tiered_topics import mirror_table, mirrored
 
 from mqtt_client import PUBACK, Client
-from support import Broker, page, run_sluice, tiered, transforms, wait_until
+from support import Broker, page, registry, run_sluice, tiered, transforms, wait_until
 from support.cluster import Cluster
 from support.kafka import EARLIEST, LATEST, Connection
 
@@ -153,8 +153,9 @@ def test_a_mirror_and_a_transform_continue_where_the_restored_log_ends(tmp_path,
             transforms.produce(old, "raw", ['{"n":1}', '{"n":2}'])
             transforms.read_until(old, "clean", '{"n":2}')
             mirrored(centre, 600)
-            old.stop()
-            old.start()
+            wait_until(
+                lambda: report(old, "restore", "--dry-run")["offsets_moved_back"], "a checkpoint"
+            )
             wait_until_saved(old)
         bucket.fail_all(None)
         new = Broker(tmp_path / "new", bucket.settings, table)
@@ -165,6 +166,74 @@ def test_a_mirror_and_a_transform_continue_where_the_restored_log_ends(tmp_path,
             assert mirrored(centre, 700) == expected
             transforms.produce(new, "raw", ['{"n":3}'])
             assert transforms.read_until(new, "clean", '{"n":3}') == ['{"n":3}']
+
+
+@pytest.mark.parametrize("start", ["start", "+1", f"@{tiered.BEGAN_MS + 1}"])
+def test_a_transform_reads_evicted_records(broker, start):
+    tiered.create(broker, "t")
+    tiered.fill(broker, "t", range(600))
+    tiered.wait_until_evicted(broker, "t")
+    flags = f"--var WHERE=n>0 --var NOT_JSON=pass -i t -o out --from-offset {start}"
+    transforms.deploy_builtin(broker, "copy", "filter", flags)
+    transforms.produce(broker, "t", ['{"n":1}'])
+    wait_until(lambda: transforms.listed(broker)["copy"]["written_records"], "an output")
+    wait_until(lambda: transforms.listed(broker)["copy"]["lag_records"] == 0, "the end")
+    row = transforms.listed(broker)["copy"]
+    assert row["read_records"] + row["rejected_records"] == 600 + (start == "start")
+
+
+def test_a_paused_transform_waits_for_the_bucket_and_skips_nothing(broker, bucket):
+    values = [json.dumps({"n": number, "x": "." * 500}) for number in range(600)]
+    tiered.create(broker, "t")
+    transforms.deploy_builtin(broker, "keep", "keep", "--var FIELDS=n -i t -o out")
+    transforms.produce(broker, "t", values[:20])
+    transforms.read_until(broker, "out", '{"n":19}')
+    broker.cli("transform", "pause", "keep")
+    for first in range(20, 600, 20):
+        transforms.produce(broker, "t", values[first : first + 20])
+    tiered.wait_until_evicted(broker, "t")
+    bucket.fail_all("down")
+    broker.cli("transform", "resume", "keep")
+    tiered.wait_for_status(broker, "failed to read the input")
+    bucket.fail_all(None)
+    expected = [f'{{"n":{number}}}' for number in range(600)]
+    assert transforms.read_until(broker, "out", expected[-1]) == expected
+
+
+def test_a_new_schema_is_saved_without_waiting_for_the_interval(tmp_path, bucket):
+    old = Broker(tmp_path / "old", bucket.settings | {"tier.upload.interval": "1h"})
+    schemas = registry.listen(old)
+
+    def saved_at_ms():
+        return old.admin_json("/tier")["state_saved_at_ms"] or 0
+
+    with old:
+        schemas.register("a-value", registry.avro("a"))
+        now_ms = time.time() * 1000
+        wait_until(lambda: saved_at_ms() > now_ms, "the state with the topic of the schemas")
+        schema_id = schemas.register("b-value", registry.avro("b"))
+        now_ms = time.time() * 1000
+        wait_until(lambda: saved_at_ms() > now_ms, "the state with the second schema", 60)
+    new = Broker(tmp_path / "new", bucket.settings)
+    schemas = registry.listen(new)
+    tier(new, "restore")
+    with new:
+        assert '"b"' in schemas.ask("GET", f"/schemas/ids/{schema_id}")["schema"]
+
+
+def test_a_new_controller_saves_no_state_under_the_claim_of_the_last_one(tmp_path, bucket):
+    def generations():
+        states = (key for key in bucket.objects.copy() if "/state/" in key)
+        return {key.rsplit("/", 1)[1][:8] for key in states}
+
+    with Cluster(tmp_path, 3, bucket.settings) as cluster:
+        for _ in range(4):
+            before = wait_until(generations, "a state")
+            controller = cluster.node(cluster.metadata().controller_id)
+            controller.kill()
+            wait_until(lambda old=before: generations() - old, "a state of the next controller")
+            cluster.start()
+    # The bucket fails the test if a key was written twice.
 
 
 def test_a_cluster_is_restored_on_one_node_and_grows_again(tmp_path, bucket):
@@ -182,7 +251,7 @@ def test_a_cluster_is_restored_on_one_node_and_grows_again(tmp_path, bucket):
     new = Cluster(tmp_path / "new", 3, bucket.settings)
     tier(new.nodes[0], "restore")
     with new:
-        new.wait_for_partitions("t", lambda one: len(one.isr) == 3, "three replicas")
+        new.wait_for_partitions("t", lambda one: len(one.in_sync) == 3, "three replicas")
         assert {one: committed(new.coordinator(one), one, "t") for one in groups} == groups
         leader = new.leader("t")
         leader.kill()

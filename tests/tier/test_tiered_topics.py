@@ -57,11 +57,15 @@ def test_a_seek_takes_few_requests_and_writes_nothing(broker, bucket):
     broker.settings["log.retention.check.interval.ms"] = 600_000
     broker.start()
     wait_until(lambda: broker.metrics().total("sluice_tier_remote_bytes"), "the adoption")
+
+    def written_when_idle():
+        """The start itself writes: its claim, and the note of what it has adopted."""
+        written = broker.metrics().total("sluice_disk_written_bytes_total")
+        time.sleep(3)
+        return written == broker.metrics().total("sluice_disk_written_bytes_total") and written
+
+    written, before = wait_until(written_when_idle, "an idle disk"), bucket.requests["GET"]
     files = {path: path.stat().st_mtime_ns for path in broker.data_dir.glob("logs/*/*")}
-    before, written = (
-        bucket.requests["GET"],
-        broker.metrics().total("sluice_disk_written_bytes_total"),
-    )
     assert tiered.offset(broker, "t", BEGAN_MS + 3210) == 3210
     assert 2 <= bucket.requests["GET"] - before <= 6
     tiered.assert_whole(broker, "t", 8000)

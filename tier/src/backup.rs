@@ -13,7 +13,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kafka_lite::catalog::{
-    CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, OFFSETS_TOPIC, TRANSFORMS_TOPIC,
+    CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC,
+    TRANSFORMS_TOPIC,
 };
 use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
@@ -34,7 +35,7 @@ pub const SAVED_TOPICS: [&str; 5] = [
     MIRROR_TOPIC,
     MQTT_RETAINED_TOPIC,
     TRANSFORMS_TOPIC,
-    "_schemas",
+    SCHEMAS_TOPIC,
 ];
 
 const MAGIC: [u8; 4] = *b"SLST";

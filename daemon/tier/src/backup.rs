@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{CatalogSnapshot, SCHEMAS_TOPIC};
 use node::controller;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
@@ -23,9 +23,9 @@ use crate::{TierService, site};
 /// How often the controller checks whether a state is due.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Least time between a state and one for a change of the catalog. Without it, the objects of a new
-/// topic could not be restored for a whole interval.
-const CATALOG_DELAY: Duration = Duration::from_secs(10);
+/// How often it checks for changes of the catalog and the schemas. If they waited for a whole
+/// interval, the objects of a new topic could not be restored, nor those of a new schema decoded.
+const CHANGE_DELAY: Duration = Duration::from_secs(10);
 
 /// Bytes of one read of a state topic.
 const READ_BYTES: usize = 256 * 1024;
@@ -93,6 +93,32 @@ impl Logs for Leaders<'_> {
     }
 }
 
+/// What must not wait for the interval when it changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Versions {
+    catalog: u64,
+    /// The end of the schemas' log; `None` if there is none, or it has no leader.
+    schemas: Option<i64>,
+}
+
+impl Versions {
+    async fn read(shard: &Rc<Shard>) -> Self {
+        let (catalog, mut schemas) = (shard.catalog(), None);
+        if let Some(topic) = catalog.topic(SCHEMAS_TOPIC) {
+            let log = LogKey {
+                topic_id: topic.topic_id,
+                partition: 0,
+            };
+            let piece = Leaders(shard).read(log, i64::MAX).await;
+            schemas = piece.ok().map(|piece| piece.end_offset);
+        }
+        Self {
+            catalog: catalog.version(),
+            schemas,
+        }
+    }
+}
+
 /// Serves the controller's reads on every shard, and starts its task on shard 0.
 pub(crate) fn start(shard: &Rc<Shard>) {
     serve_leader::<StateRead>(shard);
@@ -111,8 +137,9 @@ async fn run(shard: Rc<Shard>) {
         shard.config().tier.upload_interval,
     );
     let (mut backup, mut backoff) = (Backup::default(), Backoff::default());
-    // When the last state was saved, and the version of its catalog.
-    let mut saved: Option<(Duration, u64)> = None;
+    // When the last state was saved, and its versions.
+    let mut saved: Option<(Duration, Versions)> = None;
+    let mut check_at = Duration::ZERO;
     while !shard.is_stopping() {
         monoio::time::sleep(TICK.min(interval)).await;
         if !is_controller(&shard) {
@@ -120,17 +147,20 @@ async fn run(shard: Rc<Shard>) {
             service.backup.take();
             continue;
         }
-        let (now, version) = (shard.clock().now(), shard.catalog().version());
-        let is_due = saved.is_none_or(|(at, saved_version)| {
-            now >= at + interval || version != saved_version && now >= at + CATALOG_DELAY
-        });
-        if !is_due || backoff.left(&shard).is_some() {
+        let now = shard.clock().now();
+        let is_due = saved.is_none_or(|(at, _)| now >= at + interval);
+        if !is_due && now < check_at || backoff.left(&shard).is_some() {
+            continue;
+        }
+        let versions = Versions::read(&shard).await;
+        check_at = now + CHANGE_DELAY;
+        if !is_due && saved.is_some_and(|(_, before)| before == versions) {
             continue;
         }
         match save(&shard, &mut backup).await {
             Ok(false) => {}
             Ok(true) => {
-                (saved, backoff) = (Some((now, version)), Backoff::default());
+                (saved, backoff) = (Some((now, versions)), Backoff::default());
                 let saved_at_ms = Some(shard.wall_clock_ms());
                 service.backup.replace(BackupStatus {
                     saved_at_ms,
@@ -151,7 +181,7 @@ async fn save(shard: &Rc<Shard>, backup: &mut Backup) -> Result<bool, TierError>
     // A failed claim is reported, and retried, by its own task.
     if !matches!(
         *shard.service::<TierService>().claim.borrow(),
-        site::ClaimState::Settled
+        site::ClaimState::Claimed
     ) {
         return Ok(false);
     }

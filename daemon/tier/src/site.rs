@@ -24,8 +24,10 @@ pub(crate) enum ClaimState {
     /// It is about to, or does not know its role yet.
     #[default]
     Pending,
-    /// It has, or it is not the controller.
-    Settled,
+    /// It has.
+    Claimed,
+    /// It is not the controller, or the cluster is not upgraded yet.
+    NotResponsible,
     /// Its last attempt failed.
     Failed(TierError),
 }
@@ -66,7 +68,7 @@ pub(crate) async fn verify(shard: &Rc<Shard>) -> Result<Option<Owned>, TierError
         match (state, ownership.confirmed) {
             (ClaimState::Failed(error), _) => Err(error),
             (ClaimState::Pending, _) => Ok(None),
-            (ClaimState::Settled, confirmed) => {
+            (ClaimState::Claimed | ClaimState::NotResponsible, confirmed) => {
                 ownership
                     .verify(&ShardStore::background(shard), &site)
                     .await?;
@@ -107,9 +109,10 @@ pub async fn claim(shard: &Rc<Shard>) -> Result<u32, String> {
     let claimed = shard.call_async(0, |zero| async move {
         let store = ShardStore::foreground(&zero);
         let generation = claim_with(&zero, &store, (random(), true)).await?;
-        zero.service::<TierService>()
-            .claim
-            .replace(ClaimState::Settled);
+        if controller::leader(&zero) == Some(zero.node_id()) {
+            let service = zero.service::<TierService>();
+            service.claim.replace(ClaimState::Claimed);
+        }
         Ok(generation)
     });
     claimed.await.map_err(|error: TierError| error.to_string())
@@ -188,23 +191,24 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         shard.service::<TierService>(),
         ShardStore::background(&shard),
     );
-    let (mut token, mut is_claimed, mut backoff) = (random(), false, Backoff::default());
+    let (mut token, mut backoff) = (random(), Backoff::default());
     let mut emptied = BTreeMap::new();
     while !shard.is_stopping() {
         let is_controller = controller::leader(&shard) == Some(shard.node_id());
+        // `sluice tier claim` may have claimed meanwhile.
+        let mut is_claimed = matches!(*service.claim.borrow(), ClaimState::Claimed);
         let mut result = Ok(());
         if !is_controller || !is_known_to_all(&shard) {
             (token, is_claimed, backoff) = (random(), false, Backoff::default());
-            service.claim.replace(ClaimState::Settled);
+            service.claim.replace(ClaimState::NotResponsible);
         } else if backoff.left(&shard).is_some() {
-            // A forced claim ends the pause.
-            is_claimed |= matches!(*service.claim.borrow(), ClaimState::Settled);
+            // The last attempt has failed.
         } else if !is_claimed {
             result = claim_with(&shard, &store, (token, false)).await.map(drop);
             is_claimed = result.is_ok();
             let state = result
                 .clone()
-                .map_or_else(ClaimState::Failed, |()| ClaimState::Settled);
+                .map_or_else(ClaimState::Failed, |()| ClaimState::Claimed);
             service.claim.replace(state);
             for other in 0..shard.shard_count() {
                 shard.send(other, |other| {

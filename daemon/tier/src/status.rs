@@ -162,7 +162,7 @@ fn of_shard(shard: &Shard) -> TierStatus {
     match service.claim.borrow().clone() {
         ClaimState::Failed(cause @ TierError::Fenced(_)) => fenced = Some(cause),
         ClaimState::Failed(cause) => error = Some(cause),
-        ClaimState::Pending | ClaimState::Settled => {}
+        ClaimState::Pending | ClaimState::Claimed | ClaimState::NotResponsible => {}
     }
     let partitions: Vec<_> = service
         .led
