@@ -1,9 +1,11 @@
 //! Checks that come before a parser, and the budget of a recursive walk.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 
 use serde_json::Value;
 
+use crate::definition::Format;
 use crate::limits::{ELEMENTS_MAX, JSON_NESTING_MAX, RECURSION_MAX, STEPS_MAX};
 
 /// The characters of JSON text, each with whether it is inside a string.
@@ -21,6 +23,34 @@ fn characters(text: &str) -> impl Iterator<Item = (char, bool)> {
 pub(super) fn minified(text: &str) -> String {
     let kept = characters(text).filter(|(one, in_string)| *in_string || !one.is_ascii_whitespace());
     kept.map(|(character, _)| character).collect()
+}
+
+/// JSON text with spaces in place of its comments, which Java's Avro library allows. Errors still
+/// have their lines and columns.
+pub(super) fn without_comments(text: &str) -> String {
+    let (mut kept, mut rest) = (String::with_capacity(text.len()), text);
+    let (mut in_string, mut is_escaped) = (false, false);
+    while let Some(character) = rest.chars().next() {
+        let comment_length = match rest.split_at_checked(2) {
+            Some(("//", _)) if !in_string => rest.find(['\n', '\r']).or(Some(rest.len())),
+            Some(("/*", after)) if !in_string => match after.find("*/") {
+                Some(end) => Some(end + 4),
+                // The parser reports it.
+                None => break,
+            },
+            Some(_) | None => None,
+        };
+        let (taken, after) = rest.split_at(comment_length.unwrap_or(character.len_utf8()));
+        rest = after;
+        if comment_length.is_some() {
+            kept.extend(taken.chars().map(|one| if one == '\n' { one } else { ' ' }));
+        } else {
+            in_string ^= character == '"' && !is_escaped;
+            is_escaped = in_string && character == '\\' && !is_escaped;
+            kept.push(character);
+        }
+    }
+    kept + rest
 }
 
 /// Counts the values in JSON text and checks their nesting. An object counts as four, because its
@@ -60,9 +90,14 @@ pub(super) fn parse_json(text: &str) -> Result<Value, String> {
 /// The documents of a bundle in a JSON format: its dependencies, and last the schema itself.
 pub(super) fn parse_documents(bundle: &crate::Bundle) -> Result<Vec<Value>, String> {
     let dependencies = bundle.dependencies.iter().map(|one| &one.definition);
-    let texts = dependencies
+    let texts: Vec<Cow<'_, str>> = dependencies
         .chain([&bundle.definition])
-        .map(|one| one.text.as_str());
+        .map(|one| match one.format {
+            Format::Avro => Cow::Owned(without_comments(&one.text)),
+            Format::Json | Format::Protobuf => Cow::Borrowed(one.text.as_str()),
+        })
+        .collect();
+    let texts = texts.iter().map(|text| &**text);
     check_elements(texts.clone().map(json_elements).sum::<Result<_, _>>()?)?;
     texts.map(parse_json).collect()
 }

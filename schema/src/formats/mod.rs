@@ -123,7 +123,8 @@ impl Parsed {
         match &self.tree {
             Tree::Protobuf(schema) if schema.was_serialized => self.normal_form.clone(),
             Tree::Protobuf(_) => text.to_owned(),
-            Tree::Avro(_) | Tree::Json(_) => bounds::minified(text),
+            Tree::Avro(_) => bounds::minified(&bounds::without_comments(text)),
+            Tree::Json(_) => bounds::minified(text),
         }
     }
 

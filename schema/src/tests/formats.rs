@@ -55,6 +55,41 @@ fn normal_forms_and_ids_never_change() {
 }
 
 #[test]
+fn avro_may_have_the_names_and_comments_that_java_and_confluent_allow() {
+    let schema = |name: &str, field: &str, symbol: &str| {
+        let unit = json!({"type": "enum", "name": "Unit", "symbols": [symbol]});
+        let fields = json!([{"name": field, "type": unit}, {"name": "b", "type": "Unit"}]);
+        json!({"type": "record", "name": name, "doc": "\"// /*", "fields": fields}).to_string()
+    };
+    let text = schema("db-1.2.Kühler", "größe", "温度");
+    let decoded = parse(Format::Avro, &text).unwrap().decode(&[0, 0]).unwrap();
+    assert_eq!(decoded, r#"{"größe":"温度","b":"温度"}"#);
+    for bad in ["", "1a", "a-b", "a b"] {
+        for text in [
+            schema(bad, "a", "A"),
+            schema("R", bad, "A"),
+            schema("R", "a", bad),
+        ] {
+            assert!(parse(Format::Avro, &text).is_err(), "{text}");
+        }
+    }
+    let commented = format!("/* \"é\n */ {text} // [\"\r\n//");
+    assert_eq!(
+        parse(Format::Avro, &commented)
+            .unwrap()
+            .stored_text(&commented),
+        text
+    );
+    assert!(parse(Format::Avro, format!("{text} /*")).is_err());
+    assert!(
+        parse(Format::Avro, "/*\n*/ x")
+            .err()
+            .unwrap()
+            .contains("line 2 column 4")
+    );
+}
+
+#[test]
 fn a_descriptor_is_the_same_schema_as_its_text() {
     let own_option = r#"syntax = "proto2"; import "google/protobuf/descriptor.proto";
         extend google.protobuf.FieldOptions { optional float scale = 5000; }

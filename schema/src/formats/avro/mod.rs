@@ -3,6 +3,7 @@
 
 mod compatibility;
 mod decode;
+mod names;
 mod normal;
 
 use std::collections::BTreeMap;
@@ -78,6 +79,7 @@ pub(super) struct Avro {
 }
 
 pub(super) fn parse(bundle: &Bundle) -> Result<(Avro, String), String> {
+    names::disable_library_checks();
     let mut writer = normal::Writer::default();
     let (mut fields, mut normal_form) = (Vec::new(), Value::Null);
     for (number, document) in bounds::parse_documents(bundle)?.into_iter().enumerate() {

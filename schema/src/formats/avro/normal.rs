@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::PRIMITIVES;
+use super::{PRIMITIVES, names};
 use crate::limits::{ELEMENTS_MAX, NESTING_MAX, SCHEMA_BYTES_MAX};
 
 /// Attributes of the skeleton, under names that the library does not interpret. It would copy a
@@ -145,6 +145,7 @@ impl Writer {
         let name = members.get("name").and_then(Value::as_str);
         let name = name.ok_or("a record, enum or fixed has no \"name\"")?;
         let name = self.full_name(name, Scope { namespace, ..scope })?;
+        names::check(name.rsplit('.').next().unwrap_or_default())?;
         if is_primitive(&name) || !self.defined.insert(name.clone()) {
             return Err(format!("the type {name} is defined twice"));
         }
@@ -162,7 +163,9 @@ impl Writer {
             .into_iter()
             .flatten()
         {
-            self.count(1, symbol.as_str().ok_or("a symbol is no string")?, scope)?;
+            let symbol = symbol.as_str().ok_or("a symbol is no string")?;
+            self.count(1, symbol, scope)?;
+            names::check(symbol)?;
         }
         for field in members
             .get_mut("fields")
@@ -175,6 +178,7 @@ impl Writer {
                 .ok_or_else(|| format!("a field of {name} is no object"))?;
             let field_name = field.get("name").and_then(Value::as_str);
             let field_name = field_name.ok_or_else(|| format!("a field of {name} has no name"))?;
+            names::check(field_name)?;
             let field_name = self.full_name(
                 field_name,
                 Scope {
