@@ -41,7 +41,7 @@ pub use index::{Context, Index, Outcome};
 pub use record::Record;
 pub use requirement::Requirement;
 pub use route::{Permission, Route};
-pub use upload::{Upload, remote_subject};
+pub use upload::{Upload, is_coincidence, remote_subject};
 
 /// Whether this build has the parsers, which the Cargo feature `schemas` of the broker selects.
 pub const IS_BUILT: bool = cfg!(feature = "parsers");

@@ -4,7 +4,7 @@
 
 use serde::Deserialize;
 
-use crate::definition::{Bundle, Definition, Reference};
+use crate::definition::{Bundle, Definition, LOCAL_ID_MIN, Reference};
 use crate::error::Error;
 use crate::route::percent_encoded;
 
@@ -33,11 +33,23 @@ pub struct Upload {
     step: Step,
 }
 
+fn is_of_topic(subject: &str) -> bool {
+    subject.ends_with("-key") || subject.ends_with("-value")
+}
+
+/// Whether the `part` of a record of `topic` only looks as if it began with this id, which
+/// `subjects` have. Imported ids are small, so every 64-bit number from 2^24 on begins with one.
+#[must_use]
+pub fn is_coincidence(id: i32, subjects: &[String], topic: &str, part: &str) -> bool {
+    let own = format!("{topic}-{part}");
+    let is_of_others = |subject: &String| is_of_topic(subject) && *subject != own;
+    id < LOCAL_ID_MIN && !subjects.is_empty() && subjects.iter().all(is_of_others)
+}
+
 /// The subject at the centre for a schema that a record of the topic `source` names in its `part`,
 /// `key` or `value`. `subjects` are those that have the schema here.
 #[must_use]
 pub fn remote_subject(subjects: &[String], (source, target): (&str, &str), part: &str) -> String {
-    let is_of_topic = |subject: &str| subject.ends_with("-key") || subject.ends_with("-value");
     let mut others = subjects.iter().filter(|subject| !is_of_topic(subject));
     // The strategies that name a subject after the topic and the record, or after the record alone.
     let with_topic = others
@@ -108,6 +120,9 @@ impl Upload {
         if status == 404 && self.step == Step::Lookup {
             self.step = Step::Register;
             return Ok(None);
+        }
+        if status == 404 && self.step == Step::Register {
+            return Err("HTTP 404; schemas.url does not lead to a schema registry".to_owned());
         }
         if status != 200 {
             let message = serde_json::from_slice::<Error>(body).map(|error| error.message);

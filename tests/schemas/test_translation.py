@@ -105,6 +105,29 @@ def test_a_refused_schema_holds_its_partition_and_shows_in_the_verdict(centre, t
         assert len(centre.records("plant.t", 3)) == 3
 
 
+def test_a_binary_key_that_seems_to_begin_with_an_imported_id_stays_as_it_is(centre, tmp_path):
+    centre.registry.adopt("plant.t-value", avro("a"), 41)
+    with gateway_of(centre, tmp_path) as gateway, Connection(gateway.bootstrap) as kafka:
+        gateway.registry.adopt("t-value", avro("a"), 2)
+        gateway.cli("topic", "create", "t")
+        key = (40_000_000).to_bytes(8, "big")
+        assert id_of(key) == 2
+        kafka.produce("t", 0, batch_of(serialised(2, 5), key=key))
+        [copy] = centre.records("plant.t", 1)
+    assert (copy.key, copy.value) == (key, serialised(41, 5))
+    assert centre.registry.ask("GET", "/subjects") == ["plant.t-value"]
+
+
+def test_a_url_that_leads_to_no_registry_is_named_as_the_cause(centre, tmp_path):
+    gateway = gateway_of(centre, tmp_path)
+    gateway.tables = gateway.tables.replace(centre.relays[1].bootstrap, centre.admin_address)
+    with gateway, Connection(gateway.bootstrap) as kafka:
+        gateway.cli("topic", "create", "t")
+        kafka.produce("t", 0, batch_of(serialised(gateway.registry.register("s", avro("a")), 5)))
+        wait_until(lambda: "HTTP 404" in gateway.status_text(), "the verdict")
+        assert "schemas.url does not lead" in gateway.status_text()
+
+
 def user_of(version):
     schema = {"type": "record", "name": "Command", "fields": [{"name": "r", "type": "Reading"}]}
     reference = {"name": "Reading", "subject": "base", "version": version}

@@ -13,8 +13,9 @@ use mirror::{StateRequest, StateResponse};
 use node::limit_events::Limit;
 use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
-use schema::{Bundle, Download, Error, Upload, remote_subject};
+use schema::{Bundle, Download, Error, Upload, is_coincidence, remote_subject};
 use storage::disk::Clock;
+use tracing::warn;
 
 use super::MirrorService;
 use super::connection::Host;
@@ -85,11 +86,16 @@ impl Runner {
             .await
             .map_err(|error| error.message)?;
         let found = found.ok_or("it has been deleted here; register it again")?;
-        let subject = remote_subject(
-            &found.subjects,
-            (&wanted.topic, &wanted.target),
-            part.name(),
-        );
+        let (topic, part_name) = (&wanted.topic, part.name());
+        if is_coincidence(id, &found.subjects, topic, part_name) {
+            warn!(
+                mirror = %self.config().name,
+                "the imported schema id {id} is not in subject {topic}-{part_name}, so records that \
+                 seem to begin with it are forwarded unchanged"
+            );
+            return Ok(id);
+        }
+        let subject = remote_subject(&found.subjects, (topic, &wanted.target), part_name);
         let mut upload = Upload::new(subject, found.bundle);
         loop {
             let (path, body) = upload.request();
