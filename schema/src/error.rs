@@ -34,7 +34,8 @@ impl Error {
     pub(crate) const NO_SUBJECT_MODE: u32 = 40409;
     pub(crate) const METHOD_NOT_ALLOWED: u32 = 405;
     pub(crate) const INCOMPATIBLE: u32 = 409;
-    pub(crate) const INVALID_SCHEMA: u32 = 42201;
+    /// The schema cannot be parsed.
+    pub const INVALID_SCHEMA: u32 = 42201;
     pub(crate) const INVALID_VERSION: u32 = 42202;
     pub(crate) const INVALID_LEVEL: u32 = 42203;
     pub(crate) const INVALID_MODE: u32 = 42204;

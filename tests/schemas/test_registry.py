@@ -1,10 +1,12 @@
 """The registry on a broker: storage, its topic, commands, logins and a cluster."""
 
 import json
+import subprocess
 import threading
 
 import pytest
 
+from faults.loop_disk import LoopDisk, why_not
 from support import Broker, free_port, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection
@@ -55,6 +57,60 @@ def test_another_registry_keeps_the_topic_while_ours_is_off_and_is_then_taken_ov
         assert "offset 2" in broker.log()
 
 
+def test_a_topic_that_requires_a_schema_does_not_take_the_topic_from_another_registry(tmp_path):
+    with Broker(tmp_path) as broker, Connection(broker.bootstrap) as kafka:
+        broker.cli("topic", "create", "_schemas", "-c", "cleanup.policy=compact")
+        broker.cli("topic", "create", "t", "-c", "confluent.value.schema.validation=true")
+        refused = kafka.try_produce("t", 0, batch_of(serialised(7, 1)))
+        kafka.produce("_schemas", 0, batch_of(None, key=b'{"keytype":"NOOP","magic":0}'))
+        assert "set schemas.listen" in refused.error_message
+        wait_until(lambda: "schema registry cannot serve" in broker.status_text(), "the verdict")
+
+
+def test_a_permanent_deletion_outlasts_the_compaction_of_another_registrys_keys(tmp_path):
+    """Redpanda's keys have more members, and Confluent's once had another `magic`."""
+    with Broker(tmp_path) as broker:
+        broker.cli("topic", "create", "_schemas", "-c", "cleanup.policy=compact")
+        value = json.dumps({"subject": "s", "version": 1, "id": 7, **avro("a")}).encode()
+        with Connection(broker.bootstrap) as kafka:
+            for rest in (b'"magic":0}', b'"magic":1,"seq":1,"node":0}'):
+                key = b'{"keytype":"SCHEMA","subject":"s","version":1,' + rest
+                kafka.produce("_schemas", 0, batch_of(value, key=key))
+        broker.stop()
+        registry = listen(broker)
+        broker.start()
+        for query in ("", "?permanent=true"):
+            assert registry.ask("DELETE", f"/subjects/s{query}") == [1]
+        with Connection(broker.bootstrap) as kafka:
+            compacted = {one.key: one.value for one in kafka.read("_schemas")}
+        assert set(compacted.values()) == {None}
+
+
+@pytest.mark.skipif(why_not() is not None, reason=f"{why_not()}")
+def test_on_a_full_disk_changes_fail_and_producers_still_get_their_ids(tmp_path):
+    disk = LoopDisk(tmp_path, 256)
+    broker = Broker(tmp_path, {"data.dir": str(disk.mount / "data")})
+    registry, ballast = listen(broker), disk.mount / "ballast"
+    large = {"schemaType": "JSON", "schema": json.dumps({"title": "x" * 200_000})}
+    try:
+        with broker:
+            known = registry.register("known", avro("a"))
+            subprocess.run(["fallocate", "--length=256M", ballast], check=False)
+            wait_until(lambda: "disk is" in broker.log(), "the broker to notice")
+            assert registry.error("POST", "/subjects/first/versions", large) == 50002
+            assert registry.register("known", avro("a")) == known
+            assert registry.error("POST", "/subjects/first/versions", avro("b")) == 50001
+            ballast.unlink()
+            wait_until(lambda: "first" in registry.ask("GET", "/subjects"), "the late commit")
+            registry.register("second", avro("b"))
+            broker.kill()
+            broker.start()
+            assert registry.ask("GET", "/subjects") == ["first", "known", "second"]
+            assert registry.ask("GET", "/subjects/first/versions/1")["schemaType"] == "JSON"
+    finally:
+        disk.remove()
+
+
 def test_a_topic_that_is_not_compacted_is_refused_with_the_remedy(tmp_path):
     with Broker(tmp_path) as broker:
         broker.cli("topic", "create", "_schemas")
@@ -83,6 +139,9 @@ def test_the_commands_and_the_page_show_records_as_json(broker, tmp_path):
         "field other"
         in broker.cli("schema", "check", "t-value", file, *address, check=False).stderr
     )
+    misnamed = file.rename(tmp_path / "reading.json")
+    refused = broker.cli("schema", "register", "t-value", misnamed, *address, check=False)
+    assert "reading.json (--type json): Invalid schema" in refused.stderr
     broker.cli("topic", "create", "t")
     with Connection(broker.bootstrap) as kafka:
         kafka.produce("t", 0, batch_of(serialised(schema_id, 21), b"plain", serialised(9, 1)))
@@ -158,6 +217,7 @@ def test_every_node_serves_it_over_a_failover_and_a_deposed_leader_serves_nothin
         old = cluster.leader("_schemas")
         assert registries[old].ask("GET", "/subjects/s/versions") == list(range(1, 10))
         old.pause()
+        assert registries[cluster.others(old)[0]].ask("GET", "/subjects") == ["s"]
         new = cluster.leader("_schemas", among=cluster.others(old))
         register(new, "late")
         old.resume()

@@ -139,7 +139,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
         .map_err(|error| Error::new(Error::FORWARDING_FAILED, error.to_string()))
 }
 
-async fn handle(shard: &Rc<Shard>, store: &Store, payload: &[u8]) -> Result<Bytes, Error> {
+async fn handle(shard: &Rc<Shard>, store: &Rc<Store>, payload: &[u8]) -> Result<Bytes, Error> {
     match decode(payload)? {
         Request::Api(rights, route, body) if route.parses() || route.writes() => {
             let plan = move |index: &Index, context: schema::Context<'_>| {
@@ -227,7 +227,12 @@ pub async fn request(
     let result = if route.writes() {
         ask_to_change(shard, &request).await
     } else {
-        match ask::<false, _>(shard, &request).await.transpose() {
+        let mut asked = ask::<false, _>(shard, &request).await;
+        // The leader has failed with the request; the second attempt waits for the next one.
+        if matches!(&asked, Err(error) if error.error_code == Error::FORWARDING_FAILED) {
+            asked = ask::<false, _>(shard, &request).await;
+        }
+        match asked.transpose() {
             Some(result) => result,
             None => ask_empty_index(shard, route.clone(), body.to_vec()).await,
         }

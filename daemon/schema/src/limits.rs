@@ -11,6 +11,9 @@ pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time for the leader's response to a request, which may wait for the parsing of others.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Time that a request waits for its commit. On a full disk the commit waits until there is space.
+pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Time for the leader's response to a lookup. It is short because produced batches wait for it.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -22,6 +25,9 @@ pub(crate) const SCHEMA_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// Memory of an entry of the cache, apart from its contents.
 pub(crate) const CACHE_ENTRY_BYTES: usize = 1024;
+
+/// Memory for a key that another registry has spelt differently, apart from its text.
+pub(crate) const OTHER_KEY_BYTES: usize = 384;
 
 /// Bytes at which a batch of the topic is closed. Only a permanent deletion needs several.
 pub(crate) const BATCH_BYTES: usize = 128 << 10;

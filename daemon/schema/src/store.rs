@@ -4,7 +4,8 @@
 //!                   2. appends need only a majority: their outcome is unknown only when the
 //!                   leadership is over, and the index with it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use schema::{Context, Error, Index, Outcome, Record};
 use security::access::Access;
 use security::acl::Operation;
 
-use crate::limits::{BATCH_BYTES, SKIPPED, index_bytes_max};
+use crate::limits::{BATCH_BYTES, COMMIT_TIMEOUT, OTHER_KEY_BYTES, SKIPPED, index_bytes_max};
 use crate::worker;
 
 /// The body of a response, and whether the request has changed the registry.
@@ -29,9 +30,15 @@ pub(crate) struct Store {
     shard: Rc<Shard>,
     partition: Rc<Partition>,
     log: Rc<StateLog>,
-    /// Shared with the helper thread only while `lock` is held, so a change never copies it.
+    /// Shared with the helper thread only while `lock` is held, so only a commit that has timed
+    /// out may copy it.
     index: RefCell<Arc<Index>>,
     lock: Rc<MemoryBudget>,
+    /// Stays set after [`COMMIT_TIMEOUT`], when `lock` is released for requests that store nothing.
+    is_committing: Cell<bool>,
+    /// For a key, the other spellings under which another registry has stored it. Compaction
+    /// compares bytes, so each needs its own tombstone.
+    other_keys: RefCell<BTreeMap<String, BTreeSet<Vec<u8>>>>,
 }
 
 /// A [`Context`] that can be sent to the helper thread.
@@ -90,6 +97,8 @@ impl Store {
             log: state::open(shard, partition, leadership, Acks::Majority),
             index: RefCell::default(),
             lock: MemoryBudget::new("schema_registry", 1),
+            is_committing: Cell::new(false),
+            other_keys: RefCell::default(),
         });
         drop(monoio::spawn(Rc::clone(&store).load()));
         store
@@ -98,12 +107,19 @@ impl Store {
     async fn load(self: Rc<Self>) {
         // Another registry, or a node with more memory, may have stored more than this one would.
         let bytes_max = index_bytes_max(&self.shard).saturating_mul(3);
+        let key_bytes = Cell::new(0);
         let loaded = self.log.load(OnCorruption::Fail, |stored| {
-            match Record::decode(stored.key.unwrap_or_default(), stored.value) {
-                Ok(record) => self.apply(record),
+            let key = stored.key.unwrap_or_default();
+            match Record::decode(key, stored.value) {
+                Ok(record) => {
+                    if let (Some(record), Some(_)) = (&record, stored.value) {
+                        key_bytes.set(key_bytes.get() + self.add_other_key(record.key(), key));
+                    }
+                    self.apply(record);
+                }
                 Err(reason) => SKIPPED.reached(format_args!("offset {}: {reason}", stored.offset)),
             }
-            if self.index.borrow().bytes() > bytes_max {
+            if self.index.borrow().bytes() + key_bytes.get() > bytes_max {
                 return Err(format!(
                     "its schemas take more than {bytes_max} bytes; raise `memory`"
                 ));
@@ -112,7 +128,16 @@ impl Store {
         });
         if loaded.await.is_err() {
             self.index.take();
+            self.other_keys.take();
         }
+    }
+
+    /// Remembers `stored` if it is another spelling of `key`, and returns about the memory for it.
+    fn add_other_key(&self, key: String, stored: &[u8]) -> usize {
+        let mut others = self.other_keys.borrow_mut();
+        let is_new =
+            key.as_bytes() != stored && others.entry(key).or_default().insert(stored.to_vec());
+        usize::from(is_new) * (OTHER_KEY_BYTES + 2 * stored.len())
     }
 
     fn apply(&self, records: impl IntoIterator<Item = Record>) {
@@ -135,12 +160,13 @@ impl Store {
 
     /// Plans on the helper thread, and commits the records.
     pub(crate) async fn change(
-        &self,
+        self: &Rc<Self>,
         access: Access,
         plan: impl FnOnce(&Index, Context<'_>) -> Result<Outcome, Error> + Send + 'static,
     ) -> Result<Served, Error> {
         let _lock = self.lock.reserve(1).await;
         self.read(|_| ()).await?;
+        let is_stalled = self.is_committing.get();
         let (index, settings) = (
             Arc::clone(&self.index.borrow()),
             Settings::new(&self.shard, access),
@@ -149,27 +175,52 @@ impl Store {
             settings.apply(|context| plan(&index, context))
         });
         let Outcome { records, body } = planned.await??;
-        let has_changed = !records.is_empty();
-        let mut records = records.into_iter().peekable();
-        while records.peek().is_some() {
-            self.commit(&mut records).await?;
+        if records.is_empty() {
+            return Ok((body, false));
         }
-        Ok((body, has_changed))
+        if is_stalled {
+            let message = "An earlier change is not stored yet; the disk may be full.";
+            return Err(Error::new(Error::STORE_FAILED, message));
+        }
+        self.is_committing.set(true);
+        let committing = monoio::spawn(Rc::clone(self).commit_all(records));
+        let Ok(committed) = monoio::time::timeout(COMMIT_TIMEOUT, committing).await else {
+            let message = "The change is not stored yet, but may still be; the disk may be full.";
+            return Err(Error::new(Error::TIMEOUT, message));
+        };
+        committed.map(|()| (body, true))
+    }
+
+    async fn commit_all(self: Rc<Self>, records: Vec<Record>) -> Result<(), Error> {
+        let (mut records, mut result) = (records.into_iter().peekable(), Ok(()));
+        while result.is_ok() && records.peek().is_some() {
+            result = self.commit(&mut records).await;
+        }
+        self.is_committing.set(false);
+        result
     }
 
     /// Commits the next batch of these records.
     async fn commit(&self, records: &mut impl Iterator<Item = Record>) -> Result<(), Error> {
-        let (mut batch, mut encoded, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut batch, mut encoded, mut bytes) =
+            (Vec::new(), Vec::<(Vec<u8>, Option<String>)>::new(), 0);
         while bytes < BATCH_BYTES
             && let Some(record) = records.next()
         {
             let (key, value) = (record.key(), record.value());
             bytes += key.len() + value.as_ref().map_or(0, String::len);
-            encoded.push((key, value));
+            if value.is_none() {
+                let others = self.other_keys.borrow().get(&key).cloned();
+                for other in others.into_iter().flatten() {
+                    bytes += other.len();
+                    encoded.push((other, None));
+                }
+            }
+            encoded.push((key.into_bytes(), value));
             batch.push(record);
         }
         let stored = encoded.iter().map(|(key, value)| {
-            StateRecord::new(key.as_bytes(), value.as_ref().map(String::as_bytes))
+            StateRecord::new(key.as_slice(), value.as_ref().map(String::as_bytes))
         });
         let (fulfil, committed) = promise();
         self.log.append(stored, |result| fulfil.fulfil(result));

@@ -45,6 +45,11 @@ impl Queues {
     }
 
     pub(crate) fn push(&self, shard: &Rc<Shard>, incoming: Incoming) {
+        // Asking for a schema would take `_schemas` from a registry that the site runs itself.
+        if !shard.config().serves_schemas() {
+            let reason = "the registry is off; set schemas.listen, or delete the topic's config";
+            return refuse_for_now(incoming, reason);
+        }
         let memory = shard
             .budgets()
             .waiting_appends

@@ -215,11 +215,24 @@ impl FileArguments {
         .to_json())
     }
 
+    /// Sends the schema. If it is invalid, the error names the file and the type it was read as.
+    fn post(&self, path: &str, body: &Value) -> Result<Value, CommandError> {
+        let result = self.options.registry.try_ask("POST", path, Some(body))?;
+        result.map_err(|mut error| {
+            if error.error_code == schema::Error::INVALID_SCHEMA {
+                let kind = body.get("schemaType").and_then(Value::as_str);
+                let (file, kind) = (self.file.display(), kind.unwrap_or("AVRO").to_lowercase());
+                error.message = format!("{file} (--type {kind}): {}", error.message);
+            }
+            error.into()
+        })
+    }
+
     fn register(&self) -> Result<(), CommandError> {
-        let (registry, body) = (&self.options.registry, self.body()?);
+        let body = self.body()?;
         let path = format!("/subjects/{}", percent_encoded(&self.subject));
-        registry.ask("POST", &format!("{path}/versions"), Some(&body))?;
-        let found = registry.ask("POST", &path, Some(&body))?;
+        self.post(&format!("{path}/versions"), &body)?;
+        let found = self.post(&path, &body)?;
         let field = |report: Report, name| report.field(name, found.get(name).cloned());
         let report = ["subject", "version", "id"]
             .into_iter()
@@ -232,10 +245,7 @@ impl FileArguments {
             "/compatibility/subjects/{}/versions?verbose=true",
             percent_encoded(&self.subject)
         );
-        let result = self
-            .options
-            .registry
-            .ask("POST", &path, Some(&self.body()?))?;
+        let result = self.post(&path, &self.body()?)?;
         let is_compatible = result.get("is_compatible").is_some_and(|one| one == true);
         match self.options.output {
             Format::Json => show(format_args!("{result}\n")),

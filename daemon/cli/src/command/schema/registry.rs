@@ -102,15 +102,28 @@ impl RegistryOptions {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, CommandError> {
+        Ok(self.try_ask(method, path, body)??)
+    }
+
+    /// The JSON of a successful response, or the registry's error.
+    pub(super) fn try_ask(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Result<Value, schema::Error>, CommandError> {
         let body = body.map(Value::to_string).unwrap_or_default();
-        let response = self.send(method, path, body.as_bytes())??;
+        let response = match self.send(method, path, body.as_bytes())? {
+            Ok(response) => response,
+            Err(error) => return Ok(Err(error)),
+        };
         let invalid = |error| {
             ClientError::Other(format!(
                 "{}: invalid response: {error}",
                 self.registry.remote
             ))
         };
-        Ok(serde_json::from_slice(&response).map_err(invalid)?)
+        Ok(Ok(serde_json::from_slice(&response).map_err(invalid)?))
     }
 
     /// The schema of an id with its references, or why the registry has none.
