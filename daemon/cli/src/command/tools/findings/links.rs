@@ -79,9 +79,10 @@ fn link(name: &str, status: &Value) -> Check {
             .advise("check the uplink and the centre; `sluice doctor` tests both"),
         (None, Some(fault)) => warning(&format!("cannot deliver {fault}"))
             .advise("fix the cause; `sluice mirror status` shows every partition"),
+        // Not `abort`: that drops one partition's records of a transaction that may still commit.
         (None, None) if is_held_back => warning("is held back by a transaction").advise(
-            "end it in its producer, or wait for its timeout; `kafka-transactions.sh` lists and \
-             aborts transactions",
+            "end it in its producer, or wait for its timeout; `kafka-transactions.sh list` \
+             shows its transactional id, and `forceTerminateTransaction` aborts all of it",
         ),
         (None, None) => Check::ok(name, format!("{state}, {figures}")),
     }
@@ -176,6 +177,8 @@ mod tests {
         assert_eq!(check(121).verdict, Verdict::Warning);
         let expected = "5 records behind a transaction of producer 7 in t-2";
         assert!(check(121).detail.contains(expected));
+        let advice = check(121).advice.unwrap_or_default();
+        assert!(advice.contains("forceTerminateTransaction"), "{advice}");
     }
 
     #[test]
