@@ -107,6 +107,11 @@ def test_mirror_subscriber_and_transform_get_only_committed_records(gateway, cen
     wait_until(lambda: listed(gateway)["copy"]["lag_records"] == 0, "the transform to catch up")
     held = f"2 records behind a transaction of producer {story.producer.producer_id} in raw-0"
     wait_until(lambda: held in gateway.nodes[0].status_text(), "the status to name the transaction")
+    shown = json.loads(gateway.cli("mirror", "status", "--output", "json").stdout)
+    [row] = shown["open_transactions"]
+    assert (row["mirror"], row["topic"], row["partition"]) == ("hq", "raw", 0)
+    assert row["first_offset"] == story.producer.end_offset("raw")
+    assert row["producer_id"] == story.producer.producer_id
     assert read_until(centre, "raw", "3") == read_until(gateway, "out", "3") == STABLE
 
     story.commit()

@@ -94,6 +94,25 @@ const PARTITION_FIELDS: &[&str] = &[
     "fault",
 ];
 
+/// The oldest open transaction of each shard. The lag does not count the records that it delays.
+const TRANSACTION_HEADINGS: &[&str] = &[
+    "MIRROR",
+    "TOPIC",
+    "PARTITION",
+    "FIRST-OFFSET",
+    "PRODUCER-ID",
+    "AGE-SECONDS",
+];
+
+/// Their fields in the response, after the name of the mirror.
+const TRANSACTION_FIELDS: &[&str] = &[
+    "topic",
+    "partition",
+    "first_offset",
+    "producer_id",
+    "age_seconds",
+];
+
 /// The commands of `sluice mirror`.
 #[derive(Debug, Subcommand)]
 pub enum MirrorCommand {
@@ -204,8 +223,10 @@ impl TableArguments {
         });
         let mut downlinks = Table::new(DOWNLINK_HEADINGS);
         let mut downlink_partitions = Table::new(DOWNLINK_PARTITION_HEADINGS);
+        let mut transactions = Table::new(TRANSACTION_HEADINGS);
         let all = status.get("mirrors").and_then(Value::as_array);
         for mirror in all.into_iter().flatten() {
+            add_transactions(mirror, &mut transactions);
             add_downlink(mirror, &mut downlinks, &mut downlink_partitions);
             mirrors.push(cells(mirror, MIRROR_FIELDS));
             let lanes = mirror.get("lanes").and_then(Value::as_array);
@@ -223,6 +244,9 @@ impl TableArguments {
         report = report
             .table("MIRRORS", mirrors.fitted(1))
             .table("PARTITIONS", partitions.fitted(3));
+        if !transactions.is_empty() {
+            report = report.table("OPEN-TRANSACTIONS", transactions.fitted(3));
+        }
         let replays = mirror_replay::table(&status);
         if !replays.is_empty() {
             report = report.table("REPLAYS", replays.fitted(3));
@@ -233,6 +257,15 @@ impl TableArguments {
                 .table("DOWNLINK-PARTITIONS", downlink_partitions.fitted(3));
         }
         Ok(Output::new(self.output).report(&report)?)
+    }
+}
+
+fn add_transactions(mirror: &Value, table: &mut Table) {
+    let open = mirror.get("open_transactions").and_then(Value::as_array);
+    for transaction in open.into_iter().flatten() {
+        let mut row = cells(mirror, &["name"]);
+        row.append(&mut cells(transaction, TRANSACTION_FIELDS));
+        table.push(row);
     }
 }
 
