@@ -1,16 +1,18 @@
 """The coordinator beside the rest of the broker: upgrades, outages, limits and quotas."""
 
+import contextlib
 import time
 
 import pytest
 
 from support import wait_until
-from support.kafka import Record, batch
+from support.kafka import Connection, Record, batch
 from support.transactions import Transactor, values
 from wire import ATTRIBUTES, TRANSACTIONAL, changed
 
 COORDINATOR_NOT_AVAILABLE, NOT_ENOUGH_REPLICAS, TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 15, 19, 53
 NEW_APIS = {24, 25, 26, 27, 28}
+LAST_EPOCH = 32766
 LIMITS = "sluice_limit_reached_total"
 
 both_versions = pytest.mark.parametrize("version", [1, 2])
@@ -189,3 +191,44 @@ def test_a_quota_counts_aborted_bytes_and_does_not_delay_the_end(make_site):
         response = wire.ask("Produce", 12, **produce_fields(producer, "t", 0, bytes(600_000)))
         assert code_of(response) == 0 and response.throttle_time_ms > 300_000
         assert wire.ask("EndTxn", 5, committed=False, **producer.identity()).error_code == 0
+
+
+def raise_epoch(producer, address, epoch):
+    """InitProducerId on many connections at once, so that the requests share their flushes."""
+    fields = {"transactional_id": producer.name, "transaction_timeout_ms": 60_000}
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(Connection(address)) for _ in range(50)]
+        while producer.init() == 0 and producer.epoch < epoch:
+            used = connections[: epoch - producer.epoch - 1]
+            for connection in used:
+                connection.send("InitProducerId", 4, **fields)
+            for connection in used:
+                assert connection.receive_frame()
+    assert producer.epoch == epoch
+
+
+def test_a_producer_gets_a_new_id_after_its_last_epoch(make_site):
+    """At ten commits a second, a version 2 producer gets there within an hour."""
+    site = make_site("single")
+    site.start()
+    site.create_topic("t")
+    with Transactor(site.bootstrap, "busy") as producer:
+        raise_epoch(producer, site.bootstrap, LAST_EPOCH)
+        last = producer.producer_id, producer.epoch
+        producer.write("t", ["old id"])
+        assert producer.send_offset("g", "t", 1) == 0
+        producer.commit()
+        first = producer.producer_id, producer.epoch
+        assert first[0] != last[0]
+
+        # The response was lost in a crash, and the producer repeats its commit.
+        site.nodes[0].kill()
+        site.start()
+        producer.producer_id, producer.epoch = last
+        producer.commit()
+        assert (producer.producer_id, producer.epoch) == first
+        assert producer.stable_offset("g", "t") == 1
+
+        producer.write("t", ["new id"])
+        producer.commit()
+        assert committed(producer, site, "t") == ["old id", "new id"]
