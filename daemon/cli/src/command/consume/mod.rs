@@ -39,7 +39,8 @@ const HELP: &str = "\
 Offsets (-o START[:STOP]):
   start, end       the oldest record (also earliest); only new records (also latest)
   N                the record with offset N
-  +N, -N           N records after the oldest; the last N records of each partition
+  +N, -N           N records after the oldest; the last N records of each partition.
+                   N counts offsets: each commit or abort of a transaction takes one
   @TIME            the first record at or after a time: seconds, ms, µs or ns since 1970,
                    2026-11-23 (UTC), 2026-11-23T10:00:00Z, or before now: @-1h30m
   :end :N :@TIME   stop before the current end, an offset, a time
