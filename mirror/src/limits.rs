@@ -237,12 +237,17 @@ pub const BRIDGE_REFUSALS: (u32, u32) = (3, 3);
 /// takes this many of them to count as one refusal.
 pub const BRIDGE_SLOW_LOSS: (Duration, u32) = (Duration::from_secs(5), 4);
 
-/// Time for which messages become dead letters untried, after two of their topic that were no
-/// larger were refused. It keeps a forbidden topic from delaying the others.
+/// Time for which messages become dead letters untried, after two of their topic were refused. It
+/// keeps a forbidden topic from delaying the others.
 pub const BRIDGE_REFUSED_TOPIC_TIME: Duration = Duration::from_secs(60);
 
-/// Topics whose refusals a bridge remembers. At the bound: the oldest is forgotten.
-pub const BRIDGE_REFUSED_TOPICS_MAX: usize = 256;
+/// With many refused topics, that time is this much for each of them. Trying one again takes up to
+/// two connections, which must remain a small part of the time.
+pub const BRIDGE_RETRIAL_SPACING: Duration = Duration::from_secs(10);
+
+/// Topics whose refusals a bridge remembers, about 80 bytes each. At the bound: the oldest is
+/// forgotten.
+pub const BRIDGE_REFUSED_TOPICS_MAX: usize = 4096;
 
 /// How far a bridge may catch up with its rate after a timer was late.
 pub const BRIDGE_RATE_SLACK: Duration = Duration::from_millis(10);

@@ -122,6 +122,17 @@ def test_a_packet_that_mosquitto_never_takes_becomes_a_dead_letter(tmp_path, mak
         wait_until(lambda: "could not forward 2 messages" in gateway.status_text(), "the warning")
 
 
+def test_a_forbidden_subtree_does_not_block_the_other_topics(tmp_path):
+    with LimitedBroker() as cloud, Broker(tmp_path, tables=bridge_table(cloud.port)) as gateway:
+        cloud.is_allowed = lambda topic: topic == "plant/a"
+        for turn in range(50):
+            forbidden = [(f"plant/secret/{number}", bytes(50 - turn)) for number in range(12)]
+            publish(gateway.mqtt_port, [*numbered(turn, turn + 1), *forbidden])
+        wait_for_counts(gateway, messages=50, dead_letters=600, lag_records=0)
+        assert cloud.first_copies() == payloads(numbered(0, 50))
+        assert cloud.connections <= 12 * 7
+
+
 def test_a_missing_right_to_publish_makes_no_dead_letters(tmp_path):
     with LimitedBroker() as cloud, Broker(tmp_path, tables=bridge_table(cloud.port)) as gateway:
         cloud.is_allowed = lambda _topic: False

@@ -246,6 +246,43 @@ fn a_forbidden_topic_does_not_delay_the_others_for_long() {
 }
 
 #[test]
+fn many_forbidden_topics_do_not_keep_the_others_from_catching_up() {
+    let mut world = World::new(1, ForwardOptions::default());
+    world.accepts = |message| &*message.topic == "a";
+    let second = |world: &mut World, bytes| {
+        world.append(0, "a", 10);
+        for number in 0..50 {
+            world.append(1, &format!("secret/{number}"), bytes);
+        }
+        world.run(1);
+    };
+    for turn in 0..700 {
+        second(&mut world, 100 - turn % 90);
+        assert!(turn < 200 || world.arrived(0).len() + 40 > turn, "{turn}");
+    }
+    // A corrected policy is noticed within a minute, for all topics.
+    world.accepts = |_| true;
+    (0..62).for_each(|_| second(&mut world, 10));
+    let letters = world.letters.len();
+    (0..5).for_each(|_| second(&mut world, 10));
+    assert_eq!(world.letters.len(), letters);
+    assert_eq!(world.arrived(0), Vec::from_iter(0..767));
+}
+
+#[test]
+fn a_refusal_for_size_or_the_retain_flag_spares_the_other_messages_of_the_topic() {
+    let mut world = World::new(1, ForwardOptions::default());
+    world.accepts = |message| message.payload.len() < 1000 && !message.is_retained;
+    for number in 0..90 {
+        world.append(0, "a", [500, 1000, 10][number % 3]);
+        world.logs[0][number].is_retained = number % 3 == 2;
+    }
+    world.run(15);
+    assert_eq!(world.arrived(0), Vec::from_iter((0..90).step_by(3)));
+    assert_eq!(world.letters.len(), 60);
+}
+
+#[test]
 fn a_broker_that_takes_nothing_makes_no_dead_letters() {
     for (accepted_before, seconds) in [(0, 100), (0, 101), (5, 100), (5, 101)] {
         let mut world = World::new(1, ForwardOptions::default());

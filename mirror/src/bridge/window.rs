@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::refusal::Next;
-use super::{ForwardOptions, Forwarder, Message, State};
+use super::{ForwardOptions, Forwarder, Message};
 use crate::limits::{ANSWER_TIMEOUT, BRIDGE_RATE_SLACK, SILENCE_TIMEOUT};
 use crate::pace::{Pace, Passage};
 use crate::rate::Rate;
@@ -67,6 +67,14 @@ impl Window {
         self.sent.len()
     }
 
+    /// Lets the next message be alone in flight, if nothing is in flight now.
+    pub(super) fn make_alone(&mut self) -> bool {
+        if self.sent.is_empty() {
+            self.size = 1;
+        }
+        self.sent.is_empty()
+    }
+
     fn clear_at(&self) -> Duration {
         self.messages.clear_at.max(self.bytes.clear_at)
     }
@@ -112,13 +120,8 @@ impl Forwarder {
     pub fn poll_publish(&mut self, now: &Now) -> Option<Publish> {
         while self.window.sent.len() < self.window.size {
             let number = self.window.next_number.max(self.first_number);
-            let entry = self.entry(number)?;
-            let next = match entry.state {
-                State::Open => self.judge(now, number, &entry.message),
-                State::Refused | State::Done => Next::Skip,
-            };
-            let (sent_number, message) = match next {
-                Next::Send => (Some(number), entry.message.clone()),
+            let (sent_number, message) = match self.judge(now, number)? {
+                Next::Send(message) => (Some(number), message),
                 Next::Control(control) => (None, control),
                 Next::Refuse(reason) => {
                     self.refuse(number, reason);
