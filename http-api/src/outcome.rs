@@ -49,6 +49,7 @@ impl Outcome {
 
 fn status_of(code: ErrorCode) -> u16 {
     let statuses = [
+        (ErrorCode::InvalidTopicException, 403),
         (ErrorCode::UnknownTopicOrPartition, 404),
         (ErrorCode::MessageTooLarge, 413),
         (ErrorCode::RecordListTooLarge, 413),

@@ -40,6 +40,7 @@ def test_a_bad_request_gets_its_cause_and_stores_nothing(broker, client):
         (POST + b"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n", 400, "incomplete"),
         (POST + b"Transfer-Encoding: chunked\r\n\r\nzz\r\n", 400, "chunk size"),
         (POST + b"Content-Length: 99999999999\r\n\r\n", 413, "1048576 bytes"),
+        (POST + b"\r\n21.5", 411, "Content-Length"),
         (POST + b"Content-Encoding: br\r\n\r\n", 415, "gzip"),
         (POST + b"Origin: https://other.example\r\n\r\n", 403, "other web sites"),
         (POST.replace(b"localhost", b"a.example") + b"User-Agent: Mozilla/5\r\n\r\n", 403, "DNS"),
@@ -119,6 +120,11 @@ def test_connections_above_the_limit_are_refused_and_reported(broker):
     wait_until(lambda: "too many HTTP connections" in broker.status_text(), "the warning")
 
 
+def test_a_write_to_the_registrys_topic_is_not_to_be_retried(hurried):
+    reply = Http(listen(hurried)).post("/topics/_schemas", "x")
+    assert reply.status == 403 and "schema registry" in reply.json["message"]
+
+
 def test_a_full_disk_gives_503_until_there_is_space(tmp_path):
     if reason := loop_disk.why_not():
         pytest.skip(reason)
@@ -129,8 +135,11 @@ def test_a_full_disk_gives_503_until_there_is_space(tmp_path):
         with ballast.open("wb") as file:
             os.posix_fallocate(file.fileno(), 0, 50 * MIB)
 
+        # Packing would shrink a compressible value, and the disk would never fill.
+        value = os.urandom(900_000)
+
         def post(counter):
-            return client.post("/topics/t", b"x" * 900_000, {"Idempotency-Key": f"d:{counter}"})
+            return client.post("/topics/t", value, {"Idempotency-Key": f"d:{counter}"})
 
         with broker:
             counter = next(one for one in range(200) if post(one).status != 200)

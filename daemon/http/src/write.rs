@@ -12,7 +12,7 @@ use http_api::outcome::{self, Outcome, Outcomes};
 use http_api::route::{Format, Write};
 use http_api::{Refusal, body};
 use hyper::Response;
-use hyper::header::HeaderValue;
+use hyper::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
@@ -59,6 +59,7 @@ pub(crate) async fn handle(
     topics::authorize(shard, session, Operation::Write, &write.topic)?;
     let known = topics::find_for_write(shard, session, &write.topic).await?;
     let (body, mut memory) = upload.read(connection, &head.headers).await?;
+    require_length(head)?;
     session.charge(shard, Direction::Produce, body.len());
     // Rights may have been withdrawn while the body arrived.
     topics::authorize(shard, session, Operation::Write, &write.topic)?;
@@ -96,6 +97,16 @@ pub(crate) async fn handle(
     let (outcomes, memory) = store(shard, Arc::clone(&topic), batches, mark, memory).await?;
     let response = respond(connection, (head, write), &parsed, &outcomes);
     Ok(response.map(|bytes| Content::reserved(bytes, memory)))
+}
+
+/// Without a length HTTP takes the body to be empty, so what the client sent would be lost.
+fn require_length(head: &Parts) -> Result<(), Refusal> {
+    let message = "a write needs Content-Length or Transfer-Encoding: chunked";
+    match head.headers.contains_key(CONTENT_LENGTH) || head.headers.contains_key(TRANSFER_ENCODING)
+    {
+        true => Ok(()),
+        false => Err(Refusal::new(411, message)),
+    }
 }
 
 fn user(session: &Session) -> &str {
