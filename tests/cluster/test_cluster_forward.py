@@ -6,6 +6,7 @@ import pytest
 
 from support import wait_until
 from support.forwarding import LimitedBroker, bridge_table, numbered, publish, wait_for_counts
+from support.kafka import EARLIEST, Connection
 
 
 @pytest.fixture
@@ -65,7 +66,13 @@ def test_leaders_on_other_nodes_keep_what_the_home_has_not_forwarded(make_cluste
     time.sleep(5)
     cloud.is_up = True
     assert_all_in_order(cloud, messages)
-    wait_until(lambda: sum(len(site.read("mqtt", one)) for one in range(3)) < 100, "retention")
+
+    # By offsets, because retention would delete records under a read.
+    def log_start(partition):
+        with Connection(site.leader("mqtt", partition).bootstrap) as kafka:
+            return kafka.offset("mqtt", partition, EARLIEST)
+
+    wait_until(lambda: sum(map(log_start, range(3))) > 300, "retention")
 
 
 def test_the_home_moves_to_the_only_node_that_reaches_the_broker(make_cluster, cloud):
