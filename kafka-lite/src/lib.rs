@@ -22,6 +22,7 @@ pub mod primitive;
 pub mod producer;
 pub mod record_batch;
 pub mod sasl;
+pub mod shared_rate;
 pub mod topic_config;
 pub mod transaction;
 pub mod wall_clock;

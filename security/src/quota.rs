@@ -5,9 +5,11 @@
 //! Source            KIP-13, KIP-55 (precedence), KIP-219 (respond first, then pause).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::shared_rate::SharedRate;
 
 use crate::limits::{NAME_BYTES_MAX, QUOTA_BURST, QUOTA_CLIENTS_MAX};
 
@@ -51,13 +53,24 @@ pub struct Quota {
     account: String,
 }
 
-/// For each account, the time at which all that it has sent is paid for.
+/// The accounts of a node. A connection needs it only to open its [`Account`].
 #[derive(Debug, Default)]
 pub struct Usage {
-    paid_until: BTreeMap<String, Duration>,
-    /// The same for all accounts that did not fit.
-    overflow: Duration,
+    accounts: BTreeMap<String, Arc<SharedRate>>,
+    /// Accounts that were in debt at the last sweep, or were opened since.
+    active_count: usize,
+    /// Shared by all accounts that did not fit.
+    overflow: Arc<SharedRate>,
     next_sweep: Duration,
+}
+
+/// What the connections with the same quota have used of it, on any shard.
+#[derive(Debug)]
+pub struct Account {
+    rate: Arc<SharedRate>,
+    bytes_per_second: u64,
+    /// For the overflow account: when to ask for an own one again.
+    expires_at: Option<Duration>,
 }
 
 impl Direction {
@@ -182,28 +195,46 @@ impl Quota {
 }
 
 impl Usage {
-    /// Counts bytes against a quota and returns how long the client has to pause.
-    pub fn handle_bytes(&mut self, now: Duration, quota: &Quota, bytes: u64) -> Duration {
-        if !self.paid_until.contains_key(&quota.account) {
-            if now >= self.next_sweep {
-                self.next_sweep = now + QUOTA_BURST;
-                self.paid_until.retain(|_, until| *until > now);
-            }
-            if self.paid_until.len() < QUOTA_CLIENTS_MAX {
-                self.paid_until.insert(quota.account.clone(), now);
+    /// The account of a quota. It is kept while it is held or in debt.
+    pub fn open(&mut self, now: Duration, quota: &Quota) -> Account {
+        if !self.accounts.contains_key(&quota.account) {
+            self.sweep(now);
+            if self.active_count < QUOTA_CLIENTS_MAX {
+                self.active_count += 1;
+                self.accounts.insert(quota.account.clone(), Arc::default());
             }
         }
-        let until = self
-            .paid_until
-            .get_mut(&quota.account)
-            .unwrap_or(&mut self.overflow);
-        let cost_ns = bytes
-            .saturating_mul(1_000_000_000)
-            .div_ceil(quota.bytes_per_second.max(1));
-        *until = now
-            .max(*until)
-            .saturating_add(Duration::from_nanos(cost_ns));
-        until.saturating_sub(now + QUOTA_BURST)
+        let own = self.accounts.get(&quota.account);
+        Account {
+            rate: Arc::clone(own.unwrap_or(&self.overflow)),
+            bytes_per_second: quota.bytes_per_second,
+            expires_at: own.is_none().then(|| now + QUOTA_BURST),
+        }
+    }
+
+    fn sweep(&mut self, now: Duration) {
+        if now < self.next_sweep {
+            return;
+        }
+        self.next_sweep = now + QUOTA_BURST;
+        let is_in_debt = |rate: &SharedRate| rate.paid_until() > now;
+        (self.accounts).retain(|_, rate| Arc::strong_count(rate) > 1 || is_in_debt(rate));
+        let accounts = self.accounts.values();
+        self.active_count = accounts.filter(|rate| is_in_debt(rate)).count();
+    }
+}
+
+impl Account {
+    /// Counts bytes and returns how long the client has to pause.
+    pub fn handle_bytes(&self, now: Duration, bytes: u64) -> Duration {
+        let paid_until = self.rate.spend(now, bytes, self.bytes_per_second);
+        paid_until.saturating_sub(now + QUOTA_BURST)
+    }
+
+    /// When it has to be opened again, if ever.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Duration> {
+        self.expires_at
     }
 }
 
@@ -224,14 +255,17 @@ mod tests {
     fn a_client_that_obeys_the_pauses_gets_its_rate_and_one_second_more() {
         let (mut usage, mut now) = (Usage::default(), Duration::from_secs(100));
         for _ in 0..100 {
-            now += usage.handle_bytes(now, &quota("a"), 300);
+            now += usage.open(now, &quota("a")).handle_bytes(now, 300);
         }
         assert_eq!(now, Duration::from_secs(129));
-        assert_eq!(usage.handle_bytes(now, &quota("b"), 1000), Duration::ZERO);
+        assert_eq!(
+            usage.open(now, &quota("b")).handle_bytes(now, 1000),
+            Duration::ZERO
+        );
         // An hour of silence earns no more than the burst.
         let later = now + Duration::from_secs(3600);
         assert_eq!(
-            usage.handle_bytes(later, &quota("a"), 3000),
+            usage.open(later, &quota("a")).handle_bytes(later, 3000),
             Duration::from_secs(2)
         );
     }
@@ -239,9 +273,30 @@ mod tests {
     #[test]
     fn ever_new_client_ids_share_one_allowance() {
         let mut usage = Usage::default();
-        let send = |number| usage.handle_bytes(Duration::ZERO, &quota(number), 1000);
+        let send = |number| {
+            usage
+                .open(Duration::ZERO, &quota(number))
+                .handle_bytes(Duration::ZERO, 1000)
+        };
         let pauses: Duration = (0..QUOTA_CLIENTS_MAX + 3).map(send).sum();
         assert_eq!(pauses, Duration::from_secs(3));
-        assert_eq!(usage.paid_until.len(), QUOTA_CLIENTS_MAX);
+        assert_eq!(usage.accounts.len(), QUOTA_CLIENTS_MAX);
+    }
+
+    #[test]
+    fn idle_connections_keep_their_accounts_and_leave_space_for_others() {
+        let (mut usage, second) = (Usage::default(), Duration::from_secs(1));
+        let open = |number| usage.open(Duration::ZERO, &quota(number));
+        let held: Vec<_> = (0..=QUOTA_CLIENTS_MAX).map(open).collect();
+        assert_eq!(held[QUOTA_CLIENTS_MAX].expires_at(), Some(second));
+        let renewed = usage.open(second, &quota(QUOTA_CLIENTS_MAX));
+        assert_eq!(renewed.expires_at(), None);
+        // The sweep has not separated a later connection from an idle one of the same account.
+        assert_eq!(held[0].handle_bytes(second, 1000), Duration::ZERO);
+        let later = usage.open(second, &quota(0));
+        assert_eq!(later.handle_bytes(second, 1000), second);
+        drop((held, renewed, later));
+        usage.open(second * 9, &quota("new"));
+        assert_eq!(usage.accounts.len(), 1);
     }
 }

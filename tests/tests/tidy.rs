@@ -485,6 +485,24 @@ fn unsafe_code_is_in_one_room() {
     check("unsafe outside daemon/runtime/src/sys", &faults);
 }
 
+/// `tests/faults/test_shared_locks.py` sees only the locks that are counted.
+#[test]
+fn mutexes_that_shards_share_are_counted() {
+    let crates = "access http kafka mirror mqtt node schema tier transform";
+    let is_of_shards = |path: &String| {
+        let is_in = |name| path.starts_with(&format!("daemon/{name}/src/"));
+        // A bridge runs on the control thread.
+        crates.split(' ').any(is_in) && !path.starts_with("daemon/mqtt/src/bridge/")
+    };
+    let locks = |line: &str| {
+        let code = code_of(line);
+        code.contains("RwLock") || (code.contains(".lock()") && !code.contains(".lock().await"))
+    };
+    let mut faults = rust_files();
+    faults.retain(|path| is_of_shards(path) && production(&read(path)).lines().any(locks));
+    check("take a mutex with `runtime::lock::lock`", &faults);
+}
+
 #[test]
 fn every_module_says_what_it_is() {
     let missing: Vec<String> = rust_files()

@@ -20,12 +20,13 @@ mod users;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use kafka_lite::catalog::CatalogSnapshot;
 use node::admission::Admission;
 use node::shard::Shard;
 use node::shard::service::Service;
+use runtime::lock::lock;
 use runtime::notify::Notify;
 use security::access::AclIndex;
 use security::{acl, revocation, user};
@@ -128,8 +129,4 @@ pub fn close_revoked_connections(shard: &Rc<Shard>) {
 /// Changes whenever a connection of the control thread has to ask shard 0 whether it is revoked.
 pub fn watch_revocations() -> watch::Receiver<()> {
     REVOCATIONS.subscribe()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

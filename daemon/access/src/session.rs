@@ -12,7 +12,7 @@ use node::admission::Applicant;
 use node::shard::{Protocol, Shard};
 use security::access::Resource;
 use security::acl::Operation;
-use security::quota::{self, Direction, Quota, Usage};
+use security::quota::{self, Account, Direction, Quota, Usage};
 use security::revocation::Grant;
 use security::user::{Hash, PasswordCheck};
 use storage::disk::Clock;
@@ -21,7 +21,8 @@ use super::limits::{CONNECTIONS_PER_USER, LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED
 use super::users::UserTicket;
 use super::{AccessService, Client, lock, password};
 
-/// The connections of one client are spread over the shards, so this belongs to the process.
+/// The connections of one client are spread over the shards, so this belongs to the process. It is
+/// locked to open an account, not to charge one.
 static USAGE: LazyLock<Mutex<Usage>> = LazyLock::new(Mutex::default);
 
 /// A [`Client`] with what its connection keeps.
@@ -46,7 +47,7 @@ struct KnownQuota {
     /// The version of the catalog and the client id for which it was looked up.
     version: u64,
     client_id: String,
-    quota: Option<Quota>,
+    account: Option<Account>,
 }
 
 impl Deref for Session {
@@ -102,6 +103,11 @@ impl Session {
     /// Counts the connection against the limit of its user, if it has one; false above that.
     pub fn count_connection(&self, shard: &Shard, protocol: Protocol) -> bool {
         self.count_within(shard, protocol, |limit| limit)
+    }
+
+    /// Whether the connection counts against the limit of its user.
+    pub fn is_counted(&self) -> bool {
+        self.user_ticket.borrow().is_some()
     }
 
     /// As [`Session::count_connection`] for an MQTT client with a certificate, before its CONNECT.
@@ -232,15 +238,21 @@ impl Session {
             return quotas.clear();
         }
         let (version, client_id) = (catalog.version(), quota::significant(client_id));
-        let is_current = |one: &KnownQuota| one.version == version && one.client_id == client_id;
+        let is_current = |one: &KnownQuota| {
+            let expires_at = one.account.as_ref().and_then(Account::expires_at);
+            one.version == version
+                && one.client_id == client_id
+                && expires_at.is_none_or(|at| shard.clock().now() < at)
+        };
         quotas.retain(|one| one.direction != direction || is_current(one));
         if quotas.iter().all(|one| one.direction != direction) {
+            let quota = Quota::find(&catalog, direction, self.name(), client_id);
             quotas.reserve_exact(1);
             quotas.push(KnownQuota {
                 direction,
                 version,
                 client_id: client_id.to_owned(),
-                quota: Quota::find(&catalog, direction, self.name(), client_id),
+                account: quota.map(|quota| lock(&USAGE).open(shard.clock().now(), &quota)),
             });
         }
     }
@@ -249,11 +261,11 @@ impl Session {
     pub fn charge(&self, shard: &Shard, direction: Direction, bytes: usize) -> Duration {
         let quotas = self.quotas.borrow();
         let known = quotas.iter().find(|one| one.direction == direction);
-        let Some(quota) = known.and_then(|one| one.quota.as_ref()) else {
+        let Some(account) = known.and_then(|one| one.account.as_ref()) else {
             return Duration::ZERO;
         };
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let pause = lock(&USAGE).handle_bytes(shard.clock().now(), quota, bytes);
+        let pause = account.handle_bytes(shard.clock().now(), bytes);
         if !pause.is_zero() {
             let (user, peer, name) = (self.name(), self.peer, direction.name());
             QUOTA.reached(format_args!("user {user:?} at {peer}: {name}"));

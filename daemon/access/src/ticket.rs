@@ -1,14 +1,14 @@
 //! The limits on connections, and the ticket that counts one against them.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 
 use config::plan::{HTTP_CONNECTION_BYTES, MQTT_CONNECTION_BYTES};
 use node::limit_events::Limit;
-use node::shard::{AddressCounts, Process, Protocol, Shard, ShardId};
+use node::shard::{Process, Protocol, Shard, ShardId};
+use runtime::lock::lock;
 
 use super::limits::HTTP_CONNECTIONS_MIN;
 
@@ -164,8 +164,4 @@ impl Drop for ConnectionTicket {
             _ => drop(counts.remove(&address)),
         }
     }
-}
-
-fn lock(counts: &AddressCounts) -> MutexGuard<'_, BTreeMap<IpAddr, u32>> {
-    counts.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -36,7 +36,7 @@ pub(crate) async fn authenticate(
     if session.is_revoked(shard) {
         return Err(Refusal::new(401, "the login is revoked"));
     }
-    if !session.count_connection(shard, connection.protocol) {
+    if !session.is_counted() && !session.count_connection(shard, connection.protocol) {
         return Err(Refusal {
             retry_after_seconds: Some(1),
             ..Refusal::new(429, "this user has too many connections")

@@ -15,7 +15,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::rc::{Rc, Weak};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use access::ticket::ConnectionTicket;
@@ -25,6 +25,7 @@ use config::HostPort;
 use monoio::net::{TcpListener, TcpStream};
 use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
+use runtime::lock::lock;
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
 use serde::{Deserialize, Serialize};
@@ -120,7 +121,7 @@ fn local_address(shard: &Shard, node_id: i32) -> Option<HostPort> {
 }
 
 fn port_for(shard: &Shard, node_id: i32) -> io::Result<u16> {
-    let mut ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut ports = lock(&PORTS);
     if let Some(port) = ports.get(&node_id) {
         return Ok(*port);
     }

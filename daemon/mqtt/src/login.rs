@@ -12,7 +12,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use config::Config;
 use config::passwords::{self, Stamp};
@@ -21,6 +21,7 @@ use mqtt::password::{Passwords, Verifier};
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
+use runtime::lock::lock;
 use runtime::memory_budget::MemoryBudget;
 use security::audit::Kind;
 use tracing::{info, warn};
@@ -87,7 +88,7 @@ impl Login {
         };
         let loaded = Arc::clone(&self.loaded);
         let read = move || {
-            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut loaded = lock(&loaded);
             loaded.stamp = None;
             loaded.refresh(&file);
         };
@@ -125,7 +126,7 @@ impl Login {
         let (loaded, user) = (Arc::clone(&self.loaded), Arc::clone(user));
         let password = connect.password.clone().unwrap_or_default();
         let verified = helper.run(move || {
-            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut loaded = lock(&loaded);
             loaded.refresh(&file);
             let is_right = loaded.verifier.verify(&user, &password);
             (is_right, std::mem::take(&mut loaded.revoked))
@@ -155,7 +156,7 @@ impl Login {
         let _turn = self.turns.reserve(1).await;
         let (loaded, user) = (Arc::clone(&self.loaded), user.to_owned());
         let found = helper.run(move || {
-            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut loaded = lock(&loaded);
             loaded.refresh(&file);
             loaded.verifier.has_user(&user)
         });
@@ -205,7 +206,7 @@ async fn watch_file(shard: Rc<Shard>) {
         }
         let (loaded, file) = (Arc::clone(&login.loaded), file.clone());
         let revoked = helper.run(move || {
-            let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut loaded = lock(&loaded);
             loaded.refresh(&file);
             std::mem::take(&mut loaded.revoked)
         });

@@ -2,14 +2,15 @@
 //!
 //! The index lives on the shard that owns `__mqtt_retained`. A publisher gets an [`Admitted`] from
 //! there before its first append, and passes it to [`retain`] with the offset of that commit.
-//! Admission alone locks the index from other shards: a round trip for each message would hold up
-//! its connection and leave one message in each batch. In a cluster it lives on shard 0 of the
-//! home node, wherever the partition is led.
+//! Other shards admit a publish by themselves and report it, because a round trip for each message
+//! would hold up its connection and leave one message in each batch. They ask only when the index
+//! is nearly full. In a cluster it lives on shard 0 of the home node, wherever the partition is
+//! led.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use cluster::OnCorruption;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
@@ -17,7 +18,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record, RecordHeader};
 use mqtt::message::Message;
 use mqtt::record::{Headers, RETAIN, StoredMessage};
-use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket};
+use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket, Tickets};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::controller;
@@ -36,14 +37,14 @@ use super::{MqttService, home, leader_reads, refusals};
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
 pub(super) struct RetainedIndex {
-    core: Arc<Mutex<Retained>>,
-    /// The owner's `core`, once this shard knows that it is loaded.
-    owners: OnceCell<Arc<Mutex<Retained>>>,
+    core: RefCell<Retained>,
+    /// Of the owner's index, once this shard knows that it is loaded.
+    tickets: OnceCell<Arc<Tickets>>,
     /// On a single node; held so that a load that has failed is reported.
     log: Cell<Option<Rc<StateLog>>>,
     is_loaded: Cell<bool>,
     loaded: Step,
-    /// A ticket has finished.
+    /// A ticket has been reported or has finished.
     finished: Notify,
 }
 
@@ -74,10 +75,8 @@ pub(super) struct Retaining {
 impl RetainedIndex {
     pub(super) fn new(memory_bytes: u64) -> Self {
         Self {
-            core: Arc::new(Mutex::new(Retained::new(RetainedLimits::of_process(
-                memory_bytes,
-            )))),
-            owners: OnceCell::new(),
+            core: RefCell::new(Retained::new(RetainedLimits::of_process(memory_bytes))),
+            tickets: OnceCell::new(),
             log: Cell::new(None),
             is_loaded: Cell::new(false),
             loaded: Step::default(),
@@ -97,22 +96,27 @@ impl RetainedIndex {
         self.is_loaded.get().then_some(usage)
     }
 
-    fn core(&self) -> MutexGuard<'_, Retained> {
-        lock(&self.core)
+    fn core(&self) -> RefMut<'_, Retained> {
+        self.core.borrow_mut()
     }
 }
 
-fn lock(core: &Mutex<Retained>) -> MutexGuard<'_, Retained> {
-    core.lock().unwrap_or_else(PoisonError::into_inner)
+impl Admitted {
+    fn new(shard: &Rc<Shard>, place: Location, ticket: Ticket) -> Self {
+        Self {
+            term: home::term(shard),
+            shard: Rc::clone(shard),
+            place,
+            ticket,
+        }
+    }
 }
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let (ticket, term) = (self.ticket, self.term);
+        let ticket = self.ticket;
         self.shard.send(self.place.shard, move |there| {
-            if home::term(there) == term {
-                index(there).core().finish(ticket);
-            }
+            index(there).core().finish(ticket);
             index(there).finished.notify();
         });
     }
@@ -173,19 +177,19 @@ fn apply(shard: &Shard, record: &Record<'_>) {
 
 /// Waits until the index, if there is one, is loaded; false if that takes too long.
 pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
-    let owners = &index(shard).owners;
-    let Some(place) = place(shard).filter(|_| owners.get().is_none()) else {
+    let tickets = &index(shard).tickets;
+    let Some(place) = place(shard).filter(|_| tickets.get().is_none()) else {
         return true;
     };
     let loaded = shard.call_async(place.shard, |there| async move {
         // The catalog lists a new topic before its partition is open.
         let index = index(&there);
         let loaded = monoio::time::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
-        loaded.await.ok().map(|()| Arc::clone(&index.core))
+        loaded.await.ok().map(|()| index.core().tickets())
     });
     loaded
         .await
-        .map(|core| owners.get_or_init(|| core))
+        .map(|shared| tickets.get_or_init(|| shared))
         .is_some()
 }
 
@@ -196,9 +200,8 @@ fn finish_loading(shard: &Shard) {
 
 /// Empties the index, and leaves what is stored.
 pub(super) fn unload(shard: &Shard) {
-    let limits = RetainedLimits::of_process(shard.process().memory_bytes);
     let index = index(shard);
-    *index.core() = Retained::new(limits);
+    index.core().clear();
     index.is_loaded.set(false);
     index.finished.notify();
 }
@@ -212,35 +215,69 @@ pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admissio
     if !home::is_loaded(shard) {
         return Some(Admission::Refused);
     }
-    let (mut core, topic) = (lock(index(shard).owners.get()?), &message.topic);
-    let Ok(ticket) = core.admit(topic, clears, shard.expiry_clock_ms()) else {
-        let (count, limit) = (core.count(), core.limits().index_bytes);
-        drop(core);
+    let tickets = index(shard).tickets.get()?;
+    if place.shard == shard.id() {
+        let admitted = Admitted::new(shard, place, tickets.draw());
+        return Some(
+            match decide(shard, admitted.ticket, &message.topic, clears) {
+                true => Admission::Admitted(admitted),
+                false => Admission::Refused,
+            },
+        );
+    }
+    let ticket = tickets.try_reserve(&message.topic, clears)?;
+    let topic = Arc::clone(&message.topic);
+    shard.send(place.shard, move |there| {
+        index(there).core().handle_reserved(ticket, &topic, clears);
+        index(there).finished.notify();
+    });
+    Some(Admission::Admitted(Admitted::new(shard, place, ticket)))
+}
+
+/// Whether the index, which is on this shard, admits a publish. A refusal is logged.
+fn decide(shard: &Shard, ticket: Ticket, topic: &Arc<str>, clears: bool) -> bool {
+    let mut core = index(shard).core();
+    let admitted = core.admit_ticket(ticket, topic, clears, shard.expiry_clock_ms());
+    let (count, limit) = (core.count(), core.limits().index_bytes);
+    drop(core);
+    index(shard).finished.notify();
+    if admitted.is_err() {
         refusals::RETAINED.reached(format_args!(
             "{count} topics fill the index of {limit} bytes; topic {topic:?}"
         ));
-        return Some(Admission::Refused);
-    };
-    Some(Admission::Admitted(Admitted {
-        term: home::term(shard),
-        shard: Rc::clone(shard),
-        place,
-        ticket,
-    }))
+    }
+    admitted.is_ok()
 }
 
 /// Admits a retained publish, after creating `__mqtt_retained` or waiting for its index.
 pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
-    if let Some(admission) = try_admit(shard, message) {
+    let mut created = Ok(());
+    let mut admission = try_admit(shard, message);
+    if admission.is_none() && index(shard).tickets.get().is_none() {
+        let ensured = controller::ensure_internal_topic(shard, MQTT_RETAINED_TOPIC).await;
+        created = ensured.map(drop);
+        wait_until_loaded(shard).await;
+        admission = try_admit(shard, message);
+    }
+    if let Some(admission) = admission {
         return admission;
     }
-    let created = controller::ensure_internal_topic(shard, MQTT_RETAINED_TOPIC).await;
-    wait_until_loaded(shard).await;
-    try_admit(shard, message).unwrap_or_else(|| {
+    let Some((place, tickets)) = place(shard).zip(index(shard).tickets.get()) else {
         let cause = created.err().map_or("timeout", |code| code.name());
         refusals::APPEND.reached(format_args!("opening {MQTT_RETAINED_TOPIC}: {cause}"));
-        Admission::Refused
-    })
+        return Admission::Refused;
+    };
+    // Made first, so that the ticket is finished even if the caller stops waiting.
+    let admitted = Admitted::new(shard, place, tickets.draw());
+    let (ticket, topic) = (admitted.ticket, Arc::clone(&message.topic));
+    let clears = message.payload.is_empty();
+    let decided = shard.call(place.shard, move |there| {
+        decide(there, ticket, &topic, clears)
+    });
+    match decided.await {
+        true => Admission::Admitted(admitted),
+        false => Admission::Refused,
+    }
 }
 
 /// Retains messages that are committed at these offsets of a partition.

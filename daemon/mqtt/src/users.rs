@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::RawFd;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use access::{Client, Listener};
 use config::listener::Authentication;
@@ -19,6 +19,7 @@ use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use node::shard::{ConnectionId, Protocol, Shard};
+use runtime::lock::lock;
 use runtime::sys::socket;
 use security::acl::Operation;
 use security::revocation::is_disconnected;
@@ -51,7 +52,7 @@ impl Drop for Opening {
 }
 
 fn opening() -> MutexGuard<'static, BTreeSet<(Arc<str>, Arc<str>)>> {
-    OPENING.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&OPENING)
 }
 
 /// Keeps a relayed client within reach of [`handle_rights_changed`]. It must be dropped before

@@ -123,18 +123,18 @@ async fn attempt<C: LeaderCall>(
         let key = (call.partition(&catalog, &payload)).ok_or(LeaderError::Absent)?;
         let topic = catalog.topic_by_id(&key.topic_id);
         let topic = topic.filter(|topic| topic.partition(key.partition).is_some());
-        route::leader(shard, topic.ok_or(LeaderError::Absent)?, key.partition)
+        route::leader_and_epoch(shard, topic.ok_or(LeaderError::Absent)?, key.partition)
     };
-    let leader = leader.ok_or(LeaderError::NotSent)?;
-    call.set_epoch(leader.epoch);
-    if leader.node == shard.node_id() {
+    let (node, epoch) = leader.ok_or(LeaderError::NotSent)?;
+    call.set_epoch(epoch);
+    if node == shard.node_id() {
         return (handle_here(shard, call, payload).await).ok_or(LeaderError::NotSent);
     }
-    match peers::call(shard, leader.node, call, payload, C::RESPONSE_TIMEOUT).await {
+    match peers::call(shard, node, call, payload, C::RESPONSE_TIMEOUT).await {
         Ok((response, payload)) if payload.is_empty() => Ok((response, Vec::new())),
         Ok((response, payload)) => Ok((response, vec![payload])),
         Err(CallError::NotSent) => Err(LeaderError::NotSent),
-        Err(CallError::Unknown) => Err(LeaderError::Unknown(leader.node)),
+        Err(CallError::Unknown) => Err(LeaderError::Unknown(node)),
     }
 }
 

@@ -9,9 +9,11 @@
 //!                      long as [`log_suppressed`] is called now and then.
 
 use std::fmt::Display;
-use std::sync::{LazyLock, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{LazyLock, Mutex, Once};
 use std::time::{Duration, Instant};
 
+use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use tracing::warn;
 
@@ -39,7 +41,7 @@ pub struct Limit {
     pub effect: &'static str,
     /// What the operator can do, with the key to change.
     pub remedy: &'static str,
-    events: Mutex<Events>,
+    events: Events,
     registration: Once,
 }
 
@@ -50,7 +52,7 @@ impl Limit {
             name,
             effect,
             remedy,
-            events: Mutex::new(Events::NONE),
+            events: Events::new(),
             registration: Once::new(),
         }
     }
@@ -59,7 +61,7 @@ impl Limit {
     /// affected and the limit's value; it is formatted only when it is logged.
     pub fn reached(&'static self, detail: impl Display) {
         self.register();
-        let suppressed = lock(&self.events).record(EPOCH.elapsed());
+        let suppressed = self.events.record(EPOCH.elapsed());
         if let Some(suppressed) = suppressed {
             let detail: String = detail.to_string().chars().take(DETAIL_CHARS_MAX).collect();
             self.warn(Some(&detail), suppressed);
@@ -69,7 +71,7 @@ impl Limit {
     /// Counts one event without logging it, for a caller with its own rate-limited line.
     pub fn count(&'static self) {
         self.register();
-        lock(&self.events).total += 1;
+        self.events.total.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Exports the counter from now on, as 0 until the limit is reached: `increase()` in Prometheus
@@ -89,7 +91,7 @@ impl Limit {
 /// Logs the events that were suppressed and that no later event has reported.
 pub fn log_suppressed() {
     for limit in registered() {
-        let suppressed = lock(&limit.events).take_overdue(EPOCH.elapsed());
+        let suppressed = limit.events.take_overdue(EPOCH.elapsed());
         if let Some(suppressed) = suppressed {
             limit.warn(None, suppressed);
         }
@@ -99,7 +101,7 @@ pub fn log_suppressed() {
 /// Adds the counters of all limits; they belong to the process, not to a shard.
 pub fn collect(collector: &mut Collector) {
     for limit in registered() {
-        let total = lock(&limit.events).total;
+        let total = limit.events.total.load(Ordering::Relaxed);
         collector.number(&REACHED, &[("limit", limit.name)], total);
     }
 }
@@ -114,43 +116,45 @@ fn registered() -> Vec<&'static Limit> {
     lock(&REGISTERED).clone()
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The rate rule: counts events and decides when a warning is due.
+/// The rate rule: counts events and decides when a warning is due. It takes no lock, because a
+/// limit may be reached for every record, on all shards.
 #[derive(Debug)]
 struct Events {
-    total: u64,
-    suppressed: u64,
-    next_warning: Duration,
+    total: AtomicU64,
+    suppressed: AtomicU64,
+    next_warning_ms: AtomicU64,
 }
 
 impl Events {
-    const NONE: Self = Self {
-        total: 0,
-        suppressed: 0,
-        next_warning: Duration::ZERO,
-    };
+    const fn new() -> Self {
+        Self {
+            total: AtomicU64::new(0),
+            suppressed: AtomicU64::new(0),
+            next_warning_ms: AtomicU64::new(0),
+        }
+    }
 
     /// Counts an event. If it is to be logged, returns how many were suppressed before it.
-    fn record(&mut self, now: Duration) -> Option<u64> {
-        self.total += 1;
+    fn record(&self, now: Duration) -> Option<u64> {
+        self.total.fetch_add(1, Ordering::Relaxed);
         let due = self.take_if_due(now);
-        self.suppressed += u64::from(due.is_none());
+        if due.is_none() {
+            self.suppressed.fetch_add(1, Ordering::Relaxed);
+        }
         due
     }
 
     /// Returns how many events were suppressed, if there are any and a warning is due.
-    fn take_overdue(&mut self, now: Duration) -> Option<u64> {
-        (self.suppressed > 0).then(|| self.take_if_due(now))?
+    fn take_overdue(&self, now: Duration) -> Option<u64> {
+        (self.suppressed.load(Ordering::Relaxed) > 0).then(|| self.take_if_due(now))?
     }
 
-    fn take_if_due(&mut self, now: Duration) -> Option<u64> {
-        (now >= self.next_warning).then(|| {
-            self.next_warning = now + WARNING_INTERVAL;
-            std::mem::take(&mut self.suppressed)
-        })
+    fn take_if_due(&self, now: Duration) -> Option<u64> {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let postpone = |due_ms| (ms(now) >= due_ms).then(|| ms(now + WARNING_INTERVAL));
+        let order = Ordering::Relaxed;
+        let taken = self.next_warning_ms.fetch_update(order, order, postpone);
+        taken.ok().map(|_| self.suppressed.swap(0, order))
     }
 }
 
@@ -162,17 +166,17 @@ mod tests {
 
     #[test]
     fn a_flood_is_logged_at_once_and_then_once_a_minute_with_the_suppressed_count() {
-        let mut events = Events::NONE;
+        let events = Events::new();
         let lines: Vec<(u64, u64)> = (5..=130)
             .filter_map(|second| Some((second, events.record(Duration::from_secs(second))?)))
             .collect();
         assert_eq!(lines, [(5, 0), (65, 59), (125, 59)]);
-        assert_eq!(events.total, 126);
+        assert_eq!(events.total.into_inner(), 126);
     }
 
     #[test]
     fn the_rest_of_a_burst_is_reported_once_when_the_interval_has_passed() {
-        let mut events = Events::NONE;
+        let events = Events::new();
         assert_eq!(events.take_overdue(Duration::ZERO), None);
         let burst = [(); 3].map(|()| events.record(Duration::ZERO));
         assert_eq!(burst, [Some(0), None, None]);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use cluster::disk_health::DiskHealth;
 use kafka_lite::catalog::Topic;
 use replication::NodeId;
 use runtime::data_directory::{SetAside, set_aside_directories};
+use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
@@ -110,7 +111,7 @@ impl Repairs {
 
     /// Whether a replica waits for a copy.
     pub fn has_corrupt_replica(&self) -> bool {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = lock(&self.state);
         !state.corrupt.is_empty()
     }
 }
@@ -128,8 +129,7 @@ impl RepairReport {
 }
 
 fn state(shard: &Shard) -> MutexGuard<'_, State> {
-    let state = shard.process().repairs.state.lock();
-    state.unwrap_or_else(PoisonError::into_inner)
+    lock(&shard.process().repairs.state)
 }
 
 /// Describes the repairs of the whole node.

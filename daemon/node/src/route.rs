@@ -7,6 +7,7 @@ use kafka_lite::catalog::Topic;
 use storage::LogKey;
 
 use crate::controller;
+use crate::peers::leader_of;
 use crate::shard::{Shard, ShardId};
 
 /// The controller's log: Kafka's id of the metadata topic.
@@ -49,15 +50,25 @@ pub fn route(shard: &Shard, topic: &Topic, index: i32) -> Route {
     if topic.partition(index).is_none() {
         return Route::Absent;
     }
-    let leaders = endpoint.leaders();
-    match leaders.leader(&key(topic, index)) {
+    match leader_of(shard, endpoint, key(topic, index)) {
         Some((node, _)) if node == shard.node_id() => here().unwrap_or(Route::NoLeader),
         Some((node, _)) => Route::At(node),
         None => Route::NoLeader,
     }
 }
 
-/// The leader of a partition with its epoch and in-sync set; `None` if there is none.
+/// [`Leader::node`] and [`Leader::epoch`] of a partition, for the path of a record.
+pub fn leader_and_epoch(shard: &Shard, topic: &Topic, index: i32) -> Option<(i32, i32)> {
+    topic.partition(index)?;
+    let Some(endpoint) = &shard.process().endpoint else {
+        return Some((shard.node_id(), -1));
+    };
+    let (node, term) = leader_of(shard, endpoint, key(topic, index))?;
+    Some((node, i32::try_from(term).unwrap_or(i32::MAX)))
+}
+
+/// The leader of a partition with its epoch and in-sync set; `None` if there is none. It takes a
+/// lock that all shards share.
 pub fn leader(shard: &Shard, topic: &Topic, index: i32) -> Option<Leader> {
     topic.partition(index)?;
     let Some(endpoint) = &shard.process().endpoint else {
@@ -81,10 +92,7 @@ pub fn controller(shard: &Shard) -> Option<i32> {
     let Some(endpoint) = &shard.process().endpoint else {
         return Some(shard.node_id());
     };
-    endpoint
-        .leaders()
-        .leader(&CONTROLLER_KEY)
-        .map(|(node, _)| node)
+    leader_of(shard, endpoint, CONTROLLER_KEY).map(|(node, _)| node)
 }
 
 fn key(topic: &Topic, partition: i32) -> LogKey {

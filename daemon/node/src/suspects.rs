@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use replication::NodeId;
+use runtime::lock::lock;
 use serde::Serialize;
 use storage::LogKey;
 use tracing::{info, warn};
@@ -35,8 +36,7 @@ pub struct SuspectReplica {
 }
 
 fn suspects(shard: &Shard) -> MutexGuard<'_, BTreeMap<LogKey, SuspectReplica>> {
-    let suspects = shard.process().repairs.suspects.0.lock();
-    suspects.unwrap_or_else(PoisonError::into_inner)
+    lock(&shard.process().repairs.suspects.0)
 }
 
 /// How many replicas are suspect, and the first of them.

@@ -9,6 +9,7 @@ pub mod frame_pool;
 pub mod http;
 pub mod io;
 pub mod limits;
+pub mod lock;
 pub mod machine;
 pub mod mail;
 pub mod memory_budget;

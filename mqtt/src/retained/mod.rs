@@ -4,6 +4,7 @@
 //! and then in `__mqtt_retained`, which [`Retained`] indexes. Its steps are:
 //!
 //! 1. [`Retained::admit`], before the first append. It reserves memory or refuses the message.
+//!    Other shards use [`Tickets`], and wait for the index only when it is nearly full.
 //! 2. [`Retained::handle_appended`], after the first commit. It returns the message to write.
 //! 3. [`Retained::handle_written`], after the second commit, in the order of that log.
 //! 4. [`Retained::finish`], whatever the outcome. Only now may the publish be acknowledged.
@@ -23,6 +24,7 @@ mod entry;
 mod search;
 #[cfg(test)]
 mod tests;
+mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -30,6 +32,8 @@ use std::sync::Arc;
 
 pub use self::backlog::Backlog;
 use self::entry::Entry;
+use self::tickets::Reported;
+pub use self::tickets::{Ticket, Tickets};
 use crate::filter::matches;
 use crate::limits::{RETAINED_CACHED_PAYLOAD_BYTES_MAX, RETAINED_ENTRY_BYTES};
 use crate::record::StoredMessage;
@@ -56,10 +60,6 @@ impl RetainedLimits {
         }
     }
 }
-
-/// Identifies one admitted publish. Tickets are numbered in the order of admission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(u64);
 
 /// The index has no memory for another topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,7 +98,8 @@ pub struct Retained {
     end: i64,
     tickets: BTreeMap<Ticket, Arc<str>>,
     updates: BTreeMap<Arc<str>, Updates>,
-    next_ticket: u64,
+    shared: Arc<Tickets>,
+    reported: Reported,
     /// When expired entries were last removed, in seconds since 1970.
     purged_second: Option<i64>,
 }
@@ -126,9 +127,26 @@ impl Retained {
             end: 0,
             tickets: BTreeMap::new(),
             updates: BTreeMap::new(),
-            next_ticket: 0,
+            shared: Arc::new(Tickets::new(limits.index_bytes)),
+            reported: Reported::default(),
             purged_second: None,
         }
+    }
+
+    /// Forgets all messages and publishes. Tickets go on counting, so no number is used again.
+    pub fn clear(&mut self) {
+        *self = Self {
+            shared: Arc::clone(&self.shared),
+            reported: std::mem::take(&mut self.reported),
+            ..Self::new(self.limits)
+        };
+        self.shared.set_index_bytes(0);
+    }
+
+    /// What other shards need to admit publishes.
+    #[must_use]
+    pub fn tickets(&self) -> Arc<Tickets> {
+        Arc::clone(&self.shared)
     }
 
     /// Number of retained messages.
@@ -179,21 +197,49 @@ impl Retained {
         clears: bool,
         now_ms: i64,
     ) -> Result<Ticket, IndexFull> {
+        let ticket = self.shared.draw();
+        let admitted = self.admit_ticket(ticket, topic, clears, now_ms);
+        admitted.map(|()| ticket)
+    }
+
+    /// As [`Retained::admit`], for a ticket from [`Tickets::draw`].
+    ///
+    /// # Errors
+    /// [`IndexFull`]: the topic has no retained message and cannot get one.
+    pub fn admit_ticket(
+        &mut self,
+        ticket: Ticket,
+        topic: &Arc<str>,
+        clears: bool,
+        now_ms: i64,
+    ) -> Result<(), IndexFull> {
+        self.reported.insert(ticket);
         if !clears && !self.fits(topic, self.limits.index_bytes) {
             self.remove_expired(now_ms);
             if !self.fits(topic, self.limits.index_bytes) {
                 return Err(IndexFull);
             }
         }
+        self.begin(ticket, topic, clears);
+        Ok(())
+    }
+
+    /// Takes a publish that [`Tickets::try_reserve`] has admitted.
+    pub fn handle_reserved(&mut self, ticket: Ticket, topic: &Arc<str>, clears: bool) {
+        self.reported.insert(ticket);
+        self.begin(ticket, topic, clears);
+        if !clears {
+            self.shared.release(topic);
+        }
+    }
+
+    fn begin(&mut self, ticket: Ticket, topic: &Arc<str>, clears: bool) {
         self.accounted(topic, |this| {
             let updates = this.updates.entry(Arc::clone(topic)).or_default();
             updates.count += 1;
             updates.has_reservation |= !clears;
         });
-        let ticket = self.barrier();
-        self.next_ticket += 1;
         self.tickets.insert(ticket, Arc::clone(topic));
-        Ok(ticket)
     }
 
     /// The message is committed at this offset of a partition. Returns what to append to
@@ -254,19 +300,20 @@ impl Retained {
             }
             false
         });
+        self.shared.set_index_bytes(self.index_bytes);
     }
 
     /// Separates the publishes that were admitted so far from later ones.
     #[must_use]
     pub fn barrier(&self) -> Ticket {
-        Ticket(self.next_ticket)
+        self.shared.next()
     }
 
     /// Whether all publishes before the barrier that match the filter have finished.
     #[must_use]
     pub fn is_settled(&self, filter: &str, barrier: Ticket) -> bool {
         let mut earlier = self.tickets.range(..barrier);
-        !earlier.any(|(_, topic)| matches(filter, topic))
+        self.reported.has_all_below(barrier) && !earlier.any(|(_, topic)| matches(filter, topic))
     }
 
     /// The [`Missing::end`] of a new subscription; `None` if no retained message matches.
@@ -322,6 +369,7 @@ impl Retained {
         self.index_bytes -= self.charged_bytes(topic);
         change(self);
         self.index_bytes += self.charged_bytes(topic);
+        self.shared.set_index_bytes(self.index_bytes);
     }
 
     fn charged_bytes(&self, topic: &str) -> usize {

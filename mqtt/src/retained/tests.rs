@@ -359,3 +359,41 @@ fn a_gateway_retains_a_hundred_thousand_topics_of_120_bytes() {
     let limits = RetainedLimits::of_process(130_000_000);
     assert!(100_000 * entry_bytes(&"x".repeat(120)) <= limits.index_bytes);
 }
+
+#[test]
+fn a_subscription_waits_for_tickets_that_have_not_reached_the_index() {
+    let mut retained = index(9, 0);
+    let [first, second] = ["a/0", "b/0"].map(|one| retained.tickets().try_reserve(one, false));
+    let barrier = retained.barrier();
+    retained.handle_reserved(second.unwrap(), &"b/0".into(), false);
+    assert!(!retained.is_settled("a/#", barrier));
+    // A new home starts with an empty index, while a ticket of the old one is still on its way.
+    retained.clear();
+    retained.handle_reserved(first.unwrap(), &"a/0".into(), false);
+    assert!(!retained.is_settled("a/#", barrier) && retained.is_settled("b/#", barrier));
+    retained.finish(first.unwrap());
+    assert!(retained.is_settled("#", barrier));
+    assert_eq!(retained.index_bytes(), 0);
+}
+
+#[test]
+fn other_shards_admit_until_the_index_is_nearly_full() {
+    let mut retained = index(16, 0);
+    let (tickets, topic) = (retained.tickets(), |number: u8| format!("a/{number:x}"));
+    let reserve = |number| Some((tickets.try_reserve(&topic(number), false)?, topic(number)));
+    let reserved: Vec<_> = (0..16).filter_map(reserve).collect();
+    assert_eq!(reserved.len(), 15);
+    for (ticket, topic) in &reserved {
+        retained.handle_reserved(*ticket, &topic.as_str().into(), false);
+    }
+    assert_eq!(tickets.try_reserve("a/0", false), None);
+    let mut ask = |topic: &str| retained.admit_ticket(tickets.draw(), &topic.into(), false, 0);
+    let answers = ["a/f", "b/0", "a/0"].map(&mut ask);
+    assert_eq!(answers, [Ok(()), Err(IndexFull), Ok(())]);
+    assert!(retained.is_settled("b/#", retained.barrier()));
+    assert!(tickets.try_reserve("a/0", true).is_some());
+    for (ticket, _) in reserved {
+        retained.finish(ticket);
+    }
+    assert!(tickets.try_reserve("b/0", false).is_some());
+}

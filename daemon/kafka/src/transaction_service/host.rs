@@ -46,8 +46,9 @@ impl TransactionHost for Host {
         self.0.is_clustered().then(|| {
             let catalog = self.0.catalog();
             let topic = catalog.topic_by_id(&partition.topic_id);
-            let leader = topic.and_then(|topic| route::leader(&self.0, topic, partition.partition));
-            leader.map_or(0, |leader| leader.epoch.unsigned_abs())
+            let leader = topic
+                .and_then(|topic| route::leader_and_epoch(&self.0, topic, partition.partition));
+            leader.map_or(0, |(_, epoch)| epoch.unsigned_abs())
         })
     }
 

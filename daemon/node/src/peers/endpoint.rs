@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
-use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use cluster::control::{Claimant, Credentials, Rejection, offered_versions};
 use cluster::leaders::LeaderTable;
@@ -11,6 +12,7 @@ use cluster::link::{NodeCard, VERSIONS, Versions};
 use config::cluster::{ClusterConfig, ClusterSecrets, is_unspecified};
 use config::{HostPort, machine_name};
 use runtime::data_directory::{Identity, Origin, Progress};
+use runtime::lock::lock;
 
 use super::listener::Handshakes;
 use super::time::SharedTime;
@@ -28,6 +30,8 @@ pub struct Endpoint {
     /// The connections that are served before the shards are open.
     pub(super) visitors: Arc<Admission>,
     leaders: Mutex<LeaderTable>,
+    /// Counts the changes of `leaders`, so that shards can keep what they have read.
+    leaders_version: AtomicU64,
     credentials: Mutex<Credentials>,
     pub(super) rejection: OnceLock<Rejection>,
     /// Of fenced appends; the lower half of their fence.
@@ -53,6 +57,7 @@ impl Endpoint {
             tls: Tls::from_secrets(secrets).map_err(io::Error::other)?,
             visitors: Handshakes::default().0,
             leaders: Mutex::default(),
+            leaders_version: AtomicU64::new(0),
             credentials: Mutex::default(),
             rejection: OnceLock::new(),
             unknown_outcomes: AtomicU32::new(0),
@@ -89,8 +94,7 @@ impl Endpoint {
 
     /// The part of the credentials that does not depend on the links.
     pub(crate) fn credentials(&self) -> MutexGuard<'_, Credentials> {
-        let credentials = self.credentials.lock();
-        credentials.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.credentials)
     }
 
     /// What a member says about itself before it has shards.
@@ -118,9 +122,19 @@ impl Endpoint {
         }
     }
 
-    /// The leaders of all partitions. The guard must not be held across an await.
-    pub(crate) fn leaders(&self) -> MutexGuard<'_, LeaderTable> {
-        self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The leaders of all partitions, under a lock. The guard must not be held across an await.
+    pub(crate) fn leaders(&self) -> impl Deref<Target = LeaderTable> {
+        lock(&self.leaders)
+    }
+
+    pub(super) fn change_leaders(&self, change: impl FnOnce(&mut LeaderTable)) {
+        let mut leaders = lock(&self.leaders);
+        change(&mut leaders);
+        self.leaders_version.fetch_add(1, Ordering::Release);
+    }
+
+    pub(super) fn leaders_version(&self) -> u64 {
+        self.leaders_version.load(Ordering::Acquire)
     }
 }
 

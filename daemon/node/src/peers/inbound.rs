@@ -131,7 +131,7 @@ pub(super) async fn receive(
     };
     let ended = until(&session.closed, until(&replaced, Box::pin(reading))).await;
     if greeting.lane == Lane::Control {
-        endpoint.leaders().handle_link_closed(source);
+        endpoint.change_leaders(|table| table.handle_link_closed(source));
     }
     let failure: Option<io::Result<Infallible>> = ended.flatten();
     failure.transpose().map(drop)
@@ -143,7 +143,7 @@ impl Inbound<'_> {
         match self.reader.header(size.header_bytes).await? {
             ControlMessage::Group(header) => self.deliver(header, Bytes::new()),
             ControlMessage::Leader(announcement) => {
-                endpoint.leaders().handle_announcement(source, announcement);
+                endpoint.change_leaders(|table| table.handle_announcement(source, announcement));
             }
         }
         Ok(())

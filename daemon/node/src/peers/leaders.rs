@@ -1,6 +1,7 @@
-//! Announces the leaderships of a shard to this node's leader table and to the other nodes.
+//! Announces the leaderships of a shard to this node's leader table and to the other nodes, and
+//! reads that table without a lock while it does not change.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use cluster::LeaderStatus;
@@ -15,6 +16,27 @@ use crate::shard::Shard;
 /// The partitions that one shard leads.
 #[derive(Default)]
 pub(super) struct Claims(RefCell<BTreeMap<LogKey, Claim>>);
+
+/// What one shard has read from the leader table since its last change.
+#[derive(Default)]
+pub(super) struct LeaderCache {
+    version: Cell<u64>,
+    /// The node and its term.
+    leaders: RefCell<BTreeMap<LogKey, Option<(i32, u32)>>>,
+}
+
+/// The node that leads a partition, with its term.
+pub(crate) fn leader_of(shard: &Shard, endpoint: &Endpoint, key: LogKey) -> Option<(i32, u32)> {
+    let (cache, version) = (&shard.peers().leader_cache, endpoint.leaders_version());
+    let mut leaders = cache.leaders.borrow_mut();
+    if cache.version.replace(version) != version {
+        leaders.clear();
+    }
+    *leaders.entry(key).or_insert_with(|| {
+        let table = endpoint.leaders();
+        table.leader(&key).map(|(node, claim)| (node, claim.term))
+    })
+}
 
 impl Claims {
     pub(super) fn keys(&self) -> Vec<LogKey> {
@@ -53,9 +75,7 @@ pub(crate) fn announce(shard: &Shard, key: LogKey, status: Option<LeaderStatus>)
         node: shard.node_id(),
         link: 0,
     };
-    endpoint
-        .leaders()
-        .handle_announcement(source, Announcement { key, claim });
+    endpoint.change_leaders(|table| table.handle_announcement(source, Announcement { key, claim }));
     for session in peers.sessions.borrow().values() {
         if let Some(outbound) = &*session.outbound.borrow() {
             outbound.announce(key);
@@ -67,5 +87,5 @@ pub(crate) fn announce(shard: &Shard, key: LogKey, status: Option<LeaderStatus>)
 pub(super) fn prune(endpoint: &Endpoint, catalog: &CatalogSnapshot) {
     let exists =
         |key: &LogKey| *key == CONTROLLER_KEY || catalog.topic_by_id(&key.topic_id).is_some();
-    endpoint.leaders().prune(exists);
+    endpoint.change_leaders(|table| table.prune(exists));
 }

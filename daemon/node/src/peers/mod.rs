@@ -54,8 +54,8 @@ pub use self::fence::{FencedWriter, Sequence, current_fence};
 use self::forward::Forwards;
 pub use self::forward::{append_fenced, append_to_leader};
 use self::inbound::ReceiveBudget;
-use self::leaders::Claims;
-pub(crate) use self::leaders::announce;
+use self::leaders::{Claims, LeaderCache};
+pub(crate) use self::leaders::{announce, leader_of};
 use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
 use self::listener::Handshakes;
@@ -78,6 +78,7 @@ pub(crate) struct Peers {
     watch: Watch,
     calls: Calls,
     claims: Claims,
+    leader_cache: LeaderCache,
     first_claims: FirstClaims,
     forwards: Forwards,
     tunnel_handler: TunnelHandler,

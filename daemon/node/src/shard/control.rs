@@ -4,9 +4,10 @@
 //! same rings as they use among themselves.
 
 use std::rc::Rc;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use runtime::lock::lock;
 use runtime::mail::{MailSender, TooManySenders};
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -160,10 +161,7 @@ impl Control {
         };
         let mut message = message;
         loop {
-            let sent = sender
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .try_send(message);
+            let sent = lock(sender).try_send(message);
             match sent {
                 Ok(()) => return,
                 Err(returned) => message = returned,

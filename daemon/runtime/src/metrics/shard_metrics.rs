@@ -78,6 +78,7 @@ impl ShardMetrics {
         collector.number(&OPEN, &[], open);
         collector.number(&BELLS, &[], self.bells.get());
         collector.number(&MESSAGES, &[], self.messages.get());
+        collector.number(&LOCKS, &[], crate::lock::taken_count());
         for (key, histogram) in self.requests.borrow().iter() {
             collector.histogram(&REQUESTS, &[("api", key.name())], histogram.snapshot());
         }
@@ -116,6 +117,11 @@ static REFUSED: Family = Family {
 static BELLS: Family = Family {
     name: "sluice_shard_bells_total",
     help: "Wake-ups of a sleeping shard by another thread.",
+    kind: Kind::Counter,
+};
+static LOCKS: Family = Family {
+    name: "sluice_shard_locks_total",
+    help: "Times that a shard took a mutex that all shards share. It does not grow with records.",
     kind: Kind::Counter,
 };
 static MESSAGES: Family = Family {
