@@ -439,6 +439,12 @@ impl Mirror {
         self.drive(now);
     }
 
+    /// Shares the rate and the monthly cap with the other shards of a single node; call it before
+    /// any input. This shard's part in the options then only sets the sizes of batches.
+    pub fn join_pool(&mut self, pool: std::sync::Arc<crate::LinkPool>) {
+        self.schedule.join(pool, self.options.writer.shard);
+    }
+
     /// News of the other shards of a cluster. `limits` are the rate and the monthly cap of the
     /// whole cluster; the options hold this shard's part until the first call.
     pub fn handle_share(&mut self, now: &Now, limits: (Option<u64>, Option<u64>), share: Share) {

@@ -7,12 +7,14 @@
 //!                   3. only a synchronised clock begins a month; until there is one, bytes count
 //!                   for the last month that was known, and for the one that it turns out to be.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
+use crate::link_pool::LinkPool;
 use crate::options::Options;
 use crate::rate::Rate;
 use crate::time::Now;
@@ -64,11 +66,22 @@ pub(crate) enum Gate {
     ClosedUntil(Duration),
 }
 
+/// A shard's place in a pool.
+#[derive(Debug)]
+struct Member {
+    pool: Arc<LinkPool>,
+    shard: u16,
+    /// The part of the shard's count that the pool started with.
+    stored: Usage,
+}
+
 /// The gate.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     rate: Rate,
     month_bytes_max: Option<u64>,
+    /// On a single node with several shards. Its limits replace those of the options.
+    member: Option<Member>,
     /// In a cluster: a month, and the own bytes at which this shard stops in it.
     allowance: Option<Usage>,
     /// In a cluster: what the others had stored for this month at the last poll.
@@ -89,6 +102,7 @@ impl Schedule {
         Self {
             rate: Rate::new(options.rate_bytes_per_second),
             month_bytes_max: options.month_bytes_max,
+            member: None,
             allowance: None,
             others_bytes: 0,
             windows: options.windows.clone(),
@@ -98,6 +112,16 @@ impl Schedule {
             written_at: Duration::ZERO,
             is_retry_due: false,
         }
+    }
+
+    /// Shares the limits with the other shards from now on. Nothing may have been counted yet.
+    pub(crate) fn join(&mut self, pool: Arc<LinkPool>, shard: u16) {
+        let stored = self.usage;
+        self.member = Some(Member {
+            pool,
+            shard,
+            stored,
+        });
     }
 
     /// Whether a request may leave now.
@@ -128,6 +152,10 @@ impl Schedule {
         } else {
             self.usage.bytes
         };
+        if let Some(Member { pool, .. }) = &self.member {
+            let most = pool.month_bytes_max.unwrap_or(most);
+            return bytes.max(pool.month_bytes(month)) >= most - (most >> REST_SHIFT);
+        }
         let month = month.or(self.usage.month);
         let allowance = self.allowance.filter(|allowance| allowance.month == month);
         bytes >= allowance.map_or(most - (most >> REST_SHIFT), |allowance| allowance.bytes)
@@ -169,6 +197,12 @@ impl Schedule {
         self.usage.bytes = self.usage.bytes.saturating_add(bytes);
         if !now.is_synchronised {
             self.undated = self.undated.saturating_add(bytes);
+        }
+        if let Some(member) = &self.member {
+            let Usage { month, bytes } = self.usage;
+            let stored = u64::from(member.stored.month == month) * member.stored.bytes;
+            let bytes = bytes.saturating_sub(stored);
+            (member.pool).report(member.shard, Usage { month, bytes }, self.undated);
         }
     }
 
@@ -217,7 +251,10 @@ impl Schedule {
 
     /// Spends the rate on bytes that leave.
     pub(crate) fn spend(&mut self, now: &Now, bytes: u64) {
-        self.rate.spend(now.monotonic, bytes);
+        match &self.member {
+            Some(member) => self.rate.clear_at = member.pool.spend(now.monotonic, bytes),
+            None => self.rate.spend(now.monotonic, bytes),
+        }
     }
 
     /// Bytes of the present month.
@@ -248,7 +285,7 @@ fn month_of(wall_ms: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Gate, Schedule, Share, Usage, month_of};
+    use super::{Arc, Gate, LinkPool, Schedule, Share, Usage, month_of};
     use crate::options::Options;
     use crate::origin::Site;
     use crate::time::Now;
@@ -390,6 +427,55 @@ mod tests {
         schedule.handle_not_written();
         assert_eq!(schedule.poll_write(&at(60_003, 0)), None, "not at once");
         assert!(schedule.poll_timeout().is_some());
+    }
+
+    /// Four shards with 1,000 bytes per second and 3,200 per month; the first has stored a count.
+    fn pooled(stored: Usage) -> Vec<Schedule> {
+        let pool = Arc::new(LinkPool::new((Some(1000), Some(3200)), &[stored], 4));
+        let quarter = Options {
+            rate_bytes_per_second: Some(250),
+            month_bytes_max: Some(800),
+            ..options()
+        };
+        let member = |shard| {
+            let usage = if shard == 0 { stored } else { Usage::default() };
+            let mut schedule = Schedule::new(&quarter, usage);
+            schedule.join(Arc::clone(&pool), shard);
+            schedule
+        };
+        (0..4).map(member).collect()
+    }
+
+    #[test]
+    fn idle_shards_of_a_pool_take_nothing_from_the_rate() {
+        let (mut shards, now) = (pooled(Usage::default()), at(0, 0));
+        let until = |ms| Gate::ClosedUntil(Duration::from_millis(ms));
+        shards[0].spend(&now, 500);
+        assert_eq!(shards[0].gate(&now), until(500));
+        shards[1].spend(&now, 500);
+        assert_eq!(shards[1].gate(&now), until(1000));
+    }
+
+    #[test]
+    fn the_cap_of_a_pool_holds_for_the_sum_of_its_shards() {
+        let (month, bytes) = (Some(0), 1000);
+        let (mut shards, now) = (pooled(Usage { month, bytes }), at(0, 0));
+        let unset = Now {
+            is_synchronised: false,
+            ..now
+        };
+        shards[0].count(&now, 1500);
+        shards[1].count(&unset, 599);
+        assert!(!shards.iter().any(|one| one.is_month_spent(&now)));
+        shards[2].count(&now, 1);
+        let is_spent = |one: &Schedule| one.is_month_spent(&now) && one.is_month_spent(&unset);
+        assert!(shards.iter().all(is_spent));
+        // Only the undated bytes count for the next month too.
+        let next = at(1, 31 * DAY_MS);
+        shards[0].count(&next, 2500);
+        assert!(!shards[3].is_month_spent(&next));
+        shards[0].count(&next, 1);
+        assert!(shards[3].is_month_spent(&next));
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub(crate) mod limits;
 mod lookup;
 pub(crate) mod metrics;
 mod naming;
+mod pool;
 pub mod replay;
 mod replies;
 pub mod report;
@@ -32,6 +33,7 @@ mod transport;
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
@@ -39,8 +41,8 @@ use config::security::Security;
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
-    Downlink, Login, Mirror, MirrorStatus, Options, Site, SiteSpelling, SourceKey, StateRequest,
-    StateResponse, Usage, incarnation_of,
+    Downlink, LinkPool, Login, Mirror, MirrorStatus, Options, Site, SiteSpelling, SourceKey,
+    StateRequest, StateResponse, Usage, incarnation_of,
 };
 use node::controller;
 use node::partition::{Leadership, Partition};
@@ -157,7 +159,8 @@ impl MirrorService {
         for config in &shard.config().mirrors {
             let (spelling, is_paused, usage) = open(&shard, config).await;
             naming::report_spelling(&shard, config, spelling);
-            match Self::build(&shard, config, (spelling, usage), &lookups) {
+            let pool = pool::open(&shard, config, usage).await;
+            match Self::build(&shard, config, (spelling, usage, pool), &lookups) {
                 Ok(runner) => {
                     runner.load_deleted().await;
                     if is_paused {
@@ -188,12 +191,13 @@ impl MirrorService {
     fn build(
         shard: &Rc<Shard>,
         config: &MirrorConfig,
-        (spelling, usage): (SiteSpelling, Usage),
+        (spelling, usage, pool): (SiteSpelling, Usage, Option<Arc<LinkPool>>),
         lookups: &Rc<Lookups>,
     ) -> Result<Rc<Runner>, String> {
         let identity = &shard.process().identity;
         let incarnation = incarnation_of(&identity.cluster_id);
-        // Every shard has its part of what the link may carry; in a cluster, until its first poll.
+        // An equal part of the link sizes the batches. It is a limit only until a cluster's first
+        // poll.
         let nodes = shard.config().cluster.as_ref().map(|one| one.seeds.len());
         let shards = u64::from(shard.shard_count()).max(1) * nodes.unwrap_or(1) as u64;
         let part = |bytes: u64| bytes.div_euclid(shards).max(1);
@@ -231,7 +235,10 @@ impl MirrorService {
             )
         };
         let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
-        let mirror = Mirror::new(&runner::now(shard), options, usage, seed);
+        let mut mirror = Mirror::new(&runner::now(shard), options, usage, seed);
+        if let Some(pool) = pool {
+            mirror.join_pool(pool);
+        }
         Ok(Runner::new(
             shard,
             config.clone(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::tier::{Client, Traffic};
+use kafka_lite::shared_rate::SharedRate;
 use node::shard::Shard;
 use node::shard::service::SharedLink;
 use runtime::io::helper_thread::Helper;
@@ -18,11 +19,14 @@ use crate::limits::{
     BUSY_TICK, LINK_COURTESY, LINK_PATIENCE, MONTH_FRACTION, REQUEST_SECONDS, THREADS,
 };
 
+/// What all shards have used of `tier.rate.bytes.per.second`.
+static RATE: SharedRate = SharedRate::new();
+
 /// The client of one shard.
 pub(crate) struct Bucket {
     client: Arc<Client>,
     threads: Helper,
-    /// `tier.rate.bytes.per.second` is kept if nothing is sent before this time.
+    /// `tier.rate.bytes.per.second` is kept if this shard sends nothing before this time.
     clear_at: Cell<Duration>,
 }
 
@@ -45,7 +49,7 @@ impl Bucket {
     }
 }
 
-/// This shard's part of the node's own rate limit.
+/// This shard's part of the node's own rate limit while all shards are busy.
 fn own_rate(shard: &Shard) -> Option<u64> {
     let rate = shard.config().tier.rate_bytes_per_second?;
     Some(rate.div_euclid(shard.shard_count().into()).max(1))
@@ -131,10 +135,9 @@ impl ShardStore {
     }
 
     fn charge(&self, bucket: &Bucket, sent: u64, received: u64) {
-        if let Some(rate) = own_rate(&self.shard) {
-            let micros = (sent + received).saturating_mul(1_000_000).div_ceil(rate);
-            let from = bucket.clear_at.get().max(self.shard.clock().now());
-            bucket.clear_at.set(from + Duration::from_micros(micros));
+        if let Some(rate) = self.shard.config().tier.rate_bytes_per_second {
+            let now = self.shard.clock().now();
+            bucket.clear_at.set(RATE.spend(now, sent + received, rate));
         }
         if let Some(link) = self.link() {
             link.charge(sent, received);

@@ -1,0 +1,44 @@
+//! The pools in which the shards of a single node share each mirror's rate and monthly cap.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+
+use config::mirror::MirrorConfig;
+use mirror::{LinkPool, StateRequest, StateResponse, Usage};
+use node::shard::Shard;
+use runtime::lock::lock;
+
+use crate::limits::MIRROR_STATE_RETRY;
+use crate::state;
+
+/// By the name of the mirror. Locked only while mirrors start.
+static POOLS: Mutex<BTreeMap<String, Arc<LinkPool>>> = Mutex::new(BTreeMap::new());
+
+/// The pool of a mirror, if it needs one. `own` is this shard's stored count. The first shard to
+/// get here creates the pool, from counts that it has read before any shard could send.
+pub(super) async fn open(
+    shard: &Rc<Shard>,
+    config: &MirrorConfig,
+    own: Usage,
+) -> Option<Arc<LinkPool>> {
+    let limits = (config.rate_bytes_per_second, config.month_bytes_max);
+    if shard.is_clustered() || shard.shard_count() == 1 || limits == (None, None) {
+        return None;
+    }
+    let request = StateRequest::Poll {
+        mirror: config.name.clone(),
+        is_active: false,
+    };
+    let others = loop {
+        match state::request(shard, request.clone()).await {
+            Some(StateResponse::Polled { share, .. }) => break share.others,
+            Some(_) | None => monoio::time::sleep(MIRROR_STATE_RETRY).await,
+        }
+    };
+    let create = || Arc::new(LinkPool::new(limits, &[own, others], shard.shard_count()));
+    let mut pools = lock(&POOLS);
+    Some(Arc::clone(
+        pools.entry(config.name.clone()).or_insert_with(create),
+    ))
+}
