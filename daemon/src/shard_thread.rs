@@ -39,7 +39,8 @@ use runtime::io::helper_thread::{Completion, Helper};
 use runtime::io::probe::Abilities;
 use runtime::limits::SHARD_STACK_BYTES;
 use runtime::mail::MailReceiver;
-use runtime::sys::{memory, process};
+use runtime::numa::Place;
+use runtime::sys::{allocator, memory, process};
 use storage::disk::Clock;
 use tier_service::TierService;
 use tracing::{debug, warn};
@@ -61,8 +62,8 @@ pub(crate) struct ShardStart {
     pub receiver: MailReceiver<Message>,
     /// The bell's end to read from.
     pub bell: UnixStream,
-    /// The processor to stay on, if any.
-    pub processor: Option<usize>,
+    /// Its processor and NUMA node.
+    pub place: Place,
     /// Memory limit of the whole process in bytes.
     pub process_memory_bytes: u64,
     /// The data directory.
@@ -88,11 +89,14 @@ pub(crate) fn start(start: ShardStart) -> io::Result<()> {
 }
 
 fn run_thread(start: ShardStart) {
-    if let Some(processor) = start.processor
+    if let Some(processor) = start.place.processor
         && let Err(error) = process::pin_thread(processor)
     {
         warn!(shard = start.id, processor, %error, "failed to pin the shard thread to a CPU");
+        admin::process_info::set_unpinned(start.id.into(), &error);
     }
+    allocator::adopt_heap(start.id.into());
+    storage::buffer_pool::set_numa_node(start.place.node.unwrap_or_default());
     let entries = if start.process_memory_bytes <= SMALL_MEMORY_BYTES {
         RING_ENTRIES_SMALL
     } else {

@@ -5,16 +5,21 @@
 //! What it is not    a limit: who takes a buffer has reserved the memory.
 //! Invariants        1. kept buffers together hold at most the limit of their thread.
 //!                   2. a buffer that another thread drops enriches that thread's pool: no lock.
+//!                      On another NUMA node it is freed instead, and so returns to its own heap.
 //!                   3. fresh memory is taken only when three quarters of that are free, but for
 //!                      buffers that would free nothing: kept and used ones do not add up.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::thread::LocalKey;
 
 use bytes::Bytes;
 
 use crate::aligned_buffer::AlignedBuffer;
+
+thread_local! {
+    static NODE: Cell<usize> = const { Cell::new(0) };
+}
 
 /// Memory that can be kept: a buffer with a length and a capacity.
 pub trait PooledMemory: AsRef<[u8]> + Send + 'static {
@@ -62,6 +67,8 @@ pub struct BufferPool<K: PoolKind> {
 #[derive(Debug)]
 struct Pooled<K: PoolKind> {
     memory: Option<K::Memory>,
+    /// The NUMA node of the thread that filled it.
+    node: usize,
 }
 
 /// An empty buffer with room for `capacity_bytes`.
@@ -92,7 +99,13 @@ pub fn freeze<K: PoolKind>(memory: K::Memory) -> Bytes {
     }
     Bytes::from_owner(Pooled::<K> {
         memory: Some(memory),
+        node: NODE.get(),
     })
+}
+
+/// Names the NUMA node of this thread, whose pools then keep no buffer of another node.
+pub fn set_numa_node(node: usize) {
+    NODE.set(node);
 }
 
 /// Frees the buffers that this thread keeps; whether there were any.
@@ -177,7 +190,7 @@ impl<K: PoolKind> AsRef<[u8]> for Pooled<K> {
 
 impl<K: PoolKind> Drop for Pooled<K> {
     fn drop(&mut self) {
-        if let Some(memory) = self.memory.take() {
+        if let Some(memory) = self.memory.take().filter(|_| self.node == NODE.get()) {
             // At the end of a thread there is no pool any more; then the buffer is freed.
             let _gone: Result<(), std::thread::AccessError> =
                 K::pool().try_with(|pool| pool.borrow_mut().keep(memory));

@@ -9,13 +9,60 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use config::load::Setting;
+use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
+use runtime::numa::Place;
 use serde_json::json;
 
 static SETTINGS: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
 /// `--config`, as an absolute path.
 static FILE: OnceLock<Option<String>> = OnceLock::new();
 static STARTED: OnceLock<Instant> = OnceLock::new();
+static LAYOUT: Mutex<Option<Layout>> = Mutex::new(None);
+
+/// Where the shards run and where their memory is.
+#[derive(Debug, Default)]
+pub struct Layout {
+    /// By shard.
+    pub places: Vec<Place>,
+    /// Whether each shard allocates from a heap of its own.
+    pub has_own_heaps: bool,
+    /// Why those heaps are not bound to the NUMA nodes of their shards.
+    pub unbound_reason: Option<String>,
+    /// Whether all memory is locked, also what is allocated later.
+    pub is_memory_locked: bool,
+    /// What the system refused.
+    pub problems: Vec<String>,
+}
+
+/// Records the layout that the start has chosen.
+pub fn set_layout(layout: Layout) {
+    *lock(&LAYOUT) = Some(layout);
+}
+
+/// Records that a shard could not be pinned to its CPU.
+pub fn set_unpinned(shard: usize, error: &std::io::Error) {
+    if let Some(layout) = &mut *lock(&LAYOUT)
+        && let Some(place) = layout.places.get_mut(shard)
+    {
+        *place = Place::default();
+        let problem = format!("failed to pin a shard: {error}");
+        if !layout.problems.contains(&problem) {
+            layout.problems.push(problem);
+        }
+    }
+}
+
+fn layout_json(layout: &Layout) -> serde_json::Value {
+    let shard = |place: &Place| json!({"cpu": place.processor, "node": place.node, "remote_memory": place.has_remote_memory});
+    json!({
+        "shards": layout.places.iter().map(shard).collect::<Vec<_>>(),
+        "own_heaps": layout.has_own_heaps,
+        "unbound_reason": layout.unbound_reason,
+        "memory_locked": layout.is_memory_locked,
+        "problems": layout.problems,
+    })
+}
 
 /// Records the start of the process and the settings that it loaded, with `file` as `--config`.
 pub fn begin(loaded: Vec<Setting>, file: Option<&Path>) {
@@ -55,6 +102,7 @@ pub(crate) fn description() -> serde_json::Value {
         "uptime_seconds": uptime().as_secs(),
         "config_file": FILE.get(),
         "working_directory": std::env::current_dir().unwrap_or_default().display().to_string(),
+        "layout": lock(&LAYOUT).as_ref().map(layout_json),
         "settings": cli::command::tools::settings_json(&settings()),
     })
 }

@@ -15,7 +15,8 @@ const SHARD_BYTES: u64 = 256 << 20;
 /// there), at most 4 GiB.
 pub fn automatic_memory_bytes() -> u64 {
     let machine = machine_memory_bytes().unwrap_or(AUTOMATIC_BYTES_MAX);
-    let cgroup = cgroup_limit_bytes().unwrap_or(u64::MAX);
+    let limits = [cgroup_limit_bytes(), runtime::numa::allowed_memory_bytes()];
+    let cgroup = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
     choose_memory(machine, cgroup)
 }
 

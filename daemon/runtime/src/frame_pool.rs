@@ -81,6 +81,20 @@ mod tests {
     }
 
     #[test]
+    fn a_frame_of_another_numa_node_is_not_kept() {
+        let kept_on = |node| {
+            let frame = freeze(take(1 << 20));
+            let drop_there = move || {
+                storage::buffer_pool::set_numa_node(node);
+                drop(frame);
+                kept_bytes()
+            };
+            std::thread::spawn(drop_there).join().unwrap()
+        };
+        assert_eq!([0, 1].map(kept_on), [1 << 20, 0]);
+    }
+
+    #[test]
     fn a_dropped_frame_is_used_again_and_the_pool_is_bounded() {
         free_kept_frames();
         let mut buffer = take(1_000_000);

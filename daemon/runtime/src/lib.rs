@@ -6,6 +6,7 @@
 
 pub mod data_directory;
 pub mod frame_pool;
+mod heap;
 pub mod http;
 pub mod io;
 pub mod limits;
@@ -15,6 +16,7 @@ pub mod mail;
 pub mod memory_budget;
 pub mod metrics;
 pub mod notify;
+pub mod numa;
 pub mod promise;
 pub mod stream;
 pub mod sys;

@@ -9,6 +9,7 @@
 
 mod announce;
 mod effective;
+mod layout;
 mod listeners;
 mod membership;
 mod not_started;
@@ -60,8 +61,8 @@ use crate::shard_thread::{self, ShardStart};
 /// Arenas of the allocator with little memory: one, so that freed memory is found again by all.
 const ARENAS: i32 = 1;
 
-/// Shards up to which the process keeps [`ARENAS`]. More get an arena each, since an arena has one
-/// lock, for which they would all contend.
+/// Shards up to which the process keeps [`ARENAS`]. An arena has one lock, for which more would all
+/// contend, so they get a heap each, and their helper threads get further arenas.
 const SHARED_ARENA_SHARDS_MAX: u16 = 4;
 
 /// Allocations from this size on come from the kernel and go back to it, in bytes.
@@ -290,16 +291,14 @@ fn start_shards(
 ) -> Result<FileDriver, NotStarted> {
     let (opened, results) = mpsc::channel();
     let sizes = &prepared.sizes;
-    let pin = prepared.config.threads_pin && sizes.shards > 1;
     let shards = ends.len();
-    for ShardEnds { id, receiver, bell } in ends {
-        let processor = sizes.processors.get(usize::from(id)).copied();
+    for (ShardEnds { id, receiver, bell }, place) in ends.into_iter().zip(&prepared.places) {
         shard_thread::start(ShardStart {
             id,
             process: Arc::clone(process),
             receiver,
             bell,
-            processor: processor.filter(|_| pin),
+            place: *place,
             process_memory_bytes: sizes.shards_memory_bytes,
             data_directory: prepared.data.root().to_owned(),
             abilities: prepared.abilities,

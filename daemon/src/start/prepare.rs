@@ -23,7 +23,7 @@ use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::mount::{Mount, nearest_existing};
 use runtime::io::probe::{self, Abilities};
-use runtime::sys::memory as system_memory;
+use runtime::numa::Place;
 use runtime::sys::process::{self, StopSignals};
 use rustix::fs::statvfs;
 use tracing::{info, warn};
@@ -41,7 +41,6 @@ pub(super) struct Sizes {
     pub(super) memory_bytes: u64,
     /// What the bridges leave to the shards.
     pub(super) shards_memory_bytes: u64,
-    pub(super) processors: Vec<usize>,
     pub(super) shards: u16,
     pub(super) open_files: u64,
 }
@@ -52,6 +51,8 @@ pub(super) struct Prepared {
     /// The configuration as loaded, without the values that are derived from the disk.
     pub(super) loaded: Config,
     pub(super) sizes: Sizes,
+    /// By shard.
+    pub(super) places: Vec<Place>,
     pub(super) kafka: TcpListener,
     pub(super) kafka_address: SocketAddr,
     pub(super) listeners: Listeners,
@@ -96,9 +97,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     }
     let endpoint = open_endpoint(&mut config, kafka_address, signals)?;
     let disk_bytes = disk_bytes(&config.data_dir)?;
-    if config.memory_lock {
-        lock_memory()?;
-    }
+    let places = super::layout::prepare(&config, &sizes)?;
     let data = open_directory(
         &mut config,
         endpoint.as_ref(),
@@ -120,6 +119,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         config,
         loaded,
         sizes,
+        places,
         kafka,
         kafka_address,
         listeners,
@@ -217,14 +217,6 @@ impl Listeners {
     }
 }
 
-fn lock_memory() -> Result<(), NotStarted> {
-    system_memory::lock_all_memory().map_err(|error| {
-        usage(format!(
-            "memory.lock: failed to lock memory: {error}; raise the limit of locked memory (ulimit -l)"
-        ))
-    })
-}
-
 /// What the operator has to know of the data before it is used.
 fn tell_last_stop(data: &DataDirectory) {
     if data.lacks_journals() {
@@ -263,7 +255,6 @@ pub(crate) fn choose_memory_and_shards(config: &Config) -> (u64, u16) {
 
 fn choose_sizes(config: &Config) -> Sizes {
     let (memory_bytes, shards) = choose_memory_and_shards(config);
-    let processors = process::allowed_processors();
     let open_files = process::raise_open_file_limit();
     if open_files < 4096 {
         warn!(
@@ -274,7 +265,6 @@ fn choose_sizes(config: &Config) -> Sizes {
     Sizes {
         memory_bytes,
         shards_memory_bytes: memory_bytes.saturating_sub(config.mqtt_bridge_bytes()),
-        processors,
         shards,
         open_files,
     }

@@ -1,11 +1,15 @@
-//! The allocator and memory locking.
+//! The C library's allocator, memory locking and NUMA policy.
 
 use std::ffi::c_void;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use rustix::mm::{Advice, MlockAllFlags, madvise, mlockall};
+use rustix::mm::{
+    Advice, MapFlags, MlockAllFlags, ProtFlags, madvise, mlockall, mmap_anonymous, munmap,
+};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The memory that this process holds. The file stays open: a look takes one system call.
 #[derive(Debug)]
@@ -47,9 +51,10 @@ pub fn tune_allocator(arenas: i32, mmap_threshold_bytes: i32, trim_threshold_byt
     let _unused = (arenas, mmap_threshold_bytes, trim_threshold_bytes);
 }
 
-/// Gives freed memory of the allocator back to the system; returns at once where there is no such
-/// call.
+/// Gives freed memory of the allocator back to the system: that of this thread's heap, if it has
+/// one, and that of glibc.
 pub fn give_back_freed_memory() {
+    super::allocator::trim_own_heap();
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim is thread-safe and touches only memory that is free.
     unsafe {
@@ -72,12 +77,72 @@ pub fn prefer_huge_pages(memory: &mut [u8]) {
     let _without = taken.is_err();
 }
 
-/// Locks all memory of the process, now and later, so that nothing of it is ever swapped out.
+/// Locks all memory of the process, now and later, so that nothing of it is ever swapped out. The
+/// limit of locked memory is first raised to its hard limit.
 ///
 /// # Errors
 /// What the system says, usually that RLIMIT_MEMLOCK is too small.
 pub fn lock_all_memory() -> io::Result<()> {
+    let maximum = getrlimit(Resource::Memlock).maximum;
+    let raised = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    // If this is refused, the present limit may still be enough.
+    let _is_raised = setrlimit(Resource::Memlock, raised).is_ok();
     Ok(mlockall(
         MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT,
     )?)
+}
+
+/// Keeps the present mappings locked, and stops locking later ones.
+///
+/// # Errors
+/// What the system says.
+pub fn lock_present_memory_only() -> io::Result<()> {
+    Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT)?)
+}
+
+/// Checks that the limits on address space and on locked memory allow this many more bytes.
+///
+/// # Errors
+/// What the system says.
+pub fn check_address_space(bytes: usize) -> io::Result<()> {
+    let (anywhere, flags) = (
+        std::ptr::null_mut(),
+        MapFlags::PRIVATE | MapFlags::NORESERVE,
+    );
+    // SAFETY: the kernel chooses an unused address.
+    let mapped = unsafe { mmap_anonymous(anywhere, bytes, ProtFlags::empty(), flags) }?;
+    // SAFETY: the mapping was made above, and nothing refers to it.
+    Ok(unsafe { munmap(mapped, bytes) }?)
+}
+
+/// Takes the pages of these addresses from one NUMA node, and from others only when that is full.
+///
+/// # Errors
+/// What the system says. Containers often refuse the call.
+pub fn prefer_node(addresses: Range<usize>, node: usize) -> io::Result<()> {
+    const MPOL_PREFERRED: usize = 1;
+    const WORD_BITS: usize = usize::BITS as usize;
+    let mut mask = vec![0_usize; node.div_euclid(WORD_BITS)];
+    mask.push(1 << (node % WORD_BITS));
+    // The kernel reads one bit less than it is told.
+    let (nodes, bits) = (mask.as_ptr(), mask.len() * WORD_BITS + 1);
+    let (start, length) = (addresses.start, addresses.len());
+    // SAFETY: the call only reads the mask, and a policy changes no byte of the range.
+    match unsafe {
+        libc::syscall(
+            libc::SYS_mbind,
+            start,
+            length,
+            MPOL_PREFERRED,
+            nodes,
+            bits,
+            0_usize,
+        )
+    } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
 }

@@ -1,8 +1,8 @@
 //! The only unsafe code of the workspace: what neither monoio, rustix nor the standard library
 //! offers.
 //!
-//! What it is        small safe functions around system calls and around the one unsafe trait that
-//!                   monoio asks of a buffer.
+//! What it is        small safe functions around system calls and around the unsafe traits of
+//!                   monoio's buffers and of the global allocator.
 //! What it is not    a place for logic: each function is a call and its error.
 //! Invariants        1. nothing outside this folder says `unsafe`.
 //!                   2. every unsafe block says why it is sound.
@@ -11,6 +11,7 @@
     reason = "the one folder where it is allowed; checked by the tidy test"
 )]
 
+pub mod allocator;
 pub mod buffer;
 pub mod clock;
 #[cfg(feature = "count-allocations")]

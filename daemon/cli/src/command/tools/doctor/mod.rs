@@ -4,6 +4,7 @@
 //! passes them to functions that only judge.
 
 pub(super) mod disk;
+mod layout;
 mod listeners;
 mod machine;
 mod ports;
@@ -169,6 +170,7 @@ pub(super) fn examine(
     }
     let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
     checks.extend(machine::examine(config, broker));
+    checks.extend(layout::examine(broker));
     if let Some(config) = config {
         checks.extend(disk::examine(config));
         checks.push(permissions(config, target.config.is_none()));
