@@ -8,6 +8,7 @@ import tarfile
 import time
 from pathlib import Path
 
+import pytest
 import stored
 
 from support import Broker, page, tiered, wait_until
@@ -31,6 +32,7 @@ def record(directory):
             archive.addfile(member, io.BytesIO(content))
 
 
+@pytest.mark.default
 def test_the_state_object_is_read(tmp_path):
     with Bucket(tmp_path) as bucket, tarfile.open(ARCHIVE) as archive:
         bucket.objects |= {one.name: archive.extractfile(one).read() for one in archive}

@@ -116,7 +116,6 @@ def test_a_destroyed_gateway_returns_with_its_topics_users_and_offsets(tmp_path,
         assert " WARN " not in new.log().replace("WARN the last run", "")
 
 
-@pytest.mark.default
 def test_a_restore_fences_the_old_broker_until_it_claims_again(tmp_path, broker, bucket):
     tiered.create(broker, "t")
     tiered.fill(broker, "t", range(200))

@@ -52,6 +52,8 @@ def test_a_seek_takes_few_requests_and_writes_nothing(broker, bucket):
         tiered.fill(broker, "t", range(first, first + 200))
         wait_until(lambda at=first: tiered.offset(broker, "t", LATEST_TIERED) > at, "an upload")
     tiered.wait_until_evicted(broker, "t")
+    # The first consumer's search for its coordinator creates `__consumer_offsets`.
+    tiered.assert_whole(broker, "t", 8000)
     broker.stop()
     # No eviction may write meanwhile.
     broker.settings["log.retention.check.interval.ms"] = 600_000
