@@ -355,7 +355,7 @@ impl Index {
                         (format!("{CENTRE_SUBJECT_PREFIX}{id}"), 1);
                 }
             }
-            bytes += subject.len() + known.map_or(new.definition.bytes(), |_| 0);
+            bytes += subject.len() + known.map_or_else(|| new.definition.bytes(), |_| 0);
             added.push(Record::Kept(id, Some(new)));
         }
         if added.is_empty() {

@@ -263,7 +263,7 @@ impl<'a> Candidate<'a> {
         }
         let known = self.index.entries.get(&id);
         let definition = known.map_or(self.definition, |one| (*one.definition).clone());
-        let bytes = 2 * subject.len() + known.map_or(definition.bytes(), |_| 0);
+        let bytes = 2 * subject.len() + known.map_or_else(|| definition.bytes(), |_| 0);
         let mut records = self.index.free(bytes, context)?;
         records.push(Record::Version(
             subject.to_owned(),

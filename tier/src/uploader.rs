@@ -49,10 +49,6 @@ pub struct Facts {
 
 /// The partition, on its leader.
 #[expect(async_fn_in_trait, reason = "futures stay on their thread")]
-#[expect(
-    clippy::missing_errors_doc,
-    reason = "errors are sentences for the operator"
-)]
 pub trait Log {
     /// The present facts.
     fn facts(&self) -> Facts;

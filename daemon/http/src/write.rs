@@ -228,10 +228,13 @@ pub(crate) fn outcome_of(result: AppendResult) -> Outcome {
         Ok(appended) => return Outcome::Stored(appended.base_offset),
         Err(fault) => fault,
     };
-    let cause = fault.message.unwrap_or_else(|| match fault.error {
-        ErrorCode::NotLeaderOrFollower => "the partition has no leader just now".to_owned(),
-        code => code.name().to_owned(),
-    });
+    let cause =
+        fault
+            .message
+            .unwrap_or_else(|| match fault.error == ErrorCode::NotLeaderOrFollower {
+                true => "the partition has no leader just now".to_owned(),
+                false => fault.error.name().to_owned(),
+            });
     match fault.is_unknown {
         true => Outcome::Unknown(cause),
         false => Outcome::Refused(fault.error.code(), cause),

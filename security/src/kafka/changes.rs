@@ -163,6 +163,7 @@ fn of_topics(
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "it names every API")]
 fn of_others(request: &Request<'_>) -> Vec<Change> {
     match request {
         Request::DeleteGroups(body) => each(&body.groups_names, |name| change("Group", name, "")),

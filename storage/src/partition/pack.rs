@@ -43,7 +43,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let is_wanted =
             |one: &&ClosedSegment| !one.is_packed() && one.next_offset > state.log_start_offset;
         let next = closed.get(first..)?.iter().find(is_wanted);
-        let offset = next.or(closed.last()).map_or(0, |one| one.base_offset);
+        let offset = next
+            .or_else(|| closed.last())
+            .map_or(0, |one| one.base_offset);
         let offset = offset.max(cursor.offset);
         self.log.packing.set(PackCursor { offset, ..cursor });
         next.filter(|one| one.next_offset <= end_offset).copied()

@@ -432,13 +432,13 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
         .value
         .as_ref()
         .is_some_and(|value| as_text(value).is_none());
-    let format = query
-        .get("format")
-        .unwrap_or(if is_binary && sparkplug::decoded(row).is_none() {
+    let format = query.get("format").unwrap_or_else(|| {
+        if is_binary && sparkplug::decoded(row).is_none() {
             "hex"
         } else {
             "json"
-        });
+        }
+    });
     let content = html! {
         (topics::heading(topic, ""))
         p { "Partition " (partition) ", offset " (row.offset) ", " (units::time(row.time_ms, FULL_TIME)) (transaction_label(row)) }

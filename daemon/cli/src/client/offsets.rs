@@ -178,7 +178,6 @@ fn ask(
             })
             .collect(),
         timeout_ms: i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
-        ..ListOffsetsRequest::default()
     };
     let answer = cluster.node(leader)?.call(&request)?;
     let response: ListOffsetsResponse<'_> = answer.read()?;

@@ -162,8 +162,11 @@ impl Forward {
                 return;
             };
             version = Some(found_version);
-            for (key, watcher) in watchers.extract_if(.., |key, _| !sources.contains_key(key)) {
-                watcher.abort();
+            let deleted = watchers.keys().filter(|key| !sources.contains_key(key));
+            for key in deleted.copied().collect::<Vec<_>>() {
+                if let Some(watcher) = watchers.remove(&key) {
+                    watcher.abort();
+                }
                 self.faults().remove(&Task::Open(key));
                 self.core().handle_source_deleted(key);
             }

@@ -38,7 +38,9 @@ impl Request<'_> {
         let mut reader = BufReader::new(stream);
         let head = read_head(&mut reader)?;
         let mut body = Vec::new();
-        let length = head.content_length.or((head.status == 204).then_some(0));
+        let length = head
+            .content_length
+            .or_else(|| (head.status == 204).then_some(0));
         match (head.is_chunked, length) {
             (true, _) => read_chunks(&mut reader, &mut body, bytes_max)?,
             (false, Some(length)) => read_part(&mut reader, &mut body, length, bytes_max)?,

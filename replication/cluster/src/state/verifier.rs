@@ -118,10 +118,13 @@ enum Turn {
     Ask(GrantTicket),
 }
 
+/// By partition and producer id.
+type Lanes<H> = BTreeMap<(LogKey, i64), Rc<Lane<H>>>;
+
 /// Verifies the transactional batches of one shard.
 pub struct Verifier<H: Host> {
     host: Box<dyn VerifierHost>,
-    lanes: RefCell<BTreeMap<(LogKey, i64), Rc<Lane<H>>>>,
+    lanes: RefCell<Lanes<H>>,
 }
 
 /// The marker for a partition's leader; `term` is the one that the coordinator has named.

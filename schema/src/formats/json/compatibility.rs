@@ -215,7 +215,7 @@ impl Prover {
     fn covers_values(&self, reader: Node<'_>, writer: Node<'_>, keyword: &str) -> Proof {
         let wanted = get(reader, keyword).unwrap_or(&Value::Null);
         let list = wanted.as_array().filter(|_| keyword == "enum");
-        let allowed = list.map_or(std::slice::from_ref(wanted), Vec::as_slice);
+        let allowed = list.map_or_else(|| std::slice::from_ref(wanted), Vec::as_slice);
         let written = facts::values(writer).ok_or_else(|| format!("\"{keyword}\" was added"))?;
         self.budget
             .spend((cost::size(wanted) + written.iter().map(cost::size).sum::<usize>()) >> 2)?;

@@ -97,7 +97,7 @@ pub(super) fn declared_kinds(schema: Node<'_>) -> Kinds {
     };
     let types = types
         .as_array()
-        .map_or(std::slice::from_ref(types), Vec::as_slice);
+        .map_or_else(|| std::slice::from_ref(types), Vec::as_slice);
     let named = NAMES
         .iter()
         .filter(|(name, _)| types.iter().any(|one| one == name));

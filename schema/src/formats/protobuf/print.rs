@@ -75,7 +75,10 @@ impl<'a> Node<'a> {
             .chain(custom)
             .filter(|one| one.0 != "uninterpreted_option")
         {
-            for value in value.as_list().unwrap_or(std::slice::from_ref(value)) {
+            for value in value
+                .as_list()
+                .unwrap_or_else(|| std::slice::from_ref(value))
+            {
                 printed.push(format!("{name} = {}", literal(&kind, value)));
             }
         }
@@ -122,7 +125,9 @@ fn braced(message: &DynamicMessage) -> String {
             }
             continue;
         }
-        let values = value.as_list().unwrap_or(std::slice::from_ref(value));
+        let values = value
+            .as_list()
+            .unwrap_or_else(|| std::slice::from_ref(value));
         members.extend(
             values
                 .iter()

@@ -70,6 +70,7 @@ Without -e or a STOP, reading continues until Ctrl-C.";
 /// Arguments of `sluice consume`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct ConsumeArguments {
     /// Topics to read
     #[arg(required = true, value_name = "TOPIC", value_delimiter = ',', value_parser = topic_name)]

@@ -105,7 +105,8 @@ fn append_on_owner(
         append_request(&owner, location, request, move |result| {
             permit.when_registered(move |registered| {
                 let registered = registered.map_err(|error| fault_of(error, version));
-                done(registered.and(result.map_err(|fault| for_version(fault, version))));
+                let result = result.map_err(|fault| for_version(fault, version));
+                done(registered.and(result));
             });
         });
     });
