@@ -159,6 +159,7 @@ fn influx_lines_are_stored_verbatim_under_their_series() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn a_bad_request_gets_its_status_and_the_place_of_the_fault() {
     let many = "1\n".repeat(RECORDS_MAX + 1);
     let long_key = format!("/topics/t?key={}", "k".repeat(4000));

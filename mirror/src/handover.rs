@@ -178,7 +178,7 @@ mod tests {
             let next = match step {
                 Step::HandOver(heirs) => usize::try_from(heirs[0]).unwrap(),
                 _ if leader != 0 && is_stable && node.may_return(now, 0) => 0,
-                _ => continue,
+                Step::Wait | Step::Ask | Step::Redial => continue,
             };
             node.poll(now, false);
             (leader, is_connected) = (next, true);

@@ -27,7 +27,8 @@ pub mod record;
 mod register;
 mod requirement;
 pub mod route;
-#[cfg(all(test, feature = "parsers"))]
+#[cfg(feature = "parsers")]
+#[cfg(test)]
 mod tests;
 mod upload;
 

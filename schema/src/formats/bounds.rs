@@ -40,7 +40,7 @@ pub(super) fn without_comments(text: &str) -> String {
             },
             Some(_) | None => None,
         };
-        let (taken, after) = rest.split_at(comment_length.unwrap_or(character.len_utf8()));
+        let (taken, after) = rest.split_at(comment_length.unwrap_or_else(|| character.len_utf8()));
         rest = after;
         if comment_length.is_some() {
             kept.extend(taken.chars().map(|one| if one == '\n' { one } else { ' ' }));

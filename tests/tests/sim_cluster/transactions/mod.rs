@@ -78,7 +78,11 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
     let mut scenario = Scenario::new(seed);
     // Few aborted transactions are remembered, so that readers search the log for the others.
     scenario.producers_maximum = 20;
-    let state_partition = if seed % 2 == 0 { GROWING_PARTITION } else { 1 };
+    let state_partition = if seed.is_multiple_of(2) {
+        GROWING_PARTITION
+    } else {
+        1
+    };
     let state = &mut scenario.partitions[state_partition];
     (state.is_compacted, state.is_trimmed) = (true, false);
     let has_witness = seed % 5 == 4;

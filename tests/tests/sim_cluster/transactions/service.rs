@@ -209,7 +209,7 @@ impl TransactionHost for Host {
     /// The wall clock jumps between 1970, the present and the far future.
     fn now(&self) -> Now {
         let monotonic_ms = u64::try_from(self.executor.now().as_millis()).unwrap();
-        let period = usize::try_from(monotonic_ms / 700).unwrap();
+        let period = usize::try_from(monotonic_ms.div_euclid(700)).unwrap();
         Now {
             monotonic_ms,
             timestamp_ms: [1_000, 1_800_000_000_000, 4_000_000_000_000][period % 3],
