@@ -97,6 +97,10 @@ def test_a_minority_is_not_ready_and_says_why(make_cluster):
     first, second, third = cluster.nodes
     assert first.metrics().total("sluice_cluster_peers_up") == 2
 
+    def are_hosts_known():
+        return all(member.get("host") for member in first.admin_json("/cluster")["members"])
+
+    wait_until(are_hosts_known, "each node to store its host name")
     third.kill()
     wait_until(lambda: health(first)["under_replicated"] == 3, "three partitions without node 3")
     assert health(first)["nodes_down"] == [3]

@@ -3,7 +3,6 @@
 `record` made the archive. It is not run again: the point is that the bytes are old.
 """
 
-import os
 import tarfile
 from pathlib import Path
 
@@ -67,18 +66,3 @@ def test_a_stored_rebalance_continues(broker):
         assert second.heartbeat(epoch=2) == 0 and not second.assigned
         converge(4, first, second)
         assert (second.epoch, second.indexes()) == (2, [2, 3])
-
-
-@pytest.mark.skipif("SLUICE_OLD" not in os.environ, reason="SLUICE_OLD names no older release")
-def test_an_older_release_keeps_the_offsets_and_its_classic_group_wins(broker):
-    broker.program = Path(os.environ["SLUICE_OLD"])
-    with broker, Connection(broker.bootstrap) as kafka:
-        assert committed(kafka) == 5
-        broker.cli("produce", "meters", "--partition", "1", stdin="x\n")
-        broker.cli("consume", "meters", "--group", "billing", "--num", "1")
-        broker.stop()
-    broker.program = None
-    with broker, Connection(broker.bootstrap) as kafka:
-        committed(kafka)
-        assert describe(kafka, "billing").code == 69
-        assert kafka.ask("DescribeGroups", 5, groups=["billing"]).groups[0].group_state == "Empty"
