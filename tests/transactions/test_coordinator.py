@@ -1,9 +1,11 @@
 """The coordinator beside the rest of the broker: upgrades, outages, limits and quotas."""
 
 import contextlib
+import threading
 import time
 
 import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from support import wait_until
 from support.kafka import Connection, Record, batch
@@ -232,3 +234,33 @@ def test_a_producer_gets_a_new_id_after_its_last_epoch(make_site):
         producer.write("t", ["new id"])
         producer.commit()
         assert committed(producer, site, "t") == ["old id", "new id"]
+
+
+def test_librdkafka_sends_offsets_after_their_coordinator_has_died(make_site):
+    """With its default settings, it hangs if the dead broker leaves the metadata at once."""
+    site = make_site("cluster")
+    site.start()
+    site.create_topic("t")
+    settings = {"bootstrap.servers": site.bootstrap, "log_level": 0}
+    with contextlib.closing(Consumer(settings | {"group.id": "g"})) as consumer:
+        group = consumer.consumer_group_metadata()
+    producer, offsets = Producer(settings | {"transactional.id": "id"}), []
+    producer.init_transactions(120)
+
+    def transact(offset):
+        producer.begin_transaction()
+        producer.produce("t", b"v")
+        producer.send_offsets_to_transaction([TopicPartition("t", 0, offset)], group, 120)
+        producer.commit_transaction(120)
+        offsets.append(offset)
+
+    transact(1)
+    dead = site.coordinator("g")
+    dead.kill()
+    site.wait_until_in_sync("t")
+    site.coordinator("g")
+    producer.list_topics(timeout=120)
+    # The call ignores its timeout when it hangs.
+    threading.Thread(target=transact, args=[2], daemon=True).start()
+    wait_until(lambda: offsets == [1, 2], "the second transaction", 60)
+    wait_until(lambda: dead.node_id not in site.brokers(), "the dead broker to leave the metadata")

@@ -111,6 +111,10 @@ pub(crate) const ADMIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// it is sent without them, and the client asks again.
 pub(crate) const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long Metadata lists a broker after it went down, where transactions are in use. It is
+/// Kafka's `broker.session.timeout.ms`.
+pub(crate) const DOWN_BROKER_LISTED: Duration = Duration::from_secs(9);
+
 /// How long Metadata and DescribeConfigs wait for this node's catalog to catch up with the
 /// controller. Then they respond from the catalog as it is.
 pub(crate) const CATALOG_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use config::HostPort;
-use kafka_lite::catalog::{PartitionAssignment, Topic};
+use kafka_lite::catalog::{PartitionAssignment, TRANSACTIONS_TOPIC, Topic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use node::route::{self, Leader};
@@ -20,7 +20,8 @@ use tracing::debug;
 use super::Reply;
 use crate::connection::Connection;
 use crate::limits::{
-    CATALOG_REFRESH_TIMEOUT, NEW_LEADER_INTERVAL, NEW_LEADER_TIMEOUT, SMALL_ANSWER_BYTES,
+    CATALOG_REFRESH_TIMEOUT, DOWN_BROKER_LISTED, NEW_LEADER_INTERVAL, NEW_LEADER_TIMEOUT,
+    SMALL_ANSWER_BYTES,
 };
 use crate::relay;
 
@@ -164,6 +165,33 @@ pub(super) fn brokers(shard: &Shard, client: &Connection, is_partial: bool) -> V
         .into_iter()
         .filter_map(|node| broker(shard, client, node))
         .collect()
+}
+
+/// The brokers of a Metadata response. Where transactions are in use, they include those that have
+/// just gone down, as in Kafka until a broker's session expires.
+///
+/// librdkafka looks for a group's new coordinator only while it reconnects to the old one. If that
+/// is no longer listed, `send_offsets_to_transaction` blocks for ever (librdkafka #5511).
+pub(super) fn metadata_brokers(
+    shard: &Shard,
+    client: &Connection,
+    is_partial: bool,
+) -> Vec<Broker> {
+    let (mut listed, catalog) = (brokers(shard, client, is_partial), shard.catalog());
+    if catalog.topic(TRANSACTIONS_TOPIC).is_none() {
+        return listed;
+    }
+    let is_recent = |at| shard.clock().now().saturating_sub(at) < DOWN_BROKER_LISTED;
+    for node in known_nodes(shard) {
+        if let Err(position) = listed.binary_search_by_key(&node, |one| one.node_id)
+            && peers::disconnected_at(shard, node).is_some_and(is_recent)
+            && !catalog.is_removed(node)
+            && let Some(down) = broker(shard, client, node)
+        {
+            listed.insert(position, down);
+        }
+    }
+    listed
 }
 
 /// The controller, or this node if there is none: every node accepts administrative requests.

@@ -25,7 +25,7 @@ use storage::disk::Clock;
 
 use super::cluster_view::{
     Broker, CLUSTER_OPERATIONS, PartitionView, REPLICA_ANSWER_BYTES, TOPIC_OPERATIONS,
-    answer_bytes, brokers, controller_id, leaders, live_nodes, make_room, refresh_catalog,
+    answer_bytes, controller_id, leaders, live_nodes, make_room, metadata_brokers, refresh_catalog,
     wait_for_leaders, with_leaving,
 };
 use super::partial_view::may_have_hidden_leader;
@@ -208,7 +208,7 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
     if is_partial && partial_view.handle_response(shard.clock().now()) {
         reply.connection().stop_reading();
     }
-    let brokers = brokers(shard, reply.connection(), is_partial);
+    let brokers = metadata_brokers(shard, reply.connection(), is_partial);
     let operations = question.cluster_operations.then_some(CLUSTER_OPERATIONS);
     reply.send(&MetadataResponse {
         brokers: brokers.iter().map(response_broker).collect(),

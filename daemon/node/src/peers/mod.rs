@@ -74,6 +74,8 @@ use crate::shard::Shard;
 pub(crate) struct Peers {
     /// The nodes that are up.
     sessions: RefCell<BTreeMap<i32, Rc<Session>>>,
+    /// When this shard last lost its links to each node; monotonic.
+    disconnected_at: RefCell<BTreeMap<i32, Duration>>,
     /// Used on shard 0 only.
     watch: Watch,
     calls: Calls,
@@ -102,6 +104,11 @@ impl Peers {
 /// Whether this shard can reach a node now. Its own node is always up.
 pub fn is_up(shard: &Shard, node: i32) -> bool {
     node == shard.node_id() || shard.peers().outbound(node).is_some()
+}
+
+/// The monotonic time at which this shard last lost its links to a node, if it ever did.
+pub fn disconnected_at(shard: &Shard, node: i32) -> Option<Duration> {
+    shard.peers().disconnected_at.borrow().get(&node).copied()
 }
 
 /// The other nodes whose beats arrive; only shard 0 knows.

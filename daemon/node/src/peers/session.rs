@@ -15,6 +15,7 @@ use kafka_lite::catalog::CatalogSnapshot;
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::sys::socket;
+use storage::disk::Clock;
 
 use super::link::Encoded;
 use super::outbound::{self, Outbound};
@@ -110,6 +111,8 @@ impl Session {
     /// The links to the node have ended. Calls to it fail, and the groups count it as down.
     pub(super) fn disconnect(&self, shard: &Shard) {
         if self.outbound.take().is_some() {
+            let now = shard.clock().now();
+            (shard.peers().disconnected_at.borrow_mut()).insert(self.card.node, now);
             shard.peers().calls.fail_all(self.card.node);
             shard
                 .state()
