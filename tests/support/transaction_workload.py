@@ -82,7 +82,11 @@ class LibrdkafkaWriter:
         common = CLIENT_SETTINGS | {"bootstrap.servers": bootstrap}
         own = {"transactional.id": name, "transaction.timeout.ms": TIMEOUT_MS, "linger.ms": 0}
         # After a rebootstrap, librdkafka 2.16 may never send TxnOffsetCommit.
-        self._settings = common | own | {"metadata.recovery.strategy": "none"}
+        own["metadata.recovery.strategy"] = "none"
+        # Once the group's coordinator has left the metadata, it sends that request only when some
+        # connection opens or closes (librdkafka #5511).
+        own["connections.max.idle.ms"] = 4_000
+        self._settings = common | own
         with contextlib.closing(Consumer(common | {"group.id": name})) as consumer:
             self._group = consumer.consumer_group_metadata()
         self._producer: Any = None

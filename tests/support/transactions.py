@@ -48,7 +48,6 @@ class Client:
     def connection(self, target: tuple[str, int] | tuple[int, str]) -> Connection:
         """The connection to the leader of (topic, partition) or the coordinator of (kind, key)."""
         if target not in self._connections:
-            self._addresses.append(self._addresses.pop(0))
             with Connection(self._addresses[0], REQUEST_SECONDS) as any_node:
                 found = _locate(any_node, target)
             self._connections[target] = Connection(f"{found.host}:{found.port}", REQUEST_SECONDS)
@@ -76,6 +75,8 @@ class Client:
                 raise TimeoutError(f"{api} to {target} keeps failing: {failure!r}")
             if broken := self._connections.pop(target, None):
                 broken.socket.close()
+            # Only now, because each look-up on a paused node takes a whole timeout.
+            self._addresses.append(self._addresses.pop(0))
             time.sleep(POLL_SECONDS)
 
     def end_offset(self, topic: str, partition: int = 0, isolation: int = READ_COMMITTED) -> int:

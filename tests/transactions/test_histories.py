@@ -27,9 +27,8 @@ FAULTS = {
 
 def run_mirrored(site, versions, faults, chance, directory):
     """The centre must get exactly the committed records, and no client an error."""
-    with Broker(
-        directory / "centre", host=site.network.address(CLIENTS) if site.network else HOST
-    ) as centre:
+    host = site.network.address(CLIENTS) if site.network else HOST
+    with Broker(directory / "centre", {"mqtt.listen": "off"}, host=host) as centre:
         centre.cli("topic", "create", TOPIC, "--partitions", PARTITIONS)
         for node in site.nodes:
             node.tables = mirror_table(centre, TOPIC)
@@ -43,6 +42,7 @@ def run_mirrored(site, versions, faults, chance, directory):
 
             assert wait_until(complete, "the last record at the centre") == [final]
     assert workload.rejections == []
+    return workload
 
 
 def run_faults(site, versions, faults, chance, directory):
@@ -79,8 +79,12 @@ def test_apache_kafka_passes(make_site, seeded, tmp_path):
 def test_one_kind_of_fault_again_and_again(make_site, seeded, tmp_path, deployment, fault):
     options = {"disks": fault in ("power", "blackout"), "namespaces": fault == "isolate"}
     site = make_site(deployment, **options)
-    run_mirrored(site, [1, 1, 2, 2], [fault] * CYCLES, seeded, tmp_path)
+    workload = run_mirrored(site, [1, 1, 2, 2], [fault] * CYCLES, seeded, tmp_path)
     if deployment == "cluster":
+        # Records the last completions, or coordinators repeat markers as the nodes stop in turn.
+        for name in {one.group for one in workload.history.transactions}:
+            with Transactor(site.bootstrap, name) as successor:
+                assert successor.init() == 0
         site.assert_replicas_identical(TOPIC)
 
 
