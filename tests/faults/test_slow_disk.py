@@ -1,12 +1,14 @@
-"""On a slow disk, leader and followers gather the producers' records into shared commits."""
+"""On a slow disk, `shards=auto` takes one shard, and nodes gather records into shared commits."""
 
 import contextlib
+import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from fault_disk import FaultDisk, why_not
+from support import Broker
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 
@@ -58,3 +60,28 @@ def test_every_node_commits_about_once_for_all_producers(tmp_path: Path) -> None
     print(f"{added} commits for {ROUNDS} rounds")
     # Without gathering the producers split into groups, and a round takes two commits or more.
     assert max(added) < 1.5 * ROUNDS
+
+
+def test_automatic_shards_follow_the_disk_and_keep_an_existing_directory(tmp_path: Path) -> None:
+    if reason := why_not():
+        pytest.skip(reason)
+    if len(os.sched_getaffinity(0)) < 2:
+        pytest.skip("one processor always has one shard")
+    with contextlib.ExitStack() as stack:
+        disk = FaultDisk(tmp_path)
+        stack.callback(disk.detach)
+        settings = {"shards": "auto", "memory": "600M", "data.dir": str(disk.mount / "data")}
+        broker = Broker(tmp_path / "broker", settings)
+        # The disk is new and slow, still slow, fast, and slow again.
+        for stored, (flush_us, shards) in enumerate([(5000, 1), (5000, 1), (0, 2), (5000, 2)]):
+            disk.tell(f"slow {flush_us} 0 0")
+            with broker:
+                if stored == 0:
+                    broker.cli("topic", "create", "sensors", "--partitions", 2)
+                with Connection(broker.bootstrap) as connection:
+                    for partition in (0, 1):
+                        assert len(connection.read("sensors", partition)) == stored
+                        connection.produce("sensors", partition, batch([Record(None, b"x", -1)]))
+            journals = (disk.mount / "data/journal").glob("shard-*/ring-0000.journal")
+            assert len(list(journals)) == shards, broker.log()
+        assert broker.log().count("the disk is slow") == 2

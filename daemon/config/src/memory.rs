@@ -20,10 +20,10 @@ pub fn automatic_memory_bytes() -> u64 {
     choose_memory(machine, cgroup)
 }
 
-/// The number of shards when the operator names none: one on an SD card or eMMC, where each flush
+/// The number of shards when the operator names none: one on a slow disk, where each flush
 /// takes milliseconds and those of several journals would queue up behind each other.
-pub fn automatic_shards(memory_bytes: u64, processors: usize, is_card: bool) -> u16 {
-    if memory_bytes < SMALL_MEMORY_BYTES || is_card {
+pub fn automatic_shards(memory_bytes: u64, processors: usize, is_disk_slow: bool) -> u16 {
+    if memory_bytes < SMALL_MEMORY_BYTES || is_disk_slow {
         return 1;
     }
     let fitting = memory_bytes.div_euclid(SHARD_BYTES);

@@ -22,11 +22,11 @@ use super::prepare::Sizes;
 const HEAP_RANGE_FACTOR: usize = 2;
 
 /// Returns the place of each shard, whose heaps are then reserved if they need them.
-pub(super) fn prepare(config: &Config, sizes: &Sizes) -> Result<Vec<Place>, NotStarted> {
+pub(super) fn prepare(config: &Config, sizes: &Sizes, is_memory_locked: bool) -> Vec<Place> {
     let memory_bytes = usize::try_from(sizes.memory_bytes).unwrap_or(usize::MAX);
     let shard_count = usize::from(sizes.shards);
     let mut layout = Layout {
-        is_memory_locked: config.memory_lock && lock_memory(memory_bytes)?,
+        is_memory_locked,
         places: match config.threads_pin && shard_count > 1 {
             true => numa::place_shards(&numa::nodes(), shard_count),
             false => vec![Place::default(); shard_count],
@@ -57,12 +57,13 @@ pub(super) fn prepare(config: &Config, sizes: &Sizes) -> Result<Vec<Place>, NotS
     }
     let places = layout.places.clone();
     process_info::set_layout(layout);
-    Ok(places)
+    places
 }
 
 /// Returns whether later allocations are locked too. If the limit leaves no space for them they are
 /// not, because the first one above the limit would end the process.
-fn lock_memory(memory_bytes: usize) -> Result<bool, NotStarted> {
+pub(super) fn lock_memory(sizes: &Sizes) -> Result<bool, NotStarted> {
+    let memory_bytes = usize::try_from(sizes.memory_bytes).unwrap_or(usize::MAX);
     let refused = |error: io::Error| {
         usage(format!(
             "memory.lock: failed to lock memory: {error}; raise the limit of locked memory \

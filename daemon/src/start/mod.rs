@@ -8,6 +8,7 @@
 //!                      flushed.
 
 mod announce;
+mod disk_speed;
 mod effective;
 mod layout;
 mod listeners;

@@ -28,6 +28,7 @@ use runtime::sys::process::{self, StopSignals};
 use rustix::fs::statvfs;
 use tracing::{info, warn};
 
+use super::disk_speed;
 use super::listeners::{self, Bound};
 use super::membership::open_directory;
 use super::not_started::{NotStarted, failure, refused, usage};
@@ -78,7 +79,7 @@ pub(super) struct Listeners {
 pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, NotStarted> {
     let mut config = load_config(flags)?;
     let loaded = config.clone();
-    let sizes = choose_sizes(&config);
+    let mut sizes = choose_sizes(&config);
     if sizes.memory_bytes > SMALL_MEMORY_BYTES {
         super::tune_allocator_for(sizes.shards);
     }
@@ -97,7 +98,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     }
     let endpoint = open_endpoint(&mut config, kafka_address, signals)?;
     let disk_bytes = disk_bytes(&config.data_dir)?;
-    let places = super::layout::prepare(&config, &sizes)?;
+    let is_memory_locked = config.memory_lock && super::layout::lock_memory(&sizes)?;
     let data = open_directory(
         &mut config,
         endpoint.as_ref(),
@@ -112,6 +113,8 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     })?;
     let device = Device::of(data.root()).map_err(failure("data directory"))?;
     choose_by_device(&mut config, device);
+    disk_speed::revise_shards(&config, data.root(), device, &mut sizes);
+    let places = super::layout::prepare(&config, &sizes, is_memory_locked);
     warn_if_volatile(&config);
     tell_last_stop(&data);
     data.begin_use().map_err(failure("data directory"))?;
@@ -239,7 +242,8 @@ fn choose_by_device(config: &mut Config, device: Device) {
     }
 }
 
-/// `memory` in bytes and `shards`, with `auto` resolved for this machine.
+/// `memory` in bytes and `shards`, with `auto` resolved for this machine. Nothing may be written
+/// yet, so the device's name stands in for its speed; see [`disk_speed`].
 pub(crate) fn choose_memory_and_shards(config: &Config) -> (u64, u16) {
     let memory_bytes = config
         .memory_bytes

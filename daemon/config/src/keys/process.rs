@@ -37,8 +37,8 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "auto",
         value: "N",
-        help: "Number of worker threads; auto is one per CPU, but one on SD cards, on eMMC and \
-               with less than 512 MiB of memory",
+        help: "Number of worker threads; auto is one per CPU, but one on a slow disk such as an \
+               SD card, and with less than 512 MiB of memory",
         apply: |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, SHARDS_MAX));
             set(&mut config.shards, parsed)

@@ -10,6 +10,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{AtFlags, FsWord, OFlags, StatxFlags, statx};
 use storage::aligned_buffer::AlignedBuffer;
@@ -22,6 +23,13 @@ pub const PROBE_FILE_NAME: &str = "sluice.probe";
 
 /// Alignments tried in bytes where the system does not tell.
 const ALIGNMENTS_BYTES: [u32; 2] = [512, 4096];
+
+/// Bytes of a timed write: a gateway's largest commit.
+pub const TIMED_WRITE_BYTES: usize = 256 * 1024;
+
+/// A disk that seems slow gets at least this many timed writes, and for at least this long.
+const TIMED_WRITES_MIN: u32 = 3;
+const TIMED_WRITES_TIME: Duration = Duration::from_millis(200);
 
 /// `f_type` of ext2, ext3 and ext4, see statfs(2).
 const EXT4_MAGIC: FsWord = 0xEF53;
@@ -65,6 +73,34 @@ pub fn probe(directory: &Path, allowed: bool) -> io::Result<Abilities> {
         alignment_bytes: alignment_bytes.unwrap_or(4096),
         flush: needed_flush(directory),
     })
+}
+
+/// The shortest time of a durable overwrite of [`TIMED_WRITE_BYTES`] in the directory. Other work
+/// can only lengthen a sample, so sampling ends at the first one below `fast`.
+///
+/// # Errors
+/// What the system says, as on a full disk.
+pub fn time_durable_write(directory: &Path, fast: Duration) -> io::Result<Duration> {
+    let path = directory.join(PROBE_FILE_NAME);
+    let file = File::create(&path)?;
+    let shortest = shortest_write(&file, fast);
+    std::fs::remove_file(&path)?;
+    shortest
+}
+
+fn shortest_write(file: &File, fast: Duration) -> io::Result<Duration> {
+    let bytes = vec![0xA5; TIMED_WRITE_BYTES];
+    let (mut shortest, mut total) = (Duration::MAX, Duration::ZERO);
+    let mut samples = 0;
+    // The first write allocates the blocks.
+    while shortest >= fast && (samples < TIMED_WRITES_MIN || total < TIMED_WRITES_TIME) {
+        let started = Instant::now();
+        file.write_all_at(&bytes, 0)?;
+        file.sync_data()?;
+        let took = started.elapsed();
+        (shortest, total, samples) = (shortest.min(took), total + took, samples + 1);
+    }
+    Ok(shortest)
 }
 
 /// What must be flushed on the file system of a file or directory.

@@ -1,0 +1,104 @@
+//! `shards=auto` follows the measured disk, once the data directory is locked.
+//!
+//! Invariants        1. a measurement never takes shards from an existing directory: with fewer,
+//!                      its partitions might not fit.
+//!                   2. nothing is measured where the result cannot change the number of shards.
+
+use std::path::Path;
+use std::time::Duration;
+
+use config::check::check_memory;
+use config::{Config, memory};
+use runtime::io::device::Device;
+use runtime::io::probe;
+use runtime::sys::process;
+use tracing::{info, warn};
+
+use super::prepare::Sizes;
+
+/// A disk is slow if a durable write of 256 KiB takes this long. An SD card needs 15 to 30 ms,
+/// a gateway's eMMC about 8 ms, and an SSD 1 or 2 ms.
+const SLOW_WRITE_TIME: Duration = Duration::from_millis(4);
+
+/// How many shards the last start of a data directory had.
+#[derive(Clone, Copy, Debug)]
+enum Stored {
+    Nothing,
+    One,
+    Several,
+}
+
+/// Replaces the number of shards that was chosen by the name of the device.
+pub(super) fn revise_shards(config: &Config, root: &Path, device: Device, sizes: &mut Sizes) {
+    let processors = process::allowed_processors().len();
+    let most = memory::automatic_shards(sizes.memory_bytes, processors, false);
+    if config.shards.is_some() || most == 1 {
+        return;
+    }
+    let has_one = has_one_shard(stored_shards(root), device.is_card, || measure(root));
+    let shards = if has_one { 1 } else { most };
+    // The configuration was checked only with the earlier number.
+    if shards != sizes.shards && check_memory(config, sizes.memory_bytes, shards).is_ok() {
+        sizes.shards = shards;
+        super::tune_allocator_for(shards);
+    }
+}
+
+/// `is_slow` measures the disk, and gives `None` if that fails.
+fn has_one_shard(stored: Stored, is_card: bool, is_slow: impl FnOnce() -> Option<bool>) -> bool {
+    match stored {
+        Stored::Nothing => is_slow().unwrap_or(is_card),
+        // Earlier releases gave every card one shard, and an upgrade does not change that.
+        Stored::One => is_card || is_slow().unwrap_or(true),
+        Stored::Several => false,
+    }
+}
+
+fn stored_shards(root: &Path) -> Stored {
+    let has_journal = |directory: &str| {
+        let entries = root.join(directory).read_dir();
+        entries.is_ok_and(|mut entries| entries.next().is_some())
+    };
+    if has_journal("journal/shard-001") {
+        Stored::Several
+    } else if has_journal("journal/shard-000") {
+        Stored::One
+    } else {
+        Stored::Nothing
+    }
+}
+
+fn measure(root: &Path) -> Option<bool> {
+    let write_time = probe::time_durable_write(root, SLOW_WRITE_TIME)
+        .inspect_err(|error| warn!(%error, "failed to measure the disk for shards=auto"))
+        .ok()?;
+    let is_slow = write_time >= SLOW_WRITE_TIME;
+    if is_slow {
+        let write_ms = write_time.as_millis();
+        info!(write_ms, "the disk is slow, so shards=auto uses one shard");
+    }
+    Some(is_slow)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Stored, has_one_shard};
+
+    #[test]
+    fn the_measurement_decides_but_takes_no_shard_away() {
+        for (stored, is_card, is_slow, expected) in [
+            (Stored::Nothing, false, Some(true), true),
+            (Stored::Nothing, true, Some(false), false),
+            (Stored::Nothing, true, None, true),
+            (Stored::Nothing, false, None, false),
+            (Stored::One, false, Some(true), true),
+            (Stored::One, false, Some(false), false),
+            (Stored::One, true, Some(false), true),
+            (Stored::One, false, None, true),
+            (Stored::Several, true, Some(true), false),
+        ] {
+            let has_one = has_one_shard(stored, is_card, || is_slow);
+            assert_eq!(has_one, expected, "{stored:?} {is_card} {is_slow:?}");
+        }
+    }
+}
