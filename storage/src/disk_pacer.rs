@@ -1,40 +1,54 @@
 //! Background work shares a slow disk with the journal's commits.
 //!
 //! What it is        a queue for the disk operations of write-back, zeroing, compaction, the scrub
-//!                   and copies. While producers commit to a slow disk, these run one at a time,
-//!                   in small pieces, and not before the commit in flight has ended. A commit thus
-//!                   waits for one piece, or for a few small ones if there are many logs.
+//!                   and copies. While producers commit to a slow disk, commits and background work
+//!                   alternate, and one piece fits between two commits: part of a large operation,
+//!                   or several small ones. `shared_disk.rs` extends this to the other shards.
 //! What it is not    a rate limit: on a fast or otherwise idle disk it holds nothing back.
-//! Invariants        1. a turn waits only for disk operations that have started, never for a commit
-//!                   that may itself need write-back or zeroing.
+//! Invariants        1. a turn waits only for disk operations that have started and for timers,
+//!                   never for a commit that may itself need write-back or zeroing.
 //!                   2. the holder of a turn waits for no log and for no second turn.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
+use std::time::Duration;
 
-use crate::limits::{FLUSH_EQUIVALENT_BYTES, PACED_PIECE_STEP_BYTES, PACED_TURNS_AFTER_COMMIT};
+use crate::limits::{
+    FLUSH_EQUIVALENT_BYTES, PACED_LEAD_BYTES_MAX, PACED_PIECE_STEP_BYTES, PACED_TURNS_AFTER_COMMIT,
+    SLOW_FLUSH_TIME,
+};
 use crate::notify::Changes;
-use crate::permits::{Permit, Permits};
+use crate::permits::Permits;
+use crate::shared_disk::{Claim, OtherShards, SharedCommit};
 
 /// How far write-back lags behind the producers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Backlog {
     Low,
-    /// Pieces are larger.
+    /// Pieces are larger, and do not wait for other shards.
     High,
     /// Appends would soon have to wait, or the engine stops: nothing is paced.
     Critical,
 }
 
 /// The queue of one shard; clones share it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct DiskPacer(Rc<Shared>);
 
-#[derive(Debug)]
 struct Shared {
-    turn: Permits,
+    /// Held by the first operation of the queue.
+    queue: Permits,
+    /// That operation waits for this shard's commits or turns.
+    is_turn_wanted: Cell<bool>,
+    running_turns: Cell<usize>,
+    /// Bytes of the turns that have begun since the last commit ended.
+    turn_bytes: Cell<usize>,
     commits_started: Cell<u64>,
-    commits_finished: Changes,
+    commits_finished: Cell<u64>,
+    /// The journal starts a commit when a timer expires, or sooner.
+    is_commit_pending: Cell<bool>,
+    /// A commit or a turn has ended, or one of the flags above was cleared.
+    changes: Changes,
     /// Turns that are still paced unless another commit carries records; 0 on a fast disk.
     paced_turns: Cell<u32>,
     /// Moving average of the bytes of a commit.
@@ -42,43 +56,91 @@ struct Shared {
     backlog: Cell<Backlog>,
     /// At one operation per commit, the append buffers would fill before all logs are written back.
     has_too_many_logs: Cell<bool>,
+    other_shards: OnceCell<OtherShards>,
+    /// Kept while turns are running.
+    claim: Cell<Option<Claim>>,
 }
+
+/// The right to one background operation. Keep it until the operation has ended.
+pub(crate) struct Turn(Rc<Shared>);
+
+/// Sets `is_turn_wanted` until it is dropped.
+struct Wanted<'a>(&'a Shared);
 
 impl DiskPacer {
     pub(crate) fn new() -> Self {
         Self(Rc::new(Shared {
-            turn: Permits::new(1),
+            queue: Permits::new(1),
+            is_turn_wanted: Cell::new(false),
+            running_turns: Cell::new(0),
+            turn_bytes: Cell::new(0),
             commits_started: Cell::new(0),
-            commits_finished: Changes::default(),
+            commits_finished: Cell::new(0),
+            is_commit_pending: Cell::new(false),
+            changes: Changes::default(),
             paced_turns: Cell::new(0),
             commit_bytes: Cell::new(0),
             backlog: Cell::new(Backlog::Low),
             has_too_many_logs: Cell::new(false),
+            other_shards: OnceCell::new(),
+            claim: Cell::new(None),
         }))
     }
 
-    /// The journal has handed a commit to the disk.
-    pub(crate) fn handle_commit_started(&self) {
+    /// From now on this shard also takes turns with the others.
+    pub(crate) fn share_disk(&self, other_shards: OtherShards) {
+        let is_first = self.0.other_shards.set(other_shards).is_ok();
+        assert!(is_first, "an engine has one disk");
+    }
+
+    /// Notified when [`Self::has_disk`] may have become false.
+    pub(crate) fn changes(&self) -> &Changes {
+        &self.0.changes
+    }
+
+    /// Whether background work is on the disk, or is about to use the gap after the last commit.
+    pub(crate) fn has_disk(&self) -> bool {
+        let shared = &self.0;
+        let is_next = shared.is_turn_wanted.get() && shared.turn_bytes.get() == 0;
+        shared.running_turns.get() > 0 || is_next && !self.is_committing()
+    }
+
+    /// Whether the journal has a commit that waits only for a timer.
+    pub(crate) fn set_commit_pending(&self, is_pending: bool) {
+        if self.0.is_commit_pending.replace(is_pending) && !is_pending {
+            self.0.changes.notify();
+        }
+    }
+
+    /// The journal has handed a commit to the disk. Keep the result until its write has ended.
+    pub(crate) fn handle_commit_started(&self, flush_time: Duration) -> Option<SharedCommit> {
         self.0.commits_started.update(|count| count + 1);
+        let other_shards = self.0.other_shards.get();
+        other_shards
+            .filter(|_| flush_time >= SLOW_FLUSH_TIME)
+            .map(OtherShards::start_commit)
     }
 
     /// The write of a commit has ended, successfully or not.
     pub(crate) fn handle_commit_finished(&self) {
-        self.0.commits_finished.notify();
+        self.0.commits_finished.update(|count| count + 1);
+        self.0.turn_bytes.set(0);
+        self.0.changes.notify();
     }
 
-    /// Producers have waited for a commit of `bytes`.
-    pub(crate) fn handle_records_committed(&self, bytes: usize, is_disk_slow: bool) {
+    /// Producers have waited for a commit of `bytes`; `flush_time` is the journal's mean.
+    pub(crate) fn handle_records_committed(&self, bytes: usize, flush_time: Duration) {
         let shared = &self.0;
         shared
             .commit_bytes
             .update(|mean| mean - (mean >> 3) + (bytes >> 3));
-        let turns = if is_disk_slow {
-            PACED_TURNS_AFTER_COMMIT
-        } else {
-            0
-        };
-        shared.paced_turns.set(turns);
+        if flush_time < SLOW_FLUSH_TIME {
+            return shared.paced_turns.set(0);
+        }
+        shared.paced_turns.set(PACED_TURNS_AFTER_COMMIT);
+        if let Some(other_shards) = shared.other_shards.get() {
+            other_shards.handle_records_committed(flush_time);
+        }
     }
 
     pub(crate) fn set_backlog(&self, backlog: Backlog) {
@@ -97,18 +159,33 @@ impl DiskPacer {
         bytes >= FLUSH_EQUIVALENT_BYTES || !self.0.has_too_many_logs.get()
     }
 
-    fn is_pacing(&self) -> bool {
-        self.0.paced_turns.get() > 0 && self.0.backlog.get() != Backlog::Critical
+    /// Whether producers of any shard have lately waited for a slow disk.
+    pub(crate) fn is_disk_contended(&self) -> bool {
+        let other_shards = self.0.other_shards.get();
+        if other_shards.is_some_and(OtherShards::take_records_committed) {
+            self.0.paced_turns.set(PACED_TURNS_AFTER_COMMIT);
+        }
+        self.0.paced_turns.get() > 0
     }
 
-    /// Bytes of one background read or write, in whole blocks; `None` while nothing is paced. At
-    /// least twice a commit, so that write-back outruns the producers with one piece per commit.
+    fn is_pacing(&self) -> bool {
+        self.is_disk_contended() && self.0.backlog.get() != Backlog::Critical
+    }
+
+    fn is_committing(&self) -> bool {
+        self.0.commits_started.get() > self.0.commits_finished.get()
+    }
+
+    /// Bytes of background work between two commits, in whole blocks; `None` while nothing is
+    /// paced. More than a commit, so that write-back outruns the producers with one piece each.
     pub(crate) fn piece_bytes(&self) -> Option<usize> {
-        let bytes_min = match self.0.backlog.get() {
-            Backlog::Low => FLUSH_EQUIVALENT_BYTES,
-            Backlog::High | Backlog::Critical => 2 * FLUSH_EQUIVALENT_BYTES,
+        let commit_bytes = self.0.commit_bytes.get();
+        let lead_bytes = commit_bytes.min(PACED_LEAD_BYTES_MAX);
+        let bytes = (commit_bytes + lead_bytes).max(FLUSH_EQUIVALENT_BYTES);
+        let bytes = match self.0.backlog.get() {
+            Backlog::Low => bytes,
+            Backlog::High | Backlog::Critical => bytes + lead_bytes.max(FLUSH_EQUIVALENT_BYTES),
         };
-        let bytes = (self.0.commit_bytes.get() * 2).max(bytes_min);
         let bytes = bytes.next_multiple_of(PACED_PIECE_STEP_BYTES);
         self.is_pacing().then_some(bytes)
     }
@@ -118,18 +195,73 @@ impl DiskPacer {
         self.piece_bytes().unwrap_or(bytes_max).min(bytes_max)
     }
 
-    /// Waits until one background operation may use the disk. Keep the result until it has ended.
-    pub(crate) async fn turn(&self) -> Option<Permit> {
+    /// Waits until one background operation may use the disk for a whole piece.
+    pub(crate) async fn turn(&self) -> Option<Turn> {
+        self.turn_for(self.piece_bytes()?).await
+    }
+
+    /// Waits until an operation that takes as long as a write of `bytes` may use the disk.
+    pub(crate) async fn turn_for(&self, bytes: usize) -> Option<Turn> {
         if !self.is_pacing() {
             return None;
         }
         let shared = &self.0;
-        let permit = shared.turn.acquire().await;
-        let (started, finished) = (shared.commits_started.get(), &shared.commits_finished);
-        while finished.seen() < started {
-            finished.after(finished.seen()).await;
+        let commits_before = shared.commits_finished.get();
+        let _first_in_queue = shared.queue.acquire().await;
+        shared.is_turn_wanted.set(true);
+        let wanted = Wanted(shared);
+        let may_start = || self.may_start(bytes, commits_before);
+        shared.changes.until(may_start).await;
+        drop(wanted);
+        if let Some(other_shards) = shared.other_shards.get()
+            && shared.running_turns.get() == 0
+            && shared.backlog.get() == Backlog::Low
+        {
+            shared.claim.set(other_shards.claim().await);
         }
+        shared.running_turns.update(|turns| turns + 1);
+        shared.turn_bytes.update(|sum| sum + bytes);
         shared.paced_turns.update(|turns| turns.saturating_sub(1));
-        Some(permit)
+        Some(Turn(Rc::clone(shared)))
+    }
+
+    /// For an operation that joined the queue when `commits_before` commits had ended.
+    fn may_start(&self, bytes: usize, commits_before: u64) -> bool {
+        let (shared, Some(piece_bytes)) = (&self.0, self.piece_bytes()) else {
+            return true;
+        };
+        let used_bytes = shared.turn_bytes.get();
+        let fits = used_bytes == 0 || used_bytes + (bytes >> 1) <= piece_bytes;
+        if self.is_committing() {
+            // With a fixed interval, commits may follow each other without a gap.
+            return fits && shared.commits_finished.get() > commits_before;
+        }
+        fits || shared.running_turns.get() == 0 && !shared.is_commit_pending.get()
+    }
+}
+
+impl std::fmt::Debug for DiskPacer {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter
+            .debug_struct("DiskPacer")
+            .field("backlog", &self.0.backlog.get())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.running_turns.update(|turns| turns - 1);
+        if self.0.running_turns.get() == 0 {
+            self.0.claim.set(None);
+            self.0.changes.notify();
+        }
+    }
+}
+
+impl Drop for Wanted<'_> {
+    fn drop(&mut self) {
+        self.0.is_turn_wanted.set(false);
+        self.0.changes.notify();
     }
 }

@@ -50,6 +50,7 @@ pub mod retention;
 pub mod room;
 pub mod scrub;
 pub mod segment;
+mod shared_disk;
 mod side_table;
 #[cfg(test)]
 mod testing;
@@ -66,5 +67,6 @@ pub use partition::{
     AppendedEntry, CompactionRequest, Entry, Install, LogRead, Manifest, ManifestError,
     PackOutcome, PartitionLog, SegmentFacts, join_parts,
 };
+pub use shared_disk::SharedDisk;
 pub use side_table::{SideEntry, SideKind, SideTable};
 pub use transfer_buffers::{free_kept_buffers, limit_kept_buffers};

@@ -76,6 +76,31 @@ pub const COMMIT_TIME_SAMPLE_MAX: Duration = Duration::from_millis(100);
 /// Longest time that a commit gathers appends, however slow the disk is.
 pub const GATHER_TIME_MAX: Duration = Duration::from_millis(20);
 
+/// A commit waits for a piece of background work for at most this many flush times, and at most
+/// [`GATHER_TIME_MAX`]. It is then queued at the disk, which may serve both at once.
+pub const BACKGROUND_WAIT_FLUSHES: u32 = 4;
+
+/// Fewer expected appends than this may be independent arrivals that have met by chance.
+pub const GATHER_WAITERS_FEW: u32 = 6;
+
+/// Once gathering has failed twice, a few appends are waited for only after this many consecutive
+/// commits with an arrival during the write, as with producers that have split into groups.
+pub const GATHER_OVERLAPPED_COMMITS: u32 = 8;
+
+/// A commit that takes this long has stalled.
+pub const STALL_TIME: Duration = Duration::from_millis(30);
+
+/// A disk counts as throttled after this many stalls, each within [`STALL_MEMORY`] of the last. Its
+/// commits are fast until a quota of requests is used up, so their mean time hides their cost.
+pub const THROTTLED_STALLS: u32 = 3;
+
+/// Time after the last stall for which a disk still counts as throttled.
+pub const STALL_MEMORY: Duration = Duration::from_secs(1);
+
+/// Least flush time that gathering assumes on a throttled disk. Half of it is left for half of the
+/// producers to return.
+pub const THROTTLED_FLUSH_TIME: Duration = Duration::from_millis(10);
+
 /// Most commits that go without gathering after attempts that gained nothing.
 pub const GATHER_BACKOFF_COMMITS_MAX: u32 = 32;
 
@@ -94,12 +119,23 @@ pub const LOCKSTEP_PROBE_COMMITS: u32 = 128;
 /// 1.5 ms). It is also the smallest piece of paced background work.
 pub const FLUSH_EQUIVALENT_BYTES: usize = 64 * 1024;
 
+/// A piece is twice a commit, but at most this many bytes more: producers that saturate the disk
+/// then wait about as long with write-back as without.
+pub const PACED_LEAD_BYTES_MAX: usize = 128 * 1024;
+
 /// Pieces of paced background work are multiples of this many bytes: a large flash page.
 pub const PACED_PIECE_STEP_BYTES: usize = 16 * 1024;
 
 /// Background operations after the last commit with records that are still paced: a second or two
 /// on a card. After them the producers count as idle.
 pub const PACED_TURNS_AFTER_COMMIT: u32 = 256;
+
+/// Interval at which a shard checks whether the others have left the disk to its background work.
+pub const SHARED_DISK_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Flush times after which it proceeds anyway: enough for four shards to take turns. It bounds what
+/// a stuck shard costs, and what many shards lose on a slow disk that serves requests in parallel.
+pub const SHARED_DISK_WAIT_FLUSHES: u32 = 16;
 
 /// Append buffers fill slowly when half of them took this long: the next quarter then takes half of
 /// it, which is enough to write back.

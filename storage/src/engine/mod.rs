@@ -48,6 +48,7 @@ use crate::log_key::LogKey;
 use crate::options::{LogConfig, Options};
 use crate::partition::PartitionLog;
 use crate::partition::state::{Log, LogState};
+use crate::shared_disk::{OtherShards, SharedDisk};
 use crate::side_table::SideTable;
 
 /// A future that the owner of the engine runs until it ends.
@@ -337,6 +338,15 @@ impl<D: Disk, C: Clock> Engine<D, C> {
     /// The disk budget of the shard's segments, to set device figures and limits.
     pub fn disk_budget(&self) -> &DiskBudget {
         self.shared.store.budget()
+    }
+
+    /// Paces background work with the other engines that share `disk`.
+    ///
+    /// # Panics
+    /// When it is called twice.
+    pub fn share_disk(&self, disk: &SharedDisk) {
+        let other_shards = OtherShards::new(disk, self.shared.clock.clone());
+        self.shared.journal.pacer.share_disk(other_shards);
     }
 
     /// Refuses further appends, writes everything to segments and a last checkpoint, and lets the

@@ -120,11 +120,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             .journal
             .with_ring(|ring| ring.free_bytes() + ring.growth_bytes() < ring.total_bytes() >> 2);
         let is_urgent = is_ring_short || self.closing.get() || self.shortages.is_any();
-        let critical_bytes = budget - (budget >> 3);
-        let high_bytes = self.buffered_bytes_wanted() + (budget >> 2);
-        let backlog = if is_urgent || buffered > critical_bytes {
+        let backlog = if is_urgent || buffered > budget - (budget >> 3) {
             Backlog::Critical
-        } else if buffered > high_bytes.min(critical_bytes - (budget >> 4)) {
+        } else if self.is_write_back_lagging() {
             Backlog::High
         } else {
             Backlog::Low
@@ -132,6 +130,13 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let pacer = &self.journal.pacer;
         pacer.set_backlog(backlog);
         pacer.set_dirty_logs(self.dirty.borrow().len(), budget.saturating_sub(buffered));
+    }
+
+    /// Whether the append buffers have grown well beyond the size at which write-back starts.
+    fn is_write_back_lagging(&self) -> bool {
+        let budget = self.options.append_buffer_bytes;
+        let high_bytes = self.buffered_bytes_wanted() + (budget >> 2);
+        self.buffered().0 > high_bytes.min(budget - (budget >> 3) - (budget >> 4))
     }
 
     /// Bytes in append buffers that write-back leaves alone: half of what there may be, and three
@@ -221,20 +226,43 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let sync = async |log: &Rc<Log<D>>| self.sync_log(log).await;
         self.for_each(logs, limits::CREATED_AT_ONCE, &is_over, create)
             .await;
-        self.for_each(logs, width, &is_over, write).await;
-        self.for_each(logs, width, &is_over, sync).await;
+        let mut unwritten = logs;
+        while !unwritten.is_empty() {
+            let (mut count, mut bytes) = (0, 0);
+            let group = unwritten.iter().take_while(|log| {
+                if count > 0 && self.is_early_sync_due(bytes) {
+                    return false;
+                }
+                count += 1;
+                bytes += log.state.borrow().buffer.bytes();
+                true
+            });
+            self.for_each(group.fuse(), width, &is_over, &write).await;
+            let (written, rest) = unwritten.split_at(count);
+            self.for_each(written, width, &is_over, &sync).await;
+            unwritten = rest;
+        }
+    }
+
+    /// Whether logs with `written_bytes` are synced before the others are written. Only a sync
+    /// frees memory, and on a slow disk appends would otherwise stall until the round ends.
+    fn is_early_sync_due(&self, written_bytes: usize) -> bool {
+        written_bytes >= self.options.append_buffer_bytes >> 4
+            && self.is_write_back_lagging()
+            && self.journal.pacer.is_disk_contended()
+            && !self.closing.get()
     }
 
     /// Does `operation` with all logs, `width` at a time; a failure is the log's own.
-    async fn for_each(
+    async fn for_each<'a>(
         &self,
-        logs: &[Rc<Log<D>>],
+        logs: impl IntoIterator<Item = &'a Rc<Log<D>>>,
         width: usize,
         is_over: &impl Fn() -> bool,
         operation: impl AsyncFn(&Rc<Log<D>>) -> Result<(), SegmentError>,
     ) {
         let operation = &operation;
-        let all = logs.iter().map(|log| async move {
+        let all = logs.into_iter().map(|log| async move {
             if !is_over()
                 && let Err(error) = operation(log).await
             {

@@ -5,16 +5,17 @@
 //! Why               producers that wait for their acknowledgement split into two groups when each
 //!                   commit starts as soon as the last has ended, and every record then waits for
 //!                   two flushes. Waiting briefly for the acknowledged group joins them into one.
-//! Invariants        1. gathering delays a commit by at most the mean time of a flush.
+//! Invariants        1. gathering delays a commit by at most the time of a flush.
 //!                   2. a commit that has all the appends that are expected does not gather, so a
 //!                   producer with one append at a time does not wait for others.
 
 use std::time::Duration;
 
 use crate::limits::{
-    CARD_COMMIT_INTERVAL, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES, FLUSH_EQUIVALENT_BYTES,
-    GATHER_BACKOFF_COMMITS_MAX, GATHER_TIME_MAX, LOCKSTEP_COMMITS, LOCKSTEP_PROBE_COMMITS,
-    SLOW_FLUSH_TIME,
+    BACKGROUND_WAIT_FLUSHES, CARD_COMMIT_INTERVAL, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES,
+    FLUSH_EQUIVALENT_BYTES, GATHER_BACKOFF_COMMITS_MAX, GATHER_OVERLAPPED_COMMITS, GATHER_TIME_MAX,
+    GATHER_WAITERS_FEW, LOCKSTEP_COMMITS, LOCKSTEP_PROBE_COMMITS, SLOW_FLUSH_TIME, STALL_MEMORY,
+    STALL_TIME, THROTTLED_FLUSH_TIME, THROTTLED_STALLS,
 };
 use crate::options::CommitInterval;
 
@@ -51,7 +52,14 @@ pub(super) struct CommitScheduler {
     queued: u32,
     /// Consecutive commits during which nothing arrived, and with no more waiters than expected.
     lockstep_commits: u32,
+    /// Consecutive commits during which something arrived.
+    overlapped_commits: u32,
+    /// Stalls that followed each other closely, and when the last one ended.
+    stalls: u32,
+    stalled_at: Duration,
     gathering: Option<Gathering>,
+    /// Since when the next commit has waited for background work.
+    deferred_at: Option<Duration>,
     /// Commits that go without gathering after one that gathered in vain, and how many are left.
     backoff_commits: u32,
     backoff_left: u32,
@@ -66,15 +74,50 @@ impl CommitScheduler {
             released: 0,
             queued: 0,
             lockstep_commits: 0,
+            overlapped_commits: 0,
+            stalls: 0,
+            stalled_at: Duration::ZERO,
             gathering: None,
+            deferred_at: None,
             backoff_commits: 0,
             backoff_left: 0,
         }
     }
 
-    /// Whether recent commits took so long that gathering and pacing are worthwhile.
-    pub(super) fn is_disk_slow(&self) -> bool {
-        self.flush_time >= SLOW_FLUSH_TIME
+    /// The mean of recent commits, without the time of their bytes.
+    pub(super) fn flush_time(&self) -> Duration {
+        self.flush_time
+    }
+
+    /// What one commit less saves.
+    fn commit_cost(&self) -> Duration {
+        match self.stalls >= THROTTLED_STALLS {
+            true => self.flush_time.max(THROTTLED_FLUSH_TIME),
+            false => self.flush_time,
+        }
+    }
+
+    /// Whether commits cost so much that gathering is worthwhile.
+    fn is_disk_slow(&self) -> bool {
+        self.commit_cost() >= SLOW_FLUSH_TIME
+    }
+
+    /// How long a commit that is due stays open while background work has the disk. It would wait
+    /// in the disk's queue otherwise, where no append can join it.
+    pub(super) fn wait_for_background(&mut self, now: Duration) -> Option<Duration> {
+        if matches!(self.interval, CommitInterval::Fixed(_)) || !self.is_disk_slow() {
+            return None;
+        }
+        let limit = (self.flush_time * BACKGROUND_WAIT_FLUSHES).min(GATHER_TIME_MAX);
+        let due = *self.deferred_at.get_or_insert(now) + limit;
+        (due > now).then(|| due.saturating_sub(now))
+    }
+
+    /// Whether the few expected appends are taken for independent arrivals, which waiting delays.
+    fn are_arrivals_sparse(&self) -> bool {
+        self.backoff_commits > 1
+            && self.overlapped_commits < GATHER_OVERLAPPED_COMMITS
+            && self.queued.saturating_add(self.released) < GATHER_WAITERS_FEW
     }
 
     /// Decides about an open commit with `waiters`.
@@ -113,9 +156,11 @@ impl CommitScheduler {
 
     /// Until when the `missing` waiters are worth waiting for.
     fn gather(&mut self, now: Duration, waiters: u32, missing: u32) -> Option<Duration> {
-        if missing == 0 || self.backoff_left > 0 || !self.is_disk_slow() {
+        let is_backing_off = self.backoff_left > 0 || self.are_arrivals_sparse();
+        if missing == 0 || is_backing_off || !self.is_disk_slow() {
             return None;
         }
+        let flush_time = self.commit_cost().min(GATHER_TIME_MAX);
         let gathering = self.gathering.get_or_insert(Gathering {
             started_at: now,
             waiters_at_start: waiters,
@@ -125,7 +170,6 @@ impl CommitScheduler {
         if waiters > gathering.waiters {
             (gathering.waiters, gathering.last_arrival_at) = (waiters, now);
         }
-        let flush_time = self.flush_time.min(GATHER_TIME_MAX);
         // If half are not back in half the time, the arrivals do not follow the acknowledgements.
         let are_returning = missing <= self.released >> 1;
         let window = match are_returning {
@@ -139,7 +183,7 @@ impl CommitScheduler {
 
     /// A commit with `waiters` is being written.
     pub(super) fn handle_started(&mut self, now: Duration, waiters: u32) {
-        self.last_start = Some(now);
+        (self.last_start, self.deferred_at) = (Some(now), None);
         self.backoff_left = self.backoff_left.saturating_sub(1);
         let Some(gathering) = self.gathering.take() else {
             return;
@@ -168,7 +212,22 @@ impl CommitScheduler {
             true => self.lockstep_commits.wrapping_add(1),
             false => 0,
         };
+        self.overlapped_commits = match queued {
+            0 => 0,
+            _ => self.overlapped_commits.saturating_add(1),
+        };
         (self.released, self.queued) = (released, queued);
+        self.count_stalls(took);
+    }
+
+    fn count_stalls(&mut self, took: Duration) {
+        let now = self.last_start.unwrap_or_default() + took;
+        if now.saturating_sub(self.stalled_at) > STALL_MEMORY {
+            self.stalls = 0;
+        }
+        if took >= STALL_TIME {
+            (self.stalls, self.stalled_at) = (self.stalls.saturating_add(1), now);
+        }
     }
 }
 

@@ -41,7 +41,11 @@ impl<D: Disk, C: Clock> Journal<D, C> {
     pub(crate) async fn run_writer(&self, sink: &impl CommitSink) {
         loop {
             let (work_seen, ring_seen) = (self.work.seen(), self.ring_changed.seen());
-            match self.next_step() {
+            let step = self.next_step();
+            let is_auto = matches!(self.shape.commit_interval, CommitInterval::Auto { .. });
+            self.pacer
+                .set_commit_pending(is_auto && matches!(step, Step::Pause(_)));
+            match step {
                 Step::Idle => self.work.after(work_seen).await,
                 Step::Pause(pause) => self.pause(pause, work_seen).await,
                 Step::RingFull => self.ring_changed.after(ring_seen).await,
@@ -58,9 +62,11 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                     has_batches,
                 } => {
                     let started = self.clock.now();
-                    self.pacer.handle_commit_started();
+                    let flush_time = self.state.borrow().scheduler.flush_time();
+                    let shared_commit = self.pacer.handle_commit_started(flush_time);
                     let (result, buffer) = self.disk.write(&file, position, buffer).await;
                     let took = self.clock.now().saturating_sub(started);
+                    drop(shared_commit);
                     self.pacer.handle_commit_finished();
                     self.measure(took, buffer.len(), waiters, has_batches);
                     self.finish(number, buffer, result, took, sink);
@@ -74,7 +80,11 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         let sleep = self.clock.sleep(pause);
         match self.shape.commit_interval {
             CommitInterval::Fixed(_) => sleep.await,
-            CommitInterval::Auto { .. } => run_first(sleep, self.work.after(work_seen)).await,
+            CommitInterval::Auto { .. } => {
+                let pacing = self.pacer.changes();
+                let change = run_first(self.work.after(work_seen), pacing.after(pacing.seen()));
+                run_first(sleep, change).await;
+            }
         }
     }
 
@@ -86,8 +96,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             .scheduler
             .handle_finished(took, bytes, waiters, queued);
         if has_batches {
-            let is_disk_slow = state.scheduler.is_disk_slow();
-            self.pacer.handle_records_committed(bytes, is_disk_slow);
+            let flush_time = state.scheduler.flush_time();
+            self.pacer.handle_records_committed(bytes, flush_time);
         }
     }
 
@@ -114,6 +124,12 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         }
         if self.shape.store_nothing {
             return state.take_nothing();
+        }
+        if self.pacer.has_disk()
+            && !state.stopping
+            && let Some(pause) = state.scheduler.wait_for_background(self.clock.now())
+        {
+            return Step::Pause(pause);
         }
         self.take_commit(&mut state)
     }

@@ -13,7 +13,8 @@ use kafka_lite::record_batch::{BatchHeader, field};
 
 use crate::disk::{Disk, DiskError, Resize};
 use crate::limits::{
-    PREALLOCATION_BYTES_MAX, PREALLOCATION_BYTES_MIN, SEGMENT_BLOCK_BYTES, SEGMENT_BYTES_MAX,
+    FLUSH_EQUIVALENT_BYTES, PREALLOCATION_BYTES_MAX, PREALLOCATION_BYTES_MIN, SEGMENT_BLOCK_BYTES,
+    SEGMENT_BYTES_MAX,
 };
 use crate::segment::error::SegmentError;
 use crate::segment::{Durability, Segment};
@@ -91,7 +92,7 @@ impl<D: Disk> Segment<D> {
         }
         let bytes = self.end_position().saturating_sub(durable_position);
         let _disk_turn = match self.is_paced(bytes as usize) {
-            true => self.store.pacer().turn().await,
+            true => self.store.pacer().turn_for(FLUSH_EQUIVALENT_BYTES).await,
             false => None,
         };
         self.sync_writes().await

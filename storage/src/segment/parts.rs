@@ -36,14 +36,15 @@ impl<D: Disk> Segment<D> {
         let slices = || iter::once(kept.as_slice()).chain(pieces.iter().map(AsRef::as_ref));
         let total_bytes = slices().map(<[u8]>::len).sum();
         let is_background = durability == Durability::OnSync;
-        let (part_bytes, at_once) = self.part_shape(is_background);
+        let (part_bytes, at_once) = self.part_shape(is_background, total_bytes);
         let failure = RefCell::new(None);
         let starts = iter::successors(Some(0), |from| Some(from + part_bytes));
         let parts = starts.take_while(|from| *from < total_bytes).map(|from| {
             let failure = &failure;
             async move {
+                let bytes = part_bytes.min(total_bytes - from);
                 let _disk_turn = match is_background && self.is_paced(total_bytes) {
-                    true => self.store.pacer().turn().await,
+                    true => self.store.pacer().turn_for(bytes).await,
                     false => None,
                 };
                 let (mut buffer, permit) = self.store.staging().take(self.store.disk()).await;
@@ -74,10 +75,13 @@ impl<D: Disk> Segment<D> {
     }
 
     /// Bytes of one write, and how many of them are under way at once.
-    fn part_shape(&self, is_background: bool) -> (usize, usize) {
+    fn part_shape(&self, is_background: bool, total_bytes: usize) -> (usize, usize) {
         let buffer_bytes = self.store.staging().buffer_bytes();
         if is_background && let Some(piece_bytes) = self.store.pacer().piece_bytes() {
-            return (buffer_bytes.min(piece_bytes), 1);
+            // Equal parts, since a short last one would cost two random writes as well.
+            let parts = total_bytes.div_ceil(buffer_bytes.min(piece_bytes)).max(1);
+            let part_bytes = total_bytes.div_ceil(parts).max(1);
+            return (part_bytes.next_multiple_of(BLOCK_BYTES), 1);
         }
         match self.beside_small.get() {
             true => (buffer_bytes.min(PART_BYTES_BESIDE_SMALL), 1),

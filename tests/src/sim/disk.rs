@@ -25,6 +25,7 @@ use storage::aligned_buffer::AlignedBuffer;
 use storage::disk::{Clock, DirectoryEntry, Disk, DiskError, OpenMode, Resize, Returned, Shortage};
 
 use self::medium::{Inode, NameChange, What, World, change_name, settle, settle_names};
+use self::model::Request;
 use super::executor::Executor;
 use super::random::Random;
 
@@ -132,7 +133,7 @@ impl SimDisk {
     /// A disk with a model begins no further operation for so long.
     pub fn stall(&self, time: Duration) {
         let mut world = self.world.borrow_mut();
-        world.busy_until = world.busy_until.max(self.executor.now()) + time;
+        world.queue.busy_until = world.queue.busy_until.max(self.executor.now()) + time;
     }
 
     /// Figures so far.
@@ -265,14 +266,22 @@ impl SimDisk {
 
     /// The time an operation takes that moves `bytes`.
     async fn take_time(&self, bytes: usize, flushes: bool) {
+        let request = Request {
+            bytes,
+            flushes,
+            writes_at: None,
+        };
+        self.serve(request).await;
+    }
+
+    async fn serve(&self, request: Request) {
         let model = self.world.borrow().model;
         if let Some(model) = model {
             let now = self.executor.now();
             let end = {
                 let mut world = self.world.borrow_mut();
-                let time = model.time(bytes, flushes, world.random.draw());
-                world.busy_until = world.busy_until.max(now) + time;
-                world.busy_until
+                let draw = world.random.draw();
+                world.queue.serve(&model, now, request, draw)
             };
             return self.executor.sleep(end - now).await;
         }
@@ -458,7 +467,12 @@ impl Disk for SimDisk {
             };
             (number, fails, is_full)
         };
-        self.take_time(buffer.len(), file.mode.durable).await;
+        let request = Request {
+            bytes: buffer.len(),
+            flushes: file.mode.durable,
+            writes_at: Some((file.inode, position)),
+        };
+        self.serve(request).await;
         if is_full {
             return (Err(full("write", &file.path)), buffer);
         }

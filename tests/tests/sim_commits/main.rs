@@ -9,6 +9,8 @@
     reason = "a test stops at the first surprise, and prints its figures"
 )]
 
+mod benchmark;
+mod shards;
 mod world;
 
 use std::cell::Cell;
@@ -214,8 +216,8 @@ fn large_appends_do_not_wait_for_a_round_of_write_back() {
 }
 
 /// A log of 4 MB in one closed segment, with 100 keys.
-fn closed_log(world: &Rc<World>) -> Log {
-    let log = create_log(&world.engine, 50);
+fn closed_log(world: &Rc<World>, partition: i32) -> Log {
+    let log = create_log(&world.engine, partition);
     let (producer, filled) = (world.clone(), log.clone());
     let fill = async move {
         for key in 0..200 {
@@ -266,7 +268,7 @@ async fn compact_scrub_and_copy(world: &World, log: &Log) {
 /// writes each batch twice.
 fn tail_beside_background_work(is_paced: bool) -> Duration {
     let world = World::on_card(50, is_paced);
-    let log = closed_log(&world);
+    let log = closed_log(&world, 50);
     world.start_open_loop(1800, 1000);
     world.run(MS * 200);
     let (worker, is_done) = (world.clone(), Rc::new(Cell::new(false)));

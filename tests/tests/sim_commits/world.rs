@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -71,6 +72,7 @@ impl LogEvents for Acknowledgements {
 pub(crate) struct Figures {
     pub(crate) records_per_second: f64,
     pub(crate) median: Duration,
+    pub(crate) p99: Duration,
     pub(crate) p999: Duration,
     pub(crate) commits: u64,
     pub(crate) bytes_written: u64,
@@ -84,6 +86,8 @@ pub(crate) struct World {
     acknowledgements: Rc<Acknowledgements>,
     latencies: RefCell<Vec<Duration>>,
     processor_free_at: Cell<Duration>,
+    /// [`TURNAROUND`] unless a test has a slower processor.
+    pub(crate) turnaround: Cell<Duration>,
 }
 
 /// A batch of one record with a key.
@@ -108,6 +112,36 @@ impl World {
         Self::open(DiskModel::CARD, auto, partitions, slowdown)
     }
 
+    /// The gateway of `./tests/bench card`, with 130 MB of memory. Its files all exist.
+    pub(crate) fn as_in_benchmark(model: DiskModel, commit_interval: CommitInterval) -> Rc<Self> {
+        let executor = Executor::new(1);
+        let disk = SimDisk::new(1, &executor, 512);
+        disk.set_model(DiskModel::NVME);
+        let options = Options {
+            commit_interval,
+            append_buffer_bytes: 12 << 20,
+            ..Options::gateway(0)
+        };
+        let world = Self::open_shard(executor, disk, options, 0..50, 1);
+        let producer = world.clone();
+        let fill = async move {
+            let bytes = batch(0, 60_000);
+            for log in producer.logs.iter().cycle().take(600) {
+                producer.produce(log, bytes.clone()).await;
+            }
+        };
+        world.executor.block_on(fill).unwrap();
+        world.executor.run_until(u64::MAX, || false);
+        world.disk.set_model(model);
+        world
+    }
+
+    /// Another shard on the same disk, without partitions.
+    pub(crate) fn add_shard(&self, shard: u32) -> Rc<Self> {
+        let (executor, disk) = (self.executor.clone(), self.disk.clone());
+        Self::open_shard(executor, disk, Options::gateway(shard), 0..0, 1)
+    }
+
     fn open(
         model: DiskModel,
         commit_interval: CommitInterval,
@@ -121,6 +155,16 @@ impl World {
             commit_interval,
             ..Options::gateway(0)
         };
+        Self::open_shard(executor, disk, options, 0..partitions, slowdown)
+    }
+
+    fn open_shard(
+        executor: Executor,
+        disk: SimDisk,
+        options: Options,
+        partitions: Range<i32>,
+        slowdown: u32,
+    ) -> Rc<Self> {
         let acknowledgements = Rc::new(Acknowledgements::default());
         let events: Rc<dyn LogEvents> = acknowledgements.clone();
         let clock = CoarseClock {
@@ -132,7 +176,7 @@ impl World {
         for worker in opened.workers {
             executor.spawn(worker);
         }
-        let logs = (0..partitions).map(|partition| create_log(&opened.engine, partition));
+        let logs = partitions.map(|partition| create_log(&opened.engine, partition));
         let world = Rc::new(Self {
             logs: logs.collect(),
             executor,
@@ -141,6 +185,7 @@ impl World {
             acknowledgements,
             latencies: RefCell::default(),
             processor_free_at: Cell::default(),
+            turnaround: Cell::new(TURNAROUND),
         });
         world.executor.run_until(u64::MAX, || false);
         world
@@ -191,7 +236,7 @@ impl World {
             self.executor.spawn(async move {
                 loop {
                     let now = world.executor.now();
-                    let due = world.processor_free_at.get().max(now) + TURNAROUND;
+                    let due = world.processor_free_at.get().max(now) + world.turnaround.get();
                     world.processor_free_at.set(due);
                     world.executor.sleep(due - now).await;
                     world.produce_timed(producer, bytes.clone()).await;
@@ -246,6 +291,7 @@ impl World {
         Figures {
             records_per_second: latencies.len() as f64 / time.as_secs_f64(),
             median: quantile(500),
+            p99: quantile(990),
             p999: quantile(999),
             commits: self.engine.stats().journal.commits - commits,
             bytes_written: self.disk.counts().bytes_written - bytes_written,

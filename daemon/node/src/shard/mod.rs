@@ -114,6 +114,8 @@ pub struct Process {
     pub is_on_card: bool,
     /// Bytes that the segments of all shards take.
     pub disk_use: DiskUse,
+    /// Lets the shards pace each other on a slow disk.
+    pub shared_disk: storage::SharedDisk,
     /// Descriptors that the process may open.
     pub open_files: u64,
     /// Connections that are open at once at most.

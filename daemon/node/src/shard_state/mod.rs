@@ -123,6 +123,9 @@ impl ShardState {
         }
         let budget = opened.engine.disk_budget();
         budget.share(&shard.process().disk_use);
+        if shard.shard_count() > 1 {
+            opened.engine.share_disk(&shard.process().shared_disk);
+        }
         let is_first = state.engine.set(opened.engine).is_ok();
         assert!(is_first, "a shard is opened once");
         health::register(shard);

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::Duration;
 
+use super::model::Queue;
 use super::{Counts, DiskModel, Faults, Loss};
 use crate::sim::random::Random;
 
@@ -27,8 +27,7 @@ pub(super) struct World {
     pub(super) is_format_raised: bool,
     pub(super) read_faults: Vec<ReadFault>,
     pub(super) model: Option<DiskModel>,
-    /// When a disk with a model has served all requests so far.
-    pub(super) busy_until: Duration,
+    pub(super) queue: Queue,
 }
 
 #[derive(Clone, Default)]
@@ -79,7 +78,7 @@ impl World {
             is_format_raised: false,
             read_faults: Vec::new(),
             model: None,
-            busy_until: Duration::ZERO,
+            queue: Queue::default(),
         }
     }
 
