@@ -9,7 +9,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from unittest import mock
 
-from disk import BLOCK_BYTES, UNLIMITED, Timing, bare_file, durable_write_seconds, mounted_card
+from disk import (
+    BLOCK_BYTES,
+    UNLIMITED,
+    Timing,
+    bare_file,
+    durable_write_seconds,
+    mounted_card,
+    throttled,
+)
 from systems import PARTITIONS, PAYLOAD_BYTES, TOPIC, Figures, System, broker, kafka, nats
 
 # A record batch with one payload of 200 B.
@@ -22,6 +30,8 @@ FILL_MEGABYTES = 40
 DEFERRED_RECORDS = (16 << 20) // BATCH_BYTES
 SHARD_COUNTS = (1, 16, 64)
 PEERS = ("kafka", "nats")
+# Writes and bytes per second of the blkio throttle.
+THROTTLE = (200, 10_000_000)
 
 # The name of a series, its number of producers, and what was measured.
 Measurements = Iterator[tuple[str, int, Figures]]
@@ -96,6 +106,26 @@ def fixed(plan: Plan) -> Measurements:
         with broker({"storage.commit.interval.ms": interval}) as system:
             system.fill(FILL_MEGABYTES)
             yield from closed_loop(f"fixed {interval}", system, plan, plan.producers)
+
+
+def throttle(plan: Plan) -> Measurements:
+    """A fast disk under a blkio throttle: `auto` and a fixed 5 ms take turns, in three rounds."""
+    rates: dict[str, list[float]] = {"auto": [], "5": []}
+    for _ in range(3):
+        for interval, measured in rates.items():
+            with broker({"storage.commit.interval.ms": interval}) as system:
+                assert system.cluster and (process := system.cluster.nodes[0].process)
+                system.fill(FILL_MEGABYTES)
+                with throttled(system.cards[0], process.pid, *THROTTLE):
+                    measured.append(system.load(HEADLINE, 5 * plan.scale, warm_up=2)["rate"])
+    for interval, measured in rates.items():
+        yield f"throttle {interval}", HEADLINE, spread("rate", measured)
+    ratios = [one / other for one, other in zip(*rates.values(), strict=True)]
+    yield "throttle", HEADLINE, {"worst": min(ratios)}
+
+
+def spread(name: str, values: list[float]) -> Figures:
+    return {name: statistics.median(values), f"{name} min": min(values), f"{name} max": max(values)}
 
 
 def telemetry(plan: Plan) -> Measurements:
@@ -203,11 +233,9 @@ def fast(plan: Plan) -> Measurements:
                 bulk = system.load(16, plan.scale, size=1024, batch=512, warm_up=0.3)
             rounds[name].append({"p50": lone["p50"], "MB/s": bulk["rate"] * 1024 / 1e6})
     for name, measured in rounds.items():
-        figures = {}
+        figures: Figures = {}
         for figure in ("p50", "MB/s"):
-            values = [one[figure] for one in measured]
-            figures[figure] = statistics.median(values)
-            figures |= {f"{figure} min": min(values), f"{figure} max": max(values)}
+            figures |= spread(figure, [one[figure] for one in measured])
         yield name, 1, figures
 
 
@@ -225,6 +253,7 @@ CELLS: dict[str, Callable[[Plan], Measurements]] = {
     "limit": limit,
     "auto": auto,
     "fixed": fixed,
+    "throttle": throttle,
     "json": telemetry,
     "wear": wear,
     "tail": tail,

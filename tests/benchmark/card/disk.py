@@ -21,6 +21,7 @@ IMAGE_BYTES = 2 << 30
 BLOCK_BYTES = 4096
 SECTOR_BYTES = 512
 BARE_FILE_BYTES = 8 << 20
+CGROUPS = Path("/sys/fs/cgroup")
 
 
 class Timing(NamedTuple):
@@ -96,6 +97,35 @@ def mounted_card(directory: Path) -> Iterator[Card]:
         card = Card(mount, device, control)
         stack.callback(card.set_timing, UNLIMITED)
         yield card
+
+
+@contextlib.contextmanager
+def throttled(card: Card, pid: int, per_second: int, bytes_per_second: int) -> Iterator[None]:
+    """Limits the writes of one process to the card with a cgroup of its own."""
+    device = card.mount.stat().st_dev
+    name = f"{os.major(device)}:{os.minor(device)}"
+    if (CGROUPS / "blkio").is_dir():
+        controller, root = "blkio", CGROUPS / "blkio"
+        limits = {
+            "blkio.throttle.write_iops_device": f"{name} {per_second}",
+            "blkio.throttle.write_bps_device": f"{name} {bytes_per_second}",
+        }
+    else:
+        controller, root = "", CGROUPS
+        limits = {"io.max": f"{name} wiops={per_second} wbps={bytes_per_second}"}
+    lines = (line.split(":", 2) for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines())
+    before = next(root / path[1:] for _, controllers, path in lines if controllers == controller)
+    group = (before if controller else root) / f"sluice-card-{pid}"
+    group.mkdir()
+    try:
+        for file, limit in limits.items():
+            (group / file).write_text(limit)
+        (group / "cgroup.procs").write_text(str(pid))
+        yield
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            (before / "cgroup.procs").write_text(str(pid))
+        group.rmdir()
 
 
 @contextlib.contextmanager

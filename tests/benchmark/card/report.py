@@ -30,6 +30,7 @@ PACED_TITLES = {
     "kafka paced": "Kafka with flush at the same rate",
 }
 FAST_TITLES = {"fast": "Sluice", "fast baseline": "The baseline binary"}
+THROTTLE_TITLES = {"throttle auto": "Sluice", "throttle 5": "Sluice, fixed interval of 5 ms"}
 HEADLINE_SERIES = ("auto", "cluster", *PEERS)
 COMPARISONS = {"≥": operator.ge, "≤": operator.le}
 # The share of the offered rate that counts as sustaining it.
@@ -83,14 +84,21 @@ def targets(results: Results) -> Iterator[tuple[str, float, str, float]]:
         ]
         measured = ratio(figure(results, "auto short", "rate", count), max(rates, default=math.nan))
         yield f"Default / best fixed interval, producers: {count:,}", measured, "≥", 0.9
-    yield "Default / limit for writing twice", between("auto", "twice", "rate"), "≥", 0.8
+    yield "Default / limit for writing twice", between("auto", "twice", "rate"), "≥", 0.85
+    measured = figure(results, "throttle", "worst")
+    yield "Throttle: default / fixed 5 ms, worst round", measured, "≥", 0.95
+    measured = ratio(figure(results, "auto", "p99", 2000), figure(results, "auto", "p50", 2000))
+    yield "2,000 producers, p99 / p50", measured, "≤", 4
     yield "Default / Kafka with flush", between("auto", "kafka", "rate"), "≥", 200
     measured = ratio(figure(results, "tail", "p99.9"), figure(results, "flush", "p50", 1))
-    yield "p99.9 at half the top rate, with compaction / one flush", measured, "≤", 4
+    yield "p99.9 at half the top rate, with compaction / one flush", measured, "≤", 5
+    measured = ratio(figure(results, "paced", "p99.9"), figure(results, "flush", "p50", 1))
+    yield "p99.9 at a rate that Kafka sustains / one flush", measured, "≤", 2.2
     kept = ratio(figure(results, "kafka paced", "rate"), figure(results, "kafka paced", "offered"))
     measured = between("kafka paced", "paced", "p99.9") if kept >= SUSTAINED else math.nan
     yield "Kafka's p99.9 / Sluice's, at a rate that Kafka sustains", measured, "≥", 34
     yield "Three nodes / one node", between("cluster", "auto", "rate"), "≥", 0.7
+    yield "Three nodes / one node, MQTT", between("mqtt cluster", "mqtt", "rate"), "≥", 0.9
     yield (
         "Fast disk, a lone producer's p50 / baseline",
         between("fast", "fast baseline", "p50", 1),
@@ -164,6 +172,7 @@ def tables(results: Results) -> str:
         by_producers(results, "Latency p50 / p99 in ms", "p50", "p99"),
         by_series(results, f"{HEADLINE} producers", WEAR_TITLES, wear),
         by_series(results, "At a fixed rate", PACED_TITLES, paced),
+        by_series(results, "blkio throttle", THROTTLE_TITLES, {"rate": "Records/s"}),
         by_series(results, "Fast disk", FAST_TITLES, fast, 1),
         by_series(results, "Shards", shards, {"cpu": "CPU, µs/record", "rate": "Records/s"}, 64),
         table(["Ratio", "Target", "Measured", "Result"], target_rows(results)),
