@@ -12,7 +12,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use crate::disk::Clock;
@@ -32,12 +32,17 @@ struct Counters {
     /// The mean flush time of the shard that committed records last.
     flush_ms: AtomicU64,
     is_claimed: AtomicBool,
+    /// A bit for each shard that waits for the claim.
     waiting_shards: AtomicU64,
+    /// The bit after that of the last claim: shards are served in rotation.
+    next_bit: AtomicU32,
 }
 
 /// One shard's use of a [`SharedDisk`].
 pub(crate) struct OtherShards {
     disk: SharedDisk,
+    /// The shard's place in `waiting_shards`; shards beyond 64 share theirs.
+    bit: u32,
     sleep: Box<dyn Fn(Duration) -> Worker>,
     commits_seen: Cell<u64>,
 }
@@ -51,16 +56,17 @@ pub(crate) struct Claim(SharedDisk);
 pub(crate) struct SharedCommit(SharedDisk);
 
 /// Counts a shard as waiting for the claim, until it is dropped.
-struct Waiting<'a>(&'a Counters);
+struct Waiting<'a>(&'a OtherShards);
 
 impl OtherShards {
-    pub(crate) fn new(disk: &SharedDisk, clock: impl Clock) -> Self {
+    pub(crate) fn new(disk: &SharedDisk, shard: u32, clock: impl Clock) -> Self {
         let sleep = move |pause| -> Worker {
             let clock = clock.clone();
             Box::pin(async move { clock.sleep(pause).await })
         };
         Self {
             disk: disk.clone(),
+            bit: shard % u64::BITS,
             sleep: Box::new(sleep),
             commits_seen: Cell::new(0),
         }
@@ -90,14 +96,8 @@ impl OtherShards {
         let counters = &*self.disk.0;
         let flush_time = Duration::from_millis(counters.flush_ms.load(Relaxed));
         let mut time_left = flush_time.saturating_mul(SHARED_DISK_WAIT_FLUSHES);
-        if counters.waiting_shards.load(Relaxed) > 0 {
-            // They poll first, or this shard would keep the disk for all its pieces.
-            (self.sleep)(SHARED_DISK_POLL_INTERVAL * 2).await;
-        }
-        counters.waiting_shards.fetch_add(1, Relaxed);
-        let waiting = Waiting(counters);
-        let try_claim = || !counters.is_claimed.swap(true, Relaxed);
-        if !self.poll(&mut time_left, try_claim).await {
+        let waiting = Waiting(self);
+        if !self.poll(&mut time_left, || self.try_claim()).await {
             return None;
         }
         let claim = Claim(self.disk.clone());
@@ -106,6 +106,19 @@ impl OtherShards {
         let have_finished = || counters.commits_finished.load(Relaxed) >= started;
         self.poll(&mut time_left, have_finished).await;
         Some(claim)
+    }
+
+    /// Takes the claim if it is free and this shard is the next that waits for it.
+    fn try_claim(&self) -> bool {
+        let (counters, own) = (&*self.disk.0, 1_u64 << self.bit);
+        let waiting = counters.waiting_shards.fetch_or(own, Relaxed) | own;
+        let first = counters.next_bit.load(Relaxed);
+        let next = (first + waiting.rotate_right(first).trailing_zeros()) % u64::BITS;
+        let is_claimed = next == self.bit && !counters.is_claimed.swap(true, Relaxed);
+        if is_claimed {
+            counters.next_bit.store((next + 1) % u64::BITS, Relaxed);
+        }
+        is_claimed
     }
 
     /// Whether `condition` came true before `time_left` was used up.
@@ -135,6 +148,7 @@ impl Drop for SharedCommit {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.waiting_shards.fetch_sub(1, Relaxed);
+        let waiting_shards = &self.0.disk.0.waiting_shards;
+        waiting_shards.fetch_and(!(1 << self.0.bit), Relaxed);
     }
 }

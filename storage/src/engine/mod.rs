@@ -345,7 +345,8 @@ impl<D: Disk, C: Clock> Engine<D, C> {
     /// # Panics
     /// When it is called twice.
     pub fn share_disk(&self, disk: &SharedDisk) {
-        let other_shards = OtherShards::new(disk, self.shared.clock.clone());
+        let (shard, clock) = (self.shared.options.shard, self.shared.clock.clone());
+        let other_shards = OtherShards::new(disk, shard, clock);
         self.shared.journal.pacer.share_disk(other_shards);
     }
 

@@ -96,7 +96,7 @@ fn a_sparse_record_waits_for_at_most_two_flushes() {
     world.run(MS * 2000);
     let figures = world.run(MS * 60_000);
     println!("80 per second: {figures:?}");
-    assert!(figures.p99 < FLUSH * 22 / 10, "{figures:?}");
+    assert!(figures.p999 < FLUSH * 22 / 10, "{figures:?}");
     world.end();
 }
 
