@@ -174,6 +174,11 @@ impl Raft {
             self.hurry_end = 0;
             self.reset_election_deadline(now);
         }
+        if granted && from < self.node && matches!(self.state, State::PreCandidate(_)) {
+            // Two requests that cross are both granted, and the two candidates would split the
+            // vote for a whole election timeout. The higher node id withdraws.
+            self.set_state(State::Follower, None);
+        }
         let term = if granted { term } else { current };
         self.send(from, Message::PreVoteResponse { term, granted });
     }

@@ -158,6 +158,31 @@ fn a_lost_leader_is_replaced_within_two_heartbeats_of_the_last_report() {
 }
 
 #[test]
+fn pre_votes_that_cross_elect_a_leader_in_one_term() {
+    let mut group = Group::asleep();
+    let term = group.replicas[0].term();
+    group.down = vec![0];
+    for raft in &mut group.replicas[1..] {
+        raft.handle_leader_lost(group.now, Duration::ZERO);
+        raft.handle_timeout(group.now);
+    }
+    // Both requests leave before either arrives.
+    let outputs = [1, 2].map(|from| (from, group.replicas[from].poll_output().unwrap()));
+    for (from, output) in outputs {
+        for envelope in output.messages.into_iter().filter(|one| one.to != node(0)) {
+            let receiver = &mut group.replicas[envelope.to.0 as usize];
+            let handled = receiver.handle_message(group.now, node(from), envelope.message);
+            handled.unwrap();
+        }
+    }
+    assert_eq!(group.replicas[1].role(), Role::PreCandidate);
+    assert_eq!(group.replicas[2].role(), Role::Follower);
+    group.deliver();
+    assert!(group.replicas[1].is_ready_leader());
+    assert_eq!(group.replicas[1].term(), term.next());
+}
+
+#[test]
 fn a_false_report_of_a_lost_leader_changes_no_term() {
     let mut group = Group::asleep();
     let term = group.replicas[0].term();
