@@ -4,6 +4,7 @@ import math
 import os
 import statistics
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,11 +13,13 @@ from unittest import mock
 from disk import (
     BLOCK_BYTES,
     UNLIMITED,
+    Pauses,
     Timing,
     bare_file,
     durable_write_seconds,
     mounted_card,
     throttled,
+    write_durably,
 )
 from systems import PARTITIONS, PAYLOAD_BYTES, TOPIC, Figures, System, broker, kafka, nats
 
@@ -30,6 +33,8 @@ FILL_MEGABYTES = 40
 DEFERRED_RECORDS = (16 << 20) // BATCH_BYTES
 SHARD_COUNTS = (1, 16, 64)
 PEERS = ("kafka", "nats")
+# The second model of the card. At its top rate, the pauses take about a seventh of the time.
+PAUSES = Pauses(every_bytes=16 << 20, shortest_ms=100, longest_ms=500)
 # Writes and bytes per second of the blkio throttle.
 THROTTLE = (200, 10_000_000)
 
@@ -106,6 +111,37 @@ def fixed(plan: Plan) -> Measurements:
         with broker({"storage.commit.interval.ms": interval}) as system:
             system.fill(FILL_MEGABYTES)
             yield from closed_loop(f"fixed {interval}", system, plan, plan.producers)
+
+
+def pauses(plan: Plan) -> Measurements:
+    """The card that collects garbage: the bare writer, the top rate, and half of it."""
+    with (
+        tempfile.TemporaryDirectory() as name,
+        mounted_card(Path(name)) as card,
+        bare_file(card, plan.timing) as file,
+    ):
+        card.set_pauses(PAUSES)
+        yield "twice pauses", HEADLINE, {"rate": bare_rate(file, 8 * plan.scale)}
+    with broker() as system:
+        system.fill(FILL_MEGABYTES)
+        system.slow_down(plan.timing, PAUSES)
+        figures = sustained(system, plan, HEADLINE, 20)
+        yield "pauses", HEADLINE, figures
+        rate = figures["rate"] / 2
+        figures = system.load(HEADLINE, 15 * plan.scale, rate=rate, warm_up=1)
+        yield "paced pauses", HEADLINE, figures | {"offered": rate}
+
+
+def bare_rate(file: int, seconds: float) -> float:
+    """Records/s when each is written twice. It is a mean, since a median would hide the pauses."""
+    commit_bytes, copy_bytes = HEADLINE * BATCH_BYTES, 4 << 20
+    commits = copy_bytes // commit_bytes
+    started, records = time.perf_counter(), 0
+    while time.perf_counter() - started < seconds:
+        write_durably(file, commit_bytes, commits)
+        write_durably(file, copy_bytes, 1)
+        records += commits * HEADLINE
+    return records / (time.perf_counter() - started)
 
 
 def throttle(plan: Plan) -> Measurements:
@@ -253,6 +289,7 @@ CELLS: dict[str, Callable[[Plan], Measurements]] = {
     "limit": limit,
     "auto": auto,
     "fixed": fixed,
+    "pauses": pauses,
     "throttle": throttle,
     "json": telemetry,
     "wear": wear,

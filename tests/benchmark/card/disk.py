@@ -32,6 +32,14 @@ class Timing(NamedTuple):
     bytes_per_second: int
 
 
+class Pauses(NamedTuple):
+    """The arguments of the `pause` command of faultfs: a card that collects garbage."""
+
+    every_bytes: int
+    shortest_ms: int
+    longest_ms: int
+
+
 UNLIMITED = Timing(0, 0, 0)
 
 
@@ -48,11 +56,18 @@ class Card:
         self._control = control
 
     def set_timing(self, timing: Timing) -> None:
-        self._control.sendall(f"slow {' '.join(map(str, timing))}\n".encode())
+        """Also ends the pauses."""
+        self._tell("slow", timing)
+
+    def set_pauses(self, pauses: Pauses) -> None:
+        self._tell("pause", pauses)
+
+    def _tell(self, command: str, numbers: tuple[int, ...]) -> None:
+        self._control.sendall(f"{command} {' '.join(map(str, numbers))}\n".encode())
         with self._control.makefile() as answers:
             answer = answers.readline()
         if answer != "ok\n":
-            raise RuntimeError(f"faultfs cannot be slow: {answer!r}")
+            raise RuntimeError(f"faultfs refused `{command}`: {answer!r}")
 
     def sync(self) -> None:
         run("sync", "--file-system", self.mount)
@@ -139,6 +154,14 @@ def bare_file(card: Card, timing: Timing) -> Iterator[int]:
         yield descriptor
     finally:
         os.close(descriptor)
+
+
+def write_durably(descriptor: int, length: int, count: int) -> None:
+    """Sequential writes of `length` bytes from the start, rounded up to whole sectors."""
+    length += -length % SECTOR_BYTES
+    with mmap.mmap(-1, length) as aligned:
+        for index in range(count):
+            os.pwrite(descriptor, aligned, index * length)
 
 
 def durable_write_seconds(descriptor: int, length: int, seconds: float) -> float:

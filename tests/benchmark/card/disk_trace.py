@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parents[3]
 sys.path[1:1] = [str(ROOT / "tests"), str(ROOT / "tests/clients/python")]
 
 import report  # noqa: E402
-from cells import FILL_MEGABYTES, HEADLINE, THROTTLE  # noqa: E402
+from cells import FILL_MEGABYTES, HEADLINE, PAUSES, THROTTLE  # noqa: E402
 from disk import SECTOR_BYTES, Card, Timing, throttled  # noqa: E402
 from systems import PARTITIONS, TOPIC, Figures, broker  # noqa: E402
 
@@ -111,7 +111,7 @@ def measure(options: argparse.Namespace) -> tuple[Figures, list[Request]]:
         if options.disk == "throttle":
             stack.enter_context(throttled(card, system.cluster.nodes[0].process.pid, *THROTTLE))
         else:
-            system.slow_down(CARD)
+            system.slow_down(CARD, PAUSES if options.disk == "pauses" else None)
         with recording(card, data):
             flags = {"rate": options.rate, "warm_up": 1, "keys": keys}
             figures = system.load(options.producers, options.seconds, **flags)
@@ -122,7 +122,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("--work", type=Path, required=True, help="a directory on a fast disk")
-    add("--disk", choices=("card", "throttle"), default="card")
+    add("--disk", choices=("card", "pauses", "throttle"), default="card")
     add("--protocol", choices=("kafka", "mqtt"), default="kafka")
     add("--nodes", type=int, default=1)
     add("--producers", type=int, default=HEADLINE)

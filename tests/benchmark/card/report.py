@@ -15,6 +15,8 @@ TITLES = {
     "mqtt": "Sluice, MQTT",
     "cluster": "Sluice, three nodes",
     "mqtt cluster": "Sluice, three nodes, MQTT",
+    "twice pauses": "Card with pauses: bare writer, each batch twice",
+    "pauses": "Card with pauses: Sluice",
     "kafka": "Apache Kafka, `flush.messages=1`",
     "nats": "NATS JetStream, `sync_interval: always`",
 }
@@ -26,6 +28,7 @@ WEAR_TITLES = {
 }
 PACED_TITLES = {
     "tail": "Sluice at half its top rate, with compaction",
+    "paced pauses": "Card with pauses: Sluice at half its top rate",
     "paced": "Sluice at 3/4 of Kafka's top rate",
     "kafka paced": "Kafka with flush at the same rate",
 }
@@ -85,6 +88,7 @@ def targets(results: Results) -> Iterator[tuple[str, float, str, float]]:
         measured = ratio(figure(results, "auto short", "rate", count), max(rates, default=math.nan))
         yield f"Default / best fixed interval, producers: {count:,}", measured, "≥", 0.9
     yield "Default / limit for writing twice", between("auto", "twice", "rate"), "≥", 0.85
+    yield "The same on the card with pauses", between("pauses", "twice pauses", "rate"), "≥", 0.85
     measured = figure(results, "throttle", "worst")
     yield "Throttle: default / fixed 5 ms, worst round", measured, "≥", 0.95
     measured = ratio(figure(results, "auto", "p99", 2000), figure(results, "auto", "p50", 2000))

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from disk import Card, Timing, mounted_card
+from disk import Card, Pauses, Timing, mounted_card
 
 from broker_process import free_port
 from support.cluster import Cluster
@@ -36,9 +36,11 @@ class System:
     cluster: Cluster | None = None
     acknowledged: float = field(default=0, init=False)
 
-    def slow_down(self, timing: Timing) -> None:
+    def slow_down(self, timing: Timing, pauses: Pauses | None = None) -> None:
         for card in self.cards:
             card.slow_down(timing)
+            if pauses:
+                card.set_pauses(pauses)
 
     def load(self, producers: int, seconds: float, **flags: float) -> Figures:
         """Runs the generator; `flags` are its flags. Bytes written are the mean of the cards."""

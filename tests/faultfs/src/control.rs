@@ -5,7 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Mutex, PoisonError};
 
 use crate::faults::{Faults, Operation, When};
-use crate::speed::Speed;
+use crate::speed::{Pauses, Speed};
 
 /// Serves until somebody says `stop`.
 pub(crate) fn serve(listener: &UnixListener, faults: &Mutex<Faults>) -> io::Result<()> {
@@ -54,6 +54,13 @@ fn obey(words: &[&str], faults: &mut Faults) -> String {
                 return "error: slow takes three whole numbers".to_owned();
             };
             faults.speed = speed;
+            "ok".to_owned()
+        }
+        ["pause", every_bytes, shortest_ms, longest_ms] => {
+            let Some(pauses) = Pauses::parse(every_bytes, shortest_ms, longest_ms) else {
+                return "error: pause takes bytes, then the shortest and longest ms".to_owned();
+            };
+            faults.speed.pauses = pauses;
             "ok".to_owned()
         }
         ["release"] => {

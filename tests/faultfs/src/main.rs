@@ -16,6 +16,8 @@
 //!                   once|always [PART-OF-THE-PATH]`, `heal`, `stats`, `stop`. Unmounts at `stop`.
 //!                   `slow FLUSH-MICROSECONDS RANDOM-WRITE-MICROSECONDS BYTES-PER-SECOND` makes it
 //!                   a slow disk that serves one request at a time; `slow 0 0 0` ends that.
+//!                   After it, `pause EVERY-BYTES SHORTEST-MS LONGEST-MS` adds the pauses of a card
+//!                   that collects garbage.
 //! Source            issue "Faults"; man 2 fsync; fuse.h of Linux.
 
 mod control;
