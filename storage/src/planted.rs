@@ -22,6 +22,8 @@ pub(crate) enum Bug {
     AbortedValueWins,
     /// A copy lacks the aborted transactions, and does not know that.
     AbortedLostInCopy,
+    /// The shard's limit evicts a producer whose transaction is open.
+    OpenProducerEvicted,
 }
 
 thread_local! {

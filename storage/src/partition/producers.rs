@@ -240,7 +240,13 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         self.producers.note_forgotten(surplus, self.clock.now());
         let oldest = ages.into_iter().take(surplus);
         for log in oldest.filter_map(|(.., place)| logs.get(place)) {
-            log.state.borrow_mut().producers.evict_oldest();
+            let table = &mut log.state.borrow_mut().producers;
+            if planted!(OpenProducerEvicted) {
+                let oldest = table.describe().min_by_key(|one| one.last_timestamp);
+                table.evict_device(oldest.map_or(-1, |one| one.producer_id));
+            } else {
+                table.evict_oldest();
+            }
             self.producers.remove(1);
         }
     }

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kafka_lite::producer::{ProducerTable, batch_headers, without_aborted};
+use kafka_lite::producer::{ProducerCheck, ProducerTable, batch_headers, without_aborted};
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchOptions, BatchProducer, BatchView, ControlRecord, DecompressLimits,
+    BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView, ControlRecord,
+    DecompressLimits,
 };
 
 use crate::compaction::{CompactionPlan, CompactionRules, Pace};
@@ -367,6 +368,8 @@ fn the_planted_bugs_of_transactions_are_found() {
     assert_found(Bug::AbortedValueWins, "[lost value]", test);
     assert_found(Bug::MarkerDroppedEarly, "[lost marker]", test);
     assert_found(Bug::AbortedLostInCopy, "[aborted read]", test);
+    let test = an_open_transaction_keeps_its_producer_and_the_bounds_hold;
+    assert_found(Bug::OpenProducerEvicted, "[open producer]", test);
 }
 
 #[test]
@@ -401,7 +404,15 @@ fn an_open_transaction_keeps_its_producer_and_the_bounds_hold() {
     for producer_id in 10..40 {
         append(&log, produced(producer_id, 0, 10));
     }
-    assert!(log.with_producers(|table| table.len() <= 8 && (0..4).all(|id| table.contains(id))));
+    assert!(log.with_producers(ProducerTable::len) <= 8);
+    for producer_id in 0..4 {
+        let retry = BatchHeader::decode(&transactional(producer_id, 0, 10)).unwrap();
+        let check = log.check_producer(&retry);
+        assert!(
+            matches!(check, ProducerCheck::Duplicate { .. }),
+            "[open producer] the retry of producer {producer_id} gets {check:?}"
+        );
+    }
     for _ in 0..50 {
         append(&log, marker(0, false));
         assert!(log.has_room_for_transaction());
