@@ -142,6 +142,10 @@ pub enum Bug {
     AcknowledgedBeforeRegistration,
     /// A grant does not bring the marker of the producer's previous transaction.
     GrantWithoutMarker,
+    /// A group coordinator loads the offsets of a transaction as if they were committed.
+    AbortedOffsetLoaded,
+    /// A group coordinator's load skips the markers.
+    MarkersNotLoaded,
 }
 
 thread_local! {

@@ -12,11 +12,19 @@ use crate::node::Hosted;
 use crate::scenario::DIRECT_BYTES;
 use crate::world::World;
 
-/// Gets the outcome of an append, after the checks of the event that decided it.
-pub(crate) type Waiter = Box<dyn FnOnce(&World, Outcome)>;
+/// Gets the outcome of an append.
+pub(crate) enum Waiter {
+    /// After the checks of the event that decided it.
+    Deferred(Response),
+    /// During that event, as in the daemon, and so in log order with the replica's markers.
+    Immediate(Box<dyn FnOnce(Outcome)>),
+}
+
+pub(crate) type Response = Box<dyn FnOnce(&World, Outcome)>;
 
 pub(crate) struct Batch {
-    /// `None` unless it is idempotent.
+    /// `None` unless it is idempotent and outside a transaction. The sequence of a transactional
+    /// producer restarts with each epoch; the history checks that its batches are stored once.
     pub(crate) producer: Option<usize>,
     pub(crate) sequence: i32,
     /// It is refused if the log has a higher fence.
@@ -31,6 +39,7 @@ impl Batch {
     pub(crate) fn decode(bytes: Bytes) -> Self {
         let (view, mut scratch) = (BatchView::new(&bytes).unwrap(), Vec::new());
         let producer = view.header().producer();
+        let idempotent = producer.filter(|_| !view.header().is_transactional());
         let copy = |part: Option<&[u8]>| part.map(Bytes::copy_from_slice);
         let records = view.records(&DecompressLimits::default(), &mut scratch);
         let records = records.unwrap().map(Result::unwrap);
@@ -38,7 +47,7 @@ impl Batch {
             .map(|one| (copy(one.key), copy(one.value)))
             .collect();
         Self {
-            producer: producer.map(|one| usize::try_from(one.id).unwrap()),
+            producer: idempotent.map(|one| usize::try_from(one.id).unwrap()),
             sequence: producer.map_or(-1, |one| one.base_sequence),
             fence: None,
             records,
@@ -100,7 +109,8 @@ impl Hosted {
             waiting.set(waiting.get() - 1);
             then(world, outcome);
         };
-        self.replica.wait(index, copies, Box::new(waiter));
+        let waiter = Waiter::Deferred(Box::new(waiter));
+        self.replica.wait(index, copies, waiter);
     }
 
     pub(crate) async fn outcome(&self, index: u64) -> Outcome {

@@ -32,7 +32,7 @@ pub(crate) async fn read_stable_and_compare(world: &World, hosted: &Hosted, from
 }
 
 /// Whether a record is neither a marker nor part of a transaction that is open or aborted.
-fn is_visible(world: &World, partition: usize, offset: i64) -> bool {
+pub(crate) fn is_visible(world: &World, partition: usize, offset: i64) -> bool {
     let transactions = world.transactions.as_ref();
     transactions.is_none_or(|one| one.history.borrow().is_visible(partition, offset))
 }

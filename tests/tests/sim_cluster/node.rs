@@ -85,8 +85,12 @@ impl Host for SimHost {
     }
 
     fn finish(&self, waiter: Waiter, outcome: Outcome) {
-        if let Some(world) = self.world.upgrade() {
-            world.responses.borrow_mut().push((waiter, outcome));
+        let Some(world) = self.world.upgrade() else {
+            return;
+        };
+        match waiter {
+            Waiter::Deferred(respond) => world.responses.borrow_mut().push((respond, outcome)),
+            Waiter::Immediate(respond) => respond(outcome),
         }
     }
 }

@@ -8,9 +8,10 @@ use cluster::{AppendCallback, Conditions, Leadership, Outcome, Refusal, StateLog
 use kafka_lite::error_code::ErrorCode;
 use storage::notify::{Changes, unless};
 
-use crate::append::Batch;
+use crate::append::{Batch, Waiter};
 use crate::node::{Hosted, SimHost};
 use crate::scenario::ms;
+use crate::transactions::OFFSETS_PARTITION;
 use crate::world::World;
 
 /// Gives a service a new log for each leadership of a partition on this node, and `None` when that
@@ -103,15 +104,23 @@ impl Appends {
             Ok(appended) => appended,
             Err(refusal) => return done(Err(error_code(&refusal))),
         };
+        let report = move |outcome: Outcome| {
+            done(match outcome {
+                Outcome::Committed => Ok(base_offset),
+                Outcome::Unknown(cause) => Err(error_code(&cause)),
+                Outcome::TooFewCopies => Err(ErrorCode::NotEnoughReplicasAfterAppend),
+            });
+        };
+        if self.hosted.partition == OFFSETS_PARTITION {
+            // The marker of a transaction must not overtake its offsets.
+            let waiter = Waiter::Immediate(Box::new(report));
+            return self.hosted.replica.wait(index, 1, waiter);
+        }
         let turn = self.reporting.take();
         let outcome = self.hosted.outcome(index).await;
         self.reporting.wait(turn).await;
         self.reporting.ended.notify();
-        done(match outcome {
-            Outcome::Committed => Ok(base_offset),
-            Outcome::Unknown(cause) => Err(error_code(&cause)),
-            Outcome::TooFewCopies => Err(ErrorCode::NotEnoughReplicasAfterAppend),
-        });
+        report(outcome);
     }
 
     async fn append(&self, batch: Rc<Batch>, term: u32) -> Result<(i64, u64), Refusal> {

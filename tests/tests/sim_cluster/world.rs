@@ -13,7 +13,7 @@ use storage::disk::Clock;
 use tests::sim::executor::Executor;
 use tests::sim::random::Random;
 
-use crate::append::Waiter;
+use crate::append::Response;
 use crate::coordinator::Coordinators;
 use crate::corruption::Corruption;
 use crate::damage::Damage;
@@ -50,7 +50,7 @@ pub(crate) struct World {
     pub(crate) is_clustered: Cell<bool>,
     pub(crate) producers: Vec<Producer>,
     /// Outcomes that replicas reported during the present event.
-    pub(crate) responses: RefCell<Vec<(Waiter, Outcome)>>,
+    pub(crate) responses: RefCell<Vec<(Response, Outcome)>>,
     pub(crate) traps: RefCell<Vec<Rc<Trap>>>,
     /// Producers create batches and housekeeping changes logs.
     pub(crate) is_loaded: Cell<bool>,
@@ -113,6 +113,20 @@ impl World {
             fingerprint: RefCell::default(),
             scenario,
         })
+    }
+
+    /// Adds a partition for the broker's own records, before the run: the compacted partition of
+    /// the seed after `seed`, on three of these nodes.
+    pub(crate) fn add_state_partition(&mut self, seed: u64) {
+        let mut plan = Scenario::new(seed + 1).partitions.swap_remove(1);
+        let nodes = self.nodes.len();
+        let first = usize::try_from(seed).unwrap() % nodes;
+        plan.founders = (0..3).map(|step| (first + step) % nodes).collect();
+        plan.is_trimmed = false;
+        let model = PartitionModel::new(self.models.len(), nodes);
+        self.models.push(RefCell::new(model));
+        self.placements.push(Placement::of(&plan.founders).into());
+        self.scenario.partitions.push(plan);
     }
 
     /// Runs `story` to its end. Panics when a check fails.

@@ -19,6 +19,7 @@ use kafka_lite::group::{
 };
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{self, BatchHeader, BatchProducer, RecordHeader};
+use replication::planted;
 use tracing::{error, warn};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};
@@ -290,7 +291,9 @@ fn load_record(
     let Some(key) = record.key else { return Ok(()) };
     if batch.is_control() {
         // The key is a version and a type: 0 aborts, 1 commits.
-        if let [_, _, 0, kind @ (0 | 1), ..] = key {
+        if let [_, _, 0, kind @ (0 | 1), ..] = key
+            && !planted!(MarkersNotLoaded)
+        {
             core.handle_marker(index, batch.producer_id, *kind == 1);
         }
         return Ok(());
@@ -299,7 +302,7 @@ fn load_record(
     let header = headers.find(|header| header.key == TOPIC_ID_HEADER);
     let topic_id = header.and_then(|header| header.value?.try_into().ok());
     let (value, topic_id) = (record.value, topic_id.map_or(Uuid::ZERO, Uuid));
-    match batch.is_transactional() {
+    match batch.is_transactional() && !planted!(AbortedOffsetLoaded) {
         true => core.load_transactional_record(index, batch.producer_id, key, value, topic_id),
         false => core.load_record(index, key, value, topic_id),
     }

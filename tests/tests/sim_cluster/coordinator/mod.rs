@@ -24,7 +24,7 @@ use crate::two_gateways::{DEFAULT_SEEDS, run_seeds};
 use crate::world::World;
 use crate::{Run, corruption, planted, play};
 
-const TOPIC_ID: TopicId = [9; 16];
+pub(crate) const TOPIC_ID: TopicId = [9; 16];
 
 /// The coordinators of all nodes.
 pub(crate) struct Coordinators(Vec<RefCell<Weak<Service>>>);
@@ -42,7 +42,7 @@ impl Service {
     }
 }
 
-struct Host(Executor);
+pub(crate) struct Host(pub(crate) Executor);
 
 impl GroupHost for Host {
     fn now(&self) -> Now {

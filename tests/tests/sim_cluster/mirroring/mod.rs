@@ -17,11 +17,9 @@ use replication::planted::Bug;
 use self::runner::Runner;
 use self::simulation::centre::{Centre, Faults, Seen, value_of};
 use self::simulation::random::Random;
-use crate::model::PartitionModel;
+use crate::audit::is_visible;
 use crate::node::{Hosted, Process};
-use crate::operator::Placement;
 use crate::producer::Producer;
-use crate::scenario::Scenario;
 use crate::story::{disturb, wait_until};
 use crate::world::{Counters, World};
 use crate::{Run, play};
@@ -42,7 +40,7 @@ mod simulation {
 }
 
 const TOPIC: &str = "sensors";
-/// The partitions below it are mirrored.
+/// Only partitions below it are mirrored.
 const STATE_PARTITION: usize = 3;
 const DEFAULT_SEEDS: Range<u64> = 0..8;
 /// For each step after the faults. A lane pauses for up to 30 s between retries.
@@ -62,7 +60,7 @@ const REQUIRED: [&str; 8] = [
 
 /// A mistake in the wiring of the mirror that the checks must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mistake {
+pub(crate) enum Mistake {
     /// A new leader ignores the batches that the old one had in flight.
     IgnoresIntents,
     /// A leader holds nothing back from retention until its claim is answered.
@@ -71,11 +69,15 @@ enum Mistake {
     CompactsCopies,
     /// The leader of the state partition stores writes that its keeper refuses.
     StoresRefusedWrites,
+    /// A lane reads the log as it is stored, with the batches of aborted transactions.
+    ReadsAborted,
 }
 
 /// What a run with a mirror has beside the cluster.
 pub(crate) struct Mirroring {
     centre: RefCell<Centre>,
+    /// Those that are mirrored.
+    partitions: Vec<usize>,
     /// By node.
     runners: Vec<RefCell<Weak<Runner>>>,
     mapping: PartitionMapping,
@@ -87,7 +89,7 @@ pub(crate) struct Mirroring {
 }
 
 impl Mirroring {
-    fn new(seed: u64, nodes: usize, mistake: Option<Mistake>) -> Self {
+    fn new(seed: u64, nodes: usize, partitions: Vec<usize>, mistake: Option<Mistake>) -> Self {
         let mut random = Random::new(seed, 20);
         let mut centre = Centre::new(Random::new(seed, 21), 3);
         if random.below(2) == 0 {
@@ -102,6 +104,7 @@ impl Mirroring {
         }
         Self {
             centre: RefCell::new(centre),
+            partitions,
             runners: (0..nodes).map(|_| RefCell::default()).collect(),
             mapping: match random.below(4) {
                 0 => PartitionMapping::Key,
@@ -122,6 +125,14 @@ impl Mirroring {
     }
 }
 
+/// Gives a world a mirror of `partitions` and its state partition, before the run.
+pub(crate) fn add(world: &mut World, partitions: Vec<usize>, mistake: Option<Mistake>) {
+    let (seed, nodes) = (world.scenario.seed, world.nodes.len());
+    assert_eq!(world.models.len(), STATE_PARTITION);
+    world.add_state_partition(seed);
+    world.mirroring = Some(Mirroring::new(seed, nodes, partitions, mistake));
+}
+
 /// Starts the mirror of a process, if this run has one.
 pub(crate) fn start(world: &Rc<World>, process: &Rc<Process>) {
     if let Some(mirroring) = &world.mirroring {
@@ -134,7 +145,7 @@ pub(crate) fn start(world: &Rc<World>, process: &Rc<Process>) {
 /// daemon it also holds back the compaction of a lone replica, so that every record must arrive.
 pub(crate) fn hold_from(world: &World, hosted: &Hosted) -> Option<i64> {
     let mirroring = world.mirroring.as_ref();
-    let mirroring = mirroring.filter(|_| hosted.partition < STATE_PARTITION)?;
+    let mirroring = mirroring.filter(|one| one.partitions.contains(&hosted.partition))?;
     let runner = mirroring.runner(hosted.node);
     let of_lanes = runner.and_then(|runner| runner.hold_from(hosted.partition));
     if of_lanes.is_some() || mirroring.mistake == Some(Mistake::HoldsOnlyAfterClaim) {
@@ -157,17 +168,7 @@ pub(crate) fn below_hold(world: &World, hosted: &Hosted, offset: i64) -> i64 {
 fn simulate(seed: u64, mistake: Option<Mistake>, is_traced: bool) -> Run {
     let mut world = World::new(seed, is_traced);
     let new = Rc::get_mut(&mut world).unwrap();
-    // The compacted partition of another seed, on these nodes.
-    let mut plan = Scenario::new(seed + 1).partitions.swap_remove(1);
-    let nodes = new.nodes.len();
-    let first = usize::try_from(seed).unwrap() % nodes;
-    plan.founders = (0..3).map(|step| (first + step) % nodes).collect();
-    plan.is_trimmed = false;
-    let model = PartitionModel::new(STATE_PARTITION, nodes);
-    new.models.push(RefCell::new(model));
-    new.placements.push(Placement::of(&plan.founders).into());
-    new.scenario.partitions.push(plan);
-    new.mirroring = Some(Mirroring::new(seed, nodes, mistake));
+    add(new, (0..STATE_PARTITION).collect(), mistake);
     play(&world, run(world.clone()))
 }
 
@@ -187,17 +188,23 @@ async fn run(world: Rc<World>) {
         world.producers.iter().all(Producer::is_idle)
     })
     .await;
-    wait_until(&world, PATIENCE, "the mirror has caught up", || {
-        (0..STATE_PARTITION).all(|partition| is_mirrored(&world, partition))
+    check_centre(&world).await;
+}
+
+/// Waits for the mirror, once nothing is written any more, and checks what has arrived.
+pub(crate) async fn check_centre(world: &World) {
+    let partitions = &Mirroring::of(world).partitions;
+    wait_until(world, PATIENCE, "the mirror has caught up", || {
+        partitions.iter().all(|one| is_mirrored(world, *one))
     })
     .await;
     // Requests of dead processes may still be on their way.
     world.sleep(uplink::DELAY_MAX * 5).await;
-    let seen = Mirroring::of(&world).centre.borrow().seen(TOPIC);
-    for partition in 0..STATE_PARTITION {
-        check_arrived(&world, partition, &seen);
+    let seen = Mirroring::of(world).centre.borrow().seen(TOPIC);
+    for partition in partitions {
+        check_arrived(world, *partition, &seen);
     }
-    check_state(&world);
+    check_state(world);
 }
 
 fn is_mirrored(world: &World, partition: usize) -> bool {
@@ -208,7 +215,7 @@ fn is_mirrored(world: &World, partition: usize) -> bool {
 }
 
 /// The centre has every committed record once: in the order of the log, or by key in that of its
-/// key.
+/// key. It has no marker and nothing of an aborted transaction.
 fn check_arrived(world: &World, partition: usize, seen: &[Seen]) {
     let model = world.models[partition].borrow();
     let is_by_key = Mirroring::of(world).mapping == PartitionMapping::Key;
@@ -220,13 +227,18 @@ fn check_arrived(world: &World, partition: usize, seen: &[Seen]) {
         let committed = committed.unwrap_or_else(|| panic!("[mirror] not committed: {one:?}"));
         let (key, value) = &committed.batch.records[committed.index_in_batch];
         assert!(one.gap.is_none(), "[mirror loss] {one:?}");
+        assert!(
+            is_visible(world, partition, offset),
+            "[mirror aborted] {one:?}"
+        );
         assert!(one.value == value_of(value.as_deref()), "[mirror] {one:?}");
         assert!(arrived.insert(offset), "[mirror duplicate] {one:?}");
         let last = last_offsets.insert(is_by_key.then_some(key), offset);
         assert!(last < Some(offset), "[mirror order] {one:?} after {last:?}");
         world.count("mirrored records");
     }
-    let missing = (0..model.committed_end()).find(|offset| !arrived.contains(offset));
+    let mut expected = (0..model.committed_end()).filter(|one| is_visible(world, partition, *one));
+    let missing = expected.find(|offset| !arrived.contains(offset));
     assert!(missing.is_none(), "[mirror loss] p{partition}: {missing:?}");
 }
 

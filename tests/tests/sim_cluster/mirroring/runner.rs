@@ -2,9 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cluster::Leadership;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Compression;
@@ -17,7 +19,7 @@ use storage::join_parts;
 
 use super::state::State;
 use super::uplink::Connections;
-use super::{Mirroring, Mistake, STATE_PARTITION, TOPIC};
+use super::{Mirroring, Mistake, TOPIC};
 use crate::node::{Hosted, Process};
 use crate::scenario::{log_key, ms};
 use crate::world::World;
@@ -54,7 +56,36 @@ impl Source {
 
     fn ends(&self) -> (i64, i64) {
         let replica = &self.hosted.replica;
-        (replica.log().log_start_offset(), replica.high_watermark())
+        (
+            replica.log().log_start_offset(),
+            replica.last_stable_offset(),
+        )
+    }
+
+    async fn read(
+        &self,
+        world: &World,
+        offsets: Range<i64>,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, String> {
+        let replica = &self.hosted.replica;
+        if offsets.is_empty() {
+            return Ok(Vec::new());
+        }
+        // An earlier leader's batch is rebuilt whole, so this one waits until it has the markers.
+        if replica.last_stable_offset() < offsets.end.min(replica.high_watermark()) {
+            return Err("a transaction has not ended on this node yet".to_owned());
+        }
+        let reads_aborted = Mirroring::of(world).mistake == Some(Mistake::ReadsAborted);
+        let read = if world.transactions.is_some() && !reads_aborted {
+            replica.read_stable(offsets, bytes_max).await
+        } else {
+            let read = replica
+                .log()
+                .read(offsets.start, offsets.end, bytes_max, true);
+            read.await.map(join_parts)
+        };
+        read.map_err(|error| error.to_string())
     }
 }
 
@@ -145,8 +176,8 @@ impl Runner {
 
     async fn run(self: Rc<Self>) {
         loop {
-            for partition in 0..STATE_PARTITION {
-                self.forward_if_led(partition);
+            for partition in &Mirroring::of(&self.world).partitions {
+                self.forward_if_led(*partition);
             }
             let due = self.mirror.borrow().poll_timeout();
             if due.is_some_and(|due| due <= self.process.executor.now()) {
@@ -269,12 +300,8 @@ impl Runner {
             } => {
                 let source = self.source_of(lane);
                 self.spawn(|runner| async move {
-                    let log = source.hosted.replica.log();
-                    let read = match first_offset < end_offset {
-                        true => log.read(first_offset, end_offset, bytes_max, true).await,
-                        false => Ok(Vec::new()),
-                    };
-                    let read = read.map(join_parts).map_err(|error| error.to_string());
+                    let offsets = first_offset..end_offset;
+                    let read = source.read(&runner.world, offsets, bytes_max).await;
                     runner.input(|mirror, now| mirror.handle_read(now, lane, read));
                 });
             }

@@ -10,19 +10,22 @@ use kafka_lite::transaction::{
     Producer, Reply, Request, TopicPartition, Transaction, TransactionError,
 };
 
-use super::Transactions;
 use super::history::Intent;
 use super::service::{Service, TIMEOUT_MS, call_leader};
+use super::{OFFSETS_PARTITION, Transactions};
 use crate::append::Batch;
 use crate::scenario::{DATA_PARTITIONS, DIRECT_BYTES, log_key, ms};
 use crate::world::World;
 
+/// The number of transactional ids.
+pub(super) const CLIENTS: usize = 4;
 /// How often a request is sent before its producer gives up and begins anew.
 const ATTEMPTS: usize = 6;
 
 /// One transactional id.
 pub(super) struct Client {
     world: Rc<World>,
+    index: usize,
     id: String,
     is_v2: bool,
     pub(super) commits: Cell<u64>,
@@ -46,6 +49,7 @@ pub(super) fn start(world: &Rc<World>) -> Vec<Rc<Client>> {
     let start = |number: usize| {
         let client = Rc::new(Client {
             world: world.clone(),
+            index: number,
             id: format!("producer-{number}"),
             is_v2: number % 2 == 1,
             commits: Cell::new(0),
@@ -57,7 +61,7 @@ pub(super) fn start(world: &Rc<World>) -> Vec<Rc<Client>> {
         world.executor.spawn(client.clone().run());
         client
     };
-    (0..4).map(start).collect()
+    (0..CLIENTS).map(start).collect()
 }
 
 impl Session {
@@ -235,31 +239,24 @@ impl Client {
         (self.world.between(0, self.world.nodes.len() - 1), partition)
     }
 
-    /// Writes one batch; returns whether it was acknowledged.
+    /// Writes one batch or offset; returns whether it was acknowledged.
     async fn write(self: &Rc<Self>, session: &Session, number: usize) -> bool {
         let (world, producer) = (&self.world, session.producer);
-        let partition = *world.choose(&Transactions::of(world).data_partitions());
+        let partition = *world.choose(&Transactions::of(world).written_partitions());
         if !self.is_v2 && self.ask(add(producer, partition), None).await.is_none() {
             return false;
+        }
+        if partition == OFFSETS_PARTITION {
+            return self.commit_offset(producer, number).await;
         }
         let batch = Rc::new(self.new_batch(session, partition, number));
         let history = &Transactions::of(world).history;
         history.borrow_mut().handle_sent(number, &batch);
-        let writer = Writer {
-            transactional_id: self.id.clone(),
-            producer_id: producer.id,
-            epoch: producer.epoch,
-            adds_partition: self.is_v2,
-        };
+        let writer = self.writer(producer);
         let (this, sent) = (self.clone(), batch.clone());
         let handler = async move |world: Rc<World>, service: Rc<Service>| {
             let offset = service.produce(&world, (partition, writer), sent).await?;
-            let added = topic_partition(partition);
-            let is_added = |state: &Transaction| !this.is_v2 || state.partitions.contains(&added);
-            assert!(
-                this.is_stored(&world, producer, is_added),
-                "[early acknowledgement] p{partition} is not registered for {producer:?}"
-            );
+            this.check_registered(&world, producer, partition);
             Some(offset)
         };
         for _ in 0..ATTEMPTS {
@@ -270,6 +267,56 @@ impl Client {
             world.sleep(world.between_ms(5, 200)).await;
         }
         false
+    }
+
+    /// Sends the transaction's number as its offset; returns whether that was acknowledged.
+    async fn commit_offset(self: &Rc<Self>, producer: Producer, number: usize) -> bool {
+        let world = &self.world;
+        let history = &Transactions::of(world).history;
+        history.borrow_mut().handle_offset_sent(number, self.index);
+        // Offsets have no sequence, so version 1 cannot tell a delayed request from one of the next
+        // transaction. Its requests hold this while they are served, and are lost once it is gone.
+        let connection = Rc::new(());
+        let (this, weak_connection) = (self.clone(), Rc::downgrade(&connection));
+        let handler = async move |world: Rc<World>, service: Rc<Service>| {
+            let _held = match this.is_v2 {
+                true => None,
+                false => Some(weak_connection.upgrade()?),
+            };
+            let (writer, offset) = (this.writer(producer), (this.index, number));
+            service.commit_offset(&world, writer, offset).await?;
+            this.check_registered(&world, producer, OFFSETS_PARTITION);
+            Some(())
+        };
+        for _ in 0..ATTEMPTS {
+            let route = self.route(OFFSETS_PARTITION);
+            if call_leader(world, route, handler.clone()).await.is_some() {
+                while Rc::strong_count(&connection) > 1 {
+                    world.sleep(ms(10)).await;
+                }
+                return true;
+            }
+            world.sleep(world.between_ms(5, 200)).await;
+        }
+        false
+    }
+
+    fn writer(&self, producer: Producer) -> Writer {
+        Writer {
+            transactional_id: self.id.clone(),
+            producer_id: producer.id,
+            epoch: producer.epoch,
+            adds_partition: self.is_v2,
+        }
+    }
+
+    fn check_registered(&self, world: &World, producer: Producer, partition: usize) {
+        let added = topic_partition(partition);
+        let is_added = |state: &Transaction| !self.is_v2 || state.partitions.contains(&added);
+        assert!(
+            self.is_stored(world, producer, is_added),
+            "[early acknowledgement] p{partition} is not registered for {producer:?}"
+        );
     }
 
     fn new_batch(&self, session: &Session, partition: usize, number: usize) -> Batch {
@@ -283,7 +330,6 @@ impl Client {
             is_transactional: true,
             ..BatchOptions::default()
         });
-        let base_sequence = *sequence;
         for _ in 0..world.between(1, 2) {
             let mut value = format!("{number}/").into_bytes();
             value.resize(
@@ -295,12 +341,7 @@ impl Client {
             builder.append(1_000, Some(&key), value, &[]).unwrap();
             *sequence += 1;
         }
-        Batch {
-            // Its sequence restarts with each epoch; the history checks that it is stored once.
-            producer: None,
-            sequence: base_sequence,
-            ..Batch::decode(builder.finish().unwrap().into())
-        }
+        Batch::decode(builder.finish().unwrap().into())
     }
 }
 

@@ -8,10 +8,10 @@ use std::task::{Context, Poll, Waker};
 
 use kafka_lite::record_batch::{BatchHeader, ControlRecord};
 
+use super::{OFFSETS_PARTITION, offsets};
 use crate::append::Batch;
 use crate::model::{PartitionModel, View, term_at};
 use crate::node::Hosted;
-use crate::scenario::DATA_PARTITIONS;
 use crate::world::World;
 
 /// How far a producer has come with the commit of a transaction.
@@ -31,6 +31,8 @@ struct Transaction {
     /// Keeps the addresses in [`History::numbers`] unique.
     sent: Vec<Rc<Batch>>,
     stored_count: usize,
+    /// The client, if it has sent an offset in this transaction.
+    offset_of: Option<usize>,
     /// What its first marker said.
     is_committed: Option<bool>,
     /// The partitions in which a marker has followed its batches.
@@ -71,7 +73,7 @@ pub(crate) struct History {
     transactions: Vec<Transaction>,
     /// The transaction of each batch that was sent and is not stored yet.
     numbers: BTreeMap<*const Batch, usize>,
-    partitions: [PartitionHistory; DATA_PARTITIONS],
+    partitions: [PartitionHistory; OFFSETS_PARTITION + 1],
 }
 
 impl History {
@@ -82,6 +84,7 @@ impl History {
             intent: Intent::None,
             sent: Vec::new(),
             stored_count: 0,
+            offset_of: None,
             is_committed: None,
             ended_in: BTreeSet::new(),
         });
@@ -91,6 +94,26 @@ impl History {
     pub(super) fn handle_sent(&mut self, number: usize, batch: &Rc<Batch>) {
         self.numbers.insert(Rc::as_ptr(batch), number);
         self.transactions[number].sent.push(batch.clone());
+    }
+
+    pub(super) fn handle_offset_sent(&mut self, number: usize, client: usize) {
+        self.transactions[number].offset_of = Some(client);
+    }
+
+    /// A client's last transaction with an offset that anybody may know to be committed.
+    pub(super) fn last_committed_offset(&self, client: usize) -> Option<usize> {
+        self.transactions.iter().rposition(|one| {
+            one.offset_of == Some(client)
+                && (one.intent == Intent::Confirmed || one.is_committed == Some(true))
+        })
+    }
+
+    /// Whether a commit marker has followed the offset of a client's transaction.
+    pub(super) fn is_offset_committed(&self, number: usize, client: usize) -> bool {
+        let transaction = &self.transactions[number];
+        transaction.offset_of == Some(client)
+            && transaction.is_committed == Some(true)
+            && transaction.ended_in.contains(&OFFSETS_PARTITION)
     }
 
     pub(super) fn allow_reopening(&mut self, number: usize) {
@@ -119,10 +142,7 @@ impl History {
                 else {
                     panic!("[transactions] {hosted:?}: the marker at {offset} is not in memory");
                 };
-                let marker = Batch {
-                    producer: None,
-                    ..Batch::decode(pieces.concat().into())
-                };
+                let marker = Batch::decode(pieces.concat().into());
                 model.handle_appended(offset, new.term, &Rc::new(marker));
             }
             offset += model.proposed_length(offset, new.term).unwrap();
@@ -156,14 +176,16 @@ impl History {
 
     fn store(&mut self, (partition, offset): (usize, i64), id: i64, batch: &Rc<Batch>) -> Content {
         let place = format!("p{partition} offset {offset}");
-        let Some(number) = self.numbers.remove(&Rc::as_ptr(batch)) else {
+        let number = if partition == OFFSETS_PARTITION {
+            // The group coordinator builds these batches, one for each retry.
+            offsets::transaction_of(batch)
+        } else if let Some(number) = self.numbers.remove(&Rc::as_ptr(batch)) {
+            self.transactions[number].stored_count += 1;
+            number
+        } else {
             panic!("[duplicate] {place}: the batch was stored before");
         };
-        let (transaction, history) = (
-            &mut self.transactions[number],
-            &mut self.partitions[partition],
-        );
-        transaction.stored_count += 1;
+        let (transaction, history) = (&self.transactions[number], &mut self.partitions[partition]);
         assert!(
             transaction.may_reopen || !transaction.ended_in.contains(&partition),
             "[late batch] {place}: transaction {number} has ended there"

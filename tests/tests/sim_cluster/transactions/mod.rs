@@ -3,10 +3,13 @@
 //! partition is `__transaction_state`; idempotent producers share the other two.
 //!
 //! Reading order     this file (the course), `service` (a node), `clients`, `history` (the checks).
+//!                   `pipeline` is a second course, with `offsets` and a mirror.
 //! Variables         `SITE_SEEDS`, `CLUSTER_TRACE` and `CLUSTER_BUG`.
 
 mod clients;
 mod history;
+mod offsets;
+mod pipeline;
 mod service;
 
 use std::cell::{Cell, RefCell};
@@ -26,6 +29,8 @@ use crate::{Run, audit, corruption, planted, play};
 
 /// Producer ids from here on are transactional.
 pub(crate) const FIRST_PRODUCER_ID: i64 = 1000;
+/// `__consumer_offsets`, in the runs that have it. It follows the mirror's state partition.
+pub(crate) const OFFSETS_PARTITION: usize = DATA_PARTITIONS + 1;
 
 const BUGS: &[planted::Planted] = &[
     (Bug::StableBeforeMarkerCommits, "[stable offset]", 0),
@@ -46,6 +51,7 @@ const BUGS: &[planted::Planted] = &[
 /// What only the runs with transactions have.
 pub(crate) struct Transactions {
     state_partition: usize,
+    has_offsets: bool,
     services: Vec<RefCell<Weak<Service>>>,
     next_producer_id: Cell<i64>,
     pub(crate) history: RefCell<History>,
@@ -72,9 +78,23 @@ impl Transactions {
         let all = 0..DATA_PARTITIONS;
         all.filter(|one| *one != self.state_partition).collect()
     }
+
+    /// The partitions that a transaction may write to.
+    fn written_partitions(&self) -> Vec<usize> {
+        let mut partitions = self.data_partitions();
+        partitions.extend(self.has_offsets.then_some(OFFSETS_PARTITION));
+        partitions
+    }
 }
 
 fn simulate(seed: u64, is_traced: bool) -> Run {
+    let has_witness = seed % 5 == 4;
+    corruption::IS_ENABLED.set(seed % 3 == 2 && !has_witness);
+    let world = new_world(seed, has_witness, is_traced);
+    play(&world, run(world.clone()))
+}
+
+fn new_world(seed: u64, has_witness: bool, is_traced: bool) -> Rc<World> {
     let mut scenario = Scenario::new(seed);
     // Few aborted transactions are remembered, so that readers search the log for the others.
     scenario.producers_maximum = 20;
@@ -85,13 +105,12 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
     };
     let state = &mut scenario.partitions[state_partition];
     (state.is_compacted, state.is_trimmed) = (true, false);
-    let has_witness = seed % 5 == 4;
-    corruption::IS_ENABLED.set(seed % 3 == 2 && !has_witness);
     if has_witness {
         witness::arrange(&mut scenario);
     }
     let transactions = Transactions {
         state_partition,
+        has_offsets: false,
         services: (0..scenario.nodes).map(|_| RefCell::default()).collect(),
         next_producer_id: Cell::new(FIRST_PRODUCER_ID),
         history: RefCell::default(),
@@ -101,13 +120,12 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
     if has_witness {
         world.add_witness(witness::WITNESS);
     }
-    play(&world, run(world.clone()))
+    world
 }
 
 async fn run(world: Rc<World>) {
     let transactions = Transactions::of(&world);
-    let partitions = transactions.data_partitions();
-    for number in partitions.clone() {
+    for number in transactions.data_partitions() {
         world.spawn(|world| async move { world.producers[number].run(&world).await });
     }
     let clients = clients::start(&world);
@@ -129,7 +147,7 @@ async fn run(world: Rc<World>) {
     wait_until(&world, PATIENCE, "all transactions end", is_stable).await;
     story::converge(&world).await;
     transactions.history.borrow().check_final();
-    for partition in partitions {
+    for partition in transactions.written_partitions() {
         let nodes: Vec<usize> = world.placements[partition].borrow().nodes().collect();
         for node in nodes {
             let hosted = world.nodes[node].hosted(partition).unwrap();

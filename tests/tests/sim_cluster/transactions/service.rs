@@ -4,11 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
 use cluster::{
-    Conditions, HostTask, Outcome, TransactionCoordinator, TransactionHost, Verifier, VerifierHost,
-    Writer, marker_of,
+    Conditions, HostTask, Outcome, Permit, TransactionCoordinator, TransactionHost, Verifier,
+    VerifierHost, Writer, marker_of,
 };
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::Now;
+use kafka_lite::group::{Now, TransactionalProducer};
 use kafka_lite::producer::OpenTransaction;
 use kafka_lite::transaction::{
     Event, MarkerOrder, Options, Producer, Reply, Request, TopicPartition, TransactionError,
@@ -19,10 +19,11 @@ use storage::disk::Clock;
 use storage::notify::Changes;
 use tests::sim::executor::Executor;
 
-use super::Transactions;
+use super::offsets::Groups;
+use super::{OFFSETS_PARTITION, Transactions};
 use crate::append::Batch;
 use crate::calls::call;
-use crate::node::{Process, SimHost};
+use crate::node::{Hosted, Process, SimHost};
 use crate::scenario::ms;
 use crate::state_log::follow_leaderships;
 use crate::world::World;
@@ -34,6 +35,7 @@ pub(super) struct Service {
     node: usize,
     coordinator: RefCell<Option<Rc<TransactionCoordinator<SimHost>>>>,
     verifier: Rc<Verifier<SimHost>>,
+    pub(super) groups: Rc<Groups>,
 }
 
 #[derive(Clone)]
@@ -58,6 +60,7 @@ pub(crate) fn start(world: &Rc<World>, process: &Process) {
         node,
         coordinator: RefCell::default(),
         verifier: Verifier::new(host.clone()),
+        groups: Groups::start(world, process),
     });
     transactions.services[node].replace(Rc::downgrade(&service));
     (process.executor).spawn(service.clone().run_sweeps(world.clone()));
@@ -126,15 +129,21 @@ impl Service {
         coordinator.submit(id, request).await
     }
 
-    /// Stores a client's batch; returns its offset if it is acknowledged.
-    pub(super) async fn produce(
+    /// The daemon's group coordinator follows the markers from the first moment of a leadership.
+    /// Here it begins in a task, and until then the partition takes none.
+    fn hosted(&self, world: &World, partition: usize) -> Option<Rc<Hosted>> {
+        let hosted = world.nodes[self.node].hosted(partition)?;
+        let is_ready = partition != OFFSETS_PARTITION || self.groups.follows(hosted.replica.term());
+        is_ready.then_some(hosted)
+    }
+
+    /// Waits for the grant that a batch with this sequence needs.
+    async fn obtain_permit(
         &self,
         world: &World,
-        (partition, writer): (usize, Writer),
-        batch: Rc<Batch>,
-    ) -> Option<i64> {
-        let hosted = world.nodes[self.node].hosted(partition)?;
-        let applicant = (writer, Some(batch.sequence));
+        hosted: &Hosted,
+        applicant: (Writer, Option<i32>),
+    ) -> Option<Permit> {
         let permit = until_called(|then| {
             (self.verifier).with_grant(&hosted.replica, "sim", applicant, then);
         });
@@ -143,6 +152,37 @@ impl Service {
         if world.happens(20) {
             world.sleep(world.spread_ms(300)).await;
         }
+        Some(permit)
+    }
+
+    /// Handles the TxnOffsetCommit of a client's transaction; `Some` if it is acknowledged.
+    pub(super) async fn commit_offset(
+        &self,
+        world: &World,
+        writer: Writer,
+        (client, number): (usize, usize),
+    ) -> Option<()> {
+        let hosted = self.hosted(world, OFFSETS_PARTITION)?;
+        let producer = TransactionalProducer {
+            id: writer.producer_id,
+            epoch: writer.epoch,
+        };
+        let permit = self.obtain_permit(world, &hosted, (writer, None)).await?;
+        let is_stored = self.groups.commit(producer, client, number).await;
+        let registered = until_called(|then| permit.when_registered(then)).await;
+        registered.ok().filter(|()| is_stored)
+    }
+
+    /// Stores a client's batch; returns its offset if it is acknowledged.
+    pub(super) async fn produce(
+        &self,
+        world: &World,
+        (partition, writer): (usize, Writer),
+        batch: Rc<Batch>,
+    ) -> Option<i64> {
+        let hosted = self.hosted(world, partition)?;
+        let applicant = (writer, Some(batch.sequence));
+        let permit = self.obtain_permit(world, &hosted, applicant).await?;
         let log = hosted.replica.log();
         log.wait_room(batch.bytes.len()).await.ok()?;
         let conditions = Conditions {
@@ -162,7 +202,7 @@ impl Service {
         partition: usize,
         (order, term): (MarkerOrder, Option<u32>),
     ) -> Option<()> {
-        let hosted = world.nodes[self.node].hosted(partition)?;
+        let hosted = self.hosted(world, partition)?;
         let marker = marker_of(order, term);
         let appended = hosted.replica.append_marker(&marker, 1_000).ok()?;
         world.note(format_args!("{hosted:?} {marker:?}: {appended:?}"));
@@ -175,8 +215,8 @@ impl Service {
     async fn run_sweeps(self: Rc<Self>, world: Rc<World>) {
         loop {
             world.sleep(ms(1000)).await;
-            let partitions = Transactions::of(&world).data_partitions().into_iter();
-            let hosted = partitions.filter_map(|one| world.nodes[self.node].hosted(one));
+            let partitions = Transactions::of(&world).written_partitions().into_iter();
+            let hosted = partitions.filter_map(|one| self.hosted(&world, one));
             let replicas = hosted.map(|one| (one.replica.clone(), "sim".to_owned()));
             self.verifier.sweep(replicas.collect(), ms(500)).await;
         }
@@ -184,7 +224,7 @@ impl Service {
 }
 
 /// Waits until `begin` has its callback called.
-async fn until_called<T: 'static>(begin: impl FnOnce(Box<dyn FnOnce(T)>)) -> T {
+pub(super) async fn until_called<T: 'static>(begin: impl FnOnce(Box<dyn FnOnce(T)>)) -> T {
     let slot = Rc::new((Cell::new(None), Changes::default()));
     let result = slot.clone();
     begin(Box::new(move |value| {
