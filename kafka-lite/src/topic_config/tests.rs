@@ -85,7 +85,12 @@ fn every_topic_config_of_kafka_4_is_known() {
         .iter()
         .map(|definition| definition.name)
         .collect();
-    assert_eq!(ours, kafka.split_whitespace().collect::<Vec<_>>());
+    let validation = "confluent.key.schema.validation confluent.value.schema.validation \
+        sluice.value.schema.subject";
+    let mut expected: Vec<&str> = kafka.split_whitespace().collect();
+    expected.extend(validation.split_whitespace());
+    expected.sort_unstable();
+    assert_eq!(ours, expected);
 }
 
 #[test]
@@ -143,10 +148,10 @@ fn values_are_taken_or_refused_in_words() {
             "{name}={value}: {fault}"
         );
     }
-    let fault = set("confluent.value.schema.validation", "true").unwrap_err();
+    let fault = set("confluent.tier.enable", "true").unwrap_err();
     assert_eq!(
         fault.to_string(),
-        "Unknown topic config name: confluent.value.schema.validation"
+        "Unknown topic config name: confluent.tier.enable"
     );
     let gone = change("message.format.version", ConfigOperation::Delete, "");
     assert_eq!(altered(&ConfigMap::new(), gone).unwrap(), ConfigMap::new());
