@@ -96,6 +96,15 @@ class Node(Broker):
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         return int(status.split("VmHWM:")[1].split()[0]) * 1024
 
+    def cpu_seconds(self) -> float:
+        """User and system time of the process and, for Kafka, of the JVM that it has started."""
+        assert self.process is not None
+        own = Path(f"/proc/{self.process.pid}")
+        children = (own / f"task/{self.process.pid}/children").read_text().split()
+        processes = [own, *(Path("/proc", child) for child in children)]
+        fields = [(one / "stat").read_text().rsplit(")", 1)[1].split() for one in processes]
+        return sum(int(one[11]) + int(one[12]) for one in fields) / os.sysconf("SC_CLK_TCK")
+
     def stored_batches(self, topic: str, partition: int) -> list[tuple[int, int]]:
         """The base offset and a checksum of each batch in the segments of a stopped node."""
         batches = []

@@ -36,6 +36,7 @@ KAFKA_JVM_OPTIONS = "-Xmx1g -Xms1g -XX:+UseG1GC -XX:MaxGCPauseMillis=20"
 MQTT_SETTINGS = {"mqtt.rules": f"# -> {TOPIC}"}
 MQTT_PUBLISHES = 1000
 IDLE_PARTITIONS, IDLE_SECONDS = 1000, 20
+SILENCES = 6
 
 Figures = dict[str, float]
 
@@ -177,14 +178,30 @@ def job_failover(system: str, options: Any) -> Figures:
     return {"MQTT publish, s": max(published), "mirror, s": max(mirrored)}
 
 
-def cpu_seconds(node: Node) -> float:
-    """Of the node's process and, for Kafka, of the JVM that it has started."""
-    assert node.process is not None
-    own = Path(f"/proc/{node.process.pid}")
-    children = (own / f"task/{node.process.pid}/children").read_text().split()
-    processes = [own, *(Path("/proc", child) for child in children)]
-    fields = [(process / "stat").read_text().rsplit(")", 1)[1].split() for process in processes]
-    return sum(int(one[11]) + int(one[12]) for one in fields) / os.sysconf("SC_CLK_TCK")
+def silent_leader(system: str, options: Any) -> Figures:
+    """From SIGSTOP of a node until Metadata names another leader for each of its partitions.
+
+    The node that leads the most is stopped, `SILENCES` times.
+    """
+    times = []
+    with running(system, IDLE_PARTITIONS, options) as cluster:
+
+        def leaders(via: Node) -> list[int]:
+            return [partition.leader for partition in cluster.partitions(TOPIC, via)]
+
+        for _ in range(SILENCES):
+            # Until the groups are idle again.
+            time.sleep(2.5)
+            silent = cluster.node(statistics.mode(leaders(cluster.nodes[0])))
+            started = time.monotonic()
+            silent.pause()
+            while {silent.node_id, -1} & {*leaders(cluster.others(silent)[0])}:
+                if time.monotonic() > started + 30:
+                    raise TimeoutError(f"partitions of {silent} have no new leader")
+                time.sleep(0.05)
+            times.append(time.monotonic() - started)
+            cluster.heal()
+    return {"median, s": statistics.median(times), "slowest, s": max(times)}
 
 
 def idle(system: str, options: Any) -> Figures:
@@ -193,9 +210,9 @@ def idle(system: str, options: Any) -> Figures:
         network = cluster.network
         assert network is not None
         time.sleep(10)
-        before = [(cpu_seconds(node), network.sent_bytes(node.index)) for node in cluster.nodes]
+        before = [(node.cpu_seconds(), network.sent_bytes(node.index)) for node in cluster.nodes]
         time.sleep(IDLE_SECONDS)
-        after = [(cpu_seconds(node), network.sent_bytes(node.index)) for node in cluster.nodes]
+        after = [(node.cpu_seconds(), network.sent_bytes(node.index)) for node in cluster.nodes]
     pairs = list(zip(before, after, strict=True))
     return {
         "% of a core": max(new[0] - old[0] for old, new in pairs) / IDLE_SECONDS * 100,
@@ -205,6 +222,7 @@ def idle(system: str, options: Any) -> Figures:
 
 CELLS: dict[str, tuple[Callable[[str, Any], Figures], list[str]]] = {
     "failover": (failover, ["sluice", "kafka"]),
+    "silent-leader": (silent_leader, ["sluice"]),
     "throughput": (throughput, SYSTEMS),
     "latency": (latency, SYSTEMS),
     "mqtt-latency": (mqtt_latency, ["sluice", "sluice-single"]),

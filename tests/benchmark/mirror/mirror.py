@@ -227,8 +227,8 @@ def wan_mirror_maker(rate, count, linger_ms):
 
 
 def wan(options):
-    for rate, count, linger_ms in ((100, 2_000, 500), (100, 2_000, 5_000), (2_000, 40_000, 500)):
-        rows = []
+    for rate, linger_ms in options.loads:
+        rows, count = [], rate * min(options.seconds, 20)
         size, out, back = wan_sluice(rate, count, linger_ms)
         rows += [("payload bytes", size),
                  ("Sluice: wire bytes out and back per payload byte",
@@ -379,13 +379,20 @@ def kill(options):
 CELLS = {"wan": wan, "idle": idle, "drain": drain, "lag": lag, "kill": kill}
 
 
+def loads(text: str) -> list[tuple[int, int]]:
+    pairs = (one.split(":") for one in text.split(","))
+    return [(int(rate), int(linger_ms)) for rate, linger_ms in pairs]
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--cells", default=",".join(CELLS))
     parser.add_argument("--systems", default="sluice,mirror-maker")
     parser.add_argument("--megabytes", type=int, default=100)
-    parser.add_argument("--seconds", type=int, default=30)
+    parser.add_argument("--seconds", type=int, default=30, help="of lag, and up to 20 of wan")
+    parser.add_argument("--loads", type=loads, default="100:500,100:5000,2000:500",
+                        help="of wan, each as records/s:linger.ms; default: %(default)s")
     options = parser.parse_args()
     options.systems = options.systems.split(",")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
