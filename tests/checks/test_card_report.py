@@ -38,6 +38,14 @@ def test_targets_are_met_missed_or_not_measured():
         assert verdicts[what] == ["", "not measured"]
 
 
+def test_the_published_tables_have_only_measured_targets():
+    import report
+
+    full, brief = report.tables(RESULTS), report.tables(RESULTS, is_brief=True)
+    assert "not measured" in full and "not measured" not in brief
+    assert brief.count("| missed |") == full.count("| missed |") == 2
+
+
 @pytest.mark.parametrize(("results", "lines"), [({}, 0), (RESULTS, 2)])
 def test_the_plot_has_a_line_for_each_measured_system(results, lines):
     import plot

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Sluice, Kafka with flush and NATS JetStream on a disk as slow as an SD card.
 
-Called by ./tests/bench card; needs root. docs/benchmarks.md has the method. Prints Markdown tables
-and each target as met or missed. A cell that fails is reported, the others still run, and the exit
-code is 1.
+Called by ./tests/bench card; needs root. docs/benchmark-method.md has the method. Prints Markdown
+tables and each target as met or missed. A cell that fails is reported, the others still run, and
+the exit code is 1.
 """
 
 import argparse
@@ -109,14 +109,15 @@ def describe(run: dict[str, Any]) -> str:
     return text
 
 
-def publish(results: Results, tables: str) -> bool:
+def publish(results: Results, description: str) -> bool:
     missing = [name for name in report.HEADLINE_SERIES if HEADLINE not in results.get(name, {})]
     if missing:
         names = ", ".join(missing)
         print(f"Not published: no figures for {names} at {HEADLINE} producers", file=sys.stderr)
         return False
     (ROOT / "docs/card.svg").write_text(plot.svg(results))
-    replace_section(ROOT / "docs/benchmarks.md", tables)
+    tables = report.tables(results, is_brief=True)
+    replace_section(ROOT / "docs/benchmarks.md", f"{description}\n\n{tables}")
     replace_section(ROOT / "README.md", report.headline(results))
     return True
 
@@ -157,7 +158,7 @@ def main() -> int:
         advice = f"repeat with --resume --cells {','.join(failed)}"
         print(f"Failed, and nothing was published; {advice}", file=sys.stderr)
         return 1
-    return 1 if options.publish and not publish(results, tables) else 0
+    return 1 if options.publish and not publish(results, describe(run)) else 0
 
 
 if __name__ == "__main__":

@@ -163,7 +163,11 @@ def by_series(
     return table([corner, *columns.values()], rows)
 
 
-def tables(results: Results) -> str:
+def tables(results: Results, is_brief: bool = False) -> str:
+    """Brief tables omit unmeasured targets, and short windows that are compared with nothing."""
+    if is_brief and not fixed_series(results):
+        results = {series: one for series, one in results.items() if series != "auto short"}
+    verdicts = (row for row in target_rows(results) if row[2] or not is_brief)
     flush = number(figure(results, "flush", "p50", 1))
     wear = {"written": "Device bytes per payload byte"}
     paced = {"offered": "Offered/s", "rate": "Records/s", "samples": "Samples"}
@@ -179,7 +183,7 @@ def tables(results: Results) -> str:
         by_series(results, "blkio throttle", THROTTLE_TITLES, {"rate": "Records/s"}),
         by_series(results, "Fast disk", FAST_TITLES, fast, 1),
         by_series(results, "Shards", shards, {"cpu": "CPU, µs/record", "rate": "Records/s"}, 64),
-        table(["Ratio", "Target", "Measured", "Result"], target_rows(results)),
+        table(["Ratio", "Target", "Measured", "Result"], verdicts),
     ]
     return "\n\n".join(filter(None, parts))
 
