@@ -65,21 +65,21 @@ pub fn write(config: &Config, empty: LockedDirectory, restored: &Restored) -> Re
 
 /// Threads for the disk, and the task that hands their results to this one.
 fn helper() -> Result<Helper, Failure> {
-    let (mut receiver, bell) = mailbox::<Completion>()?;
+    let (mut receiver, wakeup) = mailbox::<Completion>()?;
     let helper = Helper::new(
         "restore".to_owned(),
         HELPER_THREADS_EPOLL,
         &receiver.mailbox(),
         |job| job,
     )?;
-    bell.set_nonblocking(true)?;
-    let mut bell = monoio::net::UnixStream::from_std(bell)?;
+    wakeup.set_nonblocking(true)?;
+    let mut wakeup = monoio::net::UnixStream::from_std(wakeup)?;
     drop(monoio::spawn(async move {
         loop {
             receiver.drain(|completion| completion());
             receiver.prepare_sleep();
             // After an error it polls.
-            let (_woken, _) = bell.read(vec![0; 64]).await;
+            let (_woken, _) = wakeup.read(vec![0; 64]).await;
         }
     }));
     Ok(helper)

@@ -193,7 +193,7 @@ pub(crate) const MQTT_FORWARD_READ_BYTES: usize = 128 * 1024;
 /// How long a bridge's read waits for a leader. Short, since the other partitions wait meanwhile.
 pub(crate) const MQTT_FORWARD_LEADER_WAIT: Duration = Duration::from_millis(250);
 
-/// Pause of a bridge between two looks at a partition that grows: many commits are one look.
+/// Pause of a bridge between two checks of a growing partition: one check covers many commits.
 pub(crate) const MQTT_FORWARD_WATCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// Pause before a bridge repeats a read or a write of the gateway's own logs that has failed.

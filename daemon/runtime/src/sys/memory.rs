@@ -127,7 +127,7 @@ pub fn prefer_node(addresses: Range<usize>, node: usize) -> io::Result<()> {
     const WORD_BITS: usize = usize::BITS as usize;
     let mut mask = vec![0_usize; node.div_euclid(WORD_BITS)];
     mask.push(1 << (node % WORD_BITS));
-    // The kernel reads one bit less than it is told.
+    // The kernel reads one bit fewer than the count that is passed.
     let (nodes, bits) = (mask.as_ptr(), mask.len() * WORD_BITS + 1);
     let (start, length) = (addresses.start, addresses.len());
     // SAFETY: the call only reads the mask, and a policy changes no byte of the range.
