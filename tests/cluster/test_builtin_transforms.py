@@ -1,13 +1,11 @@
 """Built-in transforms during an upgrade and over changes of leadership."""
 
-import os
-from pathlib import Path
-
 import pytest
 from test_protocol import lead_from_preferred
 
 from support import wait_until
 from support.kafka import batch
+from support.old_releases import old_binary
 from support.transforms import deploy_builtin, is_stored, records_of, texts
 
 REDACT = "--var FIELDS=ssn,snn -i raw --on ingest"
@@ -24,9 +22,7 @@ def test_a_built_in_is_refused_until_every_node_is_upgraded(make_cluster, cause)
     first, _, last = cluster.nodes
     first.settings["cluster.protocol.version"] = 2
     if cause == "e69becd":
-        if not (old := os.environ.get("SLUICE_E69BECD")):
-            pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
-        last.program = Path(old).resolve()
+        last.program = old_binary()
     cluster.start()
     cluster.create_topic("raw")
     refused = deploy_builtin(first, "private", "redact", REDACT, check=False)

@@ -1,9 +1,7 @@
 """One wrong clock: everything expires by the time that a majority agrees on, or not at all."""
 
 import contextlib
-import os
 import time
-from pathlib import Path
 
 import pytest
 
@@ -13,6 +11,7 @@ from mqtt5_client import Client5
 from support import wait_until
 from support.cluster import Cluster
 from support.kafka import EARLIEST, Connection, Record, batch
+from support.old_releases import old_binary
 from support.two_gateways import WitnessedCluster, roles, wait_for_health
 
 DAY_SECONDS = 86_400
@@ -216,12 +215,10 @@ def test_a_standby_stops_the_expiry_of_a_primary_with_another_time(make_site):
 
 
 def test_a_rolling_upgrade_stays_healthy_and_expires_once_a_majority_sends_clocks(make_site):
-    if not (old := os.environ.get("SLUICE_E69BECD")):
-        pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
     cluster = make_site()
     first, second, third = cluster.nodes
     first.settings["cluster.protocol.version"] = 2
-    second.program = third.program = Path(old).resolve()
+    second.program = third.program = old_binary()
     cluster.start()
     wait_for_health(first, healthy=True, time_agreed=False, clocks_unreported=[2, 3])
     assert "older release" in first.status_text()

@@ -1,13 +1,9 @@
 """After a rollback, e69becd keeps the offsets of a KIP-848 group."""
 
-import os
-from pathlib import Path
-
-import pytest
-
 from support import Broker, page, wait_until
 from support.consumer_group import Member, converge, describe
 from support.kafka import Connection
+from support.old_releases import old_binary
 
 GROUP_ID_NOT_FOUND = 69
 
@@ -21,15 +17,13 @@ def committed(kafka):
 
 
 def test_an_older_release_keeps_the_offsets_and_its_classic_group_wins(tmp_path):
-    if not (old := os.environ.get("SLUICE_E69BECD")):
-        pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0")
     broker = Broker(tmp_path)
     with broker, Connection(broker.bootstrap) as kafka:
         broker.cli("topic", "create", "meters", "--partitions", "4")
         page.commit(broker.bootstrap, "billing", "meters", 5)
         converge(4, Member(kafka, "billing", topics=["meters"]))
         broker.stop()
-    broker.program = Path(old).resolve()
+    broker.program = old_binary()
     with broker, Connection(broker.bootstrap) as kafka:
         assert committed(kafka) == 5
         broker.cli("produce", "meters", "--partition", "1", stdin="x\n")

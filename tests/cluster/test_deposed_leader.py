@@ -1,14 +1,13 @@
 """A leader that hung and was replaced answers nothing from its memory when it wakes up."""
 
 import contextlib
-import os
-from pathlib import Path
 
 import pytest
 
 from mqtt_client import PUBACK, Client, Closed
 from support import wait_until
 from support.kafka import LATEST, Connection, Record, batch
+from support.old_releases import old_binary
 
 GROUP = "readers"
 OFFSET_OUT_OF_RANGE = 1
@@ -147,11 +146,9 @@ def test_offsets_do_not_outlive_a_topic_that_is_created_again(make_cluster, endi
 
 
 def test_offsets_of_an_older_release_with_one_replica_do_not_outlive_their_topic(make_cluster):
-    if not (old := os.environ.get("SLUICE_E69BECD")):
-        pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
     cluster = make_cluster(settings={"offsets.topic.replication.factor": 1}, start=False)
     for node in cluster.nodes:
-        node.program = Path(old).resolve()
+        node.program = old_binary()
     cluster.start()
     cluster.create_topic("events")
     cluster.create_topic("other")

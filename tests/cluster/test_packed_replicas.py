@@ -1,13 +1,10 @@
 """Each replica packs for itself; copies and repairs carry the original batches."""
 
-import os
-from pathlib import Path
-
-import pytest
 from test_repair import SCRUB, TOPIC, files, flip, wait_for_repair
 
 from support import wait_until
 from support.kafka import Record, batch
+from support.old_releases import old_binary
 from support.readings import readings
 
 
@@ -34,8 +31,6 @@ def test_a_corrupt_block_is_repaired_from_a_packed_leader(make_cluster):
 
 
 def test_the_last_release_refuses_a_member_with_packed_segments(make_cluster):
-    if not (old := os.environ.get("SLUICE_E69BECD")):
-        pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with clusters")
     cluster, _ = packed_cluster(make_cluster)
     node = cluster.nodes[1]
     node.stop()
@@ -43,7 +38,7 @@ def test_the_last_release_refuses_a_member_with_packed_segments(make_cluster):
     def contents():
         return {path: path.read_bytes() for path in node.data_dir.rglob("*") if path.is_file()}
 
-    before, node.program = contents(), Path(old)
+    before, node.program = contents(), old_binary()
     del node.settings["storage.pack"]
     assert node.try_start() == 2
     assert "has format 4" in node.log()

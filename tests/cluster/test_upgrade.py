@@ -1,39 +1,13 @@
 """Rolling upgrades: from an older build, and with a protocol version that is held back."""
 
-import os
-import subprocess
-from pathlib import Path
-
 import pytest
 
 from support import wait_until
 from support.history_workload import HistoryWorkload
+from support.old_releases import old_binary
 from support.two_gateways import WitnessedCluster, wait_for_health
 
 REFUSED = 2
-ROOT = Path(__file__).resolve().parents[2]
-# The last commit with protocol version 1 only.
-OLD_COMMIT = "32825abe"
-
-
-@pytest.fixture(scope="module")
-def old_build():
-    """The binary that SLUICE_OLD names, or else a build of OLD_COMMIT, which is kept."""
-    if named := os.environ.get("SLUICE_OLD"):
-        return Path(named).resolve()
-    directory = ROOT / "target" / f"old-{OLD_COMMIT}"
-    program = directory / "target/debug/sluice"
-    if not program.exists():
-        archive = subprocess.run(
-            ["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True, check=False
-        )
-        if archive.returncode != 0:
-            pytest.skip(f"the checkout lacks commit {OLD_COMMIT}; set SLUICE_OLD")
-        directory.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["tar", "x"], cwd=directory, input=archive.stdout, check=True)
-        build = ["cargo", "build", "--locked", "-p", "sluice", "--target-dir", "target"]
-        subprocess.run(build, cwd=directory, check=True)
-    return program
 
 
 def agreed(node):
@@ -50,16 +24,15 @@ def restart(cluster, node, workload):
 
 @pytest.mark.timeout(3600)
 def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
-    make_cluster, old_build, tmp_path
+    make_cluster, tmp_path
 ):
+    old_build = old_binary()
     cluster = make_cluster(start=False)
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.program = old_build
     cluster.start()
     cluster.create_topic("history", partitions=3)
-    # A build with only version 1 does not report it.
-    old_version = first.admin_json("/cluster").get("protocol_version", 1)
     with HistoryWorkload(cluster, "history") as workload:
         for node in (first, second):
             node.program = None
@@ -68,7 +41,7 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
         third.stop()
         cluster.create_topic("mixed", partitions=3)
         workload.wait_for_progress(records=400)
-        assert (agreed(first), agreed(second)) == (old_version, old_version)
+        assert (agreed(first), agreed(second)) == (2, 2)
         cluster.start(third)
         cluster.wait_until_in_sync("mixed")
         first.program = old_build
@@ -86,11 +59,6 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
         print(workload.judge(tmp_path))
     assert workload.client_errors == []
     cluster.assert_replicas_identical("history")
-    # Version 3 stores nothing that a release with version 2 cannot read.
-    if old_version == 1:
-        third.program = old_build
-        assert third.try_start() is not None
-        assert "written by a newer release" in third.log().splitlines()[-1]
 
 
 def test_a_witness_waits_while_one_node_holds_the_version_back(make_cluster):

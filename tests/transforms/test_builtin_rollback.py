@@ -1,24 +1,18 @@
 """After a rollback, e69becd stores nothing around a built-in that it cannot run."""
 
-import os
-from pathlib import Path
-
-import pytest
-
 from support import Broker, wait_until
 from support.kafka import Connection, batch
+from support.old_releases import old_binary
 from support.transforms import deploy_builtin, is_stored, records_of
 
 REQUEST_TIMED_OUT = 7
 
 
 def test_the_release_without_built_ins_refuses_writes_and_says_why(tmp_path):
-    if not (old := os.environ.get("SLUICE_E69BECD")):
-        pytest.skip("SLUICE_E69BECD names no binary of release 0.1.0 with transforms")
     with Broker(tmp_path) as gateway:
         gateway.cli("topic", "create", "raw")
         deploy_builtin(gateway, "private", "redact", "--var FIELDS=ssn -i raw --on ingest")
-    gateway.program = Path(old).resolve()
+    gateway.program = old_binary()
     with gateway:
         reason = "redact (needs release 0.2.0)"
         wait_until(lambda: reason in gateway.cli("transform", "list").stdout, "the fault")

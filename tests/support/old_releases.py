@@ -1,0 +1,47 @@
+"""The source and the binary of an older release, for tests of upgrades and rollbacks.
+
+`python3 tests/support/old_releases.py [COMMIT]` prints the path of the binary.
+"""
+
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+LAST_RELEASE = "e69becd"
+
+
+def clone(commit: str, directory: Path) -> None:
+    """Checks out a commit of this repository in a new directory."""
+    known = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
+    if subprocess.run(known, cwd=ROOT, capture_output=True, check=False).returncode != 0:
+        raise RuntimeError(f"the git history lacks commit {commit}: run `git fetch --unshallow`")
+    subprocess.run(["git", "clone", "-q", "--shared", "-n", ROOT, directory], check=True)
+    subprocess.run(["git", "checkout", "-q", "--detach", commit], cwd=directory, check=True)
+
+
+def old_binary(commit: str = LAST_RELEASE) -> Path:
+    """The file that <COMMIT>_BINARY names, or else a debug build, made once under target/."""
+    if named := os.environ.get(f"{commit.upper()}_BINARY"):
+        return Path(named).resolve(strict=True)
+    directory = ROOT / "target" / f"old-{commit}"
+    directory.mkdir(parents=True, exist_ok=True)
+    program, source = directory / "sluice", directory / "source"
+    # Tests run in parallel.
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not program.exists():
+            shutil.rmtree(source, ignore_errors=True)
+            clone(commit, source)
+            build = ["cargo", "build", "--locked", "-p", "sluice", "--target-dir", "target"]
+            subprocess.run(build, cwd=source, check=True)
+            (source / "target/debug/sluice").rename(program)
+            shutil.rmtree(source)
+    return program
+
+
+if __name__ == "__main__":
+    print(old_binary(*sys.argv[1:]))
