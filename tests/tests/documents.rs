@@ -14,7 +14,7 @@ use std::process::Command;
 
 /// Pages whose tables have a last column "Tests", with how many such rows each has at least.
 const PAGES_THAT_NAME_TESTS: [(&str, usize); 2] =
-    [("docs/compatibility.md", 48), ("docs/testing.md", 19)];
+    [("docs/conformance.md", 48), ("docs/testing.md", 19)];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
