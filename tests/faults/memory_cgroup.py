@@ -40,6 +40,11 @@ class MemoryCgroup:
         lines = (self.path / events).read_text().splitlines()
         return next((int(line.split()[1]) for line in lines if line.startswith("oom_kill ")), 0)
 
+    def peak_bytes(self):
+        """The highest usage, with the page cache."""
+        name = "memory.max_usage_in_bytes" if self.is_version_1 else "memory.peak"
+        return int((self.path / name).read_text())
+
     def processes(self):
         return [int(line) for line in (self.path / "cgroup.procs").read_text().split()]
 

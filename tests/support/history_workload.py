@@ -32,7 +32,7 @@ from .history import (
     Send,
     assert_correct,
 )
-from .kafka import LATEST, Connection, Record, batch
+from .kafka import LATEST, PLAINTEXT, Access, Connection, Record, batch
 from .waiting import PATIENCE_SECONDS, wait_until
 
 REQUEST_SECONDS = 3
@@ -61,16 +61,24 @@ def _checksum(key: bytes, value: bytes, timestamp: int, headers: Any) -> int:
 class HistoryWorkload:
     """Runs inside `with`, on a topic that exists. `judge` ends it, after the cluster is healed.
 
-    Each producer sends about `rate` records a second, whose sizes cycle through `sizes`.
+    Each producer sends about `rate` records a second, whose sizes cycle through `sizes`. The
+    probers and the committer pause for `pause_seconds` between their requests.
     """
 
     def __init__(
-        self, cluster: Cluster, topic: str, rate: int = 200, sizes: Sequence[int] = (40, 900, 9_000)
+        self,
+        cluster: Cluster,
+        topic: str,
+        rate: int = 200,
+        sizes: Sequence[int] = (40, 900, 9_000),
+        access: Access = PLAINTEXT,
+        pause_seconds: float = PAUSE_SECONDS,
     ) -> None:
         self.history = History()
         # What the librdkafka clients reported to their application as failed.
         self.client_errors: list[str] = []
         self._cluster, self._topic, self._rate, self._sizes = cluster, topic, rate, sizes
+        self._access, self._pause_seconds = access, pause_seconds
         self._group = f"{topic}-committer"
         self._partitions = range(len(cluster.partitions(topic)))
         self._values = itertools.count()
@@ -155,6 +163,13 @@ class HistoryWorkload:
         thread.start()
         return thread
 
+    def _client_settings(self) -> dict[str, object]:
+        servers = ",".join(map(self._access.address, self._cluster.nodes))
+        return CLIENT_SETTINGS | self._access.settings() | {"bootstrap.servers": servers}
+
+    def _connect(self, address: str) -> Connection:
+        return self._access.connect(address, REQUEST_SECONDS)
+
     def _new_record(self, producer: str, partition: int) -> tuple[Record, Send]:
         value = next(self._values)
         size = self._sizes[value % len(self._sizes)]
@@ -166,13 +181,12 @@ class HistoryWorkload:
 
     def _produce(self, name: str) -> None:
         settings = {
-            "bootstrap.servers": self._cluster.bootstrap,
             "enable.idempotence": True,
             "linger.ms": 2,
             "request.timeout.ms": 2_000,
             "message.timeout.ms": 600_000,
         }
-        producer = Producer(CLIENT_SETTINGS | settings)
+        producer = Producer(self._client_settings() | settings)
         for partition in itertools.cycle(self._partitions):
             if self._stop_writing.wait(1 / self._rate):
                 break
@@ -206,13 +220,13 @@ class HistoryWorkload:
         self.history.sends.append(send)
 
     def _probe(self, node: Node) -> None:
-        while not self._stop_writing.wait(PAUSE_SECONDS):
+        while not self._stop_writing.wait(self._pause_seconds):
             with (
                 contextlib.suppress(*CONNECTION_ERRORS),
-                Connection(node.bootstrap, REQUEST_SECONDS) as connection,
+                self._connect(self._access.address(node)) as connection,
             ):
                 for partition in itertools.cycle(self._partitions):
-                    if self._stop_writing.wait(PAUSE_SECONDS):
+                    if self._stop_writing.wait(self._pause_seconds):
                         return
                     self._probe_end_offset(connection, partition)
                     self._send_once(connection, f"prober-{node.index + 1}", partition)
@@ -244,16 +258,16 @@ class HistoryWorkload:
 
     def _commit(self) -> None:
         for node in itertools.cycle(self._cluster.nodes):
-            if self._stop_writing.wait(PAUSE_SECONDS):
+            if self._stop_writing.wait(self._pause_seconds):
                 return
             with contextlib.suppress(*CONNECTION_ERRORS):
-                with Connection(node.bootstrap, REQUEST_SECONDS) as connection:
+                with self._connect(self._access.address(node)) as connection:
                     found = connection.ask("FindCoordinator", 2, key=self._group, key_type=0)
                 if found.error_code != 0:
                     continue
-                with Connection(f"{found.host}:{found.port}", REQUEST_SECONDS) as connection:
+                with self._connect(f"{found.host}:{found.port}") as connection:
                     while self._fetch_and_commit(connection):
-                        if self._stop_writing.wait(PAUSE_SECONDS):
+                        if self._stop_writing.wait(self._pause_seconds):
                             return
 
     def _fetch_and_commit(self, connection: Connection) -> bool:
@@ -278,7 +292,6 @@ class HistoryWorkload:
 
     def _consumer(self) -> Consumer:
         settings = {
-            "bootstrap.servers": self._cluster.bootstrap,
             "group.id": f"{self._topic}-unused",
             "enable.auto.commit": False,
             "auto.offset.reset": "error",
@@ -286,13 +299,13 @@ class HistoryWorkload:
             "fetch.wait.max.ms": 200,
             "fetch.error.backoff.ms": 50,
         }
-        consumer = Consumer(CLIENT_SETTINGS | settings)
+        consumer = Consumer(self._client_settings() | settings)
         consumer.assign([TopicPartition(self._topic, index, 0) for index in self._partitions])
         return consumer
 
     def _poll(self, consumer: Consumer, name: str) -> list[Read]:
         reads = []
-        for one in consumer.consume(1000, PAUSE_SECONDS):
+        for one in consumer.consume(1000, self._pause_seconds):
             if one.error():
                 self.client_errors.append(f"{name}: {one.error()}")
                 continue

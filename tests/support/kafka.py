@@ -102,6 +102,25 @@ class Connection(Wire):
         return bytes(checked(response.responses[0].partitions[0]).records or b"")
 
 
+class Access:
+    """How clients reach a broker. This one uses `kafka.listen`, without TLS or a login."""
+
+    def address(self, broker: Any) -> str:
+        """The address of the broker's listener."""
+        return str(broker.bootstrap)
+
+    def settings(self) -> dict[str, object]:
+        """What librdkafka needs beside the address."""
+        return {}
+
+    def connect(self, address: str, seconds: float) -> Connection:
+        """A connection that is ready for requests."""
+        return Connection(address, seconds)
+
+
+PLAINTEXT = Access()
+
+
 def checked(response: Any) -> Any:
     """Returns a response, or a part of one, after checking that its error code is 0."""
     if response.error_code != 0:

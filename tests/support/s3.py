@@ -97,7 +97,11 @@ class Bucket:
     """
 
     def __init__(
-        self, directory: Path, upstream: int | None = None, tls: SSLContext | None = None
+        self,
+        directory: Path,
+        upstream: int | None = None,
+        tls: SSLContext | None = None,
+        host: str = HOST,
     ) -> None:
         self.objects: dict[str, bytes] = {}
         self.fault: Callable[[str, str], Fault] = lambda _method, _key: None
@@ -106,7 +110,7 @@ class Bucket:
         self.body_bytes = 0
         self._upstream, self._lock = upstream, threading.Lock()
         self._overwritten: list[str] = []
-        self._server = _Server((HOST, 0), _Handler)
+        self._server = _Server((host, 0), _Handler)
         self._server.bucket = self
         if tls:
             self._server.socket = tls.wrap_socket(
@@ -119,7 +123,7 @@ class Bucket:
             f"[default]\naws_access_key_id = {ACCESS_KEY}\naws_secret_access_key = {SECRET}\n"
         )
         self.settings: dict[str, object] = {
-            "tier.endpoint": f"{'https' if tls else 'http'}://{HOST}:{self.port}",
+            "tier.endpoint": f"{'https' if tls else 'http'}://{host}:{self.port}",
             "tier.bucket": NAME,
             "tier.site": "site",
             "tier.credentials.file": str(self.credentials_file),

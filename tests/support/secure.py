@@ -161,8 +161,8 @@ def set_quota(site, key, value, **entity):
 class SecureConnection(Connection):
     """A Kafka connection with TLS, if there is a context, and with SASL."""
 
-    def __init__(self, bootstrap, context=None):
-        super().__init__(bootstrap)
+    def __init__(self, bootstrap, context=None, seconds=PATIENCE_SECONDS):
+        super().__init__(bootstrap, seconds)
         if context:
             self.socket = context.wrap_socket(self.socket, server_hostname="localhost")
         self.challenge = None
@@ -175,11 +175,14 @@ class SecureConnection(Connection):
         return frame and frame[4:]
 
     def handshake(self, mechanism, version=1):
-        return struct.unpack_from(">h", self.raw(SASL_HANDSHAKE, version, string(mechanism)))[0]
+        body = self.raw(SASL_HANDSHAKE, version, string(mechanism))
+        assert body, "the connection was closed"
+        return struct.unpack_from(">h", body)[0]
 
     def token(self, token):
         """The error code and the server's token."""
         body = self.raw(SASL_AUTHENTICATE, 0, struct.pack(">i", len(token)) + token)
+        assert body, "the connection was closed"
         code, length = struct.unpack_from(">hh", body)
         end = 4 + max(length, 0)
         self.message = body[4:end]

@@ -31,7 +31,7 @@ from .history import (
     assert_correct,
 )
 from .history_workload import CLIENT_SETTINGS, PAUSE_SECONDS
-from .kafka import Record
+from .kafka import PLAINTEXT, Access, Record
 from .transactions import Client, Transactor, consume
 from .waiting import PATIENCE_SECONDS, wait_until
 
@@ -45,8 +45,8 @@ class RejectedError(Exception):
 class WireWriter:
     """Transaction version 2."""
 
-    def __init__(self, bootstrap: str, name: str, topic: str) -> None:
-        self._transactor, self._topic = Transactor(bootstrap, name), topic
+    def __init__(self, bootstrap: str, name: str, topic: str, access: Access = PLAINTEXT) -> None:
+        self._transactor, self._topic = Transactor(bootstrap, name, access=access), topic
 
     def _require(self, code: int) -> None:
         if code != 0:
@@ -77,9 +77,9 @@ class WireWriter:
 class LibrdkafkaWriter:
     """Transaction version 1."""
 
-    def __init__(self, bootstrap: str, name: str, topic: str) -> None:
+    def __init__(self, bootstrap: str, name: str, topic: str, access: Access = PLAINTEXT) -> None:
         self._topic = topic
-        common = CLIENT_SETTINGS | {"bootstrap.servers": bootstrap}
+        common = CLIENT_SETTINGS | access.settings() | {"bootstrap.servers": bootstrap}
         own = {"transactional.id": name, "transaction.timeout.ms": TIMEOUT_MS, "linger.ms": 0}
         # After a rebootstrap, librdkafka 2.16 may never send TxnOffsetCommit.
         own["metadata.recovery.strategy"] = "none"
@@ -143,28 +143,44 @@ def read_of(consumer: str, message: Any) -> Read:
     return Read(consumer, *place, int(value), zlib.crc32(value), epoch, time.monotonic())
 
 
-def read_final(history: History, bootstrap: str, topic: str, partitions: int) -> None:
+def read_final(
+    history: History, bootstrap: str, topic: str, partitions: int, access: Access = PLAINTEXT
+) -> None:
     """Waits until all transactions have ended, and reads the topic and the offsets."""
-    with Client(bootstrap) as client:
+    with Client(bootstrap, access) as client:
         for partition in range(partitions):
             client.wait_until_stable(topic, partition)
-            history.final += [read_of("final", one) for one in consume(bootstrap, topic, partition)]
+            messages = consume(bootstrap, topic, partition, access=access)
+            history.final += [read_of("final", one) for one in messages]
         for group in {one.group for one in history.transactions}:
             offset = max(0, client.stable_offset(group, topic))
             history.final_offsets.append(GroupOffset(group, offset))
 
 
 class TransactionWorkload:
-    """Runs inside `with`, with one writer for each of `versions`. `judge` ends it."""
+    """Runs inside `with`, with one writer for each of `versions`. `judge` ends it.
+
+    After half of its transactions, a writer pauses for `pause_seconds`. Values are padded with
+    spaces to `value_bytes`.
+    """
 
     def __init__(
-        self, bootstrap: str, topic: str, partitions: int, versions: Sequence[int], seed: float
+        self,
+        bootstrap: str,
+        topic: str,
+        partitions: int,
+        versions: Sequence[int],
+        seed: float,
+        access: Access = PLAINTEXT,
+        pause_seconds: float = PAUSE_SECONDS,
+        value_bytes: int = 0,
     ) -> None:
         self.history = History()
         # Errors that were not retriable. No fault of a broker justifies one.
         self.rejections: list[str] = []
         self._bootstrap, self._topic, self._partitions = bootstrap, topic, partitions
         self._versions, self._seed = versions, seed
+        self._access, self._pause_seconds, self._value_bytes = access, pause_seconds, value_bytes
         self._numbers = itertools.count()
         self._commits = [0 for _ in versions]
         self._stop_writing, self._stop_reading = threading.Event(), threading.Event()
@@ -199,7 +215,7 @@ class TransactionWorkload:
             thread.join()
         if self._failures:
             raise self._failures[0]
-        read_final(self.history, self._bootstrap, self._topic, self._partitions)
+        read_final(self.history, self._bootstrap, self._topic, self._partitions, self._access)
         assert_correct(self.history, directory)
         wait_until(lambda: len(self.history.reads) >= len(self.history.final), "the consumer")
         assert_correct(self.history, directory)
@@ -219,15 +235,15 @@ class TransactionWorkload:
     def _write(self, index: int) -> None:
         name, chance = f"{self._topic}-writer-{index}", random.Random(self._seed + index)
         kind = WireWriter if self._versions[index] == 2 else LibrdkafkaWriter
-        writer: Writer = kind(self._bootstrap, name, self._topic)
-        with contextlib.closing(writer), Client(self._bootstrap) as client:
+        writer: Writer = kind(self._bootstrap, name, self._topic, self._access)
+        with contextlib.closing(writer), Client(self._bootstrap, self._access) as client:
             writer.restart()
             # The second and third transactions make sure that every ending occurs.
             endings = itertools.chain(
                 ["commit", "abort", "crash"],
                 iter(lambda: chance.choices(["commit", "abort", "crash"], [14, 5, 1])[0], None),
             )
-            while not self._stop_writing.wait(chance.choice([0, PAUSE_SECONDS])):
+            while not self._stop_writing.wait(chance.choice([0, self._pause_seconds])):
                 first = max(0, client.stable_offset(name, self._topic))
                 number = next(self._numbers)
                 transaction = Transaction(number, name, first, number + 1, ABORTED)
@@ -259,7 +275,7 @@ class TransactionWorkload:
 
     def _send(self, writer: Writer, transaction: Transaction, partition: int) -> None:
         value = next(self._numbers)
-        payload, started = b"%d" % value, time.monotonic()
+        payload, started = (b"%d" % value).ljust(self._value_bytes), time.monotonic()
         send = Send(transaction.group, partition, value, zlib.crc32(payload), started, 0, UNKNOWN)
         try:
             send = send._replace(offset=writer.send(partition, payload), outcome=ACKNOWLEDGED)
@@ -277,6 +293,7 @@ class TransactionWorkload:
             "fetch.wait.max.ms": 200,
             "fetch.error.backoff.ms": 50,
         }
+        settings |= self._access.settings()
         with contextlib.closing(Consumer(CLIENT_SETTINGS | settings)) as consumer:
             indexes = range(self._partitions)
             consumer.assign([TopicPartition(self._topic, index, 0) for index in indexes])

@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from wire import ATTRIBUTES, TRANSACTIONAL, changed
 
-from .kafka import LATEST, Connection, Record, batch, checked
+from .kafka import LATEST, PLAINTEXT, Access, Connection, Record, batch, checked
 from .waiting import PATIENCE_SECONDS, POLL_SECONDS, wait_until
 
 GROUP, TRANSACTION = 0, 1
@@ -28,8 +28,8 @@ REQUEST_SECONDS = 10
 class Client:
     """Sends requests to leaders and coordinators, again and again while the error is retriable."""
 
-    def __init__(self, bootstrap: str) -> None:
-        self._addresses = bootstrap.split(",")
+    def __init__(self, bootstrap: str, access: Access = PLAINTEXT) -> None:
+        self._addresses, self._connect = bootstrap.split(","), access.connect
         self._connections: dict[object, Connection] = {}
         # The response that the last error code came from.
         self.response: Any = None
@@ -48,9 +48,9 @@ class Client:
     def connection(self, target: tuple[str, int] | tuple[int, str]) -> Connection:
         """The connection to the leader of (topic, partition) or the coordinator of (kind, key)."""
         if target not in self._connections:
-            with Connection(self._addresses[0], REQUEST_SECONDS) as any_node:
+            with self._connect(self._addresses[0], REQUEST_SECONDS) as any_node:
                 found = _locate(any_node, target)
-            self._connections[target] = Connection(f"{found.host}:{found.port}", REQUEST_SECONDS)
+            self._connections[target] = self._connect(f"{found.host}:{found.port}", REQUEST_SECONDS)
         return self._connections[target]
 
     def take_connection(self, target: Any) -> Connection:
@@ -139,8 +139,10 @@ def _first_partition(response: Any) -> int:
 class Transactor(Client):
     """One transactional id, with transaction version 1 or 2 (KIP-890)."""
 
-    def __init__(self, bootstrap: str, name: str, version: int = 2) -> None:
-        super().__init__(bootstrap)
+    def __init__(
+        self, bootstrap: str, name: str, version: int = 2, access: Access = PLAINTEXT
+    ) -> None:
+        super().__init__(bootstrap, access)
         self.name, self.version = name, version
         self.producer_id, self.epoch = -1, -1
         self.sequences: dict[tuple[str, int], int] = {}
@@ -250,7 +252,14 @@ def _require(has_succeeded: bool, client: Client) -> None:
         raise AssertionError(f"unexpected response: {client.response}")
 
 
-def consume(bootstrap: str, topic: str, partition: int = 0, *, committed: bool = True) -> list[Any]:
+def consume(
+    bootstrap: str,
+    topic: str,
+    partition: int = 0,
+    *,
+    committed: bool = True,
+    access: Access = PLAINTEXT,
+) -> list[Any]:
     """The messages that librdkafka reads from a partition, up to its present end."""
     settings = {
         "bootstrap.servers": bootstrap,
@@ -273,7 +282,7 @@ def consume(bootstrap: str, topic: str, partition: int = 0, *, committed: bool =
                 return True
         return False
 
-    with contextlib.closing(Consumer(settings)) as consumer:
+    with contextlib.closing(Consumer(settings | access.settings())) as consumer:
         consumer.assign([TopicPartition(topic, partition, 0)])
         wait_until(has_read_all, f"the end of {topic}-{partition}")
     return messages
