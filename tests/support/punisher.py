@@ -6,10 +6,10 @@ import errno
 import os
 import random
 import shutil
+import signal
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
 
 from faults.wall_clock import WallClock
 
@@ -22,6 +22,7 @@ DAY_SECONDS = 86_400
 HEALING_SECONDS = 300
 # A higher number there makes a checkpoint one of a newer release, which is refused.
 VERSION_FIELD = range(8, 12)
+SEGMENTS = (".log", ".pack")
 
 
 class PunishedNode(Node):
@@ -40,13 +41,6 @@ class PunishedNode(Node):
         known, self.node_id = self.node_id, None
         super().spawn(*flags, variables={**self.clock.environment, **(variables or {})})
         self.node_id = known
-
-
-class PunishedCluster(Cluster):
-    """A cluster of `PunishedNode`."""
-
-    def make_node(self, directory: Path, index: int, settings: dict[str, Any], host: str) -> Node:
-        return PunishedNode(directory, index, settings, host)
 
 
 def _flip_bit(path: Path, position: int, bit: int) -> Callable[[], bool]:
@@ -72,6 +66,8 @@ def _has_bytes(path: Path, stored: bytes) -> bool:
 
 def _batch_bytes(segment: Path) -> int:
     """The length of the batches in a segment, without its last, which may be incomplete."""
+    if segment.suffix == ".pack":
+        return segment.stat().st_size
     stored, position, last = segment.read_bytes(), 0, 0
     while position + BATCH_PREFIX.size <= len(stored):
         _, length = BATCH_PREFIX.unpack_from(stored, position)
@@ -86,7 +82,6 @@ class Punisher:
 
     def __init__(self, cluster: Cluster, chance: random.Random, names: list[str]) -> None:
         self.counts: collections.Counter[str] = collections.Counter()
-        self.peak_resident_bytes = 0
         self._cluster, self._chance = cluster, chance
         faults = {
             "kill": self._kill,
@@ -107,7 +102,6 @@ class Punisher:
 
     def strike(self, node: Node) -> None:
         """Each kind of fault occurs once, in random order, before any occurs again."""
-        self.watch_memory()
         self._pending = self._pending or self._chance.sample(list(self._faults), len(self._faults))
         name = self._pending.pop()
         print(f"{time.strftime('%T', time.gmtime())} {name}: {node}", flush=True)
@@ -116,7 +110,6 @@ class Punisher:
 
     def heal(self) -> None:
         """Does only what a site does by itself: nobody runs a command."""
-        self.watch_memory()
         assert self._cluster.network
         self._cluster.network.heal()
         for node in self._cluster.nodes:
@@ -141,18 +134,14 @@ class Punisher:
         for node in self._cluster.nodes:
             node.node_id = ids.get(node.host, node.node_id)
 
-    def watch_memory(self) -> None:
-        """Records the highest resident size that any process has had."""
-        for node in self._cluster.live():
-            # The process may have ended since.
-            with contextlib.suppress(IndexError, OSError):
-                self.peak_resident_bytes = max(self.peak_resident_bytes, node.peak_resident_bytes())
-
     def _problems(self, node: Node) -> list[str]:
         if not node.is_running():
+            assert node.process is not None
+            if (code := node.process.returncode) >= 0:
+                self.counts[f"exit code {code}"] += 1
+            elif code != -signal.SIGKILL:
+                raise AssertionError(f"{node} crashed with signal {-code}")
             # As systemd does.
-            if node.process is not None and node.process.returncode >= 0:
-                self.counts[f"exit code {node.process.returncode}"] += 1
             node.spawn()
         try:
             if not node.is_ready():
@@ -182,7 +171,7 @@ class Punisher:
         """Any bit of any stored batch, under a node that runs or is about to start."""
         is_killed = self._chance.random() < 0.5
         node.kill() if is_killed else node.pause()
-        segments = sorted(node.data_dir.glob("logs/*/*.log"))
+        segments = sorted(one for one in node.data_dir.glob("logs/*/*") if one.suffix in SEGMENTS)
         lengths = {path: length for path in segments if (length := _batch_bytes(path))}
         if lengths:
             path = self._chance.choice(list(lengths))
@@ -198,7 +187,7 @@ class Punisher:
         node.kill()
         by_kind = collections.defaultdict(list)
         for path in sorted([*node.data_dir.glob("journal/**/*"), *node.data_dir.glob("logs/*/*")]):
-            if path.is_file() and path.suffix != ".log":
+            if path.is_file() and path.suffix not in SEGMENTS:
                 by_kind[path.suffix or path.name.rstrip("0123456789")].append(path)
         for paths in self._chance.sample(list(by_kind.values()), len(by_kind)):
             path = self._chance.choice(paths)
@@ -235,7 +224,7 @@ class Punisher:
         position = self._chance.randrange(used_bytes(path))
         print(f"  {name}: {kind} at {position}")
         damage(path, kind, position, image / name)
-        if path.suffix == ".log" and kind == "zeroed":
+        if path.suffix in SEGMENTS and kind == "zeroed":
             stored = path.read_bytes()
             self._is_corrupt = lambda: _has_bytes(path, stored)
 
