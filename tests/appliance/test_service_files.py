@@ -1,5 +1,6 @@
 """The unit, the sysusers file and the packaged configuration, checked without a running systemd."""
 
+import hashlib
 import re
 import shutil
 import subprocess
@@ -49,6 +50,12 @@ def test_sysusers_creates_the_user_of_the_unit(tmp_path):
         "systemd-sysusers", "--dry-run", f"--root={tmp_path}", SYSTEMD / "sluice.sysusers"
     )
     assert code == 0 and f"Creating user '{setting('User')}'" in report, report
+
+
+def test_the_configuration_is_that_of_the_last_release():
+    # If both a package and the owner have changed it, dpkg asks, and an unattended upgrade fails.
+    released = "1e131e7455024c85b75f3de84a2fec3d8ccf4ded1fa50c69118039a0f88cbe5d"
+    assert hashlib.sha256(CONFIGURATION.read_bytes()).hexdigest() == released
 
 
 def test_the_configuration_agrees_with_the_unit():
