@@ -16,6 +16,13 @@ from loop_disk import LoopDisk, why_not  # noqa: E402
 from mosquitto import Mosquitto, table  # noqa: E402
 
 
+@pytest.fixture(autouse=True)
+def without_inherited_settings(monkeypatch):
+    """The binary would take the caller's SLUICE_* variables as settings, or warn of them."""
+    for name in [name for name in os.environ if name.startswith("SLUICE_")]:
+        monkeypatch.delenv(name)
+
+
 @pytest.fixture
 def seeded(request):
     """The randomness of one test; its seed is in the report of a failure."""
