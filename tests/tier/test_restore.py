@@ -167,7 +167,9 @@ def test_a_mirror_and_a_transform_continue_where_the_restored_log_ends(tmp_path,
             assert transforms.read_until(new, "clean", '{"n":3}') == ['{"n":3}']
 
 
-@pytest.mark.parametrize("start", ["start", "+1", f"@{tiered.BEGAN_MS + 1}"])
+@pytest.mark.parametrize(
+    "start", ["start", "+1", pytest.param(f"@{tiered.BEGAN_MS + 1}", id="time")]
+)
 def test_a_transform_reads_evicted_records(broker, start):
     tiered.create(broker, "t")
     tiered.fill(broker, "t", range(600))
