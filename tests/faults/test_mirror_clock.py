@@ -16,7 +16,9 @@ DAY = 86_400
 def test_a_clock_at_1970_that_is_set_and_runs_ahead_loses_nothing(mirrored, kind, tmp_path):
     clock = WallClock(tmp_path)
     clock.set(600 - time.time())
-    pair = mirrored(kind, relay=True, environment=clock.environment)
+    # The centre's first retention check would delete the records that are dated 1970.
+    keep = ["log.retention.ms=-1"] if kind == "kafka" else ["--log-retention-ms", "-1"]
+    pair = mirrored(kind, relay=True, environment=clock.environment, centre_settings=keep)
     gateway, relay = pair.gateway, pair.relay
     workload = Workload(gateway.bootstrap, "events", sizes=(120, 900), clock=clock.now_ms)
     workload.create_topic()
