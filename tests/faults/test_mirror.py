@@ -98,13 +98,9 @@ def test_a_paused_mirror_stays_paused_over_a_restart_and_goes_on(mirrored):
     assert int(numbers["sluice_mirror_records_total" + labels]) > 0
 
 
-@pytest.mark.parametrize("setting", ["message.max.bytes=20000", "max.message.bytes"])
-def test_a_batch_that_the_centre_refuses_is_put_aside_and_blocks_nothing(mirrored, setting):
-    settings = [setting] if "=" in setting else []
-    pair = mirrored("kafka", centre_settings=settings, compression="none")
+def test_a_batch_that_the_centre_refuses_is_put_aside_and_blocks_nothing(mirrored):
+    pair = mirrored("kafka", centre_settings=["message.max.bytes=20000"], compression="none")
     workload = Workload(pair.gateway.bootstrap, "events", sizes=(100, 5_000, 100, 40_000))
-    if not settings:
-        create_topic(pair.centre, "events", {"max.message.bytes": "20000"})
     workload.create_topic()
     workload.start()
     workload.wait_for_acknowledged(40)

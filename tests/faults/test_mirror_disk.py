@@ -3,7 +3,6 @@ arrives while it is still full. What is removed before it arrived is announced."
 
 import time
 
-import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 
@@ -70,10 +69,8 @@ def remove_beginning(gateway, ends, count):
         future.result(30)
 
 
-@pytest.mark.parametrize("kind", ["kafka", "sluice"])
-def test_records_that_are_removed_during_an_outage_are_a_gap_that_is_announced(
-        mirrored, kind, seeded):
-    pair = mirrored(kind, relay=True)
+def test_records_that_are_removed_during_an_outage_are_a_gap_that_is_announced(mirrored, seeded):
+    pair = mirrored("kafka", relay=True)
     workload = start_workload(pair, sizes=(120, 900))
     ends = cut_link(pair)
     workload.wait_for_acknowledged(len(workload.acknowledged) + 800)

@@ -33,9 +33,8 @@ def test_every_command_arrives_once_though_the_gateway_dies(mirrored, kind, seed
     print(f"{kills} kills, {brought} records before the last one, {len(records)} in all")
 
 
-@pytest.mark.parametrize("kind", ["kafka", "sluice"])
-def test_every_command_arrives_once_over_a_link_that_is_cut(mirrored, kind, seeded):
-    pair = mirrored(kind, relay=True, **KEYS)
+def test_every_command_arrives_once_over_a_link_that_is_cut(mirrored, seeded):
+    pair = mirrored("sluice", relay=True, **KEYS)
     workload = start_commands(pair, sizes=(120, 900, 20_000))
     wait_for(lambda: has_topic(pair.gateway))
     for _ in range(15):

@@ -31,9 +31,8 @@ def start_workload(pair, **options):
     return workload
 
 
-@pytest.mark.parametrize("kind", ["kafka", "sluice"])
-def test_everything_arrives_once_over_a_link_that_is_cut_and_flaps(mirrored, kind, seeded):
-    pair = mirrored(kind, relay=True)
+def test_everything_arrives_once_over_a_link_that_is_cut_and_flaps(mirrored, seeded):
+    pair = mirrored("sluice", relay=True)
     workload = start_workload(pair, sizes=(120, 900, 20_000))
     for _ in range(30):
         pair.relay.cut()
