@@ -16,6 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS), str(TESTS / "clients" / "python")]
 
+import support  # noqa: E402
 from mqtt5_client import Client5  # noqa: E402
 from mqtt_client import PUBACK, Client  # noqa: E402
 from wire import Wire, batch  # noqa: E402
@@ -176,10 +177,11 @@ def test_bulk_producers_are_answered_while_the_disk_is_full(start_broker, loop_d
         "bootstrap.servers": broker.bootstrap, "linger.ms": 5, "batch.num.messages": 100_000,
         "request.timeout.ms": 2_000, "message.timeout.ms": 20_000, "enable.idempotence": True,
     })
-    sent, ending = 0, time.monotonic() + 40
+    sent, ending = 0, time.monotonic() + support.PATIENCE_SECONDS
     while time.monotonic() < ending and len(failed) == 0:
         try:
-            producer.produce("bulk", b"%08d" % sent + b"x" * 1_000, on_delivery=handle)
+            # Random, or packing would keep the disk from filling up.
+            producer.produce("bulk", b"%08d" % sent + os.urandom(1_000), on_delivery=handle)
             sent += 1
             producer.poll(0)
         except BufferError:
@@ -294,13 +296,14 @@ def test_what_clients_send_again_does_not_pile_up_on_a_full_disk(start_broker):
     flags = ("--memory", "64M", "--shards", "1", "--storage-bytes-max", "64M")
     broker = start_broker(flags=flags)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
-    topic = NewTopic("compacted", 1, 1, config={"cleanup.policy": "compact"})
+    config = {"cleanup.policy": "compact", "min.compaction.lag.ms": str(10**15)}
+    topic = NewTopic("compacted", 1, 1, config=config)
     for future in admin.create_topics([topic]).values():
         future.result()
-    value, errors = os.urandom(1_000_000), collections.Counter()
+    # One batch for all requests: its checksum takes Python a third of a second.
+    records, errors = batch(os.urandom(1_000_000)), collections.Counter()
     with Wire(broker.bootstrap, seconds=60) as wire:
         for number in range(200):
-            records = batch(value, key=str(number).encode())
             part = {"index": 0, "records": records}
             # The first ones have room, and the time that a slow disk takes.
             timeout_ms = 30_000 if number <= 20 else 100
