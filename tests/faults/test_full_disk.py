@@ -266,6 +266,36 @@ def test_a_message_waits_for_room_in_each_shortage(start_broker, loop_disk):
     assert broker.stop() == 0
 
 
+def test_status_reports_a_full_disk_for_as_long_as_a_large_publish_waits(tmp_path):
+    """A large batch skips the journal, so only its own write meets storage.bytes.max."""
+    mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{support.free_port()}"\n'
+    settings = {"storage.bytes.max": "64M", "storage.pack": "off",
+                "log.retention.check.interval.ms": 1000}
+    with support.Broker(tmp_path, settings, mirror + 'when.full = "reject"\n') as broker:
+        publisher, payload = Client5(broker.mqtt_port, "camera"), os.urandom(500_000)
+
+        def is_answered():
+            return publisher.buffer or select.select([publisher.socket], [], [], 1)[0]
+
+        def is_full():
+            return broker.metrics().total("sluice_disk_full") == 1
+
+        for packet_id in range(1, 200):
+            publisher.publish("camera/1", payload, 1, packet_id)
+            support.wait_until(lambda: is_answered() or is_full(), "a PUBACK or a full disk", 30)
+            if not is_answered():
+                break
+            assert publisher.acknowledged(PUBACK, packet_id) == 0
+        # Housekeeping starts write-back once a second, and the write is retried twice as often.
+        for _ in range(50):
+            status, text = broker.admin("GET", "/readyz")
+            assert status == 503 and "storage.bytes.max reached" in text, text
+            time.sleep(0.1)
+        assert "storage.bytes.max reached" in broker.status_text()
+        broker.cli("topic", "delete", "mqtt")
+        support.wait_until(lambda: not is_full(), "the end of the shortage")
+
+
 def test_a_limit_of_file_sizes_is_a_full_disk_until_it_is_lifted(start_broker):
     """Beyond `ulimit -f` the kernel sends SIGXFSZ, which would end the broker, and then EFBIG."""
     # The ring of the journal stays below the limit, the segment does not.

@@ -82,6 +82,8 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     /// Slots of the logs whose append buffer has reached its size.
     pub(crate) full_logs: RefCell<BTreeSet<u32>>,
     pub(crate) disk_full: Cell<bool>,
+    /// Slots of the logs whose large append found no space and waits for its next attempt.
+    pub(crate) blocked_logs: RefCell<BTreeSet<u32>>,
     /// Writes that met a full disk are tried again at once.
     pub(crate) space_freed: Changes,
     /// A write found no room, and none has succeeded since: what operators are told, since
@@ -153,6 +155,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             failed_cut: RefCell::default(),
             full_logs: RefCell::default(),
             disk_full: Cell::new(false),
+            blocked_logs: RefCell::default(),
             space_freed: Changes::default(),
             shortages: Shortages::default(),
             free_after_carry_bytes: Cell::new(u64::MAX),
@@ -225,9 +228,11 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         !self.disk_full.get() && !self.has_space(bytes)
     }
 
-    /// Whether enough is free again to say that the disk is not full.
+    /// Whether enough is free again to say that the disk is not full. While a large append is
+    /// blocked, only its next attempt can tell: the device's free space shows no other limit.
     pub(crate) fn has_space_again(&self) -> bool {
-        self.store.budget().device_bytes() >= u64::from(limits::PREALLOCATION_BYTES_MIN)
+        self.blocked_logs.borrow().is_empty()
+            && self.store.budget().device_bytes() >= u64::from(limits::PREALLOCATION_BYTES_MIN)
     }
 
     /// Bytes that append buffers may hold. What a full disk keeps from being written stays below

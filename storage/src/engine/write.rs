@@ -327,13 +327,15 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             let uses_reserve = log.writes_to_reserve();
             let result = self.write_log(log, Durability::OnWrite).await;
             self.keep_open(log.slot);
+            let is_blocked = matches!(result, Err(SegmentError::Disk(DiskError::Full { .. })));
+            self.set_blocked(log.slot, is_blocked);
             match result {
                 // What went into the reserve tells nothing of the room that is left for data.
                 Ok(()) if uses_reserve => return,
                 Ok(()) => {
                     if self.has_space_again() {
                         self.end_shortage();
-                    } else {
+                    } else if self.blocked_logs.borrow().is_empty() {
                         // Told when an append is refused for it.
                         let now = self.clock.now();
                         self.shortages.begin(Shortage::AboveReserve, now);
@@ -347,6 +349,16 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                     self.pause_full().await;
                 }
             }
+        }
+    }
+
+    /// Records whether a log's large append waits for space.
+    fn set_blocked(&self, slot: u32, is_blocked: bool) {
+        if is_blocked {
+            self.blocked_logs.borrow_mut().insert(slot);
+        } else if self.blocked_logs.borrow_mut().remove(&slot) {
+            // Write-back pauses while any log is blocked.
+            self.space_freed.notify();
         }
     }
 

@@ -44,8 +44,7 @@ impl<H: Host> Groups<H> {
         let Some(engine) = replicas.first().map(|replica| replica.engine().clone()) else {
             return;
         };
-        // Write-back may end a shortage between two attempts of a large append, so every check can
-        // miss it.
+        // A shortage can begin and end between two checks.
         if engine.full_since().is_none() && engine.disk_budget().refused_count() == *refusals {
             return;
         }

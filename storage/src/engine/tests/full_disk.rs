@@ -1,5 +1,6 @@
 //! A full disk: data is refused and comes back by itself, what uses the reserve goes on.
 
+use crate::disk::Shortage;
 use crate::disk_budget::DeviceSpace;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all};
@@ -37,6 +38,41 @@ fn a_full_disk_refuses_appends_and_recovers_by_itself() {
     }
     assert_eq!(harness.persisted(log.slot()), waiting);
     assert!(log.has_room(70_000));
+}
+
+#[test]
+fn a_shortage_lasts_while_a_large_append_waits_for_space() {
+    let options = Options {
+        disk_limit_bytes: Some(8 << 20),
+        ..small_ring()
+    };
+    let mut harness = Harness::open(&MemoryDisk::new(), options);
+    let (log, other) = (new_log(&harness, 1), new_log(&harness, 2));
+    append(&other, batch(1, 70_000, 1));
+    harness.settle();
+    let budget = harness.engine.disk_budget().clone();
+    let ballast = budget.available_bytes() - 400_000;
+    budget.adopt(ballast);
+    append(&log, batch(1, 500_000, 1));
+    harness.settle();
+    let since = harness.engine.full_since();
+    for round in 0..6 {
+        harness.advance();
+        // Neither a round of write-back nor another log's successful write ends the shortage.
+        if other.has_room(70_000) {
+            append(&other, batch(1, 70_000, 1));
+            harness.settle();
+        }
+        let shortage = harness.engine.stats().shortage;
+        assert_eq!(shortage, Some(Shortage::ByteBudget), "round {round}");
+        assert_eq!(harness.engine.full_since(), since, "round {round}");
+    }
+    assert!(harness.persisted(log.slot()) < log.next_index() - 1);
+    budget.give_back(ballast);
+    harness.engine.handle_space_freed();
+    harness.advance();
+    assert_eq!(harness.persisted(log.slot()), log.next_index() - 1);
+    assert_eq!(harness.engine.full_since(), None);
 }
 
 #[test]
