@@ -6,6 +6,9 @@ import os
 import shutil
 import signal
 import socket
+import tempfile
+import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -84,6 +87,50 @@ def test_start_and_stop_are_reported(tmp_path, manager):
         manager.wait_for("WATCHDOG=1", manager.wait_for("WATCHDOG=1", ready))
         broker.stop()
         manager.wait_for("STOPPING=1", ready)
+
+
+@contextlib.contextmanager
+def notify_socket(path):
+    """A socket that nobody reads unless the test does."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        listener.bind(path)
+        listener.settimeout(PATIENCE_SECONDS)
+        yield listener
+
+
+def receive_until_ready(listener):
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while b"READY=1" not in listener.recv(4096):
+        assert time.monotonic() < deadline, "no READY=1"
+
+
+def fill_queue(address):
+    """Sends messages until the kernel accepts no more from anyone."""
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:
+                sender.sendto(b"STATUS=Another service", address)
+
+
+def test_a_socket_in_the_abstract_namespace_is_notified(tmp_path):
+    name, broker = f"sluice-test-{uuid.uuid4()}", Broker(tmp_path)
+    with notify_socket("\0" + name) as listener, contextlib.ExitStack() as stack:
+        stack.push(broker).start(variables={"NOTIFY_SOCKET": "@" + name})
+        receive_until_ready(listener)
+
+
+def test_a_manager_that_does_not_read_blocks_nothing_and_gets_readiness_later(tmp_path):
+    broker = Broker(tmp_path)
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+        path = f"{directory}/notify"
+        listener = stack.enter_context(notify_socket(path))
+        fill_queue(path)
+        stack.push(broker).start(variables={"NOTIFY_SOCKET": path, "WATCHDOG_USEC": "400000"})
+        wait_until(lambda: broker.admin("GET", "/readyz")[0] == 200, "readiness")
+        receive_until_ready(listener)
+        fill_queue(path)
+        broker.stop()
+    assert broker.log().count("cannot notify the service manager") == 1
 
 
 def test_the_watchdog_is_not_fed_while_one_shard_is_stuck(tmp_path, manager):

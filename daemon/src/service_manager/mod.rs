@@ -4,6 +4,11 @@
 
 pub(crate) mod watchdog;
 
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
@@ -69,7 +74,11 @@ impl StatusLine {
 
 /// Whether a service manager listens for notifications.
 pub(crate) fn is_present() -> bool {
-    std::env::var_os("NOTIFY_SOCKET").is_some_and(|socket| !socket.is_empty())
+    socket_name().is_some()
+}
+
+fn socket_name() -> Option<OsString> {
+    std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
 /// The interval at which the service manager must hear from the process.
@@ -117,20 +126,45 @@ pub(crate) fn stopping() {
     send(&[NotifyState::Stopping, NotifyState::Status("Stopping")]);
 }
 
-/// Resets the watchdog timer, if there is one.
+/// Resets the watchdog timer, if there is one, and retries what could not be sent.
 pub(crate) fn feed_watchdog() {
-    if sd_notify::watchdog_enabled().is_some() {
-        send(&[NotifyState::Watchdog]);
-    }
+    let feed = sd_notify::watchdog_enabled().map(|_| NotifyState::Watchdog);
+    send(feed.as_slice());
 }
 
+/// Never blocks, because the caller's thread also handles signals and admin requests. If the
+/// manager's queue is full, the latest value of each assignment goes with the next message.
 fn send(states: &[NotifyState<'_>]) {
     static WARNING: Once = Once::new();
-    if is_present()
-        && let Err(error) = sd_notify::notify(states)
-    {
-        WARNING.call_once(|| warn!(%error, "cannot notify the service manager at NOTIFY_SOCKET"));
+    static UNSENT: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let Some(name) = socket_name() else { return };
+    let mut unsent = UNSENT.lock().unwrap_or_else(PoisonError::into_inner);
+    for state in states {
+        let line = format!("{state}\n");
+        unsent.retain(|older| older.split('=').next() != line.split('=').next());
+        unsent.push(line);
     }
+    if unsent.is_empty() {
+        return;
+    }
+    if let Err(error) = send_datagram(&name, &unsent.concat()) {
+        WARNING.call_once(|| warn!(%error, "cannot notify the service manager at NOTIFY_SOCKET"));
+        if error.kind() == io::ErrorKind::WouldBlock {
+            return;
+        }
+    }
+    unsent.clear();
+}
+
+/// `name` is a path, or `@` and a name in the abstract namespace.
+fn send_datagram(name: &OsStr, message: &str) -> io::Result<()> {
+    let address = match name.as_bytes().strip_prefix(b"@") {
+        Some(abstract_name) => SocketAddr::from_abstract_name(abstract_name)?,
+        None => SocketAddr::from_pathname(name)?,
+    };
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    socket.send_to_addr(message.as_bytes(), &address).map(drop)
 }
 
 /// A line break in a path or an error text would start another assignment of the protocol.
