@@ -11,7 +11,7 @@ import confluent_kafka
 import pytest
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.admin import NewTopic as RdkafkaTopic
-from conftest import fresh
+from conftest import REPLICAS, fresh
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, KafkaAdminClient, NewTopic
 
@@ -26,7 +26,7 @@ def admin(bootstrap):
 @pytest.fixture
 def topic(admin):
     name = fresh("old")
-    admin.create_topics([NewTopic(name, 2, 1)])
+    admin.create_topics([NewTopic(name, 2, REPLICAS)])
     return name
 
 
@@ -114,5 +114,5 @@ def test_librdkafka_records_come_back_and_are_compressed(bootstrap, topic, codec
 def test_librdkafka_admin_creates_and_deletes(bootstrap):
     admin = AdminClient({"bootstrap.servers": bootstrap})
     name = fresh("old")
-    admin.create_topics([RdkafkaTopic(name, 1, 1)])[name].result(10)
+    admin.create_topics([RdkafkaTopic(name, 1, REPLICAS)])[name].result(10)
     admin.delete_topics([name])[name].result(10)
