@@ -15,6 +15,8 @@ import time
 EXT4_IOC_SHUTDOWN = 0x8004587D
 GOING_FLAGS_NOLOGFLUSH = 2
 UNMOUNT_ATTEMPTS = 100
+# Runs a command in a mount namespace that does not keep the disks of other tests mounted.
+UNSHARE_MOUNTS = ["unshare", "--mount", "--propagation", "slave"]
 
 
 def run(*command):
@@ -37,7 +39,8 @@ class LoopDisk:
         self.image = pathlib.Path(directory) / "disk.img"
         # Whoever makes a mount namespace meanwhile, as `ip netns exec` does, gets a copy of every
         # mount. A copy that outlived ours would keep the file system that has lost its power, and
-        # the next mount would be that one again. Below a shared mount, copies end with the original.
+        # the next mount would be that one again. Below a shared mount, copies end with the original,
+        # unless they were made private: see UNSHARE_MOUNTS.
         self.shared = pathlib.Path(directory) / "shared"
         self.mount = self.shared / "mount"
         self.mount.mkdir(parents=True)

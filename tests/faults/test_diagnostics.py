@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from loop_disk import UNSHARE_MOUNTS
 from mqtt_client import Client
 from sasl_proxy import SaslProxy
 from support import Broker, binary, environment, free_port, run_sluice, wait_until
@@ -40,7 +41,7 @@ def plain_mirror(bootstrap, more=""):
 def with_private_etc(etc, *arguments, stdin=""):
     """Runs sluice in a mount namespace whose /etc is the directory `etc`."""
     script = 'mount --bind "$0" /etc && exec "$@"'
-    command = ["unshare", "--mount", "sh", "-c", script, etc, binary(), *arguments]
+    command = [*UNSHARE_MOUNTS, "sh", "-c", script, etc, binary(), *arguments]
     return subprocess.run(command, input=stdin, env=environment(), capture_output=True, text=True)
 
 

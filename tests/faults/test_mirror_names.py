@@ -8,6 +8,7 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 
+from loop_disk import UNSHARE_MOUNTS
 from mirror import status, wait_for, write_config
 from mosquitto import table
 
@@ -23,7 +24,7 @@ def silent_server(tmp_path):
     settings = tmp_path / "resolv.conf"
     settings.write_text(SETTINGS)
     mount = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
-    prefix = ["unshare", "--mount", "sh", "-c", mount, str(settings)]
+    prefix = [*UNSHARE_MOUNTS, "sh", "-c", mount, str(settings)]
     if subprocess.run([*prefix, "true"], capture_output=True).returncode != 0:
         pytest.skip("there can be no other /etc/resolv.conf here")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:

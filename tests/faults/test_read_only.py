@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from loop_disk import run
+from loop_disk import UNSHARE_MOUNTS, run
 from service_manager import ServiceManager
 from support import Broker, binary, environment, wait_until
 from support.kafka import Connection, Record, batch
@@ -142,7 +142,7 @@ def test_a_degraded_broker_stops_on_request(broker, disk):
 
 def test_a_sandboxed_broker_exits_to_get_a_writable_mount(broker, disk):
     remount(disk, "ro")
-    with ServiceManager() as manager, spawned(broker, manager, ["unshare", "--mount"]):
+    with ServiceManager() as manager, spawned(broker, manager, UNSHARE_MOUNTS):
         manager.wait_for("STATUS=Degraded")
         remount(disk, "rw")
         wait_until(lambda: broker.process.poll() is not None, "the exit")
