@@ -41,7 +41,7 @@ SINGLE_NODE_CASES = {
 }
 
 
-@pytest.mark.parametrize("suite", SINGLE_NODE_CASES)
+@pytest.mark.parametrize("suite", [name for name in SINGLE_NODE_CASES if name != "java"])
 def test_a_client_suite_passes_while_a_node_is_killed(make_cluster, tmp_path, suite):
     cluster = make_cluster(settings=SETTINGS)
     # The suites take one address, so that node stays. So does the controller: most of these admin

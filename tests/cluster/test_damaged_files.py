@@ -1,6 +1,7 @@
 """One node returns with less than it had, while the only other node with the records is away."""
 
 import contextlib
+import itertools
 import shutil
 import time
 from functools import partial
@@ -92,12 +93,21 @@ def site(make_cluster, tmp_path):
     return site
 
 
+# A kill leaves the index empty, and the checkpoint and the controller's segment as in the image.
+# The image's index is empty too. So these change nothing, or the same as another kind.
+REDUNDANT = {
+    *(("index", kind, "kill") for kind in KINDS if kind != "missing"),
+    ("index", "older", "stop"),
+    ("checkpoint", "older", "kill"),
+    ("controller", "older", "kill"),
+}
+
+
 def matrix():
-    for name in FILES:
-        for kind in KINDS:
-            for ending in ("kill", "stop"):
-                is_default = (name, kind, ending) == ("ring", "older", "kill")
-                yield pytest.param(name, kind, ending, marks=[pytest.mark.default] * is_default)
+    for case in itertools.product(FILES, KINDS, ("kill", "stop")):
+        if case not in REDUNDANT:
+            is_default = case == ("ring", "older", "kill")
+            yield pytest.param(*case, marks=[pytest.mark.default] * is_default)
 
 
 @pytest.mark.parametrize(("name", "kind", "ending"), list(matrix()))
@@ -113,8 +123,6 @@ def test_a_damaged_file_costs_no_record(site, name, kind, ending):
     older = site.older(path)
     before = used_bytes(older) if older.exists() else 0
     position = (before + used_bytes(path)) // 2 if used_bytes(path) > before else before // 2
-    if kind == "flipped" and not path.stat().st_size:
-        kind = "missing"
     damage(path, kind, position, older)
     site.victim.spawn()
     site.lagging.spawn()

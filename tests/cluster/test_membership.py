@@ -1,6 +1,5 @@
 """Founding, joining and returning: which directories become members, and which are refused."""
 
-import itertools
 import shutil
 import socket
 
@@ -71,7 +70,8 @@ def test_a_cluster_forms_without_ids_and_never_reuses_one(make_cluster):
     assert [record.value for record in cluster.read("t")] == [RECORD.value]
 
 
-@pytest.mark.parametrize("order", list(itertools.permutations(range(3))), ids=str)
+# The case above has the sixth order.
+@pytest.mark.parametrize("order", [(0, 1, 2), (0, 2, 1), (1, 0, 2), (1, 2, 0), (2, 1, 0)], ids=str)
 def test_nodes_found_one_cluster_in_any_start_order(make_cluster, order):
     found_in_order(make_cluster(start=False), order)
 
