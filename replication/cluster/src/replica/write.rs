@@ -114,7 +114,8 @@ impl<H: Host> Replica<H> {
         if self.is_stopped() {
             return true;
         }
-        let appended = match self.log.failure() {
+        // A sole voter does not stop when it fails. The entries after a refused one fail likewise.
+        let appended = match self.failure() {
             Some(error) => Err(error),
             None if self.needs_newer_format(entry) => return false,
             None if self.is_next(entry) => self.log.append(entry.clone()).map(drop),
