@@ -4,7 +4,9 @@
 //! Layout: docs/formats/replication.md.
 
 use bytes::Bytes;
-use replication::{AppendRequest, EntryId, InstallRequest, LogIndex, Message, Term, VoterSet};
+use replication::{
+    AppendRequest, EntryId, InstallRequest, LogIndex, Message, NodeId, Term, VoterSet,
+};
 use serde::{Deserialize, Serialize};
 use storage::{LogKey, SideKind};
 
@@ -88,6 +90,8 @@ pub struct LogReport {
     pub voters: VoterSet,
     /// Only from a standby: its last entry and its commit index.
     pub standby: Option<(EntryId, LogIndex)>,
+    /// The nodes that its catalog shows as being removed or replaced.
+    pub leaving: Vec<NodeId>,
 }
 
 /// What travels with every Raft message. It is outside the log because a follower with a full disk

@@ -31,7 +31,8 @@ impl Survey {
         if let Some(earlier) = self.reports.remove(&from) {
             let term = report.term.max(earlier.term);
             if recency(earlier.last) <= recency(report.last) {
-                report = earlier;
+                let leaving = report.leaving;
+                report = LogReport { leaving, ..earlier };
             }
             report.term = term;
         }
@@ -48,6 +49,12 @@ impl Survey {
         let best = self.reports.values().max_by_key(|one| recency(one.last));
         let best = best.filter(|best| recency(best.last) > recency(own_last));
         best.map(|best| &best.voters)
+    }
+
+    /// Whether the latest report of any node shows `node` as being removed or replaced. The own
+    /// catalog cannot advance while the controller's replica is suspect.
+    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
+        self.reports.values().any(|one| one.leaving.contains(&node))
     }
 
     /// The highest term that was reported.
@@ -86,6 +93,7 @@ mod tests {
             last,
             voters: VoterSet::sole(NodeId(voter)),
             standby: None,
+            leaving: Vec::new(),
         }
     }
 
@@ -110,5 +118,17 @@ mod tests {
             assert_eq!(survey.required_entry(|_| false), entry(required, 2));
         }
         assert_eq!(survey.term(), Term(4));
+    }
+
+    #[test]
+    fn the_latest_report_says_which_nodes_are_leaving() {
+        let mut survey = Survey::default();
+        for (index, is_leaving) in [(50, false), (60, true), (70, false)] {
+            let mut report = report(2, entry(index, 2), 1);
+            report.leaving.extend(is_leaving.then_some(NodeId(3)));
+            survey.handle_report(NodeId(1), report);
+            assert_eq!(survey.is_leaving(NodeId(3)), is_leaving);
+            assert_eq!(survey.last_of(NodeId(1)), Some(entry(50, 2)));
+        }
     }
 }

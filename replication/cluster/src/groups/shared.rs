@@ -28,7 +28,7 @@ pub(crate) struct Shared<H: Host> {
     pub(crate) is_draining: Cell<bool>,
     pub(super) drained_nodes: RefCell<Vec<NodeId>>,
     /// The nodes that are being removed or replaced.
-    pub(super) leaving_nodes: RefCell<Vec<NodeId>>,
+    pub(crate) leaving_nodes: RefCell<Vec<NodeId>>,
     pub(crate) throttle: Throttle<H>,
     /// Version of the catalog from which the replicas have their wanted members.
     pub(crate) catalog_version: Cell<u64>,
@@ -122,9 +122,8 @@ impl<H: Host> Shared<H> {
         peers.get(&node).is_some_and(|peer| peer.is_lost.get())
     }
 
-    /// Whether a node is down and is being removed.
-    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
-        !self.is_up(node) && self.leaving_nodes.borrow().contains(&node)
+    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
+        self.leaving_nodes.borrow().contains(&node)
     }
 
     /// A node with a failing disk counts as drained too.

@@ -148,6 +148,7 @@ impl<H: Host> Replica<H> {
             voters: raft.voters().set.clone(),
             standby: (self.shared.is_standby(raft.node()) && !self.is_stopped())
                 .then(|| (raft.log().last(), raft.commit_index())),
+            leaving: self.shared.leaving_nodes.borrow().clone(),
         };
         self.send_control(to, GroupMessage::Report(report));
     }
@@ -162,7 +163,8 @@ impl<H: Host> Replica<H> {
     }
 
     /// Asks those that have not reported. Without a leader it also asks those that are ahead again:
-    /// they may have lost unflushed entries since.
+    /// they may have lost unflushed entries since. After a long wait it asks all again: they may
+    /// know by now that the missing node is being removed.
     pub(super) fn request_reports(&self) {
         let suspect = self.suspect.borrow();
         let Some(suspect) = suspect.as_ref() else {
@@ -173,10 +175,12 @@ impl<H: Host> Replica<H> {
         nodes.sort_unstable();
         nodes.dedup();
         let raft = self.raft.borrow();
+        let has_waited = self.shared.now().saturating_sub(suspect.since) >= LEAVING_NODE_TIMEOUT;
         let is_due = |node: &NodeId| match suspect.survey.last_of(*node) {
             None => suspect.required.is_none(),
             // Its commit index does not survive its restart.
             Some(_) if self.shared.is_standby(*node) => false,
+            Some(_) if has_waited && suspect.required.is_none() => true,
             Some(last) => raft.leader().is_none() && recency(last) > recency(raft.log().last()),
         };
         for node in nodes.into_iter().filter(is_due) {
@@ -216,7 +220,10 @@ impl<H: Host> Replica<H> {
         };
         let (now, shared) = (self.shared.now(), &self.shared);
         let has_waited = now.saturating_sub(suspect.since) >= LEAVING_NODE_TIMEOUT;
-        let is_lost = |node| shared.is_lost(node) || has_waited && shared.is_gone(node);
+        let is_gone = |node| {
+            !shared.is_up(node) && (shared.is_leaving(node) || suspect.survey.is_leaving(node))
+        };
+        let is_lost = |node| shared.is_lost(node) || has_waited && is_gone(node);
         let mut missing = Vec::new();
         if suspect.required.is_none() {
             // An older release cannot report. Being up, it can at least be elected.
