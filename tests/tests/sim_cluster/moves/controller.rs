@@ -9,14 +9,14 @@ use bytes::Bytes;
 use cluster::control::{finish_removals, plan_roles};
 use cluster::controller::{AppendFailure, CatalogLog, ControllerNode, Request, Response};
 use cluster::{Leadership, Members, Outcome, Refusal};
-use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Command, NodeRole};
+use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Command};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::ConfigMap;
 use replication::NodeId;
 use storage::disk::Clock;
 use storage::notify::Changes;
 
-use super::{CONTROLLER, FOUNDER, id, moves, replicas};
+use super::{CONTROLLER, FOUNDER, id, moves, replicas, second_role};
 use crate::append::Batch;
 use crate::calls::call;
 use crate::node::{Hosted, Process, SimHost};
@@ -148,10 +148,7 @@ impl Controller {
     /// The changes that follow from the state of the cluster.
     async fn maintain(self: Rc<Self>) {
         let (world, own) = (&self.world, id(self.process.node));
-        let role = match world.scenario.seed % 3 {
-            0 => NodeRole::Partner,
-            _ => NodeRole::Standby,
-        };
+        let role = second_role(world);
         loop {
             world.sleep(world.between_ms(100, 500)).await;
             let voters = self.log.committed_voters();

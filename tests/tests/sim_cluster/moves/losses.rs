@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use cluster::control::{RebuildRequest, plan_rebuild};
-use kafka_lite::catalog::Topic;
+use kafka_lite::catalog::{NodeRole, Topic};
 use replication::Raft;
 use storage::OpenError;
 use tests::sim::disk::LOSSES;
 
 use super::operator::{join, switch_off};
-use super::{CONTROLLER, TOPIC, id, moves, number, placement, topic};
+use super::{CONTROLLER, TOPIC, id, moves, number, placement, second_role, topic};
 use crate::audit::recover_copy;
 use crate::corruption::choose_journal_byte;
 use crate::node::Ending;
@@ -124,7 +124,12 @@ pub(super) fn has_majority_without(world: &World, partition: usize, node: usize)
 
 fn is_survivable(world: &World, node: usize) -> bool {
     let (moves, view) = (moves(world), moves(world).view());
+    // The controller needs both of two voters, and is about to have them if it has not yet.
+    let is_one_of_two_voters = second_role(world) == NodeRole::Partner
+        && view.is_pair()
+        && view.staying_nodes().any(|one| one == id(node));
     !world.is_healing.get()
+        && !is_one_of_two_voters
         && moves.open_requests.get() == 0
         && !has_lost_member(world)
         && !world.corruption.affects_others(world, node)

@@ -18,7 +18,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use cluster::control::{JoinRequest, controller_members};
-use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration, Topic};
+use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration, NodeRole, Topic};
 use storage::notify::Changes;
 
 use self::controller::Controller;
@@ -96,6 +96,14 @@ fn number(node_id: i32) -> usize {
 
 fn moves(world: &World) -> &Moves {
     world.moves.as_ref().unwrap()
+}
+
+/// The role that all nodes are configured to give to the second of two.
+fn second_role(world: &World) -> NodeRole {
+    match world.scenario.seed % 3 {
+        0 => NodeRole::Partner,
+        _ => NodeRole::Standby,
+    }
 }
 
 fn topic(view: &CatalogSnapshot) -> &Topic {
