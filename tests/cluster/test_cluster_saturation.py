@@ -3,6 +3,7 @@
 import struct
 import time
 
+import pytest
 from test_cluster_mqtt import connect, home, publish
 
 from mqtt_client import PINGRESP, packet, string
@@ -12,6 +13,7 @@ SUBSCRIBE, UNSUBSCRIBE = 0x82, 0xA2
 LOAD_SECONDS = 6
 
 
+@pytest.mark.timed
 def test_a_saturated_home_stays_the_home(make_cluster):
     cluster = make_cluster()
     publish(cluster.nodes[0], "first", "elects a home")
