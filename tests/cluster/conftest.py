@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from faults import loop_disk
+from faults import fault_disk, loop_disk
 from support import network
 from support.cluster import Cluster
 
@@ -17,6 +17,16 @@ def seeded():
     seed = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
     print(f"TEST_SEED={seed}")
     return random.Random(seed)
+
+
+@pytest.fixture
+def faulty_disk(tmp_path):
+    """A file system that fails or slows down on command. Request it before `make_cluster`."""
+    if reason := fault_disk.why_not():
+        pytest.skip(reason)
+    disk = fault_disk.FaultDisk(tmp_path)
+    yield disk
+    disk.detach()
 
 
 @pytest.fixture

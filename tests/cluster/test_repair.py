@@ -7,7 +7,6 @@ import time
 
 import pytest
 
-from faults import fault_disk
 from support.cluster import BATCH_PREFIX, Cluster
 from support.history_workload import HistoryWorkload
 from support.kafka import Connection, Record, batch
@@ -199,15 +198,6 @@ def test_a_node_with_two_shards_is_repaired_also_beside_a_witness(make_cluster, 
         node.spawn()
         wait_until(lambda: "set the corrupt data directory aside" in node.log(), "the rebuild")
     assert_intact(cluster)
-
-
-@pytest.fixture
-def faulty_disk(tmp_path):
-    if reason := fault_disk.why_not():
-        pytest.skip(reason)
-    disk = fault_disk.FaultDisk(tmp_path)
-    yield disk
-    disk.detach()
 
 
 def filled_on(faulty_disk, make_cluster):

@@ -4,7 +4,6 @@ import shutil
 
 import pytest
 
-from faults import fault_disk
 from support import wait_until
 from support.kafka import Record, batch
 from support.rebuilds import last_line, wait_for_line, wait_until_whole, write_checked
@@ -82,25 +81,21 @@ def test_a_missing_or_corrupt_file(make_cluster, name):
 
 
 @pytest.mark.parametrize("name", OUTCOMES)
-def test_an_unreadable_file(make_cluster, tmp_path, request, name):
-    if reason := fault_disk.why_not():
-        pytest.skip(reason)
-    disk = fault_disk.FaultDisk(tmp_path)
-    request.addfinalizer(disk.detach)
+def test_an_unreadable_file(faulty_disk, make_cluster, name):
     cluster = make_cluster(start=False)
     node = cluster.nodes[0]
-    node.data_dir = disk.mount / "data"
+    node.data_dir = faulty_disk.mount / "data"
     node.settings["data.dir"] = str(node.data_dir)
     site, path = Site(cluster), node.data_dir / name
     node.stop()
     if not path.exists():
         path.write_bytes(LEFTOVER)
-    disk.tell(f"fail read always {name}")
+    faulty_disk.tell(f"fail read always {name}")
 
     def heal_when_replaced():
         if OUTCOMES[name][1] == REBUILT:
             wait_for_line(node, "set the corrupt data directory aside")
-            disk.tell("heal")
+            faulty_disk.tell("heal")
 
     assert site.restart(heal_when_replaced) == OUTCOMES[name][1]
 
