@@ -275,20 +275,27 @@ def test_two_voters_stop_at_either_failure_and_lose_nothing(make_cluster):
     assert values(cluster, "t") == [b"one"]
 
 
-def test_a_witness_that_joins_later_makes_a_standby_vote(make_cluster):
+def test_a_witness_that_joins_later_makes_a_standby_vote(faulty_disk, make_cluster):
+    """The primary is needed until the new voter set is committed, which slow disks delay."""
     cluster = make_cluster(kind=WitnessedCluster, start=False)
     first, second, witness = cluster.nodes
+    for node in (second, witness):
+        node.data_dir = faulty_disk.mount / f"data-{node.node_id}"
+        node.settings["data.dir"] = str(node.data_dir)
     for node in cluster.nodes:
         node.seeds = node.seeds[:2]
     cluster.start(first, second)
     wait_until(lambda: roles(first)[2] == "standby", "a standby")
     cluster.create_topic("t")
     send(cluster, "t", b"one")
-    cluster.start(witness)
+    faulty_disk.tell("slow 150000 0 0")
+    witness.spawn()
     wait_for_health(first, healthy=True, failures_tolerated=1)
     first.kill()
+    faulty_disk.tell("slow 0 0 0")
     send(cluster, "t", b"two")
     assert values(cluster, "t") == [b"one", b"two"]
+    wait_until(lambda: second.admin_json("/cluster")["controller"] in (2, 3), "a new controller")
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True])

@@ -118,7 +118,8 @@ pub struct Leadership {
 pub struct LeaderStatus {
     /// The term led.
     pub term: u32,
-    /// The voters that have recently caught up, the leader included, ascending.
+    /// The voters that have recently caught up, the leader included, ascending. A new voter counts
+    /// once the change of the voter set is committed.
     pub in_sync: Vec<NodeId>,
 }
 

@@ -126,9 +126,24 @@ impl<H: Host> Replica<H> {
     pub fn status(&self) -> Option<LeaderStatus> {
         let term = self.leadership.get()?.term;
         let mut in_sync = vec![self.shared.settings.node];
-        self.for_each_in_sync(|follower| in_sync.push(follower.node));
+        self.for_each_in_sync(|follower| {
+            if self.is_committed_voter(follower.node) || self.shared.is_standby(follower.node) {
+                in_sync.push(follower.node);
+            }
+        });
         in_sync.sort_unstable();
         Some(LeaderStatus { term, in_sync })
+    }
+
+    /// Whether the change that made `node` a voter is complete. Until then an election still needs
+    /// a majority of the earlier voters, so the group does not survive more failures than before.
+    fn is_committed_voter(&self, node: NodeId) -> bool {
+        let raft = self.raft.borrow();
+        let committed = raft.voters_at(raft.commit_index());
+        committed.is_some_and(|entry| match entry.set.is_joint() {
+            true => entry.set.outgoing().contains(&node),
+            false => entry.set.is_voter(node),
+        })
     }
 
     pub(super) fn in_sync_count(&self) -> usize {
@@ -325,7 +340,7 @@ impl<H: Host> Replica<H> {
             tracing::debug!(partition = ?self, ?target, "changing the voter set");
             self.voters_version.set(version);
             self.wake();
-            // A learner that becomes a voter joins the in-sync set.
+            // A removed voter leaves the in-sync set now; a new one joins it at the commit.
             self.emit(Event::StatusChanged);
         }
     }

@@ -299,9 +299,15 @@ impl<H: Host> Replica<H> {
     fn settle(&self) {
         self.end_abstention();
         self.check_caught_up();
+        let voters_index = self.raft.borrow().voters().index.0;
+        let is_change_pending = || self.applied_index.get() < voters_index;
+        let was_change_pending = is_change_pending();
         let is_readable = self.advance_applied();
         self.finish_waiters();
         self.update_leadership();
+        if was_change_pending && !is_change_pending() && self.leadership.get().is_some() {
+            self.emit(Event::StatusChanged);
+        }
         if is_readable {
             self.emit(Event::Readable);
         }
