@@ -236,6 +236,22 @@ def test_a_producer_gets_a_new_id_after_its_last_epoch(make_site):
         assert committed(producer, site, "t") == ["old id", "new id"]
 
 
+def test_a_producer_that_starts_at_a_cut_off_node_finds_its_coordinator(make_site):
+    """It knows no topic yet, so it repeats only FindCoordinator, on the connection that it has."""
+    site = make_site("cluster", namespaces=True)
+    site.start()
+    with Transactor(site.bootstrap, "id") as first:
+        assert first.init() == 0
+    site.wait_until_in_sync("__transaction_state")
+    alone = site.nodes[0]
+    site.isolate(alone)
+    wait_until(lambda: not alone.is_ready(), "the node to be in a minority")
+    settings = {"bootstrap.servers": alone.bootstrap, "transactional.id": "id", "log_level": 0}
+    # After the bootstrap, librdkafka connects to a broker of its choice.
+    for _ in range(10):
+        Producer(settings).init_transactions(60)
+
+
 def test_librdkafka_sends_offsets_after_their_coordinator_has_died(make_site):
     """With its default settings, it hangs if the dead broker leaves the metadata at once."""
     site = make_site("cluster")

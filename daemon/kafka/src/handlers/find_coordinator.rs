@@ -10,17 +10,19 @@ use std::rc::Rc;
 use kafka_lite::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
-use kafka_lite::catalog::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use kafka_lite::catalog::{OFFSETS_TOPIC, PartitionAssignment, TRANSACTIONS_TOPIC};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::partition_for;
 use node::shard::Shard;
 use node::{controller, route};
+use storage::disk::Clock;
 
-use super::cluster_view::{Broker, broker};
+use super::cluster_view::{Broker, PartitionView, broker, live_nodes};
+use super::partial_view::may_be_cut_off;
 use super::{Reply, RequestContext, measured};
 use crate::connection::Connection;
 use crate::limits::COORDINATOR_TIMEOUT;
-use crate::transaction_service;
+use crate::{KafkaService, transaction_service};
 
 /// Key types of the request.
 const GROUP: i8 = 0;
@@ -77,7 +79,12 @@ fn coordinator(
     let catalog = shard.catalog();
     let leader = catalog.topic(topic).and_then(|topic| {
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        route::leader(shard, topic, partition_for(key, count))
+        let index = partition_for(key, count);
+        let leader = route::leader(shard, topic, index);
+        if leader.is_none() {
+            close_if_cut_off(shard, client, topic.partition(index)?);
+        }
+        leader
     });
     leader
         .and_then(|leader| broker(shard, client, leader.node))
@@ -85,6 +92,20 @@ fn coordinator(
             ErrorCode::CoordinatorNotAvailable,
             "The coordinator's partition has no leader; retry later.",
         ))
+}
+
+/// Ends the connection after the response if this node has long been unable to see a coordinator
+/// that the others may have. The client would otherwise keep asking here.
+fn close_if_cut_off(shard: &Shard, client: &Connection, assignment: &PartitionAssignment) {
+    let witnesses: Vec<i32> = shard.catalog().witnesses().collect();
+    let view = PartitionView::new(assignment, None, &live_nodes(shard)).without(&witnesses);
+    let has_controller = controller::leader(shard).is_some();
+    let partial_view = &shard.service::<KafkaService>().partial_view;
+    if may_be_cut_off(view.replicas.len(), view.offline.len(), has_controller)
+        && partial_view.handle_response(shard.clock().now())
+    {
+        client.stop_reading();
+    }
 }
 
 /// The topic whose leaders coordinate keys of a type.

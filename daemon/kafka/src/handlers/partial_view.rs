@@ -2,7 +2,8 @@
 //!
 //! Clients ask for metadata on a connection that they have, and forget brokers that it does not
 //! list. So a node that may lack part of the picture lists all brokers, and if that lasts, ends
-//! the connection after the response. The client then asks another broker.
+//! the connection after the response. The client then asks another broker. The same holds for a
+//! client that only asks for its coordinator.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -17,10 +18,13 @@ pub(super) fn may_have_hidden_leader(
     partition: &MetadataResponsePartition,
     has_controller: bool,
 ) -> bool {
-    let offline = partition.offline_replicas.len();
-    partition.leader_id.is_none()
-        && offline > 0
-        && (!has_controller || 2 * offline < partition.replica_nodes.len())
+    let (replicas, offline) = (&partition.replica_nodes, &partition.offline_replicas);
+    partition.leader_id.is_none() && may_be_cut_off(replicas.len(), offline.len(), has_controller)
+}
+
+/// The same for a leaderless partition with so many replicas, of which `offline` are not reached.
+pub(super) fn may_be_cut_off(replicas: usize, offline: usize, has_controller: bool) -> bool {
+    offline > 0 && (!has_controller || 2 * offline < replicas)
 }
 
 /// The times of the first and the latest of a series of responses that may have hidden a leader.
