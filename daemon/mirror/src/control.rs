@@ -3,7 +3,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_lite::catalog::MIRROR_TOPIC;
 use mirror::StateRequest;
+use node::controller;
 use node::peers::{self, Call};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
@@ -83,6 +85,11 @@ pub async fn status(shard: &Rc<Shard>) -> Value {
 
 /// Pauses or resumes a mirror; returns whether that is durable.
 pub async fn set_paused(shard: &Rc<Shard>, mirror: &str, is_paused: bool) -> bool {
+    // Right after a first start, the mirror may not have created the topic yet.
+    let created = controller::ensure_internal_topic(shard, MIRROR_TOPIC);
+    if created.await.is_err() {
+        return false;
+    }
     let mirror = mirror.to_owned();
     let request = StateRequest::SetPaused(mirror.clone(), is_paused);
     if state::request(shard, request).await.is_none() {
