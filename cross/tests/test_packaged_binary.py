@@ -3,19 +3,19 @@
 import json
 import os
 import shlex
-import ssl
 
 import features
 import pytest
 from artifacts import TARGETS, binary_of
+from confluent_kafka import Producer
 
-from support import Broker, free_port, run_sluice, wait_until
+from support import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
 from support.cluster import Cluster
-from support.kafka import batch
 from support.old_releases import old_binary
 from support.s3 import Bucket
-from support.secure import PASSWORD, SecureConnection, table
-from support.transforms import deploy, records_of, texts
+from support.secure import PASSWORD, table
+from support.transactions import values
+from support.transforms import deploy
 from support.two_gateways import wait_for_health
 
 
@@ -32,17 +32,23 @@ def packaged_binary(request, tmp_path, monkeypatch):
     monkeypatch.setenv("SLUICE", str(script))
 
 
-def write_over_tls(cluster, addresses, context, number):
-    with SecureConnection(addresses[cluster.leader("raw")], context) as kafka:
-        assert kafka.scram("ada", PASSWORD) == 0
-        kafka.produce("raw", 0, batch(records_of([json.dumps({"n": number, "ssn": "secret"})])))
+def write_over_tls(cluster, addresses, authority, number):
+    """With a client that retries: an emulated node can pause for long enough to lose a lead."""
+    settings = {"bootstrap.servers": ",".join(addresses.values()), "enable.idempotence": True}
+    settings |= {"security.protocol": "SASL_SSL", "ssl.ca.location": str(authority), "log_level": 0}
+    settings |= {"sasl.mechanism": "SCRAM-SHA-256", "sasl.username": "ada"}
+    producer, errors = Producer(settings | {"sasl.password": PASSWORD}), []
+    value = json.dumps({"n": number, "ssn": "secret"})
+    producer.produce("raw", value, on_delivery=lambda error, _: errors.append(error))
+    producer.flush(PATIENCE_SECONDS)
+    assert errors == [None]
     wait_until(lambda: cluster.end_offset("clean") > number, "the transform")
 
 
 def test_a_cluster_of_the_last_release_goes_on_with_tls_and_a_transform(tmp_path):
     tls = tmp_path / "tls"
     run_sluice("tls", "init", tls)
-    context = ssl.create_default_context(cafile=tls / "ca.pem")
+    authority = tls / "ca.pem"
     cluster = Cluster(tmp_path, settings={"super.users": "User:ada"})
     addresses = {node: f"{node.host}:{free_port()}" for node in cluster.nodes}
     for node, address in addresses.items():
@@ -54,16 +60,16 @@ def test_a_cluster_of_the_last_release_goes_on_with_tls_and_a_transform(tmp_path
             cluster.create_topic(topic)
         cluster.cli("user", "create", "ada", stdin=PASSWORD + "\n")
         deploy(cluster, "redact", "redact", "-i raw -o clean --from-offset start")
-        write_over_tls(cluster, addresses, context, 0)
+        write_over_tls(cluster, addresses, authority, 0)
         for node in cluster.nodes:
             node.kill()
             node.program = None
         cluster.start()
         wait_for_health(cluster.nodes[0], healthy=True)
-        write_over_tls(cluster, addresses, context, 1)
+        write_over_tls(cluster, addresses, authority, 1)
         cluster.leader("raw").kill()
-        write_over_tls(cluster, addresses, context, 2)
-        outputs = [json.loads(text) for text in texts(cluster.read("clean"))]
+        write_over_tls(cluster, addresses, authority, 2)
+        outputs = [json.loads(text) for text in values(cluster.bootstrap, "clean")]
         assert outputs == [{"n": number, "ssn": None} for number in range(3)]
         cluster.start()
         cluster.assert_replicas_identical("raw")
