@@ -34,13 +34,15 @@ def test_a_clock_at_1970_that_is_set_and_runs_ahead_loses_nothing(mirrored, kind
     workload.wait_for_acknowledged(len(workload.acknowledged) + 100)
     # Three days ahead, more than a centre takes; and back.
     clock.set(3 * DAY)
-    workload.wait_for_acknowledged(len(workload.acknowledged) + 100)
+    dated_ahead = workload.sent + 1
+    workload.wait_for_acknowledged(dated_ahead + 100)
     relay.cut()
     workload.wait_for_acknowledged(len(workload.acknowledged) + 100)
     gateway.kill()
     gateway.start()
     relay.mend()
-    time.sleep(1)
+    # Once the clock is right again, the mirror corrects these timestamps itself.
+    wait_for(lambda: is_mirrored(gateway, workload.acknowledged.get(dated_ahead)))
     clock.set(0)
     workload.wait_for_acknowledged(len(workload.acknowledged) + 100)
     workload.finish()
@@ -53,6 +55,13 @@ def test_a_clock_at_1970_that_is_set_and_runs_ahead_loses_nothing(mirrored, kind
         assert max(stamps) < (time.time() + 3600) * 1000, "Kafka took a future that it refuses"
         assert -1 in stamps, "no timestamp was left out: the clock ahead was not tried"
     assert status(gateway)["lag_records"] == 0
+
+
+def is_mirrored(gateway, place):
+    """Whether the mirror has passed the record at `place`, a partition and an offset."""
+    return place is not None and any(
+        one["topic"] == "events" and one["partition"] == place[0] and one["cursor"] > place[1]
+        for one in partitions(gateway))
 
 
 def uptime_and_clock(gateway):
