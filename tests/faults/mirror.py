@@ -41,7 +41,7 @@ class KafkaCentre:
              "--listen", self.host, "--advertise", self.advertised or self.bootstrap, "--data-dir", self.directory,
              *settings],
             stdout=subprocess.DEVNULL)
-        assert wait_until_ready(self.host, self.port, self.process, 90), "Kafka did not start"
+        assert wait_until_ready(self.host, self.port, self.process, 330), "Kafka did not start"
 
     def stop(self):
         self.process.terminate()
