@@ -24,6 +24,7 @@ from .waiting import PATIENCE_SECONDS, wait_until
 # A node that does not respond within this time is skipped, and another one is asked.
 REQUEST_SECONDS = 5
 DISK_MEGABYTES = 1024
+NOT_LEADER_OR_FOLLOWER = 6
 # The base offset and the length of a record batch.
 BATCH_PREFIX = struct.Struct(">qi")
 
@@ -410,9 +411,18 @@ class Cluster:
             return connection.produce(topic, partition, records)
 
     def read(self, topic: str, partition: int = 0) -> list[Record]:
-        """All records of a partition, from its leader."""
-        with Connection(self.leader(topic, partition).bootstrap) as connection:
-            return connection.read(topic, partition)
+        """All records of a partition, from its leader, or from the next one after a handover."""
+
+        def read_at_leader() -> list[list[Record]]:
+            with Connection(self.leader(topic, partition).bootstrap) as connection:
+                try:
+                    return [connection.read(topic, partition)]
+                except AssertionError as error:
+                    if not str(error).startswith(f"error code {NOT_LEADER_OR_FOLLOWER}:"):
+                        raise
+                    return []
+
+        return wait_until(read_at_leader, f"a lasting leader of {topic}-{partition}")[0]
 
     def assert_replicas_identical(self, topic: str) -> None:
         """Stops all nodes and compares the stored bytes of an idle topic that is not compacted."""
