@@ -6,12 +6,15 @@ import time
 import pytest
 from confluent_kafka import Producer
 
+from mqtt_client import PUBCOMP, PUBREC, Client
 from support import Broker, run_sluice, tiered, wait_until
 from support.kafka import EARLIEST, Connection, Record, batch
 from support.s3 import Bucket
 from support.tiered import BEGAN_MS, EARLIEST_LOCAL, LATEST_TIERED, MAX_TIMESTAMP
 
 OFFSET_OUT_OF_RANGE = 1
+# Of an MQTT 3 CONNACK.
+SERVER_UNAVAILABLE = 3
 
 
 @pytest.mark.default
@@ -32,6 +35,33 @@ def test_history_moves_to_the_bucket_and_outlasts_an_outage_and_a_kill(broker, b
     tiered.assert_whole(broker, "t", 1500)
     for number in (0, 333, 1499):
         assert tiered.offset(broker, "t", BEGAN_MS + number) == number
+
+
+def test_a_qos_2_message_is_not_stored_again_after_its_eviction(broker, bucket):
+    tiered.create(broker, "mqtt")
+    sensor = Client(broker.mqtt_port, "sensor", clean=False)
+    sensor.publish("plant/boiler", "once", 2, 1)
+    sensor.expect(PUBREC, 1)
+    tiered.fill(broker, "mqtt", range(1000))
+    tiered.wait_until_evicted(broker, "mqtt")
+    broker.kill()
+    bucket.fail_all("down")
+    broker.start()
+    assert Client(broker.mqtt_port, "sensor", clean=False).code == SERVER_UNAVAILABLE
+    assert Client(broker.mqtt_port, "another", clean=False).code == 0
+    tiered.wait_for_status(broker, "the bucket is unavailable")
+    bucket.fail_all(None)
+
+    def resume():
+        client = Client(broker.mqtt_port, "sensor", clean=False)
+        return client.code == 0 and client
+
+    sensor = wait_until(resume, "the session")
+    sensor.publish("plant/boiler", "once", 2, 1, dup=True)
+    sensor.expect(PUBREC, 1)
+    sensor.release(1)
+    sensor.expect(PUBCOMP, 1)
+    assert [value for _, value in tiered.consume(broker.bootstrap, "mqtt")].count(b"once") == 1
 
 
 def test_the_largest_timestamp_and_a_large_batch_are_found_in_the_bucket(broker):

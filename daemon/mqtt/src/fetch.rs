@@ -3,6 +3,7 @@
 //!
 //! Delivery ends at the last stable offset and gets no aborted records. A [`scan`] for the broker's
 //! own messages goes on to the high watermark, or it would miss those behind an open transaction.
+//! It also reads the records that tiered storage has evicted; delivery does not.
 
 use std::rc::Rc;
 
@@ -235,11 +236,19 @@ pub(super) async fn read(
     let high_watermark = partition.readable_end(isolation);
     let log_start_offset = partition.log().log_start_offset();
     let from = offset.max(log_start_offset);
+    let first_retained = offset.max(partition.first_offset());
+    let needs_bucket =
+        || isolation == Isolation::ReadUncommitted && partition.is_remote(first_retained);
     let mut pieces = Vec::new();
-    if from < high_watermark {
+    if needs_bucket() {
+        let read = partition.read(first_retained..high_watermark, isolation, bytes_max);
+        pieces = read.await.map_err(|_| Unreadable)?;
+    } else if from < high_watermark {
         let read = partition.read_parts(from..high_watermark, isolation, bytes_max, true);
         pieces = match read.await {
             Ok(found) => intact(shard, partition, from, found).await?,
+            // Evicted during the read; the client's next attempt gets them from the bucket.
+            Err(ReadError::OutOfRange { .. }) if needs_bucket() => return Err(Unreadable),
             // Retention was faster.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),
             Err(ReadError::Disk(_)) => return Err(Unreadable),
