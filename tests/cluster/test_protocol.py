@@ -137,6 +137,22 @@ def test_a_batch_that_overtakes_its_predecessor_in_a_failover_is_retriable(make_
     wait_until(lambda: send(new, 9) == OUT_OF_ORDER_SEQUENCE, "a real gap to be reported")
 
 
+def test_a_new_producers_second_batch_does_not_overtake_its_first_in_a_failover(make_cluster):
+    cluster = make_cluster()
+    cluster.create_topic("t")
+    cluster.leader("t").kill()
+    new = cluster.leader("t")
+
+    def send(producer_id, sequence):
+        sent = records(b"%d" % sequence, producer=(producer_id, 0, sequence))
+        return produce(cluster, new, "t", sent=sent)[0].error_code
+
+    assert send(7, 1) == NOT_LEADER
+    assert [send(7, sequence) for sequence in range(2)] == [0, 0]
+    wait_until(lambda: send(8, 5) == 0, "a forgotten producer to be accepted")
+    assert [record.value for record in cluster.read("t")] == [b"0", b"1", b"5"]
+
+
 def test_a_new_leader_knows_epochs_producers_and_the_log_start(make_cluster):
     cluster = make_cluster()
     cluster.create_topic("orders")

@@ -80,6 +80,13 @@ impl<H: Host> Replica<H> {
             }
         }
         let check = self.log.check_producer(header);
+        // The new leader's log may be empty, with the producer's first batch lost at the old one.
+        if leadership.term > 1
+            && self.unknown_continuation(header, &check).is_some()
+            && self.is_first_gap(leadership)
+        {
+            self.note_refusal();
+        }
         if self.may_follow_refused_batch(header, &check) {
             return Err(Refusal::NotLeader);
         }
@@ -110,7 +117,7 @@ impl<H: Host> Replica<H> {
                 },
             }),
             ProducerCheck::Refuse(ProducerFault::OutOfOrderSequence { .. })
-                if self.is_first_gap(leadership) =>
+                if leadership.own_offset > 0 && self.is_first_gap(leadership) =>
             {
                 self.note_refusal();
                 Err(Refusal::NotLeader)
@@ -155,20 +162,28 @@ impl<H: Host> Replica<H> {
             return false;
         }
         let is_recent = age < SEQUENCE_GAP_WINDOW;
-        let is_known = |id| {
-            Watermark::is_producer(id)
-                || self
-                    .log
-                    .with_producers(|table| table.last_offsets().any(|(known, _)| known == id))
-        };
         match check {
-            ProducerCheck::Append => header.producer().is_some_and(|producer| {
-                let (id, sequence) = (producer.id, producer.base_sequence);
-                sequence > 0 && !is_known(id) && self.defers(id, sequence, is_recent)
-            }),
+            ProducerCheck::Append => self
+                .unknown_continuation(header, check)
+                .is_some_and(|(id, sequence)| self.defers(id, sequence, is_recent)),
             ProducerCheck::Refuse(ProducerFault::OutOfOrderSequence { .. }) => is_recent,
             ProducerCheck::Refuse(_) | ProducerCheck::Duplicate { .. } => false,
         }
+    }
+
+    /// The producer id and sequence of an acceptable batch that is not its producer's first,
+    /// although the log does not know that producer.
+    fn unknown_continuation(
+        &self,
+        header: &BatchHeader,
+        check: &ProducerCheck,
+    ) -> Option<(i64, i32)> {
+        let producer = header.producer()?;
+        let is_unknown = matches!(check, ProducerCheck::Append)
+            && producer.base_sequence > 0
+            && !Watermark::is_producer(producer.id)
+            && !self.log.with_producers(|table| table.contains(producer.id));
+        is_unknown.then_some((producer.id, producer.base_sequence))
     }
 
     /// Whether an unknown producer has to retry. The window may end between two of its batches; the
@@ -186,9 +201,7 @@ impl<H: Host> Replica<H> {
     /// batch while it is still putting those for the old one back into its queue. A retriable error
     /// restores the order, where a sequence error would make it duplicate those batches.
     fn is_first_gap(&self, leadership: Leadership) -> bool {
-        self.has_peers.get()
-            && leadership.own_offset > 0
-            && self.gap_term.replace(leadership.term) != leadership.term
+        self.has_peers.get() && self.gap_term.replace(leadership.term) != leadership.term
     }
 
     /// Appends one admitted batch, for which the log has space. Call [`Self::wait`] next.
