@@ -22,7 +22,9 @@ ROUND_SECONDS = 600
 def punish(site, punisher, chance, workload, seconds):
     end = time.monotonic() + seconds
     while time.monotonic() < end:
-        workload.wait_for_all_devices()
+        # The other faults may hit while the devices are still reconnecting.
+        if chance.random() < 0.3:
+            workload.wait_for_all_devices()
         topic = chance.choice(list(workload.topics.values()))
         leader = site.leader(topic, chance.randrange(PARTITIONS))
         punisher.strike(chance.choice([leader, chance.choice(site.nodes)]))

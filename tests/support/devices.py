@@ -22,8 +22,7 @@ RESPONSE_SECONDS = 20
 # A thousand logins take minutes under emulation.
 ALL_DEVICES_SECONDS = 600
 RECONNECT_SECONDS_MAX = 3
-# One thread makes all handshakes. With more at once, it would miss the broker's deadlines.
-LOGINS_PER_NODE = 24
+KEEP_ALIVE_SECONDS = 300
 SERVER_UNAVAILABLE = 3
 PUBREL_HEADER, DISCONNECT_HEADER = 0x62, 0xE0
 # Mosquitto's default.
@@ -78,7 +77,8 @@ class Devices:
     """Inside `with`, each device publishes to PREFIX/NAME about every `interval_seconds`.
 
     Every tenth uses QoS 2 and the others QoS 1. A device that loses its connection turns to the
-    next address, and repeats what was not acknowledged.
+    next address, and repeats what was not acknowledged. Only `logins_per_node` log in at once at an
+    address, because one thread makes all their handshakes.
     """
 
     def __init__(
@@ -88,12 +88,13 @@ class Devices:
         prefix: str,
         count: int,
         interval_seconds: float,
+        logins_per_node: int,
     ) -> None:
         self.logins = 0
         self._addresses, self._context, self._prefix = addresses, context, prefix
         self._interval_seconds = interval_seconds
         self._devices = [_Device(name_of(index), 1 if index % 10 else 2) for index in range(count)]
-        self._turns = {address: asyncio.Semaphore(LOGINS_PER_NODE) for address in addresses}
+        self._turns = {address: asyncio.Semaphore(logins_per_node) for address in addresses}
         self._is_stopping = self._is_abandoned = False
         self._failures: list[BaseException] = []
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()), daemon=True)
@@ -200,7 +201,7 @@ class Devices:
         self, device: _Device, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         name = device.name
-        writer.write(connect_packet(name, clean=False, user=name, password=_password(name)))
+        writer.write(connect_packet(name, False, KEEP_ALIVE_SECONDS, name, _password(name)))
         has_session, code = await _receive(reader, CONNACK)
         if code == SERVER_UNAVAILABLE:
             raise ConnectionRefusedError

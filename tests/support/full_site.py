@@ -24,6 +24,8 @@ DEVICES = 1000
 # The Kafka, HTTP and registry clients log in as this user, and so does the mirror at the centre.
 USER = "application"
 PROTOCOLS = ("kafka", "mqtt", "http", "schemas")
+# Clients that give up sooner keep an emulated node busy with nothing but their handshakes.
+LOGIN_SECONDS = 10
 # `sluice status` warns of a refusal for five minutes.
 HEALTH_SECONDS = 480
 SETTINGS = {
@@ -112,13 +114,17 @@ class Login(Access):
             "sasl.mechanism": "SCRAM-SHA-256",
             "sasl.username": USER,
             "sasl.password": PASSWORD,
+            "socket.connection.setup.timeout.ms": LOGIN_SECONDS * 1000,
+            "reconnect.backoff.ms": 200,
+            "reconnect.backoff.max.ms": 1000,
         }
 
     def connect(self, address: str, seconds: float) -> Connection:
-        connection = SecureConnection(address, self.context, seconds)
+        connection = SecureConnection(address, self.context, LOGIN_SECONDS)
         if code := connection.scram(USER, PASSWORD):
             # Not an AssertionError, which the workloads take for a lost connection.
             raise RuntimeError(f"{address} refused the login with error code {code}")
+        connection.socket.settimeout(seconds)
         return connection
 
 

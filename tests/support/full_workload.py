@@ -33,6 +33,7 @@ from .transforms import deploy, deploy_builtin
 
 PARTITIONS = 3
 PUBLISH_INTERVAL_SECONDS = 10
+LOGINS_PER_NODE = 24
 # No jump of a node's clock may refuse or expire a record.
 CONFIGS = {"retention.ms": -1, "message.timestamp.after.max.ms": 10**15}
 KINDS = ("readings", "copies", "history", "orders", "meters")
@@ -52,9 +53,13 @@ EVICTION_SECONDS = 600
 
 
 class FullWorkload:
-    """Runs inside `with`, on new topics that end in `number`. `judge` ends it."""
+    """Runs inside `with`, on new topics that end in `number`. `judge` ends it.
 
-    def __init__(self, site: FullSite, number: int, seed: float) -> None:
+    `slowdown` divides all rates, but not the number of clients.
+    """
+
+    def __init__(self, site: FullSite, number: int, seed: float, slowdown: int = 1) -> None:
+        self._slowdown = slowdown
         self.topics = {kind: f"{kind}-{number}" for kind in KINDS}
         self._site, self._number, self._seed = site, number, seed
         self._tiered = [topic for kind, topic in self.topics.items() if kind != "copies"]
@@ -68,12 +73,32 @@ class FullWorkload:
         self._assert_validated()
         site, login, topics = self._site, self._site.login, self.topics
         prefix, bootstrap = f"plant/{self._number}", ",".join(site.addresses("kafka"))
+        slowdown = self._slowdown
         self._devices = Devices(
-            site.addresses("mqtt"), login.context, prefix, DEVICES, PUBLISH_INTERVAL_SECONDS
+            site.addresses("mqtt"),
+            login.context,
+            prefix,
+            DEVICES,
+            PUBLISH_INTERVAL_SECONDS * slowdown,
+            max(1, LOGINS_PER_NODE // slowdown**2),
         )
-        self._history = HistoryWorkload(site, topics["history"], 10, (40, 200, 900), login, 0.3)
+        self._history = HistoryWorkload(
+            site,
+            topics["history"],
+            rate=10 // slowdown,
+            sizes=(40, 200, 900 * slowdown),
+            access=login,
+            pause_seconds=0.3 * slowdown,
+        )
         self._orders = TransactionWorkload(
-            bootstrap, topics["orders"], PARTITIONS, (1, 2), self._seed, login, 1, value_bytes=1500
+            bootstrap,
+            topics["orders"],
+            PARTITIONS,
+            (1, 2),
+            self._seed,
+            login,
+            pause_seconds=slowdown,
+            value_bytes=1500,
         )
         self._meters = meters.Meters(
             site.addresses("http"),
@@ -82,6 +107,7 @@ class FullWorkload:
             topics["meters"],
             PARTITIONS,
             self._schema_id,
+            pause_seconds=0.15 * slowdown,
         )
         with contextlib.ExitStack() as stack:
             for client in (self._devices, self._history, self._orders, self._meters):

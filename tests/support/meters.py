@@ -17,7 +17,6 @@ SCHEMA = {
 # The length of the text, and the same as Avro writes it.
 TEXT_BYTES, ENCODED_TEXT_BYTES = 1024, b"\x80\x10"
 RESPONSE_SECONDS = 10
-PAUSE_SECONDS = 0.15
 RETRIABLE = {503, 504}
 
 
@@ -38,11 +37,12 @@ class Meters:
         topic: str,
         partitions: int,
         schema_id: int,
+        pause_seconds: float,
     ) -> None:
         # The number of acknowledged records in each partition.
         self.counts = [0] * partitions
         self._clients = [Http(address, login, context) for address in addresses]
-        self._topic, self._schema_id = topic, schema_id
+        self._topic, self._schema_id, self._pause_seconds = topic, schema_id, pause_seconds
         self._stopping, self._abandoned = threading.Event(), threading.Event()
         self._failures: list[BaseException] = []
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -83,11 +83,11 @@ class Meters:
     def _run(self) -> None:
         try:
             for partition in itertools.cycle(range(len(self.counts))):
-                if self._stopping.wait(PAUSE_SECONDS):
+                if self._stopping.wait(self._pause_seconds):
                     return
                 while not self._post(partition):
                     self._clients.append(self._clients.pop(0))
-                    if self._abandoned.wait(PAUSE_SECONDS):
+                    if self._abandoned.wait(self._pause_seconds):
                         return
                 self.counts[partition] += 1
         except BaseException as error:
