@@ -1,4 +1,4 @@
-"""An emulated ARM machine that runs the broker on a Debian kernel. It reaches only loopback."""
+"""An emulated ARM machine that runs the broker on a Debian kernel. It reaches only the test."""
 
 import lzma
 import re
@@ -84,6 +84,8 @@ def boot_files(board, scratch):
 class Machine:
     """Disks and ports survive `kill`. `settings` is TOML text for the broker."""
 
+    cpus = 2
+
     def __init__(self, directory, board, megabytes, memory_max, settings, remote_port=None):
         self.directory, self.board = directory, board
         self.megabytes, self.memory_max, self.remote_port = megabytes, memory_max, remote_port
@@ -123,6 +125,11 @@ class Machine:
         if self.board.target == "armv7":
             for name in ARMHF_LIBRARIES:
                 shutil.copy(f"/usr/arm-linux-gnueabihf/lib/{name}", tree / "lib")
+        self._write_configuration(tree, settings)
+        image = self.directory / "system.img"
+        run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-L", "system", "-d", tree, image, "128M")
+
+    def _write_configuration(self, tree, settings):
         (tree / "sluice.toml").write_text(
             'data.dir = "/data"\n'
             'kafka.listen = "0.0.0.0:9092"\n'
@@ -131,12 +138,9 @@ class Machine:
             'mqtt.listen = "0.0.0.0:1883"\n'
             "mqtt.anonymous = true\n" + settings
         )
-        image = self.directory / "system.img"
-        run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-L", "system", "-d", tree, image, "128M")
 
-    def boot(self):
-        """Starts the machine and waits until the broker answers."""
-        self.boots += 1
+    def _network(self):
+        """QEMU's network back end, and the guest's address in it."""
         forwards = {self.kafka_port: 9092, self.mqtt_port: 1883, self.admin_port: 9644}
         network = "user,id=network,restrict=on"
         network += "".join(f",hostfwd=tcp:127.0.0.1:{a}-:{b}" for a, b in forwards.items())
@@ -144,11 +148,24 @@ class Machine:
             # QEMU joins the command's standard error to the connection.
             relay = f"socat -lf /dev/null STDIO TCP:127.0.0.1:{self.remote_port}"
             network += f",guestfwd=tcp:{REMOTE_ADDRESS}-cmd:{relay}"
+        return network, "10.0.2.15/24"
+
+    def boot(self):
+        """Starts the machine and waits until the broker answers."""
+        self.switch_on()
+        self.wait_until(lambda: answers("127.0.0.1", self.kafka_port), "the broker to answer")
+
+    def switch_on(self, prefix=()):
+        """Returns when the broker's process exists. `prefix` is put before QEMU's command."""
+        self.boots += 1
+        network, address = self._network()
         # No CMA: Debian reserves it for graphics, which would take a quarter of the memory.
         parameters = f"console=ttyAMA0 quiet panic=-1 cma=0 MEMORY_MAX={self.memory_max}"
+        parameters += f" ADDRESS={address}"
         command = [
+            *prefix,
             *self.board.qemu.split(),
-            *("-smp", "2", "-m", str(self.megabytes), "-no-reboot"),
+            *("-smp", str(self.cpus), "-m", str(self.megabytes), "-no-reboot"),
             *("-display", "none", "-monitor", "none", "-serial", "stdio"),
             *("-kernel", self.boot_files / "vmlinuz", "-initrd", "initrd", "-append", parameters),
             *("-netdev", network, "-device", "virtio-net-device,netdev=network"),
@@ -165,7 +182,6 @@ class Machine:
                 stderr=console,
             )
         self.wait_until(self._statuses, "the machine to boot")
-        self.wait_until(lambda: answers("127.0.0.1", self.kafka_port), "the broker to answer")
 
     def kill(self):
         """Loses the guest's memory. Writes that reached the emulated disk stay, flushed or not."""

@@ -8,13 +8,17 @@ import load
 import pytest
 from artifacts import TARGETS
 from machine import BOARDS, PATIENCE_SECONDS, REMOTE_ADDRESS, Machine
+from member import SiteWithMachine, why_not
 
 import mqtt_client
 from support import Broker
+from support.full_workload import FullWorkload
 from support.kafka import Connection, Record, batch
 
 KILLS = int(os.environ.get("CROSS_KILLS", "10"))
 MEMORY_MAX = 130_000_000
+# At the full pace, an emulated node misses its heartbeats.
+EMULATION_SLOWDOWN = 5
 PARTITIONS = {"sensors": 4, "bulk": 64, "mqtt": 1}
 MIRRORED = ("sensors", "mqtt")
 # What each client, and the mirror, completes between two kills at least.
@@ -173,6 +177,29 @@ def test_mixed_load_in_130_mb_loses_nothing_over_ten_kills(tmp_path, board):
     cgroup_peak = max(status["cgroup_peak"] for status in statuses)
     print(f"{KILLS} kills, {counts}")
     print(f"peak RSS {rss_peak / 1e6:.0f} MB, cgroup with page cache {cgroup_peak / 1e6:.0f} MB")
+
+
+@pytest.mark.parametrize("board", boards("arm64-4k"))
+def test_a_cluster_node_with_everything_at_once_survives_ten_kills(tmp_path, board):
+    if reason := why_not():
+        pytest.skip(reason)
+    chance = random.Random(os.environ.get("TEST_SEED", "1"))
+    with SiteWithMachine(tmp_path / "site", board) as site:
+        node = site.nodes[0]
+        with FullWorkload(site, 0, chance.random(), EMULATION_SLOWDOWN) as workload:
+            for kill in range(KILLS):
+                site.load_machine(workload, as_home=kill == KILLS - 1)
+                time.sleep(chance.uniform(0, 5))
+                checked_status(node.machine)
+                node.kill()
+                print(f"{time.strftime('%T')} kill {kill + 1}: {node.memory()}", flush=True)
+                workload.wait_for_progress()
+                site.start()
+            site.load_machine(workload, as_home=False)
+            print(f"{KILLS} kills, {workload.judge(tmp_path)}")
+        site.wait_until_healthy()
+        assert 0 <= MEMORY_MAX - checked_status(node.machine)["memory_max"] < 16384
+        site.assert_within_memory()
 
 
 @pytest.mark.parametrize("board", boards("armv7"))
