@@ -236,7 +236,9 @@ impl<H: Host> Replica<H> {
         });
         let (raft, mut leading) = (self.raft.borrow(), self.leading.borrow_mut());
         let commit = raft.commit_index().0;
-        let mut floor = held.map_or(commit, |index| commit.min(index.saturating_sub(1)));
+        // The followers can commit what this leader has not flushed, and would lose in a power cut.
+        let own = commit.min(raft.log().persisted_index().0);
+        let mut floor = held.map_or(own, |index| own.min(index.saturating_sub(1)));
         let mut is_changed = false;
         for follower in leading.iter_mut().flat_map(|one| &mut one.followers) {
             let progress = raft.peers().find(|peer| peer.node == follower.node);
