@@ -7,6 +7,7 @@ use std::rc::Rc;
 use storage::PackOutcome;
 use tests::sim::executor::Executor;
 
+use crate::faults::Fault;
 use crate::housekeeping::tolerate;
 use crate::node::Hosted;
 use crate::world::World;
@@ -21,12 +22,17 @@ pub(crate) fn start(world: &Rc<World>, executor: &Executor, hosted: &Rc<Hosted>)
     }
 }
 
-/// Unlike the daemon, it also packs compacted logs and records that are not committed.
+/// Unlike the daemon, it also packs compacted logs and, where no disk fills up, records that are
+/// not committed: their truncation needs space to unpack the segment.
 async fn run(world: Rc<World>, hosted: Rc<Hosted>) {
     let log = hosted.replica.log();
     while !hosted.is_closed.get() && !world.is_healing.get() {
         world.sleep(world.spread_ms(400)).await;
-        let Some(segment) = log.next_to_pack(i64::MAX) else {
+        let end_offset = match world.scenario.faults.contains(&Fault::FullDisk) {
+            true => hosted.replica.high_watermark(),
+            false => i64::MAX,
+        };
+        let Some(segment) = log.next_to_pack(end_offset) else {
             continue;
         };
         let outcome = log.pack(segment).await;
