@@ -174,7 +174,8 @@ impl<H: Host> TransactionCoordinator<H> {
         self.requests.borrow_mut().insert(token, Rc::clone(&slot));
         let is_end = matches!(request, Request::End { .. });
         self.input(|core, now| core.handle_request(now, token, id, request));
-        if is_end && (planted!(MarkerBeforeDecision) || planted!(EndBeforeFlush)) {
+        let early_bugs = [planted!(MarkerBeforeDecision), planted!(EndBeforeFlush)];
+        if is_end && early_bugs.contains(&true) {
             self.act_before_commit(id, &slot);
         }
         let (result, needs_confirmation) = slot.take().await;
