@@ -85,6 +85,11 @@ impl ProducerTable {
         self.entries.remove(&producer_id);
     }
 
+    /// Forgets Kafka's producers. Watermarks stay: one that is too low refuses nothing.
+    pub fn forget_sequences(&mut self) {
+        self.entries.retain(|id, _| Watermark::is_producer(*id));
+    }
+
     /// The watermark of a writer; `None` if it has not written or is forgotten.
     #[must_use]
     pub fn watermark(&self, producer_id: i64) -> Option<Watermark> {

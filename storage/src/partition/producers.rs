@@ -121,7 +121,7 @@ pub(crate) struct ProducerReplay {
     now_ms: i64,
     /// Producers that truncations removed and that may have earlier batches.
     lost: Vec<i64>,
-    /// What the table starts again with when batches are missing; `None` keeps it.
+    /// What the table starts again with when batches are missing; `None` keeps its watermarks.
     after_gap: Option<ProducerTableOptions>,
 }
 
@@ -168,8 +168,11 @@ impl ProducerReplay {
         }
         match self.after_gap {
             Some(options) => self.table = ProducerTable::new(options),
-            // Their markers may have been in the gap, and their batches are deleted.
-            None => self.table.forget_transactions(),
+            None => {
+                // Their markers may have been in the gap, and their batches are deleted.
+                self.table.forget_transactions();
+                self.table.forget_sequences();
+            }
         }
     }
 

@@ -190,8 +190,15 @@ fn append(world: &World, hosted: &Hosted, request: &Rc<Request>, batch: Rc<Batch
         is_client: true,
     };
     check_reserved_id(hosted, &batch, conditions);
-    let Ok((base_offset, last_index)) = hosted.append(world, &batch, conditions) else {
-        return false;
+    let (base_offset, last_index) = match hosted.append(world, &batch, conditions) {
+        Ok(appended) => appended,
+        Err(refusal) => {
+            world.note(format_args!(
+                "{hosted:?} refuses sequence {} of producer {:?}: {refusal:?}",
+                batch.sequence, batch.producer
+            ));
+            return false;
+        }
     };
     world.note(format_args!(
         "{hosted:?} has sequence {} of producer {:?} at {base_offset}",

@@ -421,3 +421,20 @@ fn producers_are_not_stale_when_the_log_start_moved_without_a_checkpoint() {
     let (_, log) = restart(&disk);
     assert_eq!(check(&log, &produced(7, 14, 1)), ProducerCheck::Append);
 }
+
+#[test]
+fn a_single_node_refuses_no_producer_whose_last_batches_went_without_a_checkpoint() {
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::open(&disk, small_ring());
+    let log = new_log(&harness, 1);
+    append(&log, produced(7, 2, 10));
+    harness.settle();
+    save_checkpoint(&mut harness);
+    append_window(&log, 10);
+    harness.settle();
+    disk.refuse("rename", 0);
+    harness.run(log.set_log_start_offset(12)).unwrap();
+    assert!(!disk.will_refuse());
+    let (_, log) = restart(&disk);
+    assert_eq!(check(&log, &produced(7, 14, 1)), ProducerCheck::Append);
+}
