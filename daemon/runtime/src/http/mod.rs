@@ -160,6 +160,8 @@ struct Head {
     is_chunked: bool,
     content_length: Option<usize>,
     date: Option<String>,
+    /// The server takes no further request on this connection (RFC 9112, section 9.3).
+    is_last: bool,
 }
 
 impl Head {
@@ -175,7 +177,13 @@ impl Head {
             let found = all.find(|one| one.name.eq_ignore_ascii_case(name))?;
             std::str::from_utf8(found.value).ok()
         };
+        let has_option = |option: &str| {
+            let mut options = header("connection").unwrap_or_default().split(',');
+            options.any(|one| one.trim().eq_ignore_ascii_case(option))
+        };
+        let is_http_1_0 = response.version == Some(0);
         Ok(Some(Self {
+            is_last: has_option("close") || is_http_1_0 && !has_option("keep-alive"),
             status: response.code.unwrap_or(0),
             reason: response.reason.unwrap_or_default().to_owned(),
             size_bytes,

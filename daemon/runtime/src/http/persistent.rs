@@ -62,7 +62,7 @@ impl Request<'_> {
                 body,
             },
             date: head.date,
-            is_reusable: is_delimited && sent.is_ok() && head.status < 300,
+            is_reusable: is_delimited && !head.is_last && sent.is_ok() && head.status < 300,
         })
     }
 }
@@ -167,6 +167,21 @@ mod tests {
             body: &[],
         };
         request.exchange(Canned(response), bytes_max)
+    }
+
+    #[test]
+    fn a_connection_that_the_server_ends_is_not_reused() {
+        for (head, is_reusable) in [
+            ("HTTP/1.1 200 OK", true),
+            ("HTTP/1.1 200 OK\r\nConnection: close", false),
+            ("HTTP/1.1 200 OK\r\nconnection: TE, Close", false),
+            ("HTTP/1.0 200 OK", false),
+            ("HTTP/1.0 200 OK\r\nConnection: Keep-Alive", true),
+        ] {
+            let response = format!("{head}\r\nContent-Length: 0\r\n\r\n");
+            let found = exchange(response.as_bytes(), 0).unwrap();
+            assert_eq!(found.is_reusable, is_reusable, "{head}");
+        }
     }
 
     #[test]
