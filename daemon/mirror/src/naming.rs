@@ -11,11 +11,21 @@ use tracing::{info, warn};
 
 use super::runner::Runner;
 
-/// Says how topic names spell the site, where that is not its name.
+/// Says how topic names spell the site, where that is not its name, and if the name can change.
 pub(super) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: SiteSpelling) {
     let site = config.site_name();
     let label = spelling.label(&site);
-    if shard.id() == 0 && label != site && uses_site(config) {
+    if shard.id() != 0 || !uses_site(config) {
+        return;
+    }
+    if config.site.is_none() {
+        warn!(
+            mirror = %config.name, site,
+            "{{site}} is the host name: if that changes, all records are sent again to other \
+             topics; set `site` to keep the name"
+        );
+    }
+    if label != site {
         match spelling.warning(&site) {
             Some(warning) => warn!(mirror = %config.name, "{warning}"),
             None => info!(mirror = %config.name, label, "topic names use this label for {{site}}"),
