@@ -46,7 +46,7 @@ limits! {
         "refusing an MQTT client of a node whose login settings differ from this one's",
         "give all nodes the same mqtt.password.file and mqtt.anonymous";
     APPEND = "mqtt_append", "failed to append MQTT messages",
-        "check the disk and storage.bytes.max";
+        "check the disk and storage.bytes.max, and in a cluster `sluice cluster health`";
     REJECTED = "mqtt_rejected", "dropping an MQTT message that a transform on ingest rejected",
         "see `sluice transform logs NAME`, and fix the client or the module";
     WILL_UNSTORED = "mqtt_will_unstored", "a last will is not stored and would not survive a crash",
