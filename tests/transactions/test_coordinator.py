@@ -10,9 +10,10 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from support import wait_until
 from support.kafka import Connection, Record, batch
 from support.transactions import Transactor, values
-from wire import ATTRIBUTES, TRANSACTIONAL, changed
+from wire import ATTRIBUTES, TRANSACTIONAL, Wire, changed
 
 COORDINATOR_NOT_AVAILABLE, NOT_ENOUGH_REPLICAS, TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 15, 19, 53
+INVALID_PRODUCER_ID_MAPPING, CONCURRENT_TRANSACTIONS = 49, 51
 NEW_APIS = {24, 25, 26, 27, 28}
 LAST_EPOCH = 32766
 LIMITS = "sluice_limit_reached_total"
@@ -250,6 +251,24 @@ def test_a_producer_that_starts_at_a_cut_off_node_finds_its_coordinator(make_sit
     # After the bootstrap, librdkafka connects to a broker of its choice.
     for _ in range(10):
         Producer(settings).init_transactions(60)
+
+
+def test_requests_that_waited_for_a_producer_id_do_not_fence_each_other(make_site):
+    """They may be one client's attempts, and the last one need not be served last."""
+    site = make_site("single")
+    site.start()
+    with Transactor(site.bootstrap, "id") as unknown:
+        assert unknown.add_group("g") == INVALID_PRODUCER_ID_MAPPING
+    with contextlib.ExitStack() as stack:
+        attempts = [stack.enter_context(Wire(site.bootstrap)) for _ in range(3)]
+        for one in attempts:
+            one.ask("ApiVersions", 0)
+        site.nodes[0].pause()
+        for one in attempts:
+            one.send("InitProducerId", 1, transactional_id="id", transaction_timeout_ms=60_000)
+        site.nodes[0].resume()
+        codes = sorted(one.receive("InitProducerId", 1)[0].error_code for one in attempts)
+    assert codes == [0, CONCURRENT_TRANSACTIONS, CONCURRENT_TRANSACTIONS]
 
 
 def test_librdkafka_sends_offsets_after_their_coordinator_has_died(make_site):

@@ -164,10 +164,16 @@ impl<H: Host> TransactionCoordinator<H> {
     ) -> Result<Reply, TransactionError> {
         self.check()?;
         if self.core.borrow().needs_producer_id(id, &request) {
+            let producer = || self.core.borrow().get(id).map(|state| state.producer);
+            let before = producer();
             let allocated = self.host.allocate_producer_id().await;
             let producer_id = allocated.ok_or(TransactionError::Unavailable)?;
             self.core.borrow_mut().handle_producer_id(producer_id);
             self.check()?;
+            // The client may have given this request up, and its retry must not be fenced.
+            if producer() != before {
+                return Err(TransactionError::Concurrent);
+            }
         }
         let token = Token(self.next_token.replace(self.next_token.get() + 1));
         let slot = Rc::new(ResponseSlot::default());
