@@ -382,7 +382,7 @@ fn corrupt_files_are_repaired_among_the_other_faults() {
 fn planted_bugs_of_the_repair_are_found() {
     IS_ENABLED.set(true);
     let bugs = [
-        (Bug::RepairEndsAtCommit, "[loss]", 20),
+        (Bug::RepairEndsAtCommit, "[loss]", 30),
         (Bug::VotesWithLostEntries, "[loss]", 26),
     ];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));

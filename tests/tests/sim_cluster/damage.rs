@@ -400,7 +400,7 @@ fn planted_bugs_of_suspect_replicas_are_found() {
         (Bug::JournalHeadIgnored, "[unnoticed loss]", 57),
         (Bug::PinnedNodeNotAsked, "[loss]", 2),
         (Bug::OlderCopyTrusted, "[unnoticed loss]", 1),
-        (Bug::SuspectReplicaVotes, "[loss]", 17),
+        (Bug::SuspectReplicaVotes, "[loss]", 34),
         (Bug::SurveyOfMajority, "[loss]", 7),
         (Bug::SuspicionEndsEarly, "[loss]", 1),
     ];

@@ -44,7 +44,7 @@ fn the_planted_bugs_of_the_controller_are_found() {
         (Bug::ControllerAppendsStalePlan, "[catalog plan]", 0),
         (Bug::ControllerSkipsConfirmation, "[catalog stale]", 26),
         (Bug::ControllerRetriesUnknown, "[catalog refusal]", 78),
-        (Bug::ControllerReplaysUncommitted, "[catalog apply]", 6),
+        (Bug::ControllerReplaysUncommitted, "[catalog apply]", 8),
     ];
     planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }
