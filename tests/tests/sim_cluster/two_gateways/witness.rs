@@ -100,7 +100,8 @@ async fn take_turns(world: &World, first: usize, second: usize) {
     produce_more(world, PATIENCE * 4, 30, |_| true).await;
     world.sleep(ms(2500)).await;
     set_cut_off(world, second, true);
-    world.nodes[WITNESS].crash(Ending::PowerCut(Loss::Torn), ms(100));
+    // A torn write would make the witness suspect, and it would wait for the node that is cut off.
+    world.nodes[WITNESS].crash(Ending::PowerCut(Loss::RandomSubset), ms(100));
     set_cut_off(world, first, false);
     produce_more(world, PATIENCE, 3, |_| true).await;
     world.count("catch-ups from the witness");
