@@ -63,13 +63,7 @@ def use_schemas(broker):
 
 def use_transactions(broker):
     broker.cli("topic", "create", "orders")
-    with transactions.Transactor(broker.bootstrap, "till") as till:
-        till.write("orders", ["aborted"])
-        till.abort()
-        till.write("orders", ["committed"])
-        till.commit()
-        till.wait_until_stable("orders")
-    assert transactions.values(broker.bootstrap, "orders") == ["committed"]
+    transactions.check_abort_and_commit(broker.bootstrap, "orders")
 
 
 def use_packing(broker):

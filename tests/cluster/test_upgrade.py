@@ -58,13 +58,7 @@ def keys_of(cluster, topic):
 
 def assert_transactions_work(cluster):
     cluster.create_topic("orders")
-    with transactions.Transactor(cluster.bootstrap, "till") as till:
-        till.write("orders", ["aborted"])
-        till.abort()
-        till.write("orders", ["committed"])
-        till.commit()
-        till.wait_until_stable("orders")
-    assert transactions.values(cluster.bootstrap, "orders") == ["committed"]
+    transactions.check_abort_and_commit(cluster.bootstrap, "orders")
 
 
 @pytest.mark.timeout(3600)

@@ -300,3 +300,14 @@ def mirror_table(centre: Any, topic: str) -> str:
         f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = ["{topic}"]\n'
         'partitions = "preserve"\nlinger.ms = 10\n'
     )
+
+
+def check_abort_and_commit(bootstrap: str, topic: str) -> None:
+    """Writes two transactions to an empty topic; only the committed one may be read."""
+    with Transactor(bootstrap, "till") as till:
+        till.write(topic, ["aborted"])
+        till.abort()
+        till.write(topic, ["committed"])
+        till.commit()
+        till.wait_until_stable(topic)
+    assert values(bootstrap, topic) == ["committed"]
