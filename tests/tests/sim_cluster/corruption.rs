@@ -18,6 +18,7 @@ use crate::moves::losses;
 use crate::node::{Ending, Hosted};
 use crate::scenario::{ms, node_id};
 use crate::simulate;
+use crate::two_gateways::witness;
 use crate::world::{Counters, World};
 
 const DEFAULT_SEEDS: Range<u64> = 0..6;
@@ -186,7 +187,8 @@ fn corrupt_segment(world: &World, hosted: &Hosted) -> bool {
     let (disk, path) = (node.disk(), format!("{stem}.log"));
     let bytes = disk.contents(&path).unwrap_or_default();
     let size = bytes.len().min(segment.size_bytes as usize);
-    if size == 0 || replica.failure().is_some() {
+    if size == 0 || replica.failure().is_some() || witness::has_single_copy(world, hosted.partition)
+    {
         return false;
     }
     let plan = &world.scenario.partitions[hosted.partition];

@@ -41,6 +41,19 @@ pub(crate) fn leave_out_full_disks(scenario: &mut Scenario) {
     scenario.faults.retain(|fault| *fault != Fault::FullDisk);
 }
 
+/// A witness that joins a partition of one replica gets none of its records. They have a single
+/// copy, which must not become corrupt, until the second data node has them.
+pub(crate) fn has_single_copy(world: &World, partition: usize) -> bool {
+    let has_grown = world.scenario.partitions[partition].founders.len() == 1;
+    if !has_grown || !world.site.is_witness(WITNESS) {
+        return false;
+    }
+    let log_ends = world.site.log_ends.borrow();
+    let held = log_ends.get(&(partition, 1)).copied().unwrap_or(0);
+    let witness = world.nodes[WITNESS].hosted(partition);
+    witness.is_none_or(|witness| witness.view().log_start > held)
+}
+
 /// A witness never serves, and drops only what both data nodes have had, unless it is full.
 pub(super) fn check(world: &World, hosted: &Hosted, old: &View, new: &View) {
     assert!(!new.is_ready, "[roles] {hosted:?} is a witness and {new}");
