@@ -7,6 +7,7 @@ import pytest
 from support import Broker, wait_until
 from support.kafka import LATEST, Connection, Record, batch, checked
 from support.secure import Site
+from support.two_gateways import wait_for_health
 
 BROKER_RESOURCE, DEBUGGING_REPLICA = 4, -2
 NOT_LEADER, REQUEST_TIMED_OUT = 6, 7
@@ -73,6 +74,8 @@ def test_followers_describe_producers_and_offsets_and_a_dead_broker_is_fenced(ma
 
 def test_listing_reassignments_without_a_quorum_ends_at_the_clients_timeout(make_cluster):
     cluster = make_cluster()
+    # The founder is a quorum by itself until the others have their votes.
+    wait_for_health(cluster.nodes[0], failures_tolerated=1)
     for node in cluster.nodes[1:]:
         node.kill()
     with Connection(cluster.nodes[0].bootstrap) as kafka:
