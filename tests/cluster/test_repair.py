@@ -221,7 +221,7 @@ def test_a_log_that_the_disk_cannot_read_is_repaired(
     faulty_disk.tell(f"fail read always {path.relative_to(faulty_disk.mount)}")
     cluster.start(node)
     wait_for_repair(node)
-    assert "Input/output error" in node.log()
+    assert "(os error 5)" in node.log()
     assert_intact(cluster)
 
 
@@ -235,7 +235,7 @@ def test_a_journal_that_the_disk_cannot_read_leads_to_a_rebuild(faulty_disk, mak
     faulty_disk.tell("heal")
     wait_until_whole(cluster)
     (rebuild,) = node.admin_json("/cluster")["repair"]["rebuilds"]
-    assert "Input/output error" in rebuild["reason"]
+    assert "(os error 5)" in rebuild["reason"]
     assert_intact(cluster)
 
 

@@ -73,7 +73,7 @@ def test_a_disk_that_keeps_failing_is_said_at_the_start(start_broker, fault_disk
         time.sleep(0.05)
     # Not 2: a supervisor starts it again, and the disk may work then.
     assert broker.process.returncode == 1, broker.process.returncode
-    assert "Input/output error" in broker.log(), broker.log()
+    assert "(os error 5)" in broker.log(), broker.log()
     disk.tell("heal")
     broker.start()
     assert broker.stop() == 0
