@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import shutil
 
 import pytest
 from workload import Workload, judge, read_all
@@ -28,6 +29,31 @@ def test_power_cut_under_load_keeps_every_acknowledged_record_once(
     figures = judge(workload, read_all(broker.bootstrap, "cut"))
     print(f"{cycles} power cuts: {figures}")
     assert figures["refused"] == 0, workload.failed[:3]
+    assert broker.stop() == 0
+
+
+@pytest.mark.default
+def test_a_power_cut_right_after_a_restore_keeps_every_acknowledged_record(start_broker, loop_disk):
+    disk = loop_disk(megabytes=1024)
+    data, backup = disk.mount / "data", disk.mount / "backup"
+    broker = start_broker(data=data)
+    workload = Workload(broker.bootstrap, "cut", sizes=(120, 900))
+    workload.create_topic()
+    workload.start()
+    workload.wait_for_acknowledged(50)
+    broker.kill()
+    data.rename(backup)
+    # Like cp and tar, this flushes nothing.
+    shutil.copytree(backup, data)
+    broker.start()
+    workload.wait_for_acknowledged(len(workload.acknowledged) + 50)
+    disk.cut_power()
+    broker.kill()
+    disk.detach()
+    disk.attach()
+    broker.start()
+    workload.finish()
+    assert judge(workload, read_all(broker.bootstrap, "cut"))["refused"] == 0
     assert broker.stop() == 0
 
 

@@ -34,7 +34,7 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock};
+use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock, syncfs};
 use rustix::io::Errno;
 use thiserror::Error;
 use tracing::warn;
@@ -222,6 +222,13 @@ impl LockedDirectory {
         let identity = identity.transpose()?;
         let progress = Progress::read(&root);
         member::check(path, &root, identity.as_ref(), &progress)?;
+        // Files that were just restored or copied may exist only in the page cache, and nothing
+        // shows which. The error may be an old one, or that of another program's file.
+        if identity.is_some()
+            && let Err(error) = syncfs(&lock)
+        {
+            warn!(%error, "failed to flush the file system of the data directory");
+        }
         Ok(Self {
             path: path.to_owned(),
             root,
