@@ -11,6 +11,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from broker import sluice_binary
+from support import wait_until
 
 NOBODY = 65534
 # Nothing that other tests of this machine could want.
@@ -116,7 +117,8 @@ def test_a_topic_with_the_longest_name_is_stored_and_comes_back(start_broker):
     (directory,) = (broker.data / "logs").glob("nnn*-10~*")
     assert len(directory.name) == 255 and list(directory.glob("*.log"))
     admin.delete_topics([name])[name].result(20)
-    assert broker.stop() == 0 and not directory.exists()
+    wait_until(lambda: not directory.exists(), "the directory to be removed")
+    assert broker.stop() == 0
 
 
 def values(broker, topic, partition):
