@@ -55,6 +55,7 @@ def wait_for_fault(gateway, part, seconds=30):
     assert PASSWORD not in str(found)
 
 
+@pytest.mark.timed  # Each renewal has the last 450 ms of a session.
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 def test_everything_arrives_once_through_tls_and_sasl(centre, start_gateway, mechanism):
     topic = f"events-{mechanism}"
