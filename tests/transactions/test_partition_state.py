@@ -141,7 +141,9 @@ def test_a_transaction_ends_although_the_disk_limit_is_reached(make_site, deploy
 
         wait_until(lambda: is_refused() and is_refused() and is_refused(), "a full disk")
         producer.commit()
-        producer.wait_until_stable("t")
+        # A full leader hands over to a node that has refused nothing yet. Full followers take the
+        # marker only once that one is full too.
+        wait_until(lambda: is_refused() and not producer.has_open_transaction("t"), "the marker")
         assert is_refused()
     assert values(site.bootstrap, "t")[0] == "open"
 
