@@ -93,8 +93,8 @@ pub(crate) struct LogState<D: Disk> {
     pub(crate) producers_kept_to: i64,
     /// Large appends below this offset may use the reserve, because a marker waits for them.
     pub(crate) reserve_end_offset: i64,
-    /// All appends may use the reserve, because a marker is expected behind them.
-    pub(crate) awaits_marker: bool,
+    /// All appends may use the reserve, because a marker or a new leader waits for their commit.
+    pub(crate) is_reserve_open: bool,
     pub(crate) failure: Option<AppendError>,
     pub(crate) replica: ReplicaState,
     /// The segments of the install in progress.
@@ -133,7 +133,7 @@ impl<D: Disk> Default for LogState<D> {
             producers: ProducerTable::new(ProducerTableOptions::default()),
             producers_kept_to: 0,
             reserve_end_offset: 0,
-            awaits_marker: false,
+            is_reserve_open: false,
             failure: None,
             replica: ReplicaState::default(),
             staged: None,
@@ -168,7 +168,8 @@ impl<D: Disk> Log<D> {
         let state = self.state.borrow();
         let direct = state.buffer.first_direct_offset();
         state.config.uses_reserve
-            || direct.is_some_and(|offset| state.awaits_marker || offset < state.reserve_end_offset)
+            || direct
+                .is_some_and(|offset| state.is_reserve_open || offset < state.reserve_end_offset)
     }
 
     /// Number of installs so far.
@@ -232,7 +233,7 @@ impl Drop for Rewrite<'_> {
 impl<D: Disk> LogState<D> {
     /// Whether an append may use the reserve.
     pub(crate) fn appends_to_reserve(&self) -> bool {
-        self.config.uses_reserve || self.awaits_marker
+        self.config.uses_reserve || self.is_reserve_open
     }
 
     /// Whether the log holds state that only replication gives it.

@@ -100,7 +100,13 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let awaits_marker = is_expected
             && self.shared.shortages.is_any()
             && state.producers.open_transactions(0).any(is_old);
-        state.awaits_marker = awaits_marker;
+        state.is_reserve_open = awaits_marker;
+    }
+
+    /// Lets appends use the reserve of a full disk until the next [`Self::expect_marker`]. The
+    /// caller knows that few batches come before the first entry of a new leader.
+    pub fn expect_term_start(&self) {
+        self.log.state.borrow_mut().is_reserve_open = self.shared.shortages.is_any();
     }
 
     /// Whether the shard may open another transaction. Its producer cannot be evicted, so open

@@ -374,6 +374,10 @@ impl<H: Host> Replica<H> {
             self.emit(Event::LeadershipLost(old));
             self.emit(Event::StatusChanged);
         }
+        // Entries from its time as a follower may still wait for space.
+        if self.leadership.get().is_none() && self.raft.borrow().role() == Role::Leader {
+            self.log.expect_term_start();
+        }
         // Records that an earlier leader has deleted are never served again.
         if let Some(term) = ready_term
             && self.leadership.get().is_none()

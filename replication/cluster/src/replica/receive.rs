@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
-use replication::{AppendRequest, Message, NodeId, Role, planted};
+use replication::{AppendRequest, LogIndex, Message, NodeId, Role, Term, planted};
 use storage::{Entry, SideKind};
 
 use super::recover::stored_term;
@@ -94,7 +94,7 @@ impl<H: Host> Replica<H> {
         mut entries: Vec<Entry>,
     ) {
         (self.leader_commit_index).update(|index| index.max(request.commit_index.0));
-        self.expect_marker(state);
+        self.decide_reserve(state, request.term);
         if self.is_full() {
             // Raft must not believe in entries that cannot be stored. The response reports the full
             // disk, and the leader pauses.
@@ -133,17 +133,23 @@ impl<H: Host> Replica<H> {
         }
         if self.raft.borrow().leader() == Some(from) {
             self.trimming.raise_floor(state.floor);
-            self.expect_marker(state);
+            let term = self.raft.borrow().term();
+            self.decide_reserve(state, term);
         }
     }
 
-    /// An open transaction holds back retention and mirrors, so a cluster whose disks are all full
-    /// must still commit its marker. A full leader appends nothing else, so a follower that has all
-    /// committed entries can take the rest into its reserve.
-    fn expect_marker(&self, leader: SenderState) {
-        let is_needed = self.leader_commit_index.get() < self.log.next_index();
-        let is_follower = self.leadership.get().is_none();
-        (self.log).expect_marker(leader.is_full && is_needed && is_follower);
+    /// A cluster whose disks are all full must still commit two things: the first entry of a new
+    /// leader, without which nobody can read or delete records, and the marker of a transaction,
+    /// which holds back retention and mirrors. A new or full leader appends nothing else, so a
+    /// follower that has all committed entries can take the rest into its reserve.
+    fn decide_reserve(&self, leader: SenderState, term: Term) {
+        let raft = self.raft.borrow();
+        let commit = self.leader_commit_index.get().max(raft.commit_index().0);
+        let is_needed = commit < self.log.next_index() && self.leadership.get().is_none();
+        match is_needed && raft.log().term_at(LogIndex(commit)) != Some(term) {
+            true => self.log.expect_term_start(),
+            false => self.log.expect_marker(is_needed && leader.is_full),
+        }
     }
 
     /// Sends the commit index at once, for a group that asks for it, when no append will carry it.

@@ -206,14 +206,11 @@ impl<H: Host> Replica<H> {
         }
     }
 
-    /// A log with transactions may get the reserve at any time, and must then not stand behind
-    /// other logs that wait for space.
+    /// The log may get the reserve at any time, and must then not stand behind other logs that wait
+    /// for space.
     async fn wait_room(&self, size_bytes: usize) -> Option<Result<(), AppendError>> {
         let room = self.log.wait_room(size_bytes);
-        match self.log.has_transactions() {
-            true => unless(self.shared.clock.sleep(WRITE_BLOCKED_TIMEOUT), room).await,
-            false => Some(room.await),
-        }
+        unless(self.shared.clock.sleep(WRITE_BLOCKED_TIMEOUT), room).await
     }
 
     fn fail_change(&self, error: ChangeError) {
