@@ -29,8 +29,12 @@ def test_a_new_leader_serves_although_all_disks_are_full(make_cluster, value_byt
     for is_whole_site in (False, True):
         # Long enough for each full leader to hand over to a node that is not full yet.
         wait_until(lambda: all(is_refused() for _ in range(5)), "full disks")
-        for node in cluster.nodes if is_whole_site else [cluster.leader("t")]:
+        nodes = cluster.nodes if is_whole_site else [cluster.leader("t")]
+        for node in nodes:
             node.kill()
-        cluster.start()
+        # `cluster.start` would wait for readiness, which a node with a full disk does not report.
+        for node in nodes:
+            node.spawn()
+        assert [node.wait_until_serving() for node in nodes] == [None] * len(nodes)
         assert acknowledged <= {record.key for record in cluster.read("t")}
     wait_until(is_refused, "the limit to hold again")
