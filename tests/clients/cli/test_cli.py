@@ -404,6 +404,7 @@ def test_a_topic_that_is_made_again_is_read_from_its_start(sluice, topic, follow
     sluice("produce", name, "-q", text="old\n" * 5)
     with following(name, "-f", "%v\\n") as process:
         assert [process.stdout.readline() for _ in range(5)] == ["old\n"] * 5
+        time.sleep(0.05)  # so that the deletion meets a fetch in flight
         process.send_signal(signal.SIGSTOP)
         sluice("topic", "delete", name)
         sluice("topic", "create", name, "-p", 1)

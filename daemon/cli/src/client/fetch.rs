@@ -260,8 +260,13 @@ impl Fetcher {
             }
         }
         // One pause for all partitions: they tend to move together.
-        if let Some(error) = failure {
-            self.handle_failure(error)?;
+        match failure {
+            // Kafka's response if the topic is deleted during a fetch. It may exist again by now.
+            Some(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
+                self.retry_with_new_metadata(error)?;
+            }
+            Some(error) => self.handle_failure(error)?,
+            None => {}
         }
         Ok(Verdict::More)
     }
@@ -381,9 +386,15 @@ impl Fetcher {
 
     /// Pauses and forgets the leaders if the error may pass, until it has lasted too long.
     fn handle_failure(&mut self, error: ClientError) -> Result<(), ClientError> {
+        if error.is_connection() || error.code().is_some_and(is_stale_metadata) {
+            return self.retry_with_new_metadata(error);
+        }
+        Err(error)
+    }
+
+    fn retry_with_new_metadata(&mut self, error: ClientError) -> Result<(), ClientError> {
         let since = *self.failing_since.get_or_insert_with(Instant::now);
-        let may_pass = error.is_connection() || error.code().is_some_and(is_stale_metadata);
-        if !may_pass || since.elapsed() > SEARCH_TIMEOUT {
+        if since.elapsed() > SEARCH_TIMEOUT {
             return Err(error);
         }
         self.leaders.clear();
