@@ -6,6 +6,10 @@ use std::time::Duration;
 /// tight. The rest is for what was let in already.
 pub const PRESSURE_PERCENT: u64 = 70;
 
+/// Bytes below which a tight budget does not shrink, summed over all shards: a batch of the default
+/// size. As much per shard would keep the small budgets of many shards from shrinking.
+pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
+
 /// Least bytes for the reads of MQTT subscribers: twice what is kept for others, which does not
 /// come back by itself.
 pub const MQTT_READS_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;

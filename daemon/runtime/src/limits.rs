@@ -16,9 +16,6 @@ pub const HELPER_JOBS_MAX: usize = 64;
 /// Stack of a helper thread in bytes, virtual; only touched pages count.
 pub const HELPER_STACK_BYTES: usize = 128 * 1024;
 
-/// Bytes of a tight budget that may be in use at least: a batch of the default size.
-pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
-
 /// Frame buffers in bytes that a shard keeps for reuse at most. More are freed.
 pub const FRAME_POOL_BYTES_MAX: usize = 8 * 1024 * 1024;
 

@@ -18,8 +18,6 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use crate::limits::TIGHT_BUDGET_BYTES_MIN;
-
 /// A named budget of one shard, in bytes.
 #[derive(Debug)]
 pub struct MemoryBudget {
@@ -28,6 +26,7 @@ pub struct MemoryBudget {
     used_bytes: Cell<u64>,
     lent_bytes: Cell<u64>,
     is_tight: Cell<bool>,
+    tight_floor_bytes: Cell<u64>,
     high_water_bytes: Cell<u64>,
     waits: Cell<u64>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
@@ -61,6 +60,7 @@ impl MemoryBudget {
             used_bytes: Cell::new(0),
             lent_bytes: Cell::new(0),
             is_tight: Cell::new(false),
+            tight_floor_bytes: Cell::new(0),
             high_water_bytes: Cell::new(0),
             waits: Cell::new(0),
             waiting: RefCell::default(),
@@ -133,10 +133,11 @@ impl MemoryBudget {
         self.used_bytes.get()
     }
 
-    /// A tight budget lets nobody in while more than a quarter of it is used. Who is let in gets
-    /// as much as ever, so that large ones still have their turn.
-    pub fn set_tight(&self, is_tight: bool) {
+    /// A tight budget admits nothing while more than a quarter of it, and more than `floor_bytes`,
+    /// is used. What is admitted may have any size, so that large reservations still get a turn.
+    pub fn set_tight(&self, is_tight: bool, floor_bytes: u64) {
         self.is_tight.set(is_tight);
+        self.tight_floor_bytes.set(floor_bytes);
         self.grant_waiting();
     }
 
@@ -161,7 +162,7 @@ impl MemoryBudget {
     pub fn mark_bytes(&self) -> u64 {
         match self.is_tight() {
             true => (self.limit_bytes >> 2)
-                .max(TIGHT_BUDGET_BYTES_MIN)
+                .max(self.tight_floor_bytes.get())
                 .min(self.own_bytes()),
             false => self.own_bytes(),
         }
@@ -349,7 +350,7 @@ mod tests {
     #[test]
     fn a_tight_budget_lets_in_below_a_quarter_whatever_the_size() {
         let budget = MemoryBudget::new("test", 16 << 20);
-        budget.set_tight(true);
+        budget.set_tight(true, 1 << 20);
         let _lasting = budget.try_reserve(4 << 20).unwrap();
         let large = budget.try_reserve(8 << 20).unwrap();
         let mut waiting = [budget.reserve(1), budget.reserve(1)];
@@ -359,8 +360,18 @@ mod tests {
         drop(large);
         let _first = ready(&mut waiting[0]);
         assert!(poll(&mut waiting[1]).is_pending());
-        budget.set_tight(false);
+        budget.set_tight(false, 1 << 20);
         assert!(poll(&mut waiting[1]).is_ready());
+    }
+
+    #[test]
+    fn a_small_tight_budget_admits_up_to_its_floor() {
+        let budget = MemoryBudget::new("test", 100);
+        budget.set_tight(true, 40);
+        let _at_the_floor = budget.try_reserve(40).unwrap();
+        assert!(budget.try_reserve(1).is_some());
+        budget.set_tight(true, 10);
+        assert!(budget.try_reserve(1).is_none());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::pace::Pace;
 use super::share::Share;
 use crate::limits::{
     ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_READS_BYTES_MIN, MQTT_RECORDS_PER_TURN,
-    REQUESTS_AT_DISK_MAX,
+    REQUESTS_AT_DISK_MAX, TIGHT_BUDGET_BYTES_MIN,
 };
 
 /// Part of the requests' budget that is kept for small ones: an eighth.
@@ -137,9 +137,10 @@ impl ShardBudgets {
     }
 
     /// Lets fewer requests and answers in, or as many as planned again.
-    pub(super) fn set_tight(&self, is_tight: bool) {
+    pub(super) fn set_tight(&self, is_tight: bool, shard_count: u16) {
+        let floor_bytes = TIGHT_BUDGET_BYTES_MIN.div_euclid(u64::from(shard_count));
         for budget in self.elastic() {
-            budget.set_tight(is_tight);
+            budget.set_tight(is_tight, floor_bytes);
         }
     }
 

@@ -42,7 +42,7 @@ impl Shard {
         pressure.next_look.set(now + PRESSURE_LOOK_INTERVAL);
         let mark_bytes = self.process.memory_bytes.div_euclid(100) * PRESSURE_PERCENT;
         let is_near = pressure.resident.bytes() > Some(mark_bytes);
-        self.budgets.set_tight(is_near);
+        self.budgets.set_tight(is_near, self.shard_count());
         let due = match self.budgets.is_busy() {
             true => pressure.next_relief.get(),
             false => pressure.next_relief.get() + IDLE_SWEEP_INTERVAL,
