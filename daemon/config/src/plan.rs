@@ -14,7 +14,8 @@ use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 use crate::Config;
 use crate::limits::REQUEST_ELEMENTS_PER_PARTITION;
 
-/// Bytes for the process itself: code 6 MiB, control thread, logs, allocator waste.
+/// Bytes for the process itself: code in use, control thread, logs, allocator waste. The kernel may
+/// map more of the binary than that. It can reclaim those pages, and `pressure` counts them.
 const FIXED_PROCESS_BYTES: u64 = 20 * 1024 * 1024;
 
 /// Bytes for each shard's thread, ring, journal buffers and helper threads.
