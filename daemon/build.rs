@@ -1,0 +1,63 @@
+//! Links the functions that most brokers run next to each other, in release builds.
+//!
+//! Linux maps at least 64 KiB of a program around each page that runs. Those pages count against
+//! `memory`, and `memory.lock` pins them. In the compiler's order, a tenth of the code makes most
+//! of the binary resident.
+//!
+//! `code-order/record` writes the list of functions. An outdated list only costs memory.
+
+use std::env;
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Patterns of symbol names, in groups that each start with a line `# title`.
+const FUNCTIONS: &str = include_str!("code-order/functions.txt");
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo::rerun-if-changed=code-order/functions.txt");
+    if env::var("PROFILE")? != "release" {
+        return Ok(());
+    }
+    let directory = PathBuf::from(env::var("OUT_DIR")?);
+    let script = directory.join("code-order.ld");
+    fs::write(&script, linker_script())?;
+    let argument = format!("-T{}", script.display());
+    match linker_accepts(&argument, &directory)? {
+        true => println!("cargo::rustc-link-arg-bins={argument}"),
+        false => println!(
+            "cargo::warning=this linker cannot order functions, so the broker will have more \
+             resident memory than with GNU ld or LLD"
+        ),
+    }
+    Ok(())
+}
+
+/// Each group stays together, so that a broker does not map the groups that it does not use.
+fn linker_script() -> String {
+    let mut script = String::from("SECTIONS { .text.common : {\n");
+    for group in FUNCTIONS.split('#').skip(1) {
+        script += "*(\n";
+        for name in group.lines().skip(1) {
+            script += &format!(".text.{name} .text.unlikely.{name}\n");
+        }
+        script += ")\n";
+    }
+    script + "} } INSERT BEFORE .text;\n"
+}
+
+/// Links an empty program with the argument. gold and mold do not support `INSERT`.
+fn linker_accepts(argument: &str, directory: &Path) -> Result<bool, Box<dyn Error>> {
+    let source = directory.join("probe.rs");
+    fs::write(&source, "fn main() {}")?;
+    let flags = env::var("CARGO_ENCODED_RUSTFLAGS")?;
+    let output = Command::new(env::var("RUSTC")?)
+        .args(["--target", &env::var("TARGET")?, "--out-dir"])
+        .args([directory, &source])
+        .args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
+        .args(flags.split_terminator('\x1f'))
+        .arg(format!("-Clink-arg={argument}"))
+        .output()?;
+    Ok(output.status.success())
+}
