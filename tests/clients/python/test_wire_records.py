@@ -340,6 +340,23 @@ def test_a_leader_epoch_ends_where_the_log_ends_and_an_unknown_one_nowhere(wire,
     assert end(epoch, partition=9)[0] == 3
 
 
+def test_a_leader_epoch_ends_after_the_records_of_an_earlier_fetch(wire, bootstrap, new_topic):
+    name, _ = new_topic()
+    produce(wire, name, batch())
+    position = {"partition": 0, "fetch_offset": 1, "partition_max_bytes": 1 << 20}
+    epoch = {"partition": 0, "leader_epoch": leader_epoch(wire, name)}
+    with Wire(bootstrap) as consumer:
+        consumer.send("Fetch", 4, replica_id=-1, max_wait_ms=120_000, min_bytes=1000,
+                      topics=[{"topic": name, "partitions": [position]}])
+        consumer.send("OffsetForLeaderEpoch", 2, topics=[{"topic": name, "partitions": [epoch]}])
+        # Only the second batch completes the fetch. By then both requests have arrived.
+        produce(wire, name, batch(b"small"))
+        produce(wire, name, batch(b"large" * 200))
+        assert b"large" in bytes(fetched(consumer.receive("Fetch", 4)[0])[0].records)
+        response, _ = consumer.receive("OffsetForLeaderEpoch", 2)
+    assert response.topics[0].partitions[0].end_offset == 3
+
+
 @pytest.mark.parametrize("key", [b"k", None])
 def test_section_8_15_size_and_keys_are_checked_by_the_broker(wire, new_topic, key):
     small, _ = new_topic(max_message_bytes=200)

@@ -45,6 +45,9 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let questions: ByTopic<_> = topics.collect();
     let shard = Rc::clone(shard);
     request.connection.spawn(async move {
+        // An earlier fetch may still return new records. librdkafka takes an end offset below
+        // those for a truncation of the log.
+        reply.turn().await;
         let found = ask_partitions(&shard, None, questions, look).await;
         let topics = found
             .into_iter()
