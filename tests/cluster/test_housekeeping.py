@@ -102,14 +102,13 @@ def test_retention_frees_the_disks_of_all_replicas(make_cluster):
     cluster = make_cluster(settings={"log.retention.check.interval.ms": 200})
     cluster.create_topic(TOPIC, configs={**SMALL_SEGMENTS, "retention.bytes": 200_000})
     produce(cluster, map(record, range(100)))
+    # Retention ends at the last ten records. Until then it would move the start under the reader.
     for node in cluster.nodes:
-        wait_until(lambda node=node: first_segment(node) >= 80, f"{node} to delete segments")
+        wait_until(lambda node=node: first_segment(node) >= 90, f"{node} to delete segments")
     leader = cluster.leader(TOPIC)
     assert not [node for node in cluster.others(leader) if " retention " in node.log()]
     leader.kill()
-    found = numbers(cluster)
-    assert 10 <= len(found) <= 20
-    assert found == [(number, number) for number in range(100 - len(found), 100)]
+    assert numbers(cluster) == [(number, number) for number in range(90, 100)]
 
 
 def test_the_smallest_disk_decides_what_all_replicas_keep(make_cluster):
