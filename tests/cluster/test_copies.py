@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from support import PATIENCE_SECONDS, wait_until
-from support.kafka import Record, batch
+from support.kafka import Connection, Record, batch, checked
 from support.rebuilds import (
     last_line,
     marker,
@@ -189,6 +189,20 @@ def test_a_cluster_founded_while_the_real_one_was_off_stops_when_that_returns(ma
     assert values(cluster) == [b"one"]
 
 
+def wait_until_start_is_committed(cluster, node):
+    """A node stores its count of starts and then commits it, in order with its other changes."""
+    progress = node.data_dir / "sluice.progress"
+    wait_until(lambda: "starts=0" not in progress.read_text(), "the start to be counted")
+    # The file's next write shows that the count is durable, so the second topic is queued after it.
+    for name in ("first", "second"):
+        before = progress.read_text()
+        topics = [{"name": name, "num_partitions": 1, "replication_factor": 3}]
+        with Connection(node.bootstrap) as connection:
+            checked(connection.ask("CreateTopics", 5, topics=topics, timeout_ms=60_000).topics[0])
+        wait_until(lambda before=before: progress.read_text() != before, "the next write")
+    wait_until_whole(cluster)
+
+
 def with_a_spare(make_cluster):
     """Three members, and a stopped machine with their seeds and a copy of the third's directory."""
     cluster = make_cluster(4, start=False)
@@ -197,7 +211,7 @@ def with_a_spare(make_cluster):
     for node in (*cluster.nodes, spare):
         node.seeds = node.seeds[:3]
     with_a_record(cluster)
-    wait_until_whole(cluster)
+    wait_until_start_is_committed(cluster, member)
     cluster.nodes.append(spare)
     member.stop()
     shutil.copytree(member.data_dir, spare.data_dir)
