@@ -59,6 +59,15 @@ def test_the_package_has_the_binary_its_manual_and_completions(target, tmp_path)
 
 
 @every_target
+def test_the_linker_has_grouped_the_commonly_used_functions(target, tmp_path):
+    """The build goes on if its linker script is refused or matches nothing."""
+    (tmp_path / "sluice").write_bytes(binary_of(target))
+    rows = [line.split() for line in run("size", "-A", tmp_path / "sluice").splitlines()]
+    sizes = {row[0]: int(row[1]) for row in rows if row and row[0].startswith(".text")}
+    assert sizes[".text.common"] > sizes[".text"] / 10
+
+
+@every_target
 def test_the_sbom_is_valid_and_describes_the_binary(target):
     text = artifact(target, ".cdx.json").read_text()
     assert JsonStrictValidator(SchemaVersion.V1_5).validate_str(text) is None
