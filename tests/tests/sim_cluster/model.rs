@@ -17,7 +17,7 @@ use crate::node::SimLog;
 /// A batch that a leader appended.
 struct Proposal {
     batch: Rc<Batch>,
-    /// Nodes whose storage has reported it as flushed.
+    /// Nodes whose storage has reported it as flushed, and has not truncated it since.
     flushed_on: Vec<usize>,
     /// Those of them whose disk was damaged since.
     excused: Vec<usize>,
@@ -172,6 +172,17 @@ impl PartitionModel {
                 proposal.flushed_on.push(node);
             }
             offset += proposal.batch.length();
+        }
+    }
+
+    /// A follower may truncate a batch that a later leader commits. Its flush no longer counts.
+    fn withdraw_truncated(&mut self, node: usize, log: &SimLog) {
+        let first = self.committed_end().max(log.log_start_offset());
+        for (&(offset, term), proposal) in self.proposals.range_mut((first, 0)..) {
+            let is_held = offset < log.log_end_offset() && term_at(log, offset) == Some(term);
+            if !is_held && !proposal.excused.contains(&node) {
+                proposal.flushed_on.retain(|holder| *holder != node);
+            }
         }
     }
 
@@ -355,6 +366,7 @@ impl PartitionModel {
             );
         }
         self.check_retained(node, log);
+        self.withdraw_truncated(node, log);
         let known_end = new.high_watermark.min(self.committed_end());
         for offset in old.high_watermark.max(new.log_start)..known_end {
             self.check_agrees(node, log, offset);
