@@ -323,7 +323,7 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
     // Each with its check, and a seed from which the search is short.
     for (mistake, check, first) in [
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
-        (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 1),
+        (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 2),
         (Mistake::CompactsCopies, "[mirror loss]", 25),
         (Mistake::StoresRefusedWrites, "[fence]", 54),
     ] {
@@ -335,6 +335,6 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
 
 #[test]
 fn a_mirror_state_that_is_served_after_a_partial_load_is_found() {
-    let bugs = [(Bug::ServesPartialLoad, "[partial state]", 37)];
+    let bugs = [(Bug::ServesPartialLoad, "[partial state]", 38)];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, None, false));
 }

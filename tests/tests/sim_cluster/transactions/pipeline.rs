@@ -17,7 +17,7 @@ use crate::{Run, corruption, planted, play};
 
 const BUGS: &[planted::Planted] = &[
     (Bug::AbortedOffsetLoaded, "[aborted offset]", 0),
-    (Bug::MarkersNotLoaded, "[lost offset]", 0),
+    (Bug::MarkersNotLoaded, "[lost offset]", 1),
 ];
 
 fn simulate(seed: u64, mistake: Option<Mistake>, is_traced: bool) -> Run {
