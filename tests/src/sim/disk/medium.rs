@@ -239,16 +239,24 @@ fn without(change: &Change, range: &Range<usize>) -> Vec<Change> {
     pieces.into_iter().filter_map(piece).collect()
 }
 
+/// Test builds take `Vec::resize` from an unoptimised dependency, where it writes byte by byte.
+fn grow(bytes: &mut Vec<u8>, length: usize) {
+    bytes.append(&mut vec![0; length.saturating_sub(bytes.len())]);
+}
+
 pub(super) fn apply(bytes: &mut Vec<u8>, what: &What) {
     match what {
-        What::Length(length) => bytes.resize(*length, 0),
-        What::AtLeast(length) => bytes.resize(bytes.len().max(*length), 0),
+        What::Length(length) => {
+            bytes.truncate(*length);
+            grow(bytes, *length);
+        }
+        What::AtLeast(length) => grow(bytes, *length),
         What::Write {
             position,
             bytes: written,
         } => {
             let end = position + written.len();
-            bytes.resize(bytes.len().max(end), 0);
+            grow(bytes, end);
             if let Some(target) = bytes.get_mut(*position..end) {
                 target.copy_from_slice(written);
             }
