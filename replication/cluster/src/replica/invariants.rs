@@ -34,7 +34,7 @@ impl<H: Host> Replica<H> {
         self.check_commit(&raft);
         self.check_followers(&raft);
         assert!(
-            self.is_listed.get() || !self.has_peers.get() || raft.next_deadline().is_none(),
+            self.is_listed.get() || !self.uses_timers() || raft.next_deadline().is_none(),
             "[replica timers] {self:?}: Raft has a deadline and gets no ticks"
         );
     }

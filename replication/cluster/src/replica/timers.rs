@@ -11,9 +11,15 @@ use crate::host::Host;
 use crate::message::GroupMessage;
 
 impl<H: Host> Replica<H> {
+    /// A follower that a move has made the only replica needs its election timer: the old leader's
+    /// request to take over may be lost.
+    pub(super) fn uses_timers(&self) -> bool {
+        self.has_peers.get() || self.raft.borrow().role() == Role::Follower
+    }
+
     /// Asks for ticks if Raft has a timer or writes wait.
     pub(super) fn schedule(&self) {
-        if self.is_listed.get() || !self.has_peers.get() || self.is_stopped() {
+        if self.is_listed.get() || !self.uses_timers() || self.is_stopped() {
             return;
         }
         if self.raft.borrow().next_deadline().is_some() || self.writes.borrow().is_some() {

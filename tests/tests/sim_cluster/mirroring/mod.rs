@@ -318,6 +318,12 @@ fn the_centre_has_every_record_once_and_in_order() {
     }
 }
 
+/// With this seed a partition moves to one other node, which gets no request to take over.
+#[test]
+fn a_follower_that_becomes_the_only_replica_elects_itself() {
+    assert_eq!(simulate(481_686, None, false).failure, None);
+}
+
 #[test]
 fn mistakes_in_the_wiring_of_the_mirror_are_found() {
     // Each with its check, and a seed from which the search is short.
