@@ -116,6 +116,8 @@ def test_compaction_keeps_the_last_committed_value(make_site, deployment):
         restart(site)
         producer.abort()
         producer.wait_until_stable("t")
+        # Each replica compacts by itself, and another one may lead now.
+        wait_until(lambda: "old" not in small_values(), "a compaction on the new leader")
     assert [one for one in values(site.bootstrap, "t") if one != LARGE] == ["new"]
 
 
