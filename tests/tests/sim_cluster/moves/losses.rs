@@ -97,11 +97,25 @@ pub(super) fn note_settled_partitions(world: &World) {
         let leader = world.leader_of(partition);
         if topic(&view).moving(id(partition)).is_none()
             && leader.is_some_and(|leader| leader.replica.with_raft(is_wanted))
+            && has_reached_witness(world, partition)
         {
             let mut settled_at = moves.losses.settled_at.borrow_mut();
             settled_at.insert(partition, view.version());
         }
     }
+}
+
+/// Records from before a witness joined have a single copy until every voter has reached its start.
+pub(crate) fn has_reached_witness(world: &World, partition: usize) -> bool {
+    let voters = placement(&moves(world).view(), partition).voters;
+    let Some(witness) = voters.iter().find(|node| world.site.is_witness(**node)) else {
+        return true;
+    };
+    let view = |node: &usize| world.nodes[*node].hosted(partition).map(|one| one.view());
+    view(witness).is_some_and(|witness| {
+        let has_reached = |node| view(node).is_some_and(|own| own.log_end >= witness.log_start);
+        voters.iter().all(has_reached)
+    })
 }
 
 /// Whether each voter set that a group may have now has a majority without the node, or its only

@@ -44,6 +44,10 @@ pub(crate) fn leave_out_full_disks(scenario: &mut Scenario) {
 /// A witness that joins a partition of one replica gets none of its records. They have a single
 /// copy, which must not become corrupt, until the second data node has them.
 pub(crate) fn has_single_copy(world: &World, partition: usize) -> bool {
+    // With replaced machines, the roles have no fixed numbers.
+    if world.moves.is_some() && !crate::moves::losses::has_reached_witness(world, partition) {
+        return true;
+    }
     let has_grown = world.scenario.partitions[partition].founders.len() == 1;
     if !has_grown || !world.site.is_witness(WITNESS) {
         return false;
