@@ -6,6 +6,7 @@ import pathlib
 import shutil
 
 import pytest
+from support.waiting import wait_until
 from workload import Workload, judge, read_all
 
 
@@ -74,6 +75,7 @@ def test_the_flush_follows_the_journal_of_the_file_system(
         start_broker, loop_disk, has_journal, expected):
     disk = loop_disk(megabytes=512, has_journal=has_journal)
     broker = start_broker(data=disk.mount / "data")
-    found = {flags & os.O_SYNC for flags in flags_of_journal(broker)}
-    assert found == {expected}
+    # A new file is filled with zeros through a second descriptor, which has neither flag.
+    wait_until(lambda: {flags & os.O_SYNC for flags in flags_of_journal(broker)} == {expected},
+               f"all files of the journal to have the flags {expected:#o}")
     assert broker.stop() == 0
