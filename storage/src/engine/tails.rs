@@ -65,7 +65,7 @@ pub(crate) async fn recover_segments<D: Disk>(
     };
     let compacted_end = replayed.compacted_end.filter(|_| finished.is_ok());
     let mut tails = Tails::new(store, directory, (replayed, compacted_end), producers);
-    let scanned = tails.recover(finished).await;
+    let scanned = tails.recover(finished, is_cluster_member).await;
     tails
         .files
         .mark_packed(store, &mut tails.found.segments.closed);
@@ -152,7 +152,11 @@ impl<'a, D: Disk> Tails<'a, D> {
     }
 
     /// `finished` says whether an interrupted compaction has been completed.
-    async fn recover(&mut self, finished: Result<(), SegmentError>) -> Result<(), SegmentError> {
+    async fn recover(
+        &mut self,
+        finished: Result<(), SegmentError>,
+        is_cluster_member: bool,
+    ) -> Result<(), SegmentError> {
         let checkpoint = &self.replayed.checkpoint;
         if self.replayed.asks_files() {
             finished?;
@@ -160,7 +164,8 @@ impl<'a, D: Disk> Tails<'a, D> {
             return self.scan().await;
         }
         let has_files = !checkpoint.closed.is_empty() || checkpoint.active.is_some();
-        let is_replica = checkpoint.replica.is_some();
+        // The checkpoint of a member may be from before the log was first replicated.
+        let is_replica = is_cluster_member || checkpoint.replica.is_some();
         let listed = match has_files && (is_replica || self.store.disk().is_format_raised()) {
             true => self.list_files().await,
             false => Ok(()),

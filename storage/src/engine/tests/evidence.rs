@@ -142,6 +142,22 @@ fn a_log_whose_large_batches_are_gone_halts_at_every_start() {
 }
 
 #[test]
+fn a_member_checks_the_segments_of_an_idle_log_that_was_never_replicated() {
+    for is_lost in [false, true] {
+        let (disk, _) = killed(&[]);
+        let mut harness = Harness::open(&disk, single());
+        let engine = harness.engine.clone();
+        harness.run(engine.shutdown()).unwrap();
+        if is_lost {
+            remove(&disk, SEGMENT);
+        }
+        let (_harness, log) = reopened(&disk, member());
+        let is_halted = matches!(log.failure(), Some(AppendError::Halted(_)));
+        assert_eq!(is_halted, is_lost);
+    }
+}
+
+#[test]
 fn what_may_be_a_torn_write_stays_suspect_until_it_is_cleared_and_no_longer() {
     for (path, late, cause) in [
         (RING, &[10][..], Suspicion::JournalTail),
