@@ -296,20 +296,37 @@ def test_ten_consumers_of_old_data_and_a_mirror_fit_into_130_mb(tmp_path, seawee
 
 def test_a_cluster_whose_disks_are_all_full_recovers_when_the_bucket_is_back(tmp_path, bucket):
     settings = bucket.settings | BUDGET | {"tier.when.full": "reject", "tier.upload.interval": 1}
+    # 48 segments, or 5,760 records, and no further batch: how much of a partial segment fits
+    # depends on the size of each write.
+    settings["storage.bytes.max"] = 2_961_000
     bucket.fail_all("down")
     with Cluster(tmp_path, 3, settings) as cluster:
         node = cluster.nodes[0]
         wait_until(lambda: node.admin_json("/cluster")["protocol_version"] >= 3, "the version")
         tiered.create(cluster, "t", "--replication-factor", 3, local_retention_bytes=-2)
         cluster.wait_until_in_sync("t")
-        leader = cluster.leader("t")
-        number = produce_until_refused(leader, 0, 20_000)
-        wait_until(
-            lambda: all(one.metrics().total("sluice_disk_full") for one in cluster.others(leader)),
-            "full followers",
-        )
+        # A node is full once its append buffer is. A restart empties the buffers, which then fill
+        # together; otherwise a full leader may leave a follower with space in its buffer.
+        produce_all(lambda: cluster.leader("t"), 0, 5760)
+        cluster.wait_until_in_sync("t")
+        for one in cluster.nodes:
+            one.stop()
+            one.start()
+            cluster.wait_until_in_sync("t")
+        number = 5760
+
+        def fill():
+            nonlocal number
+            number = produce_until_refused(cluster.leader("t"), number, 20_000)
+            return all(one.metrics().total("sluice_disk_full") for one in cluster.nodes)
+
+        def has_evicted():
+            # The leader may hand over to a follower that has space first.
+            return tiered.list_offset(cluster.leader("t"), "t", EARLIEST_LOCAL).offset > 0
+
+        wait_until(fill, "full nodes")
         bucket.fail_all(None)
-        wait_until(lambda: tiered.offset(cluster.leader("t"), "t", EARLIEST_LOCAL), "eviction")
+        wait_until(has_evicted, "eviction")
         cluster.wait_until_in_sync("t")
         produce_all(lambda: cluster.leader("t"), number, number + 6000)
         found = tiered.consume(cluster.bootstrap, "t")
