@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import select
 import socket
 import sys
 import time
@@ -139,11 +140,14 @@ def test_slow_clients_are_not_closed_while_others_wait(start_broker):
         deadline = time.monotonic() + 2 * CROWDED_SECONDS
         taken = 0
         while time.monotonic() < deadline:
-            for wire in slow:
-                count = len(wire.socket.recv(SLOW_BYTES_A_SECOND // 4))
+            # A client whose response waits for memory must not keep the others from reading.
+            readable, _, _ = select.select([wire.socket for wire in slow], [], [], 0)
+            for client in readable:
+                count = len(client.recv(SLOW_BYTES_A_SECOND // 4))
                 assert count, f"closed after {taken} bytes"
                 taken += count
             time.sleep(0.25)
+        assert taken > CROWDED_SECONDS * SLOW_BYTES_A_SECOND, "they were served"
         assert memory_used(broker, "responses") > 6 * FETCH_BYTES, "others still wait"
         assert LOG_LINE not in broker.log()
     assert broker.stop() == 0
