@@ -4,8 +4,12 @@
 
 use thiserror::Error;
 
-/// Bytes on the disk are not what was written. The log halts and keeps them; an operator or a peer
-/// repairs.
+use crate::disk::DiskError;
+use crate::errors::{ChangeError, ReadError};
+use crate::segment::SegmentError;
+
+/// Bytes on the disk are not what was written. The log steps over them, or halts until an operator
+/// or a peer repairs it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{file} is corrupt at byte {position}: expected {expected}, got {got}")]
 pub struct Corrupt {
@@ -17,4 +21,59 @@ pub struct Corrupt {
     pub expected: String,
     /// What was found.
     pub got: String,
+}
+
+impl DiskError {
+    /// The failure as damage, if a file is missing or the device cannot read it. A lack of
+    /// permission or of resources says nothing about the file.
+    pub fn damage(&self) -> Option<Corrupt> {
+        let (file, got) = match self {
+            Self::NotFound { path, .. } => (path, "no file"),
+            Self::Io {
+                operation,
+                path,
+                reason,
+            } => {
+                // EIO, EBADMSG and EUCLEAN: the inode is unreadable or corrupt.
+                let codes = ["(os error 5)", "(os error 74)", "(os error 117)"];
+                let is_bad_inode =
+                    *operation == "open" && codes.iter().any(|code| reason.ends_with(code));
+                (operation.starts_with("read") || is_bad_inode)
+                    .then_some((path, reason.as_str()))?
+            }
+            Self::Full { .. } => return None,
+        };
+        Some(Corrupt {
+            file: file.clone(),
+            position: 0,
+            expected: "a readable file".to_owned(),
+            got: got.to_owned(),
+        })
+    }
+}
+
+impl ReadError {
+    pub(crate) fn damage(&self) -> Option<Corrupt> {
+        match self {
+            Self::Disk(error) => error.damage(),
+            Self::Corrupt(damage) => Some(damage.clone()),
+            Self::OutOfRange { .. } => None,
+        }
+    }
+}
+
+impl ChangeError {
+    pub(crate) fn damage(&self) -> Option<Corrupt> {
+        match self {
+            Self::Disk(error) => error.damage(),
+            Self::Corrupt(damage) => Some(damage.clone()),
+            Self::Closed => None,
+        }
+    }
+}
+
+impl SegmentError {
+    pub(crate) fn damage(&self) -> Option<Corrupt> {
+        ChangeError::from(self.clone()).damage()
+    }
 }

@@ -38,6 +38,8 @@ mod index;
 pub mod journal;
 pub mod limits;
 mod log_key;
+mod loss_list;
+pub mod lost;
 mod lru;
 pub mod notify;
 mod options;
@@ -57,12 +59,14 @@ mod testing;
 mod transfer_buffers;
 
 pub use disk::DiskError;
-pub use engine::{Engine, EngineStats, Opened, RecoveredLog, Suspicion, Worker, prepare_shards};
+pub use engine::{
+    Engine, EngineStats, LogLosses, Opened, RecoveredLog, Suspicion, Worker, prepare_shards,
+};
 pub use errors::{AppendError, ChangeError, OpenError, ReadError};
 pub use events::LogEvents;
 pub use journal::JournalStats;
 pub use log_key::LogKey;
-pub use options::{CommitInterval, LogConfig, Options};
+pub use options::{CommitInterval, LogConfig, OnCorruption, Options};
 pub use partition::{
     AppendedEntry, CompactionRequest, Entry, Install, LogRead, Manifest, ManifestError,
     PackOutcome, PartitionLog, SegmentFacts, join_parts,

@@ -200,6 +200,40 @@ pub const SIDE_PAYLOAD_BYTES_MAXIMUM: usize = 4 * 1024;
 /// Longest key or value of a cursor in bytes.
 pub const CURSOR_BYTES_MAXIMUM: usize = 4 * 1024;
 
+/// Ranges of lost offsets for each log, which fit a cursor. Beyond that, the nearest are merged.
+pub const LOST_RANGES_MAX: usize = 250;
+
+/// Damaged parts of one segment that readers step over: each block of 32 MiB. The last one extends
+/// to the end of the segment.
+pub const HOLES_MAX: usize = 8192;
+
+/// Holes that a shard remembers, in 1 MiB. A segment that is evicted is surveyed again.
+pub const REMEMBERED_HOLES_MAX: u64 = 32 * 1024;
+
+/// Holes that the open file of a surveyed segment counts as, which allows 64 such files.
+pub const HOLES_PER_OPEN_FILE: u64 = 512;
+
+/// Damaged segments that one operation surveys. Then it fails, and a retry continues from there.
+pub const SURVEYS_PER_READ_MAX: u8 = 32;
+
+/// Pauses between the surveys that must all meet a read error before it counts as damage.
+pub const SURVEY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
+
+/// Unreadable bytes of a segment above which the whole device may be at fault, not some blocks.
+pub const LARGE_UNREADABLE_BYTES: usize = 1024 * 1024;
+
+/// How long reads of such a segment fail before it is skipped; enough for a reset of the device.
+pub const LARGE_UNREADABLE_WAIT: Duration = Duration::from_secs(60);
+
+/// Bytes that are kept of one damaged part: the largest commit, and the usual largest batch.
+pub const KEPT_FILE_BYTES_MAX: u32 = 1024 * 1024;
+
+/// Damaged bytes that are kept in all, well within the disk's reserve. Later ones are not kept.
+pub const KEPT_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Files of damaged bytes, each of which takes a block. Later ones are not kept.
+pub const KEPT_FILES_MAX: usize = 1024;
+
 /// Longest name of a topic in bytes (Kafka's own limit).
 pub const TOPIC_NAME_BYTES_MAXIMUM: usize = 249;
 

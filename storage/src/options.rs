@@ -19,6 +19,16 @@ pub enum CommitInterval {
     Fixed(Duration),
 }
 
+/// What happens to damage that no other replica can repair: `storage.on.corruption`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnCorruption {
+    /// The damaged records are recorded as lost, and the log continues.
+    #[default]
+    Continue,
+    /// The log halts, or the engine does not open.
+    Halt,
+}
+
 /// Settings of one engine (one shard); sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent settings")]
@@ -63,6 +73,8 @@ pub struct Options {
     /// Other nodes can replace what is lost here, and rely on what was acknowledged. Recovery then
     /// halts a log that it cannot read, marks logs as suspect, and fails if commits are lost.
     pub is_cluster_member: bool,
+    /// What happens to damage that no other replica can repair.
+    pub on_corruption: OnCorruption,
     /// Why the data directory of a cluster member may be an older copy: all logs are suspect.
     pub suspicion: Option<String>,
     /// Record in a file outside the journal how far the shard has come, so that recovery notices a
@@ -98,6 +110,7 @@ impl Options {
             producers_maximum: limits::PRODUCERS_GATEWAY,
             producer_expiration: limits::PRODUCER_EXPIRATION,
             is_cluster_member: false,
+            on_corruption: OnCorruption::Halt,
             suspicion: None,
             keeps_head: false,
             expects_head: false,

@@ -7,12 +7,12 @@
 //!                   and position. 3. steps go by offsets, which outlive compaction and restarts.
 //! Why               flash can corrupt data at rest, which no read would notice until it is needed.
 
-use kafka_lite::record_batch::{BatchHeader, field};
+use kafka_lite::record_batch::BatchHeader;
 
 use crate::disk::Disk;
 use crate::disk_pacer::DiskPacer;
 use crate::limits::SCAN_WINDOW_BYTES;
-use crate::segment::{SegmentError, SegmentReader, crc_of_range};
+use crate::segment::{SegmentError, SegmentReader};
 
 /// What a step did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,15 +55,9 @@ pub(crate) async fn scrub_step<D: Disk>(
             disk_turn = pacer.turn().await;
             piece_start = position;
         }
-        let end = u64::from(position) + header.size_bytes as u64;
-        let crc_start = u64::from(position) + field::CRC_START as u64;
-        let crc = crc_of_range(&mut window, crc_start, end).await?;
-        if crc != Some(header.crc) {
-            let got = format!("{crc:08x?} (None means end of file)");
-            return Err(reader.corrupt(position, &format!("CRC {:#010x}", header.crc), got));
-        }
+        reader.check_crc(&mut window, position, &header).await?;
         check(position, &header)?;
-        position = u32::try_from(end).unwrap_or(u32::MAX);
+        position = position.saturating_add(u32::try_from(header.size_bytes).unwrap_or(u32::MAX));
         next_offset = header.next_offset();
     }
     Ok(ScrubStep {

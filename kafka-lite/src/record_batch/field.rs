@@ -41,6 +41,8 @@ pub const LOG_OVERHEAD_BYTES: usize = 12;
 pub const CRC_START: usize = 21;
 /// The only format version there is here.
 pub const MAGIC_V2: i8 = 2;
+/// Producer epoch of a placeholder. Other batches without a producer have -1.
+pub const PLACEHOLDER_EPOCH: i16 = -2;
 
 /// Codec number, bits 0 to 2.
 pub const ATTRIBUTE_CODEC_MASK: i16 = 0x07;

@@ -160,6 +160,14 @@ impl BatchHeader {
         self.attributes & field::ATTRIBUTE_CONTROL != 0
     }
 
+    /// Returns whether the batch stands for records that were lost to damage.
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        self.records_count == 0
+            && self.producer_id == -1
+            && self.producer_epoch == field::PLACEHOLDER_EPOCH
+    }
+
     /// Returns the time from which tombstones inside may go, when compaction has set it, ms.
     #[must_use]
     pub fn delete_horizon(&self) -> Option<i64> {

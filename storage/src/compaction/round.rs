@@ -292,7 +292,7 @@ impl<D: Disk> Group<'_, D> {
     ) -> Result<bool, SegmentError> {
         let reader = self.store.reader(self.directory, source).await?;
         let mut stream = BatchStream::new(&reader, self.store.pacer(), 0);
-        let mut changed = false;
+        let mut changed = !reader.holes().is_empty();
         while let Some((position, bytes)) = stream.next().await? {
             pace.spend(bytes.len() as u64 * 2).await;
             check_not_stopped(pace)?;

@@ -35,6 +35,10 @@ impl<'a, D: Disk> BatchStream<'a, D> {
     /// # Errors
     /// [`SegmentError::Corrupt`] for a header, an offset or a CRC that is wrong.
     pub(crate) async fn next(&mut self) -> Result<Option<(u32, Bytes)>, SegmentError> {
+        if let Some(hole) = self.reader.hole_at(self.position) {
+            (self.position, self.offset_min) = (hole.positions.end, hole.offsets.end);
+            return Ok(Some((hole.positions.start, hole.placeholder())));
+        }
         loop {
             let size = match self.whole_batch() {
                 Some(size) => size,

@@ -10,6 +10,7 @@ mod early;
 mod evidence;
 mod head_writer;
 mod log_files;
+mod losses;
 mod recovery;
 mod redistribute;
 pub(crate) mod replay;
@@ -30,6 +31,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::producer::ProducerTable;
+pub use losses::LogLosses;
 pub use redistribute::prepare_shards;
 pub(crate) use state::EngineState;
 pub use stats::EngineStats;
@@ -133,6 +135,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         let engine = Self {
             shared: recovered.shared,
         };
+        engine.shared.prune_losses();
         let mut workers = engine.workers();
         if !recovered.with_remnants.is_empty() {
             let (shared, logs) = (Rc::clone(&engine.shared), recovered.with_remnants);
@@ -305,6 +308,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         log.remove_files().await?;
         shared.forget_log(&log.log);
         shared.clear_suspicion(key);
+        shared.clear_losses(key);
         Ok(())
     }
 

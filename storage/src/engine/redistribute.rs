@@ -250,7 +250,10 @@ fn distribute(old: Vec<Checkpoint>, shards: u32) -> Vec<Checkpoint> {
             // Any shard may get a suspect log.
             let is_owner = target.shard == owner;
             let cursors = checkpoint.cursors.iter();
-            let kept = cursors.filter(|(name, _)| is_owner || name.starts_with(suspicion::PREFIX));
+            let follows_log = |name: &[u8]| {
+                name.starts_with(suspicion::PREFIX) || name.starts_with(super::losses::PREFIX)
+            };
+            let kept = cursors.filter(|(name, _)| is_owner || follows_log(name));
             target.cursors.extend(kept.cloned());
         }
         for mut log in checkpoint.logs {

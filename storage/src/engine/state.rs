@@ -20,6 +20,7 @@ use crate::log_key::LogKey;
 use crate::notify::{Changes, Gate};
 use crate::options::Options;
 use crate::partition::append_buffer::{Freed, SharedBlock};
+use crate::partition::damage::DamageState;
 use crate::partition::producers::ProducerBudget;
 use crate::partition::state::{Log, LogState};
 use crate::partition::transactions::TransactionBudget;
@@ -47,6 +48,7 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     pub(crate) producers: ProducerBudget,
     pub(crate) transactions: TransactionBudget,
     pub(crate) early: Early,
+    pub(crate) damage: DamageState,
     pub(crate) cursors: RefCell<BTreeMap<Vec<u8>, Vec<u8>>>,
     /// Logs with entries that only the journal has: (oldest commit, slot).
     pub(crate) dirty: RefCell<BTreeSet<(u64, u32)>>,
@@ -136,6 +138,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             producers,
             transactions: TransactionBudget::default(),
             early: Early::default(),
+            damage: DamageState::default(),
             cursors: RefCell::default(),
             dirty: RefCell::default(),
             buffered_bytes: Cell::new(0),

@@ -17,6 +17,7 @@ mod ring;
 mod room;
 pub(crate) mod segments;
 mod shards;
+mod stepping_over;
 mod terms;
 mod timestamps;
 mod transactions;

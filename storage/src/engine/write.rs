@@ -20,7 +20,7 @@ use crate::limits;
 use crate::notify::run_first;
 use crate::partition::state::{Log, LogState};
 use crate::segment::{
-    Durability, FileKind, Segment, SegmentError, SegmentOptions, parse_file_name,
+    ClosedSegment, Durability, FileKind, Segment, SegmentError, SegmentOptions, parse_file_name,
 };
 
 /// What a writer does next.
@@ -64,6 +64,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                     let Some(segment) = active_of(log) else {
                         return Ok(());
                     };
+                    if self.steps_over_damage(log) && !self.check_tail(log, &segment).await? {
+                        continue;
+                    }
                     segment.set_uses_reserve(log.writes_to_reserve());
                     segment.set_awaited(log.state.borrow().queued);
                     // The acknowledgement of a large append must not wait for write-back's syncs.
@@ -212,16 +215,56 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             return Ok(());
         }
         let is_deleted = log.state.borrow().is_active_deleted();
-        let closed = match is_deleted {
-            true => segment.roll_deleted().await?,
-            false => segment.roll().await?,
+        let rolled = match is_deleted {
+            true => segment.roll_deleted().await,
+            false => segment.roll().await,
         };
+        match rolled {
+            Ok(closed) => self.list_as_closed(log, closed),
+            Err(error) => self.close_damaged(log, &segment, error).await?,
+        }
+        Ok(())
+    }
+
+    /// Whether the next write can continue the last block of the active segment. If it cannot, the
+    /// segment is closed.
+    async fn check_tail(
+        &self,
+        log: &Rc<Log<D>>,
+        segment: &Segment<D>,
+    ) -> Result<bool, SegmentError> {
+        match segment.load_tail().await {
+            Ok(()) => Ok(true),
+            Err(error) => self
+                .close_damaged(log, segment, error.into())
+                .await
+                .map(|()| false),
+        }
+    }
+
+    /// Closes the active segment without reading it, if `error` is damage that the log steps over.
+    /// Its readers and the scrub find what is lost. The caller holds the gate.
+    pub(crate) async fn close_damaged(
+        &self,
+        log: &Rc<Log<D>>,
+        segment: &Segment<D>,
+        error: SegmentError,
+    ) -> Result<(), SegmentError> {
+        let may_close = self.steps_over_damage(log) && segment.end_position() > 0;
+        let Some(damage) = error.damage().filter(|_| may_close) else {
+            return Err(error);
+        };
+        tracing::warn!(%damage, "the active segment is damaged; continuing in a new one");
+        self.list_as_closed(log, Box::pin(segment.roll_damaged()).await?);
+        Ok(())
+    }
+
+    fn list_as_closed(&self, log: &Rc<Log<D>>, closed: ClosedSegment) {
         self.note_synced(log, closed.next_offset, closed.size_bytes);
         let mut state = log.state.borrow_mut();
         state.segments.closed.push(closed);
         state.segments.active = None;
         state.segments_end_position = 0;
-        Ok(())
     }
 
     /// Makes what was written to the log's segments durable.

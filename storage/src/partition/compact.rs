@@ -96,6 +96,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             generation,
         };
         let store = &self.shared.store;
+        let mut attempts = self.first_attempt();
         let result = compact_log(store, &directory, &job, pace, &turns).await;
         if is_replaced() {
             // The round may have created the directory again after the install removed it.
@@ -114,9 +115,13 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             Ok(figures) => return Ok(figures),
             Err(error) => error,
         };
-        if let SegmentError::Corrupt(damage) = &error {
+        let is_halfway = self.log.state.borrow().switch_end.is_some();
+        if !is_halfway && self.step_over(error.damage(), &mut attempts).await {
+            // The next round steps over it.
+            return Ok(stopped);
+        } else if let SegmentError::Corrupt(damage) = &error {
             self.shared.halt_log(&self.log, damage.clone());
-        } else if self.log.state.borrow().switch_end.is_some() {
+        } else if is_halfway {
             self.shared.fail_log(&self.log, halfway(&error));
         } else if pace.is_stopped() || self.was_overtaken(&closed, &error) {
             return Ok(stopped);

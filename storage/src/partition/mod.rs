@@ -11,6 +11,7 @@
 pub(crate) mod append_buffer;
 pub(crate) mod change;
 mod compact;
+pub(crate) mod damage;
 mod devices;
 pub(crate) mod durable;
 mod install;

@@ -28,7 +28,7 @@ pub(crate) struct PackCursor {
 pub enum PackOutcome {
     /// It is packed.
     Packed,
-    /// It would shrink too little, and is not tried again before the next start.
+    /// It is damaged or would shrink too little, and is not tried again before the next start.
     Skipped,
     /// It was removed or replaced meanwhile, or the log has stopped.
     Overtaken,
@@ -96,16 +96,20 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 && !self.log.was_rewritten(seen)
                 && !self.shared.closing.get()
         };
-        let mut output = None;
-        let result = self.try_pack(segment, &is_current, &mut output).await;
-        if let Some(unfinished) = output {
-            unfinished.discard().await;
-        }
+        let attempt = async || {
+            let mut output = None;
+            let result = self.try_pack(segment, &is_current, &mut output).await;
+            if let Some(unfinished) = output {
+                unfinished.discard().await;
+            }
+            result
+        };
+        let result = self.stepping_over(SegmentError::damage, attempt).await;
         let outcome = match result.map_err(|error| self.unreadable_as_corrupt(error)) {
             Ok(PackOutcome::Packed) => PackOutcome::Packed,
             Ok(PackOutcome::Skipped) if is_current() => PackOutcome::Skipped,
             Err(SegmentError::Corrupt(damage)) if is_current() => {
-                self.shared.halt_log(&self.log, damage.clone());
+                self.halt_unless_stepping_over(&damage);
                 return Err(damage.into());
             }
             Err(SegmentError::Disk(error)) if is_current() => return Err(error.into()),
@@ -131,6 +135,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
         let (store, directory) = (&self.shared.store, self.log.directory());
         let reader = store.reader(&directory, &segment).await?;
+        if !reader.holes().is_empty() {
+            return Ok(PackOutcome::Skipped);
+        }
         let mut packer = Packer::new(store, &reader);
         let mut progress = packer.step().await?;
         if progress == Progress::NotWorthwhile {

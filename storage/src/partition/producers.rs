@@ -210,7 +210,7 @@ impl ProducerReplay {
 }
 
 impl<D: Disk, C: Clock> EngineState<D, C> {
-    pub(super) fn producer_now_ms(&self) -> i64 {
+    pub(crate) fn producer_now_ms(&self) -> i64 {
         self.producers.now_ms(self.clock.now())
     }
 

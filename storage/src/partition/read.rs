@@ -45,7 +45,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     ///
     /// # Errors
     /// [`ReadError::OutOfRange`] when `offset` is below the log start offset or above the log end
-    /// offset; [`ReadError::Disk`]; [`ReadError::Corrupt`] halts the log.
+    /// offset; [`ReadError::Disk`]; [`ReadError::Corrupt`] halts the log, unless it
+    /// [steps over damage](Self::steps_over_damage).
     pub async fn read(
         &self,
         offset: i64,
@@ -68,13 +69,18 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         max_bytes: usize,
         at_least_one: bool,
     ) -> Result<LogRead, ReadError> {
+        let mut attempts = self.first_attempt();
         loop {
             let seen = self.log.rewrites();
-            let read = self.try_read((offset, end_offset), max_bytes, at_least_one, seen);
-            if let Some(found) = read.await? {
-                return self.without_damage(found);
+            match self
+                .try_read((offset, end_offset), max_bytes, at_least_one, seen)
+                .await
+            {
+                Ok(Some(found)) => return self.without_damage(self.up_to_placeholder(found)),
+                Ok(None) => self.log.wait_for_rewrite().await,
+                Err(error) if self.step_over(error.damage(), &mut attempts).await => {}
+                Err(error) => return Err(error),
             }
-            self.log.wait_for_rewrite().await;
         }
     }
 
@@ -129,8 +135,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         Ok(Some(found))
     }
 
-    /// A single node leaves checksums to consumers, but for a log that is known to be damaged: it
-    /// gives what lies before a changed batch, and an error for that one.
+    /// A halted log gives what lies before a changed batch, and an error for that one.
     fn without_damage(&self, mut found: LogRead) -> Result<LogRead, ReadError> {
         let Some(AppendError::Halted(damage)) = self.failure() else {
             return Ok(found);
@@ -259,12 +264,27 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let Some(reader) = self.reader(readable).await? else {
             return Ok(Segmented::Replaced);
         };
-        let read = reader.read_batches(wish).await;
-        let Some(batches) = self.checked(seen, read)? else {
+        if let Some(hole) = reader
+            .holes()
+            .iter()
+            .find(|hole| hole.offsets.contains(&offset))
+        {
+            let (bytes, after) = self.placeholder_of(hole, offset..end_offset);
+            return Ok(Segmented::Found(bytes, after));
+        }
+        let read = self.checked(seen, reader.read_batches(wish).await)?;
+        let is_verified = self.is_repairable() || self.steps_over_damage();
+        if is_verified && read.as_ref().is_none_or(|read| read.base_offset > offset) {
+            self.checked(seen, Box::pin(reader.check_gap(offset)).await)?;
+        }
+        let Some(mut batches) = read else {
             return Ok(Segmented::Nothing);
         };
-        if self.is_repairable() {
-            self.checked(seen, self.verify_read(&reader, offset, &batches).await)?;
+        if is_verified {
+            self.checked(seen, self.verify_read(&reader, &wish, &batches).await)?;
+        }
+        if self.steps_over_damage() {
+            batches.bytes = self.with_known_epochs(batches.bytes);
         }
         self.remember(readable, &batches, changes);
         if batches.bytes.is_empty() {
@@ -372,7 +392,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 ReadError::Disk(refused(damage.file))
             }
             SegmentError::Corrupt(damage) => {
-                self.shared.halt_log(&self.log, damage.clone());
+                self.halt_unless_stepping_over(&damage);
                 ReadError::Corrupt(damage)
             }
             SegmentError::Disk(error) => ReadError::Disk(error),

@@ -1,7 +1,6 @@
 //! The checks of a log that another node can replace, and the space for its replacement.
 //!
-//! A single node leaves checksums to its consumers, because it has nothing better to serve. A
-//! replica halts at the first wrong byte or read error, so that clients and followers turn to a
+//! A replica halts at the first wrong byte or read error, so that clients and followers turn to a
 //! healthy one.
 
 use kafka_lite::record_batch::{BatchHeader, BatchView};
@@ -10,7 +9,7 @@ use crate::disk::{Clock, Disk};
 use crate::errors::{AppendError, ChangeError};
 use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
-use crate::segment::{ClosedSegment, ReadBatches, SegmentError, SegmentReader};
+use crate::segment::{BatchWish, ClosedSegment, ReadBatches, SegmentError, SegmentReader};
 use crate::side_table::SideTable;
 
 /// A durable end offset that no log reaches: recovery halts a log that has it.
@@ -27,15 +26,17 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         self.log.is_repairable.get()
     }
 
-    /// Verifies the batches that a read from `offset` has returned.
+    /// Verifies the batches that the read for `wish` has returned.
     pub(super) async fn verify_read(
         &self,
         reader: &SegmentReader<D>,
-        offset: i64,
+        wish: &BatchWish,
         batches: &ReadBatches,
     ) -> Result<(), SegmentError> {
         let (mut rest, mut position) = (batches.bytes.as_ref(), batches.position);
-        let (mut next_offset, mut after_gap) = (offset, None);
+        // Only where an earlier read has ended is the first base offset known.
+        let mut next_offset = wish.position.map_or(i64::MIN, |_| wish.offset);
+        let mut after_gap = false;
         while !rest.is_empty() {
             let corrupt = |got: String| reader.corrupt(position, "a valid record batch", got);
             let (batch, later) = BatchView::split_first(rest)
@@ -48,15 +49,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             if position > batches.position {
                 reader.check_offsets(position, header, next_offset)?;
             }
-            after_gap = (header.base_offset > next_offset).then_some(header.base_offset);
+            after_gap = header.base_offset > next_offset;
             next_offset = header.next_offset();
             position += u32::try_from(header.size_bytes).unwrap_or(0);
             rest = later;
         }
         // No CRC covers the base offset. Only the next batch tells a wrong one from a compaction.
         match after_gap {
-            Some(base_offset) => reader.check_extent(base_offset).await,
-            None => Ok(()),
+            true => reader.check_successor(position, next_offset).await,
+            false => Ok(()),
         }
     }
 
@@ -67,6 +68,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         position: u32,
         header: &BatchHeader,
     ) -> Result<(), SegmentError> {
+        if self.steps_over_damage() {
+            // Reads correct it.
+            return Ok(());
+        }
         let state = self.log.state.borrow();
         let is_known = (state.log_start_offset..state.log_end_offset).contains(&header.base_offset);
         let epoch = header.partition_leader_epoch;

@@ -31,6 +31,8 @@ pub(crate) struct Log<D: Disk> {
     install_gate: OnceCell<Rc<Gate>>,
     /// Another node can replace this log, so every read from a segment is verified.
     pub(crate) is_repairable: Cell<bool>,
+    /// Whether the log has no replica to repair from; `None` until its owner has said so.
+    pub(crate) steps_over_damage: Cell<Option<bool>>,
     /// Indexes that the scrub has rewritten and the owner has not counted yet.
     pub(crate) repaired_indexes: Cell<u16>,
     pub(crate) packing: Cell<PackCursor>,
@@ -151,6 +153,7 @@ impl<D: Disk> Log<D> {
             rewrites: Cell::new(0),
             install_gate: OnceCell::new(),
             is_repairable: Cell::new(false),
+            steps_over_damage: Cell::new(None),
             repaired_indexes: Cell::new(0),
             packing: Cell::default(),
             gate: Rc::new(Gate::default()),

@@ -23,6 +23,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         end_offset: i64,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
         let _turn = self.shared.search_turns.acquire().await;
+        let search = async || self.search_timestamp(timestamp, end_offset).await;
+        self.stepping_over(ReadError::damage, search).await
+    }
+
+    async fn search_timestamp(
+        &self,
+        timestamp: i64,
+        end_offset: i64,
+    ) -> Result<Option<TimestampedOffset>, ReadError> {
         let start = self.log_start_offset();
         let mut next = start;
         loop {
@@ -66,7 +75,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 return Ok(found);
             }
         }
-        match self.last_timestamp(end_offset).await? {
+        let last = async || self.last_timestamp(end_offset).await;
+        match self.stepping_over(ReadError::damage, last).await? {
             Some(timestamp) => self.offset_for_timestamp(timestamp, end_offset).await,
             None => Ok(None),
         }

@@ -20,6 +20,7 @@ use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
 use crate::errors::ReadError;
 use crate::limits::{ABORT_SEARCH_READ_BYTES, TRANSACTION_OUTCOMES_CACHED};
+use crate::lost::is_placeholder;
 use crate::partition::state::LogState;
 use crate::partition::{PartitionLog, join_parts};
 
@@ -174,7 +175,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             return Ok(Vec::new());
         }
         let mut search = AbortSearch::default();
-        let end = self.visit(join_parts(pieces.to_vec()), |batch| search.visit(batch))?;
+        let end = self.visit(join_parts(pieces.to_vec()), |batch| {
+            self.search_in(&mut search, batch)
+        })?;
         Box::pin(self.follow_to_markers(search, end.unwrap_or(start))).await
     }
 
@@ -198,10 +201,44 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
         let (mut search, mut offset) = (AbortSearch::default(), start);
         while offset < end && search.count() < count_max.max(1) {
-            offset = self.read_next(offset..end, |one| search.visit(one)).await?;
+            offset = self
+                .read_next(offset..end, |one| self.search_in(&mut search, one))
+                .await?;
         }
         let aborted = self.follow_to_markers(search, offset).await?;
         Ok((aborted, offset.min(end)))
+    }
+
+    fn search_in(&self, search: &mut AbortSearch, batch: &BatchView<'_>) {
+        self.abort_at_placeholder(search, batch.header());
+        search.visit(batch);
+    }
+
+    /// Lost records that the table no longer covers may have been abort markers. So the
+    /// transactions that were open there count as aborted, and their records as lost.
+    fn abort_at_placeholder(&self, search: &mut AbortSearch, header: &BatchHeader) {
+        if !is_placeholder(header) {
+            return;
+        }
+        let is_covered = header.base_offset >= self.resolve_from_memory(search);
+        let last_offset = header.last_offset();
+        let pending = search.pending().map(|one| AbortedTransaction {
+            last_offset,
+            ..*one
+        });
+        for ended in pending.collect::<Vec<_>>() {
+            // If the table covers the marker and lists no abort, it was a commit.
+            search.resolve(&ended, !is_covered);
+            if !is_covered {
+                let damage = crate::error::Corrupt {
+                    file: self.log.directory().to_string(),
+                    position: 0,
+                    expected: format!("the transaction marker of producer {}", ended.producer_id),
+                    got: "lost records, so the transaction counts as aborted".to_owned(),
+                };
+                self.record_loss(ended.first_offset..header.base_offset, &damage);
+            }
+        }
     }
 
     /// Reads on from `offset` until the outcome of all pending transactions is known.
@@ -221,6 +258,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 break;
             }
             let visit = |batch: &BatchView<'_>| {
+                self.abort_at_placeholder(&mut search, batch.header());
                 if let Some((transaction, is_commit)) = search.visit_later(batch) {
                     self.cache_outcome(transaction, !is_commit);
                 }

@@ -104,7 +104,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     }
 
     /// Reads about `bytes_max` bytes again from the batch that holds `offset`, or from the log's
-    /// start if that is later; `None` when no segment has any more. Damage halts the log.
+    /// start if that is later; `None` when no segment has any more. Damage halts the log, unless
+    /// it [steps over damage](Self::steps_over_damage).
     ///
     /// # Errors
     /// [`ChangeError::Corrupt`], [`ChangeError::Disk`].
@@ -115,7 +116,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     ) -> Result<Option<ScrubStep>, ChangeError> {
         let step = self.verify_step(offset, bytes_max).await;
         if let Err(ChangeError::Corrupt(damage)) = &step {
-            self.shared.halt_log(&self.log, damage.clone());
+            self.halt_unless_stepping_over(damage);
         }
         step
     }
@@ -125,6 +126,30 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// # Errors
     /// The same.
     pub async fn verify_step(
+        &self,
+        offset: i64,
+        bytes_max: u32,
+    ) -> Result<Option<ScrubStep>, ChangeError> {
+        let start = self.log_start_offset();
+        let segment = self.log.state.borrow().segments.find(offset.max(start));
+        if let Some(Readable::Closed(closed)) = segment
+            && (self.scrubs_indexes() || closed.is_packed())
+            && offset <= closed.base_offset.max(start)
+        {
+            // So that the index and the blocks come from the disk, and holes are tried again.
+            self.shared
+                .store
+                .forget(&self.log.directory(), closed.base_offset);
+        }
+        let step = async || self.confirmed_scrub_step(offset, bytes_max).await;
+        self.stepping_over(ChangeError::damage, step).await
+    }
+
+    fn scrubs_indexes(&self) -> bool {
+        self.is_repairable() || self.steps_over_damage()
+    }
+
+    async fn confirmed_scrub_step(
         &self,
         offset: i64,
         bytes_max: u32,
@@ -150,15 +175,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             return Ok(None);
         };
         let closed = match &segment {
-            Readable::Closed(closed) if self.is_repairable() => Some(*closed),
+            Readable::Closed(closed) if self.scrubs_indexes() => Some(*closed),
             Readable::Closed(_) | Readable::Active(_) => None,
         };
-        let start = self.log_start_offset();
-        let is_packed = matches!(&segment, Readable::Closed(closed) if closed.is_packed());
-        if (closed.is_some() || is_packed) && offset <= segment.base_offset().max(start) {
-            // So that the index and the blocks come from the disk.
-            store.forget(&self.log.directory(), segment.base_offset());
-        }
         let reader = match segment.reader(store, &self.log).await {
             Err(SegmentError::Disk(DiskError::NotFound { path, .. })) if self.is_lost(&segment) => {
                 return Err(missing_segment(path));
@@ -204,8 +223,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         if let Some(active) = active
             && !(is_unwritten && active.has_no_rest().await?)
         {
-            active.settle().await?;
-            active.rest();
+            match active.settle().await {
+                Ok(()) => active.rest(),
+                Err(error) => self.close_damaged(log, &active, error).await?,
+            }
         }
         log.state.borrow_mut().settled_end_offset = Some(end_offset);
         Ok(())

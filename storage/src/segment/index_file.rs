@@ -35,6 +35,16 @@ pub(crate) async fn load_index<D: Disk>(
     end_position: u32,
     interval_bytes: u32,
 ) -> Result<LoadedIndex, SegmentError> {
+    let mut index = SegmentIndex::new(source.base_offset, interval_bytes);
+    if source.holes.is_some() {
+        // The stored index may point into a hole, or be lost with the footer.
+        let next_offset = note_batches(source, &mut index, 0, end_position).await?;
+        return Ok(LoadedIndex {
+            index,
+            next_offset,
+            rebuilt: false,
+        });
+    }
     if let Some(packed) = &source.packed {
         return Ok(LoadedIndex {
             index: packed.index.clone(),
@@ -42,7 +52,6 @@ pub(crate) async fn load_index<D: Disk>(
             rebuilt: false,
         });
     }
-    let mut index = SegmentIndex::new(source.base_offset, interval_bytes);
     let offsets = read_file(source, FileKind::OffsetIndex).await?;
     let times = read_file(source, FileKind::TimeIndex).await?;
     let (Some(offsets), Some(times)) = (offsets, times) else {
@@ -125,6 +134,10 @@ pub(crate) async fn write_index_files<D: Disk>(
     directory: &str,
     index: &SegmentIndex,
 ) -> Result<(), DiskError> {
+    if index.has_bad_files {
+        // Writing a part of an unreadable block fails.
+        remove_index_files(disk, directory, index.base_offset).await?;
+    }
     let mut bytes = Vec::new();
     index.times.encode(&mut bytes);
     let path = file_path(directory, index.base_offset, FileKind::TimeIndex);
@@ -166,7 +179,8 @@ async fn write_file<D: Disk>(disk: &D, path: &str, bytes: &[u8]) -> Result<(), D
     disk.sync(&file).await
 }
 
-/// Reads an index file, bounded by the largest index there may be; `None` when it does not exist.
+/// Reads an index file, bounded by the largest index there may be; `None` when it is missing or
+/// unreadable.
 async fn read_file<D: Disk>(
     source: &Source<D>,
     kind: FileKind,
@@ -180,7 +194,7 @@ async fn read_file<D: Disk>(
     };
     let file = match source.disk.open(&path, mode).await {
         Ok(file) => file,
-        Err(DiskError::NotFound { .. }) => return Ok(None),
+        Err(error) if error.damage().is_some() => return Ok(None),
         Err(error) => return Err(error),
     };
     let bytes_max = INDEX_ENTRIES_MAX * 12;
@@ -190,10 +204,12 @@ async fn read_file<D: Disk>(
         let position = content.len() as u64;
         let (result, returned) = source.disk.read(&file, position, buffer, READ_BYTES).await;
         buffer = returned;
-        if result? == 0 {
-            break;
+        match result {
+            Ok(0) => break,
+            Ok(_) => content.extend_from_slice(buffer.as_slice()),
+            Err(error) if error.damage().is_some() => return Ok(None),
+            Err(error) => return Err(error),
         }
-        content.extend_from_slice(buffer.as_slice());
     }
     Ok(Some(content))
 }

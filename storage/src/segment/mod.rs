@@ -18,6 +18,7 @@ mod index_check;
 mod index_file;
 mod pack;
 mod packed;
+mod packed_damage;
 mod parts;
 mod path;
 mod reader;
@@ -26,6 +27,7 @@ mod scan;
 mod source;
 mod staging;
 mod store;
+mod survey;
 mod timestamps;
 
 pub use append::Appended;
@@ -36,10 +38,10 @@ pub use packed::{PACKED_HEADER_BYTES, PackedHeader};
 pub use path::{FileKind, file_path, parse_file_name};
 pub(crate) use reader::WholeBatches;
 pub use reader::{BatchWish, ReadBatches, SegmentReader};
-pub(crate) use scan::crc_of_range;
 pub use scan::{TailScan, TailScanStart, TailStop};
 pub use store::{ClosedSegment, SegmentStore, StoreOptions};
 pub(crate) use store::{note_all_batches, remove_all_but_log, remove_log_files};
+pub(crate) use survey::{Extent, Hole, Survey};
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -390,16 +392,21 @@ impl<D: Disk> Segment<D> {
     }
 
     async fn source(&self) -> Result<Source<D>, SegmentError> {
+        if let Some(surveyed) = self.store.surveyed(&self.directory, self.base_offset) {
+            return Ok(surveyed);
+        }
         let open = self.files.borrow().plain.clone();
         match open {
-            Some(file) => Ok(Source {
-                disk: self.store.disk().clone(),
-                file,
-                directory: Rc::clone(&self.directory),
-                base_offset: self.base_offset,
-                kind: FileKind::Log,
-                packed: None,
-            }),
+            Some(_) => {
+                let (disk, kind) = (self.store.disk(), FileKind::Log);
+                Ok(Source::new(
+                    disk,
+                    open,
+                    &self.directory,
+                    self.base_offset,
+                    kind,
+                ))
+            }
             None => {
                 self.store
                     .open_source(&self.directory, self.base_offset)

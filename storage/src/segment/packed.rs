@@ -20,7 +20,9 @@ use crate::limits::{
 };
 use crate::lru::Lru;
 use crate::segment::error::SegmentError;
+use crate::segment::packed_damage::{correct_bit, find_blocks, is_gap};
 use crate::segment::source::Source;
+use crate::segment::survey::Extent;
 
 /// Begins a frame that zstd skips, so that the zstd tool unpacks the whole file.
 const SKIPPABLE_FRAME: u32 = 0x184D_2A50;
@@ -174,6 +176,10 @@ pub(crate) struct PackedFile {
     cache: Rc<BlockCache>,
     /// New at each open, so that a reader that has opened the file again reads from the disk.
     id: u64,
+    /// Whether reads correct a flipped bit in a block.
+    corrects_bits: bool,
+    /// A bit was corrected, or the footer was rebuilt.
+    pub(super) has_corrections: Cell<bool>,
 }
 
 impl PackedFile {
@@ -189,12 +195,54 @@ impl PackedFile {
         let footer = file.read_file(start, end).await?;
         let decoded = header.decode_footer(&footer, file.base_offset);
         let (blocks, index) = decoded.map_err(|got| corrupt(start, got))?;
-        Ok(Self {
+        Ok(Self::new(blocks, index, cache))
+    }
+
+    fn new(blocks: BlockIndex, index: SegmentIndex, cache: &Rc<BlockCache>) -> Self {
+        Self {
             blocks,
             index,
             cache: Rc::clone(cache),
             id: cache.next_file_id.replace(cache.next_file_id.get() + 1),
-        })
+            corrects_bits: false,
+            has_corrections: Cell::new(false),
+        }
+    }
+
+    /// Opens a file that holds `extent`, whatever is damaged. Also returns whether a read failed.
+    pub(super) async fn open_damaged<D: Disk>(
+        file: &Source<D>,
+        cache: &Rc<BlockCache>,
+        extent: &Extent,
+    ) -> Result<(Self, bool), SegmentError> {
+        if let Ok(mut packed) = Self::open(file, cache).await {
+            packed.corrects_bits = true;
+            return Ok((packed, false));
+        }
+        let (path, listed) = (file.path(), file.disk.list(&file.directory).await?);
+        let entry = listed.iter().find(|entry| path.ends_with(&entry.name));
+        let file_bytes = entry.map_or(0, |entry| position(entry.length_bytes));
+        let (blocks, has_read_errors) = find_blocks(file, file_bytes, extent).await;
+        let index = SegmentIndex::new(file.base_offset, PACKED_INDEX_INTERVAL_BYTES);
+        let packed = Self::new(blocks, index, cache);
+        packed.has_corrections.set(true);
+        Ok((packed, has_read_errors))
+    }
+
+    /// The position after the block that holds `start`.
+    pub(super) fn block_end(&self, start: u32) -> u32 {
+        let blocks = self.covering(&(start.into()..u64::from(start) + 1));
+        let block = blocks.and_then(<[Block]>::first);
+        block.map_or(u32::MAX, |block| position(block.unpacked_range().end))
+    }
+
+    /// Where the file has the blocks of these positions.
+    pub(super) fn stored_range(&self, positions: &Range<u32>) -> Range<u32> {
+        let blocks = self.covering(&(positions.start.into()..positions.end.into()));
+        let blocks = blocks.unwrap_or_default();
+        let start = blocks.first().map_or(0, |first| first.stored_position);
+        let end = blocks.last().map_or(0, |last| last.stored_range().end);
+        PACKED_HEADER_BYTES + position(start)..PACKED_HEADER_BYTES + position(end)
     }
 
     /// Bytes of the batches.
@@ -228,6 +276,11 @@ impl PackedFile {
             let got = format!("{} bytes, needed {end}", self.size_bytes());
             return Err(file.corrupt(start, "batches up to the end of the segment", got));
         };
+        match blocks.iter().position(|block| is_gap(&block.entry)) {
+            Some(0) => return Err(file.corrupt(start, "a block", "damaged bytes".to_owned())),
+            Some(intact) => blocks = blocks.split_at(intact).0,
+            None => {}
+        }
         let mut out = Vec::with_capacity((end - start) as usize);
         while let Some((block, later)) = blocks.split_first()
             && let Some(cached) = self.cached(block)
@@ -275,6 +328,13 @@ impl PackedFile {
         wanted: &Range<u64>,
         out: &mut Vec<u8>,
     ) -> Result<(), block::BlockError> {
+        let is_changed = self.corrects_bits && crc32c::crc32c(frame) != block.entry.crc;
+        let corrected = is_changed
+            .then(|| correct_bit(frame, block.entry.crc))
+            .flatten();
+        self.has_corrections
+            .update(|has| has || corrected.is_some());
+        let frame = corrected.as_deref().unwrap_or(frame);
         let range = block.unpacked_range();
         if wanted.start <= range.start && range.end <= wanted.end {
             return block::unpack(&block.entry, frame, out);

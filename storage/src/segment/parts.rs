@@ -89,6 +89,24 @@ impl<D: Disk> Segment<D> {
         }
     }
 
+    /// Reads what the next append needs of the file, so that a failure does not poison the segment.
+    pub(crate) async fn load_tail(&self) -> Result<(), DiskError> {
+        let _turn = self.writing.acquire().await;
+        if self.state.borrow().tail.is_some() {
+            return Ok(());
+        }
+        let end = self.end_position();
+        match self.writer(Durability::OnSync).await {
+            Err(DiskError::NotFound { .. }) if end == 0 => {
+                self.open_writer(Durability::OnSync, true).await?
+            }
+            opened => opened?,
+        };
+        let tail = self.tail_block(end).await?;
+        self.state.borrow_mut().tail = Some(tail);
+        Ok(())
+    }
+
     /// Bytes of the last, partly filled block before `end`: kept, or read back after an open or a
     /// rest.
     async fn tail_block(&self, end: u32) -> Result<Vec<u8>, DiskError> {

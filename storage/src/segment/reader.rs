@@ -13,14 +13,16 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::record_batch::BatchHeader;
+use kafka_lite::record_batch::{BatchHeader, field};
 
 use crate::disk::Disk;
 use crate::index::{OffsetEntry, SegmentIndex};
 use crate::limits::{READ_EXACT_BYTES_MIN, READ_OWNED_BYTES_MAX, SEARCH_WINDOW_BYTES};
 use crate::segment::error::SegmentError;
 use crate::segment::index_file::note_batches;
+use crate::segment::scan::crc_of_range;
 use crate::segment::source::{Source, Window, after};
+use crate::segment::survey::Hole;
 
 /// Whole batches from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,19 +153,77 @@ impl<D: Disk> SegmentReader<D> {
         let Some((position, header)) = self.lookup(offset).await? else {
             return Ok(());
         };
-        let behind = after(position, &header);
+        self.check_successor(after(position, &header), header.next_offset())
+            .await
+    }
+
+    /// Checks that the batch at `position`, if there is one, begins at or after `offset_min`.
+    pub(crate) async fn check_successor(
+        &self,
+        position: u32,
+        offset_min: i64,
+    ) -> Result<(), SegmentError> {
         let mut window = self.source.window(SEARCH_WINDOW_BYTES);
-        match window.header_at(behind, self.end_position).await? {
-            Some(next) => self.check_offsets(behind, &next, header.next_offset()),
+        match window.header_at(position, self.end_position).await? {
+            Some(next) => self.check_offsets(position, &next, offset_min),
             None => Ok(()),
         }
+    }
+
+    /// Checks that `offset`, which a read has not found, is missing because of compaction, and not
+    /// because of a wrong length or offset in the batch before or after it.
+    pub(crate) async fn check_gap(&self, offset: i64) -> Result<(), SegmentError> {
+        let entry = self.index.borrow().lookup(offset);
+        let mut position = entry.map_or(0, |entry| entry.position);
+        let (mut window, mut previous) = (self.source.window(SEARCH_WINDOW_BYTES), None);
+        while let Some(header) = window.header_at(position, self.end_position).await? {
+            let end = after(position, &header);
+            if header.last_offset() >= offset {
+                self.check_successor(end, header.next_offset()).await?;
+                break;
+            }
+            (previous, position) = (Some((position, header)), end);
+        }
+        match previous {
+            Some((position, header)) => self.check_crc(&mut window, position, &header).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the CRC of the batch at `position`, unless it is a hole.
+    pub(crate) async fn check_crc(
+        &self,
+        window: &mut Window<D>,
+        position: u32,
+        header: &BatchHeader,
+    ) -> Result<(), SegmentError> {
+        if self.hole_at(position).is_some() {
+            return Ok(());
+        }
+        let start = u64::from(position) + field::CRC_START as u64;
+        let crc = crc_of_range(window, start, after(position, header).into()).await?;
+        if crc == Some(header.crc) {
+            return Ok(());
+        }
+        let got = format!("{crc:08x?} (None means end of file)");
+        Err(self.corrupt(position, &format!("CRC {:#010x}", header.crc), got))
+    }
+
+    /// The damaged parts that this reader steps over, ascending.
+    pub(crate) fn holes(&self) -> &[Hole] {
+        self.source.holes()
+    }
+
+    /// The hole that begins at `position`.
+    pub(crate) fn hole_at(&self, position: u32) -> Option<&Hole> {
+        self.source.hole_at(position)
     }
 
     async fn try_read_batches(&self, wish: BatchWish) -> Result<Option<ReadBatches>, WalkError> {
         if let Some(position) = wish.position {
             return Ok(self.read_exactly(position, wish).await?);
         }
-        if wish.bytes_max >= READ_EXACT_BYTES_MIN {
+        if wish.bytes_max >= READ_EXACT_BYTES_MIN || !self.holes().is_empty() {
             let Some((position, _header)) = self.try_lookup(wish.offset).await? else {
                 return Ok(None);
             };
@@ -523,5 +583,5 @@ fn offset_position(from: u32, at: usize) -> u32 {
 }
 
 fn is_cut(rest: &[u8]) -> bool {
-    rest.len() < kafka_lite::record_batch::field::HEADER_BYTES
+    rest.len() < field::HEADER_BYTES
 }

@@ -9,7 +9,7 @@ use crate::disk::Disk;
 use crate::segment::error::SegmentError;
 use crate::segment::index_file::{note_batches, remove_index_files, write_index_files};
 use crate::segment::store::remove_log_files;
-use crate::segment::{ClosedSegment, FileKind, Segment, file_path};
+use crate::segment::{ClosedSegment, Durability, FileKind, Segment, file_path};
 
 impl<D: Disk> Segment<D> {
     /// Closes the segment: cuts the preallocated rest, syncs, and writes both index files durably.
@@ -38,6 +38,28 @@ impl<D: Disk> Segment<D> {
     pub(crate) async fn roll_deleted(&self) -> Result<ClosedSegment, SegmentError> {
         let _turn = self.writing.acquire().await;
         self.end_file().await?;
+        Ok(self.close())
+    }
+
+    /// Closes a damaged segment without reading it. A file that is missing or short is filled with
+    /// zeros, so that the next start finds the length that it expects.
+    ///
+    /// # Errors
+    /// [`SegmentError::Disk`] if appends that are not durable yet cannot be synced.
+    pub(crate) async fn roll_damaged(&self) -> Result<ClosedSegment, SegmentError> {
+        let _turn = self.writing.acquire().await;
+        self.check_not_poisoned()?;
+        if self.durable_position() < self.end_position() {
+            self.sync_writes().await?;
+        }
+        let ended = match self.open_writer(Durability::OnSync, true).await {
+            Ok(_) => self.end_file().await,
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = ended {
+            // Cutting a file inside an unreadable block fails.
+            tracing::warn!(%error, "failed to set the length of a damaged segment");
+        }
         Ok(self.close())
     }
 
@@ -120,6 +142,8 @@ impl<D: Disk> Segment<D> {
         let source = self.source().await?;
         note_batches(&source, &mut index, from, position).await?;
         *self.index.borrow_mut() = index;
+        // New batches may take the place of a hole.
+        self.store.forget(&self.directory, self.base_offset());
         Ok(())
     }
 

@@ -15,6 +15,7 @@ use crate::limits::{SCAN_WINDOW_BYTES, SEGMENT_BYTES_MAX};
 use crate::segment::Segment;
 use crate::segment::error::SegmentError;
 use crate::segment::source::{Source, Window, after};
+use crate::segment::survey::Hole;
 
 /// More than any transaction marker has.
 const MARKER_BYTES_MAX: usize = 256;
@@ -116,7 +117,11 @@ pub(crate) async fn scan_source<D: Disk>(
         stop: TailStop::EndOfFile,
     };
     loop {
-        match next_batch(&mut window, &scan, source.base_offset).await? {
+        let next = match source.hole_at(scan.valid_end) {
+            Some(hole) => header_of_hole(hole, &scan),
+            None => next_batch(&mut window, &scan, source.base_offset).await?,
+        };
+        match next {
             Ok(header) => {
                 let mut control = None;
                 if header.is_control() {
@@ -135,6 +140,15 @@ pub(crate) async fn scan_source<D: Disk>(
             }
         }
     }
+}
+
+/// A hole counts as a batch if a valid one follows it.
+fn header_of_hole(hole: &Hole, scan: &TailScan) -> Result<BatchHeader, TailStop> {
+    let header = hole.header().filter(|_| hole.offsets.end < i64::MAX);
+    Ok(BatchHeader {
+        partition_leader_epoch: scan.leader_epoch,
+        ..header.ok_or(TailStop::Torn)?
+    })
 }
 
 async fn next_batch<D: Disk>(

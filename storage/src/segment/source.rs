@@ -17,16 +17,20 @@ use crate::error::Corrupt;
 use crate::segment::error::SegmentError;
 use crate::segment::packed::{PackedFile, position as narrow};
 use crate::segment::path::{FileKind, file_path};
+use crate::segment::survey::Hole;
 use crate::transfer_buffers::{self, TransferBuffers};
 
 /// A readable file of a segment. Positions are those of the batches, also if it is packed.
 pub(crate) struct Source<D: Disk> {
     pub(crate) disk: D,
-    pub(crate) file: D::File,
+    /// `None` if a survey has found no file.
+    file: Option<D::File>,
     pub(crate) directory: Rc<str>,
     pub(crate) base_offset: i64,
     pub(crate) kind: FileKind,
     pub(crate) packed: Option<Rc<PackedFile>>,
+    /// What a survey has found, ascending. No read reaches into a hole.
+    pub(super) holes: Option<Rc<[Hole]>>,
 }
 
 impl<D: Disk> Clone for Source<D> {
@@ -38,11 +42,61 @@ impl<D: Disk> Clone for Source<D> {
             base_offset: self.base_offset,
             kind: self.kind,
             packed: self.packed.clone(),
+            holes: self.holes.clone(),
         }
     }
 }
 
 impl<D: Disk> Source<D> {
+    pub(super) fn new(
+        disk: &D,
+        file: Option<D::File>,
+        directory: &Rc<str>,
+        base_offset: i64,
+        kind: FileKind,
+    ) -> Self {
+        Self {
+            disk: disk.clone(),
+            file,
+            directory: Rc::clone(directory),
+            base_offset,
+            kind,
+            packed: None,
+            holes: None,
+        }
+    }
+
+    pub(super) fn file(&self) -> Result<&D::File, SegmentError> {
+        let missing = || self.corrupt(0, "a segment", "no file".to_owned());
+        self.file.as_ref().ok_or_else(missing)
+    }
+
+    pub(super) fn holes(&self) -> &[Hole] {
+        self.holes.as_deref().unwrap_or_default()
+    }
+
+    /// The hole that holds `position`, or the first one after it.
+    fn next_hole(&self, position: u32) -> Option<&Hole> {
+        let holes = self.holes();
+        holes.get(holes.partition_point(|hole| hole.positions.end <= position))
+    }
+
+    /// The hole that begins at `position`.
+    pub(crate) fn hole_at(&self, position: u32) -> Option<&Hole> {
+        self.next_hole(position)
+            .filter(|hole| hole.positions.start == position)
+    }
+
+    /// Where a read from `position` has to end.
+    fn intact_end(&self, position: u32) -> Result<u32, SegmentError> {
+        match self.next_hole(position).map(|hole| hole.positions.start) {
+            Some(end) if end <= position => {
+                Err(self.corrupt(position, "a record batch", "damaged bytes".to_owned()))
+            }
+            end => Ok(end.unwrap_or(u32::MAX)),
+        }
+    }
+
     pub(crate) fn path(&self) -> String {
         file_path(&self.directory, self.base_offset, self.kind)
     }
@@ -56,12 +110,13 @@ impl<D: Disk> Source<D> {
         })
     }
 
-    /// Reads the bytes from `start` up to `end` (exclusive) with one aligned read. Of a packed
-    /// file they may end earlier, with the last batch before a corrupt block.
+    /// Reads the bytes from `start` up to `end` (exclusive) with one aligned read. They may end
+    /// earlier, with the last batch before a hole or before a corrupt block of a packed file.
     ///
     /// # Errors
     /// [`SegmentError::Disk`]; [`SegmentError::Corrupt`] when the file is shorter than `end`.
     pub(crate) async fn read_range(&self, start: u32, end: u32) -> Result<Bytes, SegmentError> {
+        let end = end.min(self.intact_end(start)?);
         match &self.packed {
             // Boxed, so that it does not enlarge the future of every read.
             Some(packed) => Ok(Box::pin(packed.read(self, start, end)).await?.into()),
@@ -75,11 +130,9 @@ impl<D: Disk> Source<D> {
         let aligned_start = u64::from(start) & !(block - 1);
         let aligned_end = u64::from(end).next_multiple_of(block);
         let length = u32::try_from(aligned_end - aligned_start).unwrap_or(u32::MAX);
+        let file = self.file()?;
         let buffer = transfer_buffers::take(&self.disk, length as usize);
-        let (result, buffer) = self
-            .disk
-            .read(&self.file, aligned_start, buffer, length)
-            .await;
+        let (result, buffer) = self.disk.read(file, aligned_start, buffer, length).await;
         let got_end = aligned_start + u64::from(result?);
         if got_end < u64::from(end) {
             return Err(self.corrupt(
@@ -133,11 +186,12 @@ impl<D: Disk> Window<D> {
     }
 
     async fn fill(&mut self, position: u64) -> Result<(), SegmentError> {
+        let intact_end = self.source.intact_end(narrow(position))?;
         if let Some(packed) = &self.source.packed {
             let end_position = packed.size_bytes();
             let start = narrow(position).min(end_position);
             let end = start.saturating_add(self.capacity_bytes).min(end_position);
-            let bytes = Box::pin(packed.read(&self.source, start, end)).await?;
+            let bytes = Box::pin(packed.read(&self.source, start, end.min(intact_end))).await?;
             if self.buffer.capacity() == 0 {
                 self.buffer = AlignedBuffer::with_capacity(self.capacity_bytes as usize);
             }
@@ -153,14 +207,14 @@ impl<D: Disk> Window<D> {
             buffer = AlignedBuffer::with_capacity(self.capacity_bytes as usize);
         }
         self.start = position & !(block - 1);
-        let (disk, file) = (&self.source.disk, &self.source.file);
-        let (result, buffer) = disk
-            .read(file, self.start, buffer, self.capacity_bytes)
-            .await;
+        let intact_bytes = u64::from(intact_end).next_multiple_of(block) - self.start;
+        let length = self.capacity_bytes.min(narrow(intact_bytes));
+        let (disk, file) = (&self.source.disk, self.source.file()?);
+        let (result, buffer) = disk.read(file, self.start, buffer, length).await;
         self.buffer = buffer;
         match result {
             Ok(count) => {
-                self.end_of_file = count < self.capacity_bytes;
+                self.end_of_file = count < length;
                 Ok(())
             }
             Err(error) => {
@@ -181,6 +235,9 @@ impl<D: Disk> Window<D> {
     ) -> Result<Option<BatchHeader>, SegmentError> {
         if position >= end {
             return Ok(None);
+        }
+        if let Some(hole) = self.source.hole_at(position) {
+            return Ok(hole.header());
         }
         let bytes = self.at(u64::from(position), field::HEADER_BYTES).await?;
         match BatchHeader::decode(bytes) {

@@ -15,7 +15,7 @@ use crate::disk::{Disk, DiskError, OpenMode};
 use crate::disk_budget::DiskBudget;
 use crate::disk_pacer::DiskPacer;
 use crate::index::{ActiveIndexes, SegmentIndex};
-use crate::limits::BLOCK_CACHE_BYTES_MIN;
+use crate::limits::{BLOCK_CACHE_BYTES_MIN, HOLES_PER_OPEN_FILE, REMEMBERED_HOLES_MAX};
 use crate::lru::Lru;
 use crate::permits::{Permit, Permits};
 use crate::segment::error::SegmentError;
@@ -26,6 +26,7 @@ use crate::segment::path::{FileKind, file_path};
 use crate::segment::reader::SegmentReader;
 use crate::segment::source::Source;
 use crate::segment::staging::StagingPool;
+use crate::segment::survey::Survey;
 
 /// Bounds of a [`SegmentStore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +101,8 @@ struct Shared<D: Disk> {
     budget: DiskBudget,
     pacer: DiskPacer,
     files: RefCell<Lru<SegmentKey, Source<D>>>,
+    /// Damaged segments with their holes.
+    surveyed: RefCell<Lru<SegmentKey, Source<D>>>,
     blocks: Rc<BlockCache>,
     indexes: RefCell<Lru<SegmentKey, Rc<RefCell<SegmentIndex>>>>,
     active_indexes: RefCell<ActiveIndexes>,
@@ -161,6 +164,7 @@ impl<D: Disk> SegmentStore<D> {
             budget,
             pacer,
             files: RefCell::new(Lru::new(options.open_files_max.max(1))),
+            surveyed: RefCell::new(Lru::new(REMEMBERED_HOLES_MAX)),
             blocks: Rc::new(BlockCache::new(options.block_cache_bytes)),
             indexes: RefCell::new(Lru::new(options.index_cache_bytes)),
             active_indexes: RefCell::new(ActiveIndexes::new(
@@ -296,6 +300,43 @@ impl<D: Disk> SegmentStore<D> {
         let key = (Rc::clone(directory), base_offset);
         self.0.files.borrow_mut().remove(&key);
         self.0.indexes.borrow_mut().remove(&key);
+        self.0.surveyed.borrow_mut().remove(&key);
+    }
+
+    /// Lets new readers of a segment step over its holes, until [`Self::forget`].
+    pub(crate) fn apply_survey(&self, survey: &Survey<D>) {
+        let source = survey.source.clone();
+        self.forget(&source.directory, source.base_offset);
+        let footer_bytes = source.packed.as_ref().map_or(0, |one| one.memory_bytes());
+        let file_cost = source.file().map_or(8, |_| HOLES_PER_OPEN_FILE);
+        let cost = source.holes().len() as u64 + file_cost + (footer_bytes >> 5);
+        let key = (Rc::clone(&source.directory), source.base_offset);
+        self.0.surveyed.borrow_mut().insert(key, source, cost);
+    }
+
+    pub(super) fn surveyed(&self, directory: &Rc<str>, base_offset: i64) -> Option<Source<D>> {
+        let key = (Rc::clone(directory), base_offset);
+        self.0.surveyed.borrow_mut().get(&key).cloned()
+    }
+
+    /// Lets new readers of a log fail on its damage again.
+    pub(crate) fn forget_surveys(&self, directory: &Rc<str>) {
+        let all = (Rc::clone(directory), 0)..(Rc::clone(directory), i64::MAX);
+        self.0.surveyed.borrow_mut().remove_range(all);
+    }
+
+    /// A function that says whether compaction or packing has replaced the segment since this call.
+    pub(crate) fn watch_switches(
+        &self,
+        directory: &Rc<str>,
+        base_offset: i64,
+    ) -> impl Fn() -> bool {
+        let (opening, key) = (Opening::new(self), (Rc::clone(directory), base_offset));
+        move || opening.was_replaced(&key)
+    }
+
+    pub(super) fn block_cache(&self) -> &Rc<BlockCache> {
+        &self.0.blocks
     }
 
     /// The budget that segments take space from.
@@ -364,6 +405,9 @@ impl<D: Disk> SegmentStore<D> {
         directory: &Rc<str>,
         base_offset: i64,
     ) -> Result<Source<D>, SegmentError> {
+        if let Some(surveyed) = self.surveyed(directory, base_offset) {
+            return Ok(surveyed);
+        }
         let key = (Rc::clone(directory), base_offset);
         if let Some(cached) = self.0.files.borrow_mut().get(&key) {
             return Ok(cached.clone());
@@ -396,21 +440,21 @@ impl<D: Disk> SegmentStore<D> {
         Ok(source)
     }
 
-    async fn open_file(
+    pub(super) async fn open_file(
         &self,
         directory: &Rc<str>,
         base_offset: i64,
         kind: FileKind,
     ) -> Result<Source<D>, DiskError> {
         let path = file_path(directory, base_offset, kind);
-        Ok(Source {
-            file: self.0.disk.open(&path, READ_DIRECT).await?,
-            disk: self.0.disk.clone(),
-            directory: Rc::clone(directory),
+        let file = Some(self.0.disk.open(&path, READ_DIRECT).await?);
+        Ok(Source::new(
+            &self.0.disk,
+            file,
+            directory,
             base_offset,
             kind,
-            packed: None,
-        })
+        ))
     }
 
     /// Records that a counted segment now has a packed file of this length, or none.

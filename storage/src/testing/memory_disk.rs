@@ -41,6 +41,7 @@ pub(crate) struct MemoryDisk {
     held_count: Rc<Cell<usize>>,
     read_hold: Rc<Cell<ReadHold>>,
     is_format_raised: Rc<Cell<bool>>,
+    unreadable: Rc<RefCell<BTreeMap<String, std::ops::Range<u64>>>>,
 }
 
 /// One read that takes as long as the test wants.
@@ -69,7 +70,13 @@ impl MemoryDisk {
             held_count: Rc::default(),
             read_hold: Rc::default(),
             is_format_raised: Rc::default(),
+            unreadable: Rc::default(),
         }
+    }
+
+    /// Reads that touch these bytes of the file fail; `0..0` ends that.
+    pub(crate) fn set_unreadable(&self, path: &str, bytes: std::ops::Range<u64>) {
+        self.unreadable.borrow_mut().insert(path.to_owned(), bytes);
     }
 
     /// Everything fails after this many further changing operations, as if the process had been
@@ -305,6 +312,20 @@ impl Disk for MemoryDisk {
             assert_eq!(length_bytes % 512, 0, "aligned length");
         }
         self.wait_in_read().await;
+        if let Some(bad) = self.unreadable.borrow().get(&file.path)
+            && bad.start < position + u64::from(length_bytes)
+            && position < bad.end
+        {
+            let (operation, path, reason) = ("read", file.path.clone(), "bad block".to_owned());
+            return (
+                Err(DiskError::Io {
+                    operation,
+                    path,
+                    reason,
+                }),
+                buffer,
+            );
+        }
         let content = file.content.borrow();
         let start = to_len(position).min(content.current.len());
         let end = (start + length_bytes as usize).min(content.current.len());

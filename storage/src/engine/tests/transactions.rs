@@ -30,7 +30,7 @@ fn options() -> Options {
     }
 }
 
-fn transactional(producer_id: i64, key: u8, value_bytes: usize) -> Bytes {
+pub(super) fn transactional(producer_id: i64, key: u8, value_bytes: usize) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions {
         producer: Some(BatchProducer {
             id: producer_id,
@@ -45,7 +45,7 @@ fn transactional(producer_id: i64, key: u8, value_bytes: usize) -> Bytes {
     builder.finish().unwrap().into()
 }
 
-fn marker(producer_id: i64, is_commit: bool) -> Bytes {
+pub(super) fn marker(producer_id: i64, is_commit: bool) -> Bytes {
     let control = ControlRecord {
         is_commit,
         coordinator_epoch: 3,

@@ -1,0 +1,124 @@
+//! The shard's record of damage: the offsets that each log has lost, and the files it has restored.
+//!
+//! Layout            cursors of the shard; docs/formats/lost-offsets.md
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::disk::{Clock, Disk};
+use crate::engine::{Engine, EngineState};
+use crate::error::Corrupt;
+use crate::log_key::LogKey;
+use crate::loss_list::LossList;
+use crate::partition::PartitionLog;
+use crate::partition::state::Log;
+
+/// The start of the name of each log's cursor.
+pub(super) const PREFIX: &[u8] = b"lost/";
+
+/// What one log has lost to damage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogLosses {
+    /// Topic name.
+    pub topic: Rc<str>,
+    /// Partition number.
+    pub partition: i32,
+    /// Number of lost offsets.
+    pub count: u64,
+    /// Ranges that include them all, ascending.
+    pub ranges: Vec<Range<i64>>,
+    /// Uptime since the latest loss, over all starts.
+    pub age: Duration,
+}
+
+fn name_of(key: LogKey) -> Vec<u8> {
+    [PREFIX, &key.topic_id, &key.partition.to_be_bytes()].concat()
+}
+
+fn key_of(name: &[u8]) -> Option<LogKey> {
+    let (topic_id, partition) = name.strip_prefix(PREFIX)?.split_first_chunk()?;
+    Some(LogKey {
+        topic_id: *topic_id,
+        partition: i32::from_be_bytes(partition.try_into().ok()?),
+    })
+}
+
+impl<D: Disk, C: Clock> EngineState<D, C> {
+    pub(crate) fn loss_list(&self, key: LogKey) -> LossList {
+        let cursors = self.cursors.borrow();
+        LossList::decode(cursors.get(&name_of(key)).map_or(&[], Vec::as_slice))
+    }
+
+    /// Adds offsets to the log's list, which the next journal commit stores.
+    pub(crate) fn record_loss(&self, log: &Log<D>, offsets: Range<i64>, damage: &Corrupt) {
+        let mut list = self.loss_list(log.key);
+        if list.add(offsets.clone(), self.producer_now_ms()) {
+            tracing::error!(
+                topic = %log.name, partition = log.key.partition,
+                first_offset = offsets.start, last_offset = offsets.end - 1, %damage,
+                "records are lost; the log continues without them"
+            );
+            self.queue_cursor(&name_of(log.key), &list.encode());
+        }
+    }
+
+    pub(crate) fn record_repair(&self, damage: &Corrupt) {
+        tracing::warn!(%damage, "recovered from a damaged file; no record is lost");
+        self.damage.repairs.update(|count| count + 1);
+    }
+
+    pub(crate) fn clear_losses(&self, key: LogKey) {
+        if self.loss_list(key).count > 0 {
+            self.queue_cursor(&name_of(key), &[]);
+        }
+    }
+
+    /// Drops the lists of logs that are deleted, or that belong to another shard now.
+    pub(super) fn prune_losses(&self) {
+        let slots = self.slots.borrow();
+        let mut cursors = self.cursors.borrow_mut();
+        cursors.retain(|name, _| key_of(name).is_none_or(|key| slots.contains_key(&key)));
+    }
+}
+
+impl<D: Disk, C: Clock> Engine<D, C> {
+    /// The logs that have lost records.
+    pub fn losses(&self) -> Vec<LogLosses> {
+        let (cursors, now_ms) = (self.shared.cursors.borrow(), self.shared.producer_now_ms());
+        let losses = cursors.iter().filter_map(|(name, value)| {
+            let (log, list) = (self.log(key_of(name)?)?.log, LossList::decode(value));
+            let age_ms = u64::try_from(now_ms.saturating_sub(list.latest_ms));
+            Some(LogLosses {
+                topic: Rc::clone(&log.name),
+                partition: log.key.partition,
+                count: list.count,
+                ranges: list.ranges,
+                age: Duration::from_millis(age_ms.unwrap_or(0)),
+            })
+        });
+        losses.collect()
+    }
+
+    /// Counts and logs a damaged file that has cost no record.
+    pub fn record_repair(&self, damage: &Corrupt) {
+        self.shared.record_repair(damage);
+    }
+
+    /// Damaged files since the start that have cost no record.
+    pub fn repair_count(&self) -> u64 {
+        self.shared.damage.repairs.get()
+    }
+}
+
+impl<D: Disk, C: Clock> PartitionLog<D, C> {
+    /// Ranges that include all offsets that this log has lost to damage, ascending.
+    pub fn lost_ranges(&self) -> Vec<Range<i64>> {
+        self.shared.loss_list(self.log.key).ranges
+    }
+
+    /// Adds to [`Self::lost_ranges`], and logs what is new. The next journal commit stores it.
+    pub fn record_loss(&self, offsets: Range<i64>, damage: &Corrupt) {
+        self.shared.record_loss(&self.log, offsets, damage);
+    }
+}
