@@ -171,6 +171,8 @@ pub struct Config {
     pub storage_reserve_bytes: Option<u64>,
     /// `storage.pack`.
     pub storage_pack: PackMode,
+    /// `storage.on.corruption`.
+    pub storage_on_corruption: runtime::OnCorruption,
     /// `storage.scrub.interval.ms`; `None` is off.
     pub storage_scrub_interval: Option<Duration>,
     /// `log.segment.bytes` was not chosen: the size of the disk decides.

@@ -17,6 +17,7 @@ mod intake;
 pub mod leader_call;
 pub mod limit_events;
 pub mod limits;
+mod loss_metrics;
 pub mod mqtt_partitions;
 pub mod partition;
 pub mod peers;

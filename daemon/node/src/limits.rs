@@ -81,6 +81,15 @@ pub const PACK_ACTIVE_BYTES_MIN: u64 = 64 * 1024;
 /// Bytes that one step of the scrub reads.
 pub const SCRUB_STEP_BYTES: u32 = 256 * 1024;
 
+/// Uptime for which a loss is a warning: long enough for a weekly check of a fleet to see it.
+pub(crate) const RECENT_LOSS_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// Partitions with recent losses that a shard names in its metrics. The others are only counted.
+pub(crate) const RECENT_LOSSES_MAX: usize = 32;
+
+/// Ranges of lost offsets that the metrics name for one partition. The log has them all.
+pub(crate) const REPORTED_RANGES_MAX: usize = 4;
+
 /// Time from a start to the first step of the scrub, at most.
 pub const SCRUB_FIRST_PAUSE: Duration = Duration::from_secs(60);
 

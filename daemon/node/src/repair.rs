@@ -215,6 +215,9 @@ pub(crate) async fn scrub_journal(shard: &Rc<Shard>) {
 }
 
 fn handle_fault(shard: &Rc<Shard>) {
+    if !shard.is_clustered() {
+        return;
+    }
     let (now, mut state) = (shard.clock().now(), state(shard));
     state.disk.handle_fault(now);
     if state.disk.is_failing(now) && !std::mem::replace(&mut state.is_announcing, true) {

@@ -16,6 +16,7 @@ pub(crate) fn register(shard: &Rc<Shard>, engine: &LogEngine) {
 }
 
 fn collect(engine: &LogEngine, collector: &mut Collector) {
+    crate::loss_metrics::collect(engine, collector);
     let stats = engine.stats();
     let journal = &stats.journal;
     collector.number(&COMMITS, &[], journal.commits);

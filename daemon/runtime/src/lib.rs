@@ -23,3 +23,5 @@ pub mod sys;
 
 #[cfg(test)]
 mod test_directory;
+
+pub use storage::OnCorruption;

@@ -60,6 +60,21 @@ pub(super) static KEYS: &[Key] = &[
         },
     },
     Key {
+        name: "storage.on.corruption",
+        flag: None,
+        default: "continue",
+        value: "continue|halt",
+        help: "What to do about damage that no replica can repair: record the loss and continue, \
+               or halt the log",
+        apply: |config, text| {
+            let modes = [
+                ("continue", runtime::OnCorruption::Continue),
+                ("halt", runtime::OnCorruption::Halt),
+            ];
+            set(&mut config.storage_on_corruption, one_of(text, &modes))
+        },
+    },
+    Key {
         name: "storage.pack",
         flag: None,
         default: "auto",

@@ -13,7 +13,7 @@ use kafka_lite::catalog::is_internal;
 use kafka_lite::primitive::Uuid;
 use storage::disk::Clock;
 use storage::scrub::ScrubStep;
-use storage::{ChangeError, LogKey};
+use storage::{ChangeError, LogKey, OnCorruption};
 use tracing::{error, info, warn};
 
 use super::cursors::{Cursor, DAMAGED};
@@ -38,7 +38,8 @@ pub(super) async fn run(shard: Rc<Shard>, interval: Duration) {
     let mut journal_due = Duration::ZERO;
     while !scrub.shard.is_stopping() {
         let now = scrub.shard.clock().now();
-        if scrub.shard.is_clustered() && now >= journal_due {
+        let continues = scrub.shard.config().storage_on_corruption == OnCorruption::Continue;
+        if (scrub.shard.is_clustered() || continues) && now >= journal_due {
             journal_due = now.saturating_add(interval / 2);
             crate::repair::scrub_journal(&scrub.shard).await;
         }

@@ -37,6 +37,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
             .map_or(auto, CommitInterval::Fixed),
         producer_expiration: Duration::from_millis(u64::try_from(expiration_ms).unwrap_or(0)),
         is_cluster_member: shard.is_clustered(),
+        on_corruption: shard.config().storage_on_corruption,
         suspicion: process.doubt.clone(),
         keeps_head: true,
         expects_head: process.had_heads,

@@ -138,6 +138,7 @@ fn examine_node(broker: &Snapshot) -> Vec<Check> {
         let conditions = broker.conditions();
         checks.extend(node::repair(broker));
         checks.push(node::storage(broker));
+        checks.extend(super::findings::damage::examine(broker));
         checks.extend(node::local_disk(broker, conditions));
         checks.push(node::memory(broker));
         checks.extend(super::certificates::examine(broker));

@@ -4,6 +4,7 @@
 //! machine: [`on_host`] does.
 
 pub(super) mod cluster;
+pub(super) mod damage;
 pub(super) mod links;
 pub(super) mod listeners;
 pub(super) mod node;
