@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped partitions"
           description: "Corruption or a disk failure. The log names the files."
+      - alert: SluiceRecordsLostToDamage
+        expr: sum without (shard) (delta(sluice_storage_lost_offsets[1d])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has lost records to a damaged file"
+          description: "sluice status names the offsets. If this repeats, replace the disk."
       - alert: SluiceStateUnavailable
         expr: sum without (shard) (sluice_state_partitions_unavailable) > 0
         for: 5m
