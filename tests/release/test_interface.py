@@ -20,6 +20,8 @@ HERE = Path(__file__).parent
 LISTS = sorted(
     {"interface-1.json", "interface-2.json", *(path.name for path in HERE.glob("interface-*.json"))}
 )
+# Equal lists are checked once.
+LISTS = list({(HERE / name).read_bytes(): name for name in LISTS}.values())
 EXIT_USAGE = 2
 # Flags after which nothing is parsed.
 FINAL = {"--help", "-h", "--version", "-V"}

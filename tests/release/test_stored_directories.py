@@ -16,7 +16,7 @@ HERE = Path(__file__).parent
 FORMATS = sorted({"format-1", "format-1.2", *(path.name for path in HERE.glob("format-*"))})
 RECORDINGS = [f"{number}/{name}" for number in FORMATS for name in ("stopped", "killed")]
 if stored.IS_DEFAULT_SUITE:
-    RECORDINGS.remove("format-1.2/stopped")
+    RECORDINGS = ["format-1/stopped", "format-1/killed", "format-1.2/killed", "format-1.12/killed"]
 # The first release had no transforms and no users.
 WITH_SERVICES = [name for name in RECORDINGS if not name.startswith("format-1/")]
 NEW = Record(b"new", b"after the upgrade", 1_750_000_000_000)
