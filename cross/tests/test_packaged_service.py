@@ -106,7 +106,7 @@ END
                 systemctl start --no-block sluice
             """)
         first.wait_for("[ $(sluice cluster members | grep -c :33145) = 3 ]; sluice cluster health")
-        assert "0.1.0" in first.run("sluice --version")
+        assert "0.2.0" in first.run("sluice --version")
         shutil.copy(module("redact"), first.root / "srv")
         first.run("""
             echo secret | sluice user create boiler
@@ -129,7 +129,6 @@ END
             one.wait_for("sluice cluster health")
             publish_over_tls(one, number)
 
-        # A built-in needs the protocol version of the new release.
         first.wait_for(
             "sluice transform list | grep -q numbers || sluice transform deploy --name numbers "
             "--builtin keep --var FIELDS=n -i clean -o numbers --from-offset start"

@@ -22,7 +22,7 @@ def test_a_built_in_is_refused_until_every_node_is_upgraded(make_cluster, cause)
     first, _, last = cluster.nodes
     first.settings["cluster.protocol.version"] = 2
     if cause == "e69becd":
-        last.program = old_binary()
+        last.program = old_binary("e69becd")
     cluster.start()
     cluster.create_topic("raw")
     refused = deploy_builtin(first, "private", "redact", REDACT, check=False)

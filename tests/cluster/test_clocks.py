@@ -218,7 +218,7 @@ def test_a_rolling_upgrade_stays_healthy_and_expires_once_a_majority_sends_clock
     cluster = make_site()
     first, second, third = cluster.nodes
     first.settings["cluster.protocol.version"] = 2
-    second.program = third.program = old_binary()
+    second.program = third.program = old_binary("e69becd")
     cluster.start()
     wait_for_health(first, healthy=True, time_agreed=False, clocks_unreported=[2, 3])
     assert "older release" in first.status_text()

@@ -23,7 +23,7 @@ def test_an_older_release_keeps_the_offsets_and_its_classic_group_wins(tmp_path)
         page.commit(broker.bootstrap, "billing", "meters", 5)
         converge(4, Member(kafka, "billing", topics=["meters"]))
         broker.stop()
-    broker.program = old_binary()
+    broker.program = old_binary("e69becd")
     with broker, Connection(broker.bootstrap) as kafka:
         assert committed(kafka) == 5
         broker.cli("produce", "meters", "--partition", "1", stdin="x\n")

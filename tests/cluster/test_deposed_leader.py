@@ -148,7 +148,7 @@ def test_offsets_do_not_outlive_a_topic_that_is_created_again(make_cluster, endi
 def test_offsets_of_an_older_release_with_one_replica_do_not_outlive_their_topic(make_cluster):
     cluster = make_cluster(settings={"offsets.topic.replication.factor": 1}, start=False)
     for node in cluster.nodes:
-        node.program = old_binary()
+        node.program = old_binary("e69becd")
     cluster.start()
     cluster.create_topic("events")
     cluster.create_topic("other")

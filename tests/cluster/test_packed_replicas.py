@@ -30,7 +30,7 @@ def test_a_corrupt_block_is_repaired_from_a_packed_leader(make_cluster):
     cluster.assert_replicas_identical(TOPIC)
 
 
-def test_the_last_release_refuses_a_member_with_packed_segments(make_cluster):
+def test_e69becd_refuses_a_member_with_packed_segments(make_cluster):
     cluster, _ = packed_cluster(make_cluster)
     node = cluster.nodes[1]
     node.stop()
@@ -38,7 +38,7 @@ def test_the_last_release_refuses_a_member_with_packed_segments(make_cluster):
     def contents():
         return {path: path.read_bytes() for path in node.data_dir.rglob("*") if path.is_file()}
 
-    before, node.program = contents(), old_binary()
+    before, node.program = contents(), old_binary("e69becd")
     del node.settings["storage.pack"]
     assert node.try_start() == 2
     assert "has format 4" in node.log()

@@ -10,11 +10,12 @@ from test_cluster_mqtt import SETTINGS, Sensors
 
 from support import transactions, wait_until
 from support.history_workload import CLIENT_SETTINGS, HistoryWorkload
-from support.old_releases import old_binary
+from support.old_releases import LAST_RELEASE, old_binary
 from support.transforms import deploy
 from support.two_gateways import WitnessedCluster, wait_for_health
 
 REFUSED = 2
+NEWEST_VERSION = 3
 
 
 def agreed(node):
@@ -62,11 +63,12 @@ def assert_transactions_work(cluster):
 
 
 @pytest.mark.timeout(3600)
+@pytest.mark.parametrize(("release", "version"), [("e69becd", 2), (LAST_RELEASE, 3)])
 def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
-    make_cluster, tmp_path
+    make_cluster, tmp_path, release, version
 ):
     """MQTT sensors feed a mirror; Kafka producers feed a transform, whose output a group reads."""
-    old, centre = old_binary(), single_centre(make_cluster)
+    old, centre = old_binary(release), single_centre(make_cluster)
     cluster = make_cluster(settings=SETTINGS, start=False)
     first, second, third = cluster.nodes
     for node in cluster.nodes:
@@ -99,18 +101,20 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
             third.stop()
             cluster.create_topic("mixed", PARTITIONS)
             workload.wait_for_progress(records=200)
-            assert (agreed(first), agreed(second)) == (2, 2)
+            assert (agreed(first), agreed(second)) == (version, version)
             cluster.start(third)
             cluster.wait_until_in_sync("mixed")
             restart(first, old)
             restart(first, None)
             restart(third, None)
-            wait_until(lambda: all(agreed(node) == 3 for node in cluster.nodes), "version 3")
+            wait_until(lambda: set(map(agreed, cluster.nodes)) == {NEWEST_VERSION}, "the version")
             third.stop()
             third.program = old
-            assert third.try_start() == REFUSED
-            assert "the cluster uses protocol version 3" in third.log().splitlines()[-1]
-            third.program = None
+            if version < NEWEST_VERSION:
+                assert third.try_start() == REFUSED
+                refusal = f"the cluster uses protocol version {NEWEST_VERSION}"
+                assert refusal in third.log().splitlines()[-1]
+                third.program = None
             cluster.start(third)
             assert_transactions_work(cluster)
             wait_for_progress()
@@ -137,4 +141,4 @@ def test_a_witness_waits_while_one_node_holds_the_version_back(make_cluster):
     cluster.start(first)
     assert witness.wait_until_serving() is None
     wait_for_health(first, healthy=True, failures_tolerated=1)
-    assert agreed(first) == 3
+    assert agreed(first) == NEWEST_VERSION

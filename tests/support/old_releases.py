@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "e69becd"
+LAST_RELEASE = "42fb9c4d"
 
 
 def clone(commit: str, directory: Path) -> None:
@@ -24,8 +24,9 @@ def clone(commit: str, directory: Path) -> None:
 
 
 def old_binary(commit: str = LAST_RELEASE) -> Path:
-    """The file that <COMMIT>_BINARY names, or else a debug build, made once under target/."""
-    if named := os.environ.get(f"{commit.upper()}_BINARY"):
+    """The file that a variable names, or else a debug build, made once under target/."""
+    release = "LAST_RELEASE" if commit == LAST_RELEASE else commit.upper()
+    if named := os.environ.get(f"{release}_BINARY"):
         return Path(named).resolve(strict=True)
     directory = ROOT / "target" / f"old-{commit}"
     directory.mkdir(parents=True, exist_ok=True)

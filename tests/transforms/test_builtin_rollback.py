@@ -12,7 +12,7 @@ def test_the_release_without_built_ins_refuses_writes_and_says_why(tmp_path):
     with Broker(tmp_path) as gateway:
         gateway.cli("topic", "create", "raw")
         deploy_builtin(gateway, "private", "redact", "--var FIELDS=ssn -i raw --on ingest")
-    gateway.program = old_binary()
+    gateway.program = old_binary("e69becd")
     with gateway:
         reason = "redact (needs release 0.2.0)"
         wait_until(lambda: reason in gateway.cli("transform", "list").stdout, "the fault")
