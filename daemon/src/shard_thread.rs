@@ -278,6 +278,7 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     audit::flush(&shard).await;
     node::peers::stop(&shard);
     shard.state().close().await;
+    node::clock::handle_closed(&shard).await;
     debug!(shard = shard.id(), "stopped");
 }
 

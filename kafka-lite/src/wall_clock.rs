@@ -21,6 +21,46 @@ pub const fn elapsed_ms(from_ms: i64, now_ms: i64) -> Option<i64> {
     Some(now_ms.saturating_sub(from_ms))
 }
 
+/// How slow a set clock can be that nothing confirms: 50 years. Timestamps in microseconds are
+/// further ahead than that.
+pub const UNCONFIRMED_LAG_MAX_MS: i64 = 50 * 365 * 86_400_000;
+
+/// Tells how old the broker's own timestamps are. A plain time in ms since 1970 is such a clock.
+pub trait ExpiryClock {
+    /// The present time, ms since 1970.
+    fn now_ms(&self) -> i64;
+
+    /// The least time that has passed since a timestamp; `None` if that is unknown.
+    fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        elapsed_ms(timestamp_ms, self.now_ms())
+    }
+
+    /// The likely age, for messages: to deliver a stale command does harm too.
+    fn message_age_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        self.age_ms(timestamp_ms)
+    }
+}
+
+impl ExpiryClock for i64 {
+    fn now_ms(&self) -> i64 {
+        *self
+    }
+}
+
+impl<T: ExpiryClock + ?Sized> ExpiryClock for &T {
+    fn now_ms(&self) -> i64 {
+        T::now_ms(self)
+    }
+
+    fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        T::age_ms(self, timestamp_ms)
+    }
+
+    fn message_age_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        T::message_age_ms(self, timestamp_ms)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{CLOCK_SET_MS, elapsed_ms};

@@ -11,7 +11,7 @@ pub struct Now {
     pub wall_ms: i64,
     /// Whether the wall clock can be believed.
     pub is_synchronised: bool,
-    /// No majority of the cluster confirms the wall clock, so nothing may expire by it.
+    /// The wall clock has jumped or no majority confirms it, so nothing may expire by it.
     pub is_disputed: bool,
 }
 

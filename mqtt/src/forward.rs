@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use kafka_lite::wall_clock::ExpiryClock;
+
 use crate::filter::matches;
 use crate::limits::{BRIDGE_ECHO_MS, BRIDGE_ECHOES_MAX};
 use crate::record::StoredMessage;
@@ -41,7 +43,12 @@ pub enum Selected {
 impl Selection {
     /// `own_clients` are the identifiers of the bridges that subscribe at the same broker.
     #[must_use]
-    pub fn select(&self, stored: &StoredMessage, own_clients: &[String], now_ms: i64) -> Selected {
+    pub fn select(
+        &self,
+        stored: &StoredMessage,
+        own_clients: &[String],
+        clock: impl ExpiryClock,
+    ) -> Selected {
         let (message, client_id) = (&stored.message, stored.client_id.as_deref());
         if !self.filters.iter().any(|one| matches(one, &message.topic)) {
             return Selected::Other;
@@ -49,7 +56,7 @@ impl Selection {
         if own_clients.iter().any(|own| Some(&**own) == client_id) {
             return Selected::Loop;
         }
-        if stored.expiry_left(now_ms).is_err() {
+        if stored.expiry_left(clock).is_err() {
             return Selected::Expired;
         }
         let bytes = message.payload.len() as u64;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{Record, RecordHeader};
-use kafka_lite::wall_clock::elapsed_ms;
+use kafka_lite::wall_clock::ExpiryClock;
 
 use crate::filter::{is_clean, is_topic_name};
 use crate::message::{Message, MessageProperties, Qos};
@@ -214,17 +214,17 @@ impl StoredMessage {
         self.message.topic.len() + self.message.payload.len() + properties
     }
 
-    /// Seconds of message expiry that are left at `now_ms`; `Err` when it is over.
+    /// Seconds of message expiry that are left; `Err` when it is over.
     ///
     /// # Errors
     /// [`Expired`].
-    pub fn expiry_left(&self, now_ms: i64) -> Result<Option<u32>, Expired> {
+    pub fn expiry_left(&self, clock: impl ExpiryClock) -> Result<Option<u32>, Expired> {
         let properties = self.message.properties.as_ref();
         let Some(seconds) = properties.and_then(|properties| properties.expiry_seconds) else {
             return Ok(None);
         };
         // What was stored before the clock was set has all its time.
-        let passed_ms = elapsed_ms(self.timestamp_ms, now_ms).unwrap_or(0).max(0);
+        let passed_ms = clock.message_age_ms(self.timestamp_ms).unwrap_or(0).max(0);
         let passed = u32::try_from(passed_ms.div_euclid(1000)).unwrap_or(u32::MAX);
         match seconds.checked_sub(passed) {
             Some(left) if left > 0 => Ok(Some(left)),

@@ -4,7 +4,7 @@
 //! Invariants        1. what encodes decodes to the same. 2. bytes of a later version are refused.
 //! Source            MQTT 5.0 §4.1.
 
-use kafka_lite::wall_clock::elapsed_ms;
+use kafka_lite::wall_clock::ExpiryClock;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -325,23 +325,25 @@ impl SessionKey {
 }
 
 impl Session {
-    /// Whether it is over at `now_ms` since 1970.
+    /// Whether it is over.
     #[must_use]
-    pub fn is_expired(&self, now_ms: i64) -> bool {
+    pub fn is_expired(&self, clock: impl ExpiryClock) -> bool {
         let Some(ended_at_ms) = self.ended_at_ms else {
             return false;
         };
         let lives_ms = i64::from(self.expiry_seconds).saturating_mul(1000);
-        let is_over = elapsed_ms(ended_at_ms, now_ms).is_some_and(|passed| passed >= lives_ms);
+        let is_over = clock
+            .age_ms(ended_at_ms)
+            .is_some_and(|passed| passed >= lives_ms);
         self.expiry_seconds != u32::MAX && is_over
     }
 
     /// Lets the session end now if it ended before the clock was set, so that its time counts from
     /// here.
-    pub fn begin_anew_after_setting(&mut self, now_ms: i64) {
-        let is_unknown = |ended_at_ms: &i64| elapsed_ms(*ended_at_ms, now_ms).is_none();
+    pub fn begin_anew_after_setting(&mut self, clock: impl ExpiryClock) {
+        let is_unknown = |ended_at_ms: &i64| clock.age_ms(*ended_at_ms).is_none();
         if self.ended_at_ms.as_ref().is_some_and(is_unknown) {
-            self.ended_at_ms = Some(now_ms);
+            self.ended_at_ms = Some(clock.now_ms());
         }
     }
 

@@ -21,6 +21,7 @@ macro_rules! planted {
     };
 }
 
+pub mod age;
 pub mod aligned_buffer;
 pub mod block;
 pub mod buffer_pool;

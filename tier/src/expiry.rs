@@ -13,6 +13,8 @@ use crate::uploader::Facts;
 pub(crate) struct Cutoff {
     /// A timestamp.
     time_ms: Option<i64>,
+    /// An offset, which their end must exceed whatever their timestamps are.
+    offset: i64,
     /// A position in the chain's bytes, which their end must exceed.
     total_bytes: Option<u64>,
 }
@@ -27,6 +29,7 @@ impl Cutoff {
             .filter(|_| facts.wall_ms >= WALL_CLOCK_PLAUSIBLE_MS);
         Self {
             time_ms: retention_ms.map(|ms| facts.wall_ms.saturating_sub_unsigned(widened(ms))),
+            offset: facts.retention_ms.map_or(0, |_| facts.aged_end),
             total_bytes: (facts.retention_bytes)
                 .map(|most| log_bytes.saturating_sub(widened(most))),
         }
@@ -36,6 +39,7 @@ impl Cutoff {
     pub(crate) fn may_exclude(&self, oldest: &Run) -> bool {
         self.time_ms
             .is_some_and(|time_ms| oldest.max_timestamp < time_ms)
+            || oldest.last.id.end_offset <= self.offset
             || self
                 .total_bytes
                 .is_some_and(|total| oldest.total_bytes <= total)
@@ -54,16 +58,31 @@ impl Cutoff {
             let last = last_before(reader, head, start, is_retained).await?;
             start = last.map_or(start, |last| last.id.end_offset);
         }
-        if let Some(time_ms) = self.time_ms
-            && let Some(last) =
-                last_before(reader, head, start, |run| run.max_timestamp >= time_ms).await?
-            // Records of before the clock was set have no known age. They go with later ones.
-            && reader.footer(last).await?.max_timestamp() >= CLOCK_SET_MS
-        {
-            start = last.id.end_offset;
+        if self.offset > start {
+            let is_retained = |run: &Run| run.last.id.end_offset > self.offset;
+            start = start_by_age(reader, head, start, is_retained).await?;
+        }
+        if let Some(time_ms) = self.time_ms {
+            start = start_by_age(reader, head, start, |run| run.max_timestamp >= time_ms).await?;
         }
         Ok(start)
     }
+}
+
+/// The log start once the objects before the first retained one are gone.
+async fn start_by_age<S: Store>(
+    reader: &Reader<'_, S>,
+    head: ObjectRef,
+    start: i64,
+    is_retained: impl Fn(&Run) -> bool,
+) -> Result<i64, TierError> {
+    if let Some(last) = last_before(reader, head, start, is_retained).await?
+        // Records of before the clock was set have no known age. They go with later ones.
+        && reader.footer(last).await?.max_timestamp() >= CLOCK_SET_MS
+    {
+        return Ok(last.id.end_offset);
+    }
+    Ok(start)
 }
 
 /// The last object with records above `start` that precedes the first retained one.

@@ -39,6 +39,8 @@ pub struct Facts {
     pub retention_bytes: Option<u64>,
     /// The clock by which records expire, ms since 1970.
     pub wall_ms: i64,
+    /// Records below it have been stored for longer than `retention.ms`.
+    pub aged_end: i64,
     /// Whether other nodes may have led the partition.
     pub has_peers: bool,
     /// False with `remote.log.copy.disable`.

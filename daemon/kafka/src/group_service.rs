@@ -86,7 +86,7 @@ async fn run_timers(shard: Rc<Shard>) {
         let left = due_ms.map(|due_ms| Duration::from_millis(due_ms.saturating_sub(now_ms)));
         match left {
             Some(Duration::ZERO) if shard.is_time_agreed() => {
-                groups.input(Coordinator::handle_timeout)
+                groups.input(|core, now| core.handle_timeout_with_clock(now, shard.expiry_clock()))
             }
             Some(Duration::ZERO) => groups.input(Coordinator::handle_timeout_without_expiry),
             left => service.timer_changed.wait_at_most(left).await,

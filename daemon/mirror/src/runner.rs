@@ -466,6 +466,6 @@ pub(super) fn now(shard: &Shard) -> Now {
         monotonic: shard.clock().now(),
         wall_ms,
         is_synchronised: wall_ms >= WALL_CLOCK_PLAUSIBLE_MS,
-        is_disputed: !shard.is_time_agreed(),
+        is_disputed: shard.is_time_disputed(),
     }
 }

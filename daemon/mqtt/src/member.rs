@@ -255,7 +255,7 @@ fn hand_on(
     let place = (given.name, given.offset);
     let subscription = deliveries.subscription(group);
     let stored = &given.message.stored;
-    let expiry = stored.expiry_left(shard.expiry_clock_ms());
+    let expiry = stored.expiry_left(shard.expiry_clock());
     let (Some(subscription), Ok(expiry_seconds)) = (subscription, expiry) else {
         return give_back(shard, membership, place);
     };

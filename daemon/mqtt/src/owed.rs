@@ -174,7 +174,7 @@ fn begin(
     let mut delivery = Delivery {
         retain: true,
         identifiers: subscription.identifier.into_iter().collect(),
-        expiry_seconds: stored.expiry_left(shard.expiry_clock_ms()).ok()?,
+        expiry_seconds: stored.expiry_left(shard.expiry_clock()).ok()?,
         ..Delivery::default()
     };
     let qos = subscription.quality().min(stored.message.qos);

@@ -166,8 +166,8 @@ fn apply(shard: &Shard, record: &Record<'_>) {
         return;
     };
     let message = record.value.and_then(|_| StoredMessage::read(record));
-    let (mut core, now_ms) = (index(shard).core(), shard.expiry_clock_ms());
-    let reason = match core.load(topic, message.as_ref(), record.offset, now_ms) {
+    let (mut core, clock) = (index(shard).core(), shard.expiry_clock());
+    let reason = match core.load(topic, message.as_ref(), record.offset, clock) {
         Err(IndexFull) => "the index is full",
         Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
         Ok(()) => return,
@@ -237,7 +237,7 @@ pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admissio
 /// Whether the index, which is on this shard, admits a publish. A refusal is logged.
 fn decide(shard: &Shard, ticket: Ticket, topic: &Arc<str>, clears: bool) -> bool {
     let mut core = index(shard).core();
-    let admitted = core.admit_ticket(ticket, topic, clears, shard.expiry_clock_ms());
+    let admitted = core.admit_ticket(ticket, topic, clears, shard.expiry_clock());
     let (count, limit) = (core.count(), core.limits().index_bytes);
     drop(core);
     index(shard).finished.notify();
@@ -521,7 +521,7 @@ pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Rc<Deliv
 
 /// Frees the entries of expired messages, on any shard.
 pub(super) fn expire(shard: &Shard) {
-    index(shard).core().remove_expired(shard.expiry_clock_ms());
+    index(shard).core().remove_expired(shard.expiry_clock());
 }
 
 /// Queries the index on its shard. Before the first retained message, and until it is loaded,

@@ -69,7 +69,7 @@ pub(super) async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String
     loaded.taken().await;
     let store = store.borrow();
     store
-        .user_of(client_id, shard.expiry_clock_ms())
+        .user_of(client_id, shard.expiry_clock())
         .map(str::to_owned)
 }
 
@@ -222,10 +222,10 @@ pub(super) async fn open(
         }
     }
     check_term()?;
-    let now_ms = shard.expiry_clock_ms();
+    let clock = shard.expiry_clock();
     let opened = store
         .borrow_mut()
-        .open((client_id, user), clean_start, expiry_seconds, now_ms);
+        .open((client_id, user), clean_start, expiry_seconds, clock);
     let (mut resumed, mut change) = opened.map_err(|TooManySessions| {
         let detail = format!("client {client_id:?}: a shard holds at most {SESSIONS_MAX}");
         refusals::SESSIONS.reached(detail);
@@ -316,7 +316,7 @@ pub(super) async fn expire(shard: &Rc<Shard>) {
     let changes = sessions(shard)
         .store
         .borrow_mut()
-        .expire(shard.expiry_clock_ms());
+        .expire(shard.expiry_clock());
     let commits: Vec<_> = changes.into_iter().map(|one| commit(shard, one)).collect();
     for committed in commits {
         // After a failure the session is loaded and expires again at the next start.

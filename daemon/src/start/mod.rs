@@ -270,6 +270,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         mqtt_topics_full: AtomicBool::default(),
         address_counts: Mutex::default(),
         failure: Failure::default(),
+        clock: node::clock::NodeClock::new(data.root()),
         repairs: node::repair::Repairs::new(data.root()),
         config,
     };

@@ -304,6 +304,7 @@ impl Log for LocalLog<'_> {
         let config = partition.config();
         let is_deleting = config.cleanup_policy.is_delete;
         let stable_end = partition.readable_end(Isolation::ReadCommitted);
+        let (wall_ms, aged_end) = node::housekeeping::expiry_bounds(shard, partition);
         Facts {
             state: partition.tier_state().unwrap_or_default(),
             local_start: partition.log().log_start_offset(),
@@ -314,7 +315,8 @@ impl Log for LocalLog<'_> {
                 .map(i64::unsigned_abs)
                 .filter(|_| is_deleting),
             retention_bytes: config.retention_bytes.filter(|_| is_deleting),
-            wall_ms: shard.expiry_clock_ms(),
+            wall_ms,
+            aged_end,
             has_peers: partition.replica().has_peers(),
             is_copying: !config.tiering.is_copy_disabled,
             is_disk_full: partition.replica().engine().full_since().is_some(),

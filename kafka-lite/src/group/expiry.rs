@@ -12,7 +12,7 @@ use super::limits;
 use super::records::{CommittedOffset, group_tombstone, offset_tombstone};
 use super::request::ReplyToken;
 use super::state::{Deleting, Group, GroupState};
-use crate::wall_clock::elapsed_ms;
+use crate::wall_clock::{ExpiryClock, elapsed_ms};
 
 /// From when the retention of an offset counts.
 #[derive(Clone, Copy)]
@@ -110,13 +110,13 @@ impl Group {
     }
 
     /// Forgets what has outlived its retention; an empty group without offsets goes with it.
-    pub(super) fn expire(&mut self, context: &mut Context<'_>) {
+    pub(super) fn expire(&mut self, context: &mut Context<'_>, clock: &dyn ExpiryClock) {
         if self.state == GroupState::Dead || !self.pending_members.is_empty() {
             return;
         }
-        self.begin_anew_after_setting(context.now.timestamp_ms);
+        self.begin_anew_after_setting(clock);
         let expired = match self.retention_start() {
-            Some(start) => self.expired_offsets(context, start),
+            Some(start) => self.expired_offsets(context, start, clock),
             None => Vec::new(),
         };
         let all = expired.len() == self.offsets.count();
@@ -132,7 +132,8 @@ impl Group {
     }
 
     /// Times of before the clock was set say nothing: retention begins at the first look after it.
-    fn begin_anew_after_setting(&mut self, now_ms: i64) {
+    fn begin_anew_after_setting(&mut self, clock: &dyn ExpiryClock) {
+        let now_ms = clock.now_ms();
         let is_unknown = |from_ms: &i64| elapsed_ms(*from_ms, now_ms).is_none();
         if self.state_timestamp_ms.as_ref().is_some_and(is_unknown) {
             self.state_timestamp_ms = Some(now_ms);
@@ -165,11 +166,17 @@ impl Group {
         }
     }
 
-    fn expired_offsets(&self, context: &Context<'_>, start: RetentionStart) -> Vec<(String, i32)> {
+    fn expired_offsets(
+        &self,
+        context: &Context<'_>,
+        start: RetentionStart,
+        clock: &dyn ExpiryClock,
+    ) -> Vec<(String, i32)> {
         let is_expired = |committed: &CommittedOffset| {
-            let now_ms = context.now.timestamp_ms;
             if let Some(expire_timestamp_ms) = committed.expire_timestamp_ms {
-                return now_ms >= expire_timestamp_ms;
+                let commit_ms = committed.commit_timestamp_ms;
+                return clock.age_ms(commit_ms)
+                    >= Some(expire_timestamp_ms.saturating_sub(commit_ms));
             }
             let start_ms = match start {
                 RetentionStart::Empty(Some(timestamp_ms)) => timestamp_ms,
@@ -177,7 +184,7 @@ impl Group {
                     committed.commit_timestamp_ms
                 }
             };
-            now_ms.saturating_sub(start_ms) >= context.options.offsets_retention_ms
+            clock.age_ms(start_ms) >= Some(context.options.offsets_retention_ms)
         };
         let mut expired = Vec::new();
         for (topic, partitions) in self.offsets.topics() {

@@ -16,6 +16,7 @@ use super::request::{
 };
 use super::state::Group;
 use super::{Coordinator, DeleteRequest, Now, limits};
+use crate::wall_clock::ExpiryClock;
 
 impl Coordinator {
     /// Handles JoinGroup. `uuid` is 128 random bits, used if the member needs an id.
@@ -283,8 +284,13 @@ impl Coordinator {
 
     /// Runs every timer that is due: sessions, joins, syncs, retention.
     pub fn handle_timeout(&mut self, now: Now) {
+        self.handle_timeout_with_clock(now, &now.timestamp_ms);
+    }
+
+    /// As [`Self::handle_timeout`], with a clock that knows the ages of offsets across its jumps.
+    pub fn handle_timeout_with_clock(&mut self, now: Now, clock: &dyn ExpiryClock) {
         if self.run_timers(now) {
-            self.expire_all(now);
+            self.expire_all(now, clock);
         }
     }
 
@@ -314,12 +320,14 @@ impl Coordinator {
         is_due
     }
 
-    fn expire_all(&mut self, now: Now) {
+    fn expire_all(&mut self, now: Now, clock: &dyn ExpiryClock) {
         let group_ids: Vec<Arc<str>> = self.groups.keys().cloned().collect();
         for group_id in group_ids {
             let served = self.check_partition(&group_id).is_ok();
             if served && self.check_appends().is_ok() {
-                self.with_group(now, &group_id, Group::expire);
+                self.with_group(now, &group_id, |group, context| {
+                    group.expire(context, clock)
+                });
             }
         }
     }

@@ -84,9 +84,19 @@ impl ConfigLayers<'_> {
     /// Returns the value that counts for a topic config, in the topic config's unit.
     #[must_use]
     pub fn topic_value(&self, definition: &ConfigDefinition, topic: &ConfigMap) -> String {
+        self.configured_value(definition, topic)
+            .unwrap_or_else(|| definition.default.unwrap_or_default().to_owned())
+    }
+
+    /// As [`Self::topic_value`]; `None` if neither the topic nor the broker sets the config.
+    pub(super) fn configured_value(
+        &self,
+        definition: &ConfigDefinition,
+        topic: &ConfigMap,
+    ) -> Option<String> {
         let valid = |value: &&str| definition.check(value).is_ok();
         if let Some(value) = topic.get(definition.name).map(String::as_str).filter(valid) {
-            return value.to_owned();
+            return Some(value.to_owned());
         }
         for (layer, _) in self.in_order() {
             for synonym in definition.synonyms {
@@ -94,11 +104,11 @@ impl ConfigLayers<'_> {
                     .get(synonym.name)
                     .and_then(|value| converted(value, *synonym));
                 if let Some(value) = value.filter(|value| valid(&value.as_str())) {
-                    return value;
+                    return Some(value);
                 }
             }
         }
-        definition.default.unwrap_or_default().to_owned()
+        None
     }
 
     /// Returns the value that counts for a broker config; `None` is null.

@@ -62,6 +62,8 @@ pub struct TopicConfig {
     pub max_message_bytes: u32,
     /// `message.timestamp.after.max.ms`.
     pub message_timestamp_after_max_ms: i64,
+    /// Whether the topic or the broker sets `message.timestamp.after.max.ms`.
+    pub is_timestamp_after_max_set: bool,
     /// `message.timestamp.before.max.ms`.
     pub message_timestamp_before_max_ms: i64,
     /// `message.timestamp.type`.
@@ -141,6 +143,8 @@ impl TopicConfig {
             max_compaction_lag_ms: long("max.compaction.lag.ms"),
             max_message_bytes: size("max.message.bytes"),
             message_timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
+            is_timestamp_after_max_set: topic_config("message.timestamp.after.max.ms")
+                .is_some_and(|definition| layers.configured_value(definition, topic).is_some()),
             message_timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
             message_timestamp_type: if is_append_time {
                 TimestampType::LogAppendTime

@@ -34,7 +34,7 @@ pub use self::request::{
 pub use self::state::{Decision, Partitions, STATE_NAMES, Status, TopicPartitions, Transaction};
 use crate::error::DecodeError;
 use crate::group::Now;
-use crate::wall_clock;
+use crate::wall_clock::ExpiryClock;
 
 /// Settings of a [`Coordinator`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -258,8 +258,8 @@ impl Coordinator {
         first.into_iter().chain(expiry).min()
     }
 
-    /// Does what is due. Ids expire only if the wall clock `is_trusted`.
-    pub fn handle_timeout(&mut self, now: Now, is_trusted: bool) {
+    /// Does what is due. Ids expire only if there is a `clock` to trust.
+    pub fn handle_timeout(&mut self, now: Now, clock: Option<&dyn ExpiryClock>) {
         while let Some((due_ms, id)) = self.timers.first().cloned()
             && due_ms <= now.monotonic_ms
         {
@@ -267,18 +267,18 @@ impl Coordinator {
         }
         if self.expiry_at_ms <= now.monotonic_ms {
             self.expiry_at_ms = now.monotonic_ms + EXPIRY_INTERVAL_MS;
-            if is_trusted {
-                self.expire(now);
+            if let Some(clock) = clock {
+                self.expire(now, clock);
             }
         }
     }
 
-    fn expire(&mut self, now: Now) {
+    fn expire(&mut self, now: Now, clock: &dyn ExpiryClock) {
         let expiration_ms = self.context.options.id_expiration_ms;
         // An id that was just in use survives a clock that jumps ahead.
         let idle_min_ms = EXPIRY_INTERVAL_MS.min(expiration_ms.unsigned_abs());
         let is_expired = |entry: &Entry| {
-            let age_ms = wall_clock::elapsed_ms(entry.stored.update_timestamp_ms, now.timestamp_ms);
+            let age_ms = clock.age_ms(entry.stored.update_timestamp_ms);
             let idle_ms = now.monotonic_ms - entry.changed_ms;
             let is_old = age_ms.is_some_and(|age_ms| age_ms >= expiration_ms);
             entry.is_idle()

@@ -161,7 +161,8 @@ impl Site {
 
     fn wait(&mut self, duration_ms: u64) {
         self.now.monotonic_ms += duration_ms;
-        self.core.handle_timeout(self.now, true);
+        self.core
+            .handle_timeout(self.now, Some(&self.now.timestamp_ms));
         self.flush();
     }
 

@@ -91,9 +91,10 @@ impl Marks {
             self.released = first.offset;
             self.marks.pop_front();
         }
+        let has_changed = self.forget_future_times(now, keep);
         let is_due = self.due(keep, cursor).is_some_and(|at| at <= now.monotonic);
         if keep.is_zero() || !is_due || self.marks.len() >= MARKS_MAX {
-            return false;
+            return has_changed;
         }
         self.marks.push_back(Mark {
             offset: cursor,
@@ -101,6 +102,22 @@ impl Marks {
             wall_ms: -1,
         });
         true
+    }
+
+    /// A time from a clock that was ahead would hold the records for good on a gateway that never
+    /// runs for `keep`. Such a mark counts from this start instead. Returns whether there was one.
+    fn forget_future_times(&mut self, now: &Now, keep: Duration) -> bool {
+        if !now.is_synchronised || now.is_disputed {
+            return false;
+        }
+        let keep_ms = i64::try_from(keep.as_millis()).unwrap_or(i64::MAX);
+        let mut has_changed = false;
+        for mark in &mut self.marks {
+            if mark.wall_ms > now.wall_ms.saturating_add(keep_ms) {
+                (mark.wall_ms, has_changed) = (-1, true);
+            }
+        }
+        has_changed
     }
 
     /// When the next mark is made; `None` while the lane is no further than the last one.
@@ -189,6 +206,21 @@ mod tests {
     fn steady(minutes: std::ops::RangeInclusive<u64>, marks: &mut Marks) -> usize {
         let mut step = |minute| marks.advance(&at(minute), HOUR, i64::try_from(minute).unwrap());
         minutes.filter(|minute| step(*minute)).count()
+    }
+
+    #[test]
+    fn a_mark_from_a_clock_that_was_ahead_expires_across_restarts() {
+        let mut marks = Marks::default();
+        marks.advance(&at(1_000_000), HOUR, 10);
+        let mut stored = marks.encode(&at(1_000_000));
+        for (minute, kept_from) in [(0, 0), (40, 0), (80, 10)] {
+            let mut marks = Marks::decode(&stored).unwrap();
+            marks.begin(&at(minute), 0);
+            if marks.advance(&at(minute), HOUR, 10) {
+                stored = marks.encode(&at(minute));
+            }
+            assert_eq!(marks.kept_from(&at(minute), HOUR), kept_from);
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka_lite::wall_clock::elapsed_ms;
+use kafka_lite::wall_clock::ExpiryClock;
 use serde::{Deserialize, Serialize};
 
 use super::Located;
@@ -69,11 +69,11 @@ impl Entry {
         self.fields().offset
     }
 
-    pub(super) fn is_expired(&self, now_ms: i64) -> bool {
+    pub(super) fn is_expired(&self, clock: impl ExpiryClock) -> bool {
         let fields = self.fields();
-        let age_ms = elapsed_ms(fields.timestamp_ms, now_ms).unwrap_or(0);
+        let age_ms = || clock.message_age_ms(fields.timestamp_ms).unwrap_or(0);
         let lifetime_ms = fields.expiry_seconds.map(|one| i64::from(one) * 1000);
-        lifetime_ms.is_some_and(|lifetime_ms| age_ms >= lifetime_ms)
+        lifetime_ms.is_some_and(|lifetime_ms| age_ms() >= lifetime_ms)
     }
 
     /// Bytes that the cached message adds to the entry.

@@ -31,6 +31,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 pub use self::backlog::Backlog;
+use kafka_lite::wall_clock::ExpiryClock;
+
 use self::entry::Entry;
 use self::tickets::Reported;
 pub use self::tickets::{Ticket, Tickets};
@@ -177,9 +179,9 @@ impl Retained {
         topic: &str,
         message: Option<&StoredMessage>,
         offset: i64,
-        now_ms: i64,
+        clock: impl ExpiryClock,
     ) -> Result<(), IndexFull> {
-        let message = message.filter(|message| message.expiry_left(now_ms).is_ok());
+        let message = message.filter(|message| message.expiry_left(&clock).is_ok());
         if message.is_some() && !self.fits(topic, self.limits.index_bytes.saturating_mul(2)) {
             return Err(IndexFull);
         }
@@ -195,10 +197,10 @@ impl Retained {
         &mut self,
         topic: &Arc<str>,
         clears: bool,
-        now_ms: i64,
+        clock: impl ExpiryClock,
     ) -> Result<Ticket, IndexFull> {
         let ticket = self.shared.draw();
-        let admitted = self.admit_ticket(ticket, topic, clears, now_ms);
+        let admitted = self.admit_ticket(ticket, topic, clears, clock);
         admitted.map(|()| ticket)
     }
 
@@ -211,11 +213,11 @@ impl Retained {
         ticket: Ticket,
         topic: &Arc<str>,
         clears: bool,
-        now_ms: i64,
+        clock: impl ExpiryClock,
     ) -> Result<(), IndexFull> {
         self.reported.insert(ticket);
         if !clears && !self.fits(topic, self.limits.index_bytes) {
-            self.remove_expired(now_ms);
+            self.remove_expired(clock);
             if !self.fits(topic, self.limits.index_bytes) {
                 return Err(IndexFull);
             }
@@ -284,13 +286,13 @@ impl Retained {
     }
 
     /// Frees the entries of expired messages. Scans the index at most once per second.
-    pub fn remove_expired(&mut self, now_ms: i64) {
-        let second = Some(now_ms.div_euclid(1000));
+    pub fn remove_expired(&mut self, clock: impl ExpiryClock) {
+        let second = Some(clock.now_ms().div_euclid(1000));
         if std::mem::replace(&mut self.purged_second, second) == second {
             return;
         }
         self.entries.retain(|entry| {
-            if !entry.is_expired(now_ms) {
+            if !entry.is_expired(&clock) {
                 return true;
             }
             self.cache_bytes -= entry.cache_bytes();

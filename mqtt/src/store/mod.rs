@@ -25,6 +25,8 @@ use std::sync::Arc;
 
 pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
+use kafka_lite::wall_clock::ExpiryClock;
+
 use crate::limits::{SESSION_BYTES_MAX, SESSIONS_MAX};
 use crate::session::{Intent, SendWindow, Session, SessionFormatError, SessionKey};
 
@@ -195,14 +197,14 @@ impl SessionStore {
         (client_id, user): (&str, Option<&str>),
         clean_start: bool,
         expiry_seconds: u32,
-        now_ms: i64,
+        clock: impl ExpiryClock,
     ) -> Result<(Resumed, Change), TooManySessions> {
         let client = self.clients.get(client_id);
         let stored = client.and_then(|client| client.session.as_ref());
         if expiry_seconds > 0 && stored.is_none() && self.count >= SESSIONS_MAX {
             return Err(TooManySessions);
         }
-        let live = stored.filter(|session| !clean_start && !session.is_expired(now_ms));
+        let live = stored.filter(|session| !clean_start && !session.is_expired(&clock));
         let mut resumed = Resumed::default();
         if let (Some(client), Some(session)) = (client, live) {
             resumed.is_present = true;
@@ -224,12 +226,12 @@ impl SessionStore {
 
     /// The user to whom the session of this client belongs, unless it has expired.
     #[must_use]
-    pub fn user_of(&self, client_id: &str, now_ms: i64) -> Option<&str> {
+    pub fn user_of(&self, client_id: &str, clock: impl ExpiryClock) -> Option<&str> {
         let session = self.clients.get(client_id)?.session.as_ref()?;
         session
             .user
             .as_deref()
-            .filter(|_| !session.is_expired(now_ms))
+            .filter(|_| !session.is_expired(&clock))
     }
 
     /// Stores a session, or deletes it if its expiry is 0.
@@ -283,12 +285,12 @@ impl SessionStore {
     }
 
     /// Deletes the sessions that have expired, with one change for each.
-    pub fn expire(&mut self, now_ms: i64) -> Vec<Change> {
+    pub fn expire(&mut self, clock: impl ExpiryClock) -> Vec<Change> {
         let mut expired = Vec::new();
         for (client_id, client) in &mut self.clients {
             if let Some(session) = &mut client.session {
-                session.begin_anew_after_setting(now_ms);
-                if session.is_expired(now_ms) {
+                session.begin_anew_after_setting(&clock);
+                if session.is_expired(&clock) {
                     expired.push(Arc::clone(client_id));
                 }
             }

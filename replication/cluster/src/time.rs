@@ -232,7 +232,7 @@ fn milliseconds(duration: Duration) -> i64 {
 }
 
 /// A span of more than two minutes, rounded to one unit.
-fn in_words(span_ms: u64) -> String {
+pub fn in_words(span_ms: u64) -> String {
     let (unit_ms, unit) = match span_ms {
         172_800_000.. => (86_400_000, "days"),
         7_200_000.. => (3_600_000, "hours"),

@@ -259,6 +259,7 @@ impl Log for Leader {
             retention_ms: partition.retention_ms,
             retention_bytes: partition.retention_bytes,
             wall_ms: self.world.wall_ms.get(),
+            aged_end: 0,
             has_peers: true,
             is_copying: true,
             is_disk_full: false,

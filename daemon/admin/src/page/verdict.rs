@@ -146,7 +146,7 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> Facts {
     let disk = measure_disk(admin, lag_bytes, &samples, &tier).await;
     let config = &admin.process.config;
     let mut of_node = watch::findings(config, &samples, disk.as_ref());
-    of_node.extend(clock());
+    of_node.extend(clock(admin).await);
     let of_tier = |(detail, advice)| Finding::warning("tier", detail, advice);
     of_node.extend(tier.warnings().into_iter().map(of_tier));
     let conditions = json!({
@@ -220,8 +220,16 @@ async fn measure_disk(
     })
 }
 
-fn clock() -> Option<Finding> {
+async fn clock(admin: &Admin) -> Option<Finding> {
     let advice = "enable NTP (`timedatectl set-ntp true`) or fit a real-time clock";
-    (wall_clock_ms() < WALL_CLOCK_PLAUSIBLE_MS)
-        .then(|| Finding::warning("clock", "the clock is not set".to_owned(), advice))
+    if wall_clock_ms() < WALL_CLOCK_PLAUSIBLE_MS {
+        return Some(Finding::warning(
+            "clock",
+            "the clock is not set".to_owned(),
+            advice,
+        ));
+    }
+    let problem = admin.control.ask(0, |shard| shard.clock_problem()).await;
+    let advice = "check `timedatectl`; if the time is right, this warning ends within an hour";
+    Some(Finding::warning("clock", problem.ok()??, advice))
 }

@@ -11,6 +11,7 @@ use kafka_lite::transaction::limits::PARTITION_COUNT;
 use kafka_lite::transaction::{
     Event, MarkerOrder, Producer, TopicPartition, TransactionError, Verification, Verified,
 };
+use kafka_lite::wall_clock::ExpiryClock;
 use node::controller::CONTROLLER_SHARD;
 use node::leader_call::{LeaderError, call_leader};
 use node::shard::Shard;
@@ -32,8 +33,11 @@ impl TransactionHost for Host {
         }
     }
 
-    fn is_time_agreed(&self) -> bool {
-        self.0.is_time_agreed()
+    fn expiry_clock(&self) -> Option<Box<dyn ExpiryClock + '_>> {
+        match self.0.is_time_agreed() {
+            true => Some(Box::new(self.0.expiry_clock())),
+            false => None,
+        }
     }
 
     fn allocate_producer_id(&self) -> HostTask<Option<i64>> {

@@ -302,7 +302,8 @@ impl Forward {
     pub(super) async fn save(&self, control: &Control, is_sweep: bool) {
         let mut now = self.now();
         if is_sweep {
-            now.is_disputed = control.ask(self.shard, |one| one.is_time_agreed()).await != Ok(true);
+            now.is_disputed =
+                control.ask(self.shard, |one| one.is_time_disputed()).await != Ok(false);
         }
         let saves = self.core().poll_saves(&now, is_sweep);
         for part in saves.chunks(MQTT_FORWARD_CURSORS_AT_ONCE) {

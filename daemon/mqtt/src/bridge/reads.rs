@@ -13,6 +13,7 @@ use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
 };
+use kafka_lite::wall_clock::ExpiryClock;
 use mirror::bridge::{Chunk, DeadLetters, LogBounds, Message};
 use mirror::limits::TOPIC_BYTES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
@@ -185,8 +186,14 @@ impl Selector {
     }
 
     /// Adds a message to a chunk if it is to be sent; returns the bytes that this takes.
-    fn add(&self, chunk: &mut Chunk, offset: i64, stored: StoredMessage, now_ms: i64) -> usize {
-        match self.selection.select(&stored, &self.own_clients, now_ms) {
+    fn add(
+        &self,
+        chunk: &mut Chunk,
+        offset: i64,
+        stored: StoredMessage,
+        clock: &dyn ExpiryClock,
+    ) -> usize {
+        match self.selection.select(&stored, &self.own_clients, clock) {
             Selected::Other => {}
             Selected::Loop => chunk.loops += 1,
             Selected::Expired => chunk.expired += 1,
@@ -220,15 +227,15 @@ pub(super) async fn read(
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&key.topic_id.0);
     let topic: &str = &topic.ok_or("it was deleted")?.name;
-    let (rule, now_ms) = (
+    let (rule, clock) = (
         shard.config().mqtt_publish_rules.rule(topic),
-        shard.expiry_clock_ms(),
+        shard.expiry_clock(),
     );
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
     chunk.end_offset = visit(&pieces, first_offset, |record| {
         if let Some(stored) = message_of(topic, rule, record) {
-            bytes += selector.add(&mut chunk, record.offset, stored, now_ms);
+            bytes += selector.add(&mut chunk, record.offset, stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;

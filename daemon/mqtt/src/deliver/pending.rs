@@ -231,7 +231,7 @@ impl Context<'_> {
         let Some(found) = deliveries.matching(topic, is_own, (name, offset)) else {
             return Ok(());
         };
-        let Ok(expiry_seconds) = stored.expiry_left(shard.expiry_clock_ms()) else {
+        let Ok(expiry_seconds) = stored.expiry_left(shard.expiry_clock()) else {
             return Ok(());
         };
         let qos = found.qos.min(stored.message.qos);

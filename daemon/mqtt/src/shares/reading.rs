@@ -171,7 +171,7 @@ async fn give_one(
     let stored = &message.stored;
     while wait_for_question(group, &source.room, false).await {
         let was_missed = stored.message.qos == Qos::AtMostOnce && offset < source.live_from.get();
-        if was_missed || stored.expiry_left(shard.expiry_clock_ms()).is_err() {
+        if was_missed || stored.expiry_left(shard.expiry_clock()).is_err() {
             return true;
         }
         if group.give(shard, name, (offset, message)) {
@@ -230,7 +230,7 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
             give_returned_later(shard, group, place);
             continue;
         };
-        let found = found.filter(|one| one.stored.expiry_left(shard.expiry_clock_ms()).is_ok());
+        let found = found.filter(|one| one.stored.expiry_left(shard.expiry_clock()).is_ok());
         match found {
             // It stays the next one when nobody asks any more.
             Some(message) => {

@@ -18,7 +18,7 @@ use storage::{CompactionRequest, LogKey};
 use tracing::{info, warn};
 
 use super::cursors::{COMPACTED, Cursor};
-use super::{holds, is_kept_whole, is_sound, wall_clock};
+use super::{ages, holds, is_kept_whole, is_sound};
 use crate::limits::{
     COMPACTION_BYTES_PER_SECOND, COMPACTION_CHECK_INTERVAL, COMPACTION_RETRY_PAUSE,
 };
@@ -89,6 +89,10 @@ impl Cleaner {
             .then(|| holds::hold_from(&self.shard, partition));
         let end_offset = end_offset.min(held.flatten().unwrap_or(i64::MAX));
         let segments = partition.log().segments();
+        if segments.closed.is_empty() {
+            return None;
+        }
+        let (segments, clock) = ages::aged(&self.shard, partition, segments);
         let clean_end = self.clean_ends.get(&partition.log().key());
         let facts = CompactionFacts {
             closed: &segments.closed,
@@ -99,7 +103,7 @@ impl Cleaner {
             end_offset,
             earliest_dirty_timestamp: None,
         };
-        plan_compaction(&facts, &rules(partition), wall_clock(&self.shard))
+        plan_compaction(&facts, &rules(partition), clock)
     }
 
     async fn compact(&mut self, partition: &Partition) {
@@ -121,10 +125,12 @@ impl Cleaner {
             }
         };
         let map_bytes = self.shard.budgets().plan.compaction_bytes;
+        let mut rules = rules(partition);
+        let clock = ages::horizon_clock(&self.shard, &mut rules);
         let request = CompactionRequest {
             plan,
-            rules: rules(partition),
-            clock: wall_clock(&self.shard),
+            rules,
+            clock,
             map_bytes: usize::try_from(map_bytes).unwrap_or(usize::MAX),
             aborted: &aborted,
         };

@@ -4,13 +4,15 @@
 //!                   [`pack`], [`compaction`] and [`scrub`]. They say when; the rules are
 //!                   `storage`'s.
 //! What it is not    on the way of any request.
-//! Invariants        1. an idle broker wakes every ten seconds and writes no file. 2. the log of
+//! Invariants        1. an idle broker wakes every ten seconds and writes only the clock
+//!                   history, hourly. 2. the log of
 //!                   the controller never loses a record. 3. nothing goes by time while the wall
 //!                   clock was never set, or no majority agrees on it. 4. in a cluster only a
 //!                   leader moves the log start, because only it knows the retention holds;
 //!                   rolling, compaction and the scrub run on every replica.
 //! Source            Kafka 4.3 `LogManager`.
 
+pub(crate) mod ages;
 mod compaction;
 mod cursors;
 pub(crate) mod holds;
@@ -20,6 +22,7 @@ mod retention;
 mod room;
 mod scrub;
 
+pub use ages::expiry_bounds;
 pub use holds::{keep_from, unknown_hold, when_full_for};
 pub(crate) use log_start_requests::handle_log_start_request;
 pub use retention::check_interval;
@@ -30,9 +33,8 @@ pub(crate) use scrub::look_at_known_damage;
 use std::rc::Rc;
 
 use kafka_lite::catalog::METADATA_TOPIC;
-use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use storage::SegmentFacts;
-use storage::retention::{LogFacts, WallClock};
+use storage::retention::LogFacts;
 
 use crate::partition::Partition;
 use crate::shard::Shard;
@@ -51,15 +53,6 @@ pub fn start(shard: &Rc<Shard>) {
     }
     if let Some(interval) = shard.config().storage_scrub_interval {
         drop(monoio::spawn(scrub::run(Rc::clone(shard), interval)));
-    }
-}
-
-/// The wall clock, and whether it can be believed.
-fn wall_clock(shard: &Shard) -> WallClock {
-    let now_ms = shard.expiry_clock_ms();
-    WallClock {
-        now_ms,
-        is_synchronised: now_ms >= WALL_CLOCK_PLAUSIBLE_MS,
     }
 }
 

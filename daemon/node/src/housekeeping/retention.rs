@@ -16,18 +16,18 @@ use std::time::Duration;
 
 use kafka_lite::catalog::Catalog;
 use kafka_lite::record_batch::BatchView;
-use kafka_lite::wall_clock::elapsed_ms;
 use storage::disk::Clock;
 use storage::disk_budget::DeviceSpace;
 use storage::retention::{
-    LogFacts, RetentionRules, RollRules, is_retained, is_roll_due, plan_retention, segment_age_ms,
+    LogFacts, RetentionRules, RollRules, WallClock, is_retained, is_roll_due, plan_retention,
+    segment_age_ms,
 };
 use storage::segment::{ClosedSegment, FileKind, file_path};
 use storage::{ChangeError, DiskError, LogKey, SegmentFacts, join_parts};
 use tracing::{debug, error, info, warn};
 
-use super::holds;
-use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts, wall_clock};
+use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts};
+use super::{ages, holds};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL, RETENTION_FIRST_CHECK_DELAY, SETTLE_AFTER,
@@ -99,6 +99,8 @@ impl Memo {
 struct ActiveSegment {
     base_offset: i64,
     seen_at: Duration,
+    /// For how long its first record had been stored by then.
+    earlier_ms: u64,
     /// Of its first batch, ms since 1970; `None` until the log grows.
     first_timestamp: Option<i64>,
 }
@@ -130,6 +132,7 @@ impl Keeper {
             self.full_round_at = now + self.check_interval;
             self.shard.state().engine().expire_producers();
         }
+        ages::note_arrivals(&self.shard);
         let partitions = self.shard.state().partitions().all();
         for partition in &partitions {
             if self.shard.is_stopping() {
@@ -152,6 +155,7 @@ impl Keeper {
         if self.shard.id() == CONTROLLER_SHARD {
             self.tell_short_device().await;
             self.end_if_replaced().await;
+            crate::clock::save_if_due(&self.shard).await;
         }
     }
 
@@ -214,7 +218,7 @@ impl Keeper {
         };
         let seen_ms = now.saturating_sub(segment.seen_at).as_millis();
         let age_ms = segment_age_ms(
-            u64::try_from(seen_ms).unwrap_or(u64::MAX),
+            u64::try_from(seen_ms).map_or(u64::MAX, |ms| ms.saturating_add(segment.earlier_ms)),
             segment.first_timestamp,
             facts.active_max_timestamp,
         );
@@ -232,11 +236,9 @@ impl Keeper {
 
     /// Whether all of the active segment is older than `max.compaction.lag.ms`.
     fn is_compaction_overdue(&self, partition: &Partition, facts: &LogFacts<'_>) -> bool {
-        let (config, now_ms) = (partition.config(), self.shard.expiry_clock_ms());
-        let age_ms = facts
-            .active_max_timestamp
-            .and_then(|at| elapsed_ms(at, now_ms));
-        config.cleanup_policy.is_compact && age_ms > Some(config.max_compaction_lag_ms)
+        let (config, clock) = (partition.config(), self.shard.expiry_clock());
+        let age_ms = || clock.age_ms(facts.active_max_timestamp?);
+        config.cleanup_policy.is_compact && age_ms() > Some(config.max_compaction_lag_ms)
     }
 
     /// What is known of the active segment, which begins at `base_offset`.
@@ -250,9 +252,10 @@ impl Keeper {
         let key = partition.log().key();
         let known = self.memos.get(&key).and_then(|memo| memo.segment);
         let known = known.filter(|known| known.base_offset == base_offset);
-        let mut segment = known.unwrap_or(ActiveSegment {
+        let mut segment = known.unwrap_or_else(|| ActiveSegment {
             base_offset,
             seen_at: now,
+            earlier_ms: ages::stored_ms(&self.shard, partition, base_offset),
             first_timestamp: None,
         });
         // An idle log is not read, so that a start with many of them costs nothing.
@@ -278,11 +281,12 @@ impl Keeper {
         for _ in 0..2 {
             let segments = self.dated_segments(partition, &rules, rolled).await;
             rolled = segments.active;
+            let (segments, clock) = ages::aged(&self.shard, partition, segments);
             let facts = LogFacts {
                 hold_from: holds::keep_from(&self.shard, partition),
                 ..log_facts(Bounds::stable(&self.shard, partition), &segments)
             };
-            let plan = plan_retention(&facts, &rules, wall_clock(&self.shard));
+            let plan = plan_retention(&facts, &rules, clock);
             if plan.log_start_offset > facts.log_start_offset || !plan.remove.is_empty() {
                 let removed = plan.remove.len();
                 let start = plan.log_start_offset;
@@ -321,8 +325,8 @@ impl Keeper {
                 .min(),
         };
         let segments = self.dated_segments(partition, &rules, None).await;
+        let (segments, clock) = ages::aged(&self.shard, partition, segments);
         let mut facts = log_facts(Bounds::of(&self.shard, partition), &segments);
-        let clock = wall_clock(&self.shard);
         let mut start = plan_retention(&facts, &rules, clock).log_start_offset;
         let oldest_end = segments.closed.first().map(|oldest| oldest.next_offset);
         if let Some(end) = oldest_end.filter(|end| is_disk_full && Some(*end) <= facts.hold_from) {
@@ -356,6 +360,10 @@ impl Keeper {
         rules: &RetentionRules,
         rolled: Option<ClosedSegment>,
     ) -> SegmentFacts {
+        let clock = WallClock {
+            now_ms: self.shard.expiry_clock().now_ms(),
+            is_synchronised: true,
+        };
         let mut segments = partition.log().segments();
         let active = segments
             .active
@@ -376,7 +384,7 @@ impl Keeper {
                 let modified_ms = self.shard.disk().modified_ms(&path).await.ok();
                 segment.max_timestamp = modified_ms.map(|at| self.shard.file_time_ms(at));
             }
-            if is_retained(segment, rules, wall_clock(&self.shard)) {
+            if is_retained(segment, rules, clock) {
                 break;
             }
         }

@@ -332,7 +332,7 @@ fn candidates(shard: &Rc<Shard>) -> Vec<Candidate> {
     let candidate = |partition: &Rc<Partition>| Candidate {
         shard: shard.id(),
         slot: partition.log().slot(),
-        segments: partition.log().segments(),
+        segments: super::ages::aged(shard, partition, partition.log().segments()).0,
         bounds: Bounds::of(shard, partition),
         delete: partition.config().cleanup_policy.is_delete
             && !is_kept_whole(partition)

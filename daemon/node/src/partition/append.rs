@@ -15,6 +15,7 @@ use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
     check_produced, recompress,
 };
+use kafka_lite::wall_clock::UNCONFIRMED_LAG_MAX_MS;
 use runtime::promise::promise;
 use storage::AppendError;
 
@@ -262,7 +263,15 @@ impl Partition {
         let config = self.config.borrow();
         // While the nodes' clocks disagree, a producer may agree with any of them.
         let shard = self.shard.upgrade();
-        let margin_ms = shard.map_or(0, |shard| shard.clock_uncertainty_ms());
+        let margin_ms = shard
+            .as_ref()
+            .map_or(0, |shard| shard.clock_uncertainty_ms());
+        // A single node cannot know that it has resumed from a saved time.
+        let is_single = shard.is_some_and(|shard| !shard.is_clustered());
+        let lag_ms = match is_single && !config.is_timestamp_after_max_set {
+            true => UNCONFIRMED_LAG_MAX_MS,
+            false => margin_ms,
+        };
         AppendRules {
             api_version: request.api_version,
             max_message_bytes: usize::try_from(config.max_message_bytes).unwrap_or(0),
@@ -272,9 +281,7 @@ impl Partition {
                 before_max_ms: config
                     .message_timestamp_before_max_ms
                     .saturating_add(margin_ms),
-                after_max_ms: config
-                    .message_timestamp_after_max_ms
-                    .saturating_add(margin_ms),
+                after_max_ms: config.message_timestamp_after_max_ms.saturating_add(lag_ms),
             },
             is_compacted: config.cleanup_policy.is_compact,
             // A header tells the first and the largest timestamp and not the smallest.

@@ -130,6 +130,8 @@ pub struct Process {
     pub mqtt_topics_full: AtomicBool,
     /// Open connections per client address, where that is limited.
     pub address_counts: AddressCounts,
+    /// The history of the wall clock.
+    pub clock: crate::clock::NodeClock,
     /// Why the process has to end, once it has.
     pub failure: Failure,
     /// Corruption that was found, and its repairs.
@@ -514,7 +516,7 @@ impl Shard {
         }
     }
 
-    fn post(&self, target: ShardId, message: Message) {
+    pub(crate) fn post(&self, target: ShardId, message: Message) {
         let mut outgoing = self.outgoing.borrow_mut();
         let Some(way) = outgoing.get_mut(usize::from(target)) else {
             // Shard ids come from this process only.

@@ -3,36 +3,51 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster::time::LocalTime;
-use kafka_lite::wall_clock::CLOCK_SET_MS;
+use kafka_lite::wall_clock::{CLOCK_SET_MS, ExpiryClock};
+use storage::age::ClockHistory;
 use storage::disk::Clock;
 
 use super::Shard;
+use crate::clock;
 use crate::peers::SharedTime;
 
 impl Shard {
     /// The time for timestamps, ms since 1970. To decide whether something has expired, use
-    /// [`Shard::expiry_clock_ms`].
+    /// [`Shard::expiry_clock`].
     pub fn wall_clock_ms(&self) -> i64 {
         match self.cluster_time() {
             Some(time) => time.now_ms(self.local_time()),
-            None => system_clock_ms(),
+            None => clock::read_ms(self),
         }
     }
 
-    /// The time by which things expire, ms since 1970. It is 0 while no majority agrees on the
-    /// time, so that no timestamp is old.
-    pub fn expiry_clock_ms(&self) -> i64 {
-        self.agreed_clock_ms().unwrap_or(0)
+    /// The clock by which messages, sessions, offsets and transactional ids expire.
+    pub fn expiry_clock(&self) -> &dyn ExpiryClock {
+        self
     }
 
     /// Whether a majority agrees on the time. A single node always does.
     pub fn is_time_agreed(&self) -> bool {
-        self.agreed_clock_ms().is_some()
+        !self.is_clustered() || self.agreed_cluster_ms().is_some()
     }
 
-    /// By how much [`Shard::wall_clock_ms`] may be wrong because the nodes' clocks disagree.
+    /// Whether no majority agrees on the time, or a single node's clock has jumped recently.
+    pub fn is_time_disputed(&self) -> bool {
+        !self.is_time_agreed() || self.distrusted_jump_ms() != 0
+    }
+
+    /// One sentence for the operator while a single node's clock is set but not trusted.
+    pub fn clock_problem(&self) -> Option<String> {
+        (self.distrusted_jump_ms() != 0).then(|| self.process.clock.problem())?
+    }
+
+    /// By how much [`Shard::wall_clock_ms`] may be wrong, because the nodes' clocks disagree or a
+    /// single node's has jumped.
     pub(crate) fn clock_uncertainty_ms(&self) -> i64 {
-        self.cluster_time().map_or(0, SharedTime::uncertainty_ms)
+        match self.cluster_time() {
+            Some(time) => time.uncertainty_ms(),
+            None => self.process.clock.distrusted_jump_ms().abs(),
+        }
     }
 
     /// The latest time at which a file with this date may have been written.
@@ -49,15 +64,51 @@ impl Shard {
         }
     }
 
-    fn agreed_clock_ms(&self) -> Option<i64> {
-        match self.cluster_time() {
-            Some(time) => time.agreed_ms(self.local_time()),
-            None => Some(system_clock_ms()),
+    /// The cluster time, while a majority agrees on it.
+    pub(crate) fn agreed_cluster_ms(&self) -> Option<i64> {
+        self.cluster_time()?.agreed_ms(self.local_time())
+    }
+
+    fn distrusted_jump_ms(&self) -> i64 {
+        // Only a reading reveals a jump.
+        self.wall_clock_ms();
+        self.process.clock.distrusted_jump_ms()
+    }
+
+    fn age_by(&self, timestamp_ms: i64, rule: fn(&ClockHistory, i64) -> i64) -> Option<i64> {
+        if self.is_clustered() {
+            return self.now_ms().age_ms(timestamp_ms);
+        }
+        // Read twice, because any shard may note a jump in between.
+        let since_ms = self.process.clock.continuous_since_ms();
+        let now_ms = self.now_ms();
+        let since_ms = since_ms.max(self.process.clock.continuous_since_ms());
+        match (since_ms..=now_ms).contains(&timestamp_ms) {
+            true => Some(now_ms - timestamp_ms),
+            false => clock::with_ages(self, |ages| rule(&ages.history, timestamp_ms)),
         }
     }
 
     fn cluster_time(&self) -> Option<&SharedTime> {
         Some(&self.process.endpoint.as_ref()?.time)
+    }
+}
+
+impl ExpiryClock for Shard {
+    /// It is 0 while no majority agrees on the time, so that no timestamp is old.
+    fn now_ms(&self) -> i64 {
+        match self.is_clustered() {
+            true => self.agreed_cluster_ms().unwrap_or(0),
+            false => self.wall_clock_ms(),
+        }
+    }
+
+    fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        self.age_by(timestamp_ms, ClockHistory::age_ms)
+    }
+
+    fn message_age_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        self.age_by(timestamp_ms, ClockHistory::likely_age_ms)
     }
 }
 

@@ -128,6 +128,7 @@ impl ShardState {
         }
         let is_first = state.engine.set(opened.engine).is_ok();
         assert!(is_first, "a shard is opened once");
+        crate::clock::load(shard, &opened.logs).await;
         health::register(shard);
         crate::repair::start(shard);
         crate::peers::start(shard)?;
@@ -139,6 +140,7 @@ impl ShardState {
         state.open_placed(shard).await;
         state.settle_orphans(shard).await;
         housekeeping::look_at_known_damage(shard).await;
+        crate::clock::handle_opened(shard).await;
         state.opening.take();
         controller::serve(shard);
         state.follow_moves(shard);

@@ -67,13 +67,15 @@ const CORRUPT: &str = "corrupt";
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 6] = [
+const HARMLESS: [&str; 8] = [
     LOCK,
     MARKER_NEW,
     JOINING,
     CORRUPT,
     PROBE_FILE_NAME,
     "lost+found",
+    crate::clock_files::FIRST,
+    crate::clock_files::SECOND,
 ];
 
 /// Who wants to use a data directory.

@@ -21,6 +21,7 @@ use kafka_lite::transaction::{
     Append, Coordinator, Event, MarkerOrder, Options, Output, Producer, Reply, Request, Status,
     Token, TopicPartition, TransactionError,
 };
+use kafka_lite::wall_clock::ExpiryClock;
 use replication::planted;
 use storage::LogKey;
 use storage::disk::Clock;
@@ -44,8 +45,8 @@ pub trait TransactionHost {
     /// The present time.
     fn now(&self) -> Now;
 
-    /// Whether the wall clock may expire something.
-    fn is_time_agreed(&self) -> bool;
+    /// The clock by which idle ids expire; `None` while none may.
+    fn expiry_clock(&self) -> Option<Box<dyn ExpiryClock + '_>>;
 
     /// An id that no producer ever had; `None` without a controller.
     fn allocate_producer_id(&self) -> HostTask<Option<i64>>;
@@ -133,7 +134,9 @@ impl<H: Host> TransactionCoordinator<H> {
             let (due_ms, seen) = (self.core.borrow().poll_timeout(), self.had_input.seen());
             match due_ms.map(|due_ms| due_ms.saturating_sub(self.host.now().monotonic_ms)) {
                 Some(0) => {
-                    self.input(|core, now| core.handle_timeout(now, self.host.is_time_agreed()));
+                    self.input(|core, now| {
+                        core.handle_timeout(now, self.host.expiry_clock().as_deref())
+                    });
                 }
                 Some(left_ms) => {
                     let timer = self.sleep(Duration::from_millis(left_ms));

@@ -14,6 +14,7 @@ use kafka_lite::transaction::{
     Event, MarkerOrder, Options, Producer, Reply, Request, TopicPartition, TransactionError,
     Verification, Verified,
 };
+use kafka_lite::wall_clock::ExpiryClock;
 use storage::LogKey;
 use storage::disk::Clock;
 use storage::notify::Changes;
@@ -256,8 +257,8 @@ impl TransactionHost for Host {
         }
     }
 
-    fn is_time_agreed(&self) -> bool {
-        true
+    fn expiry_clock(&self) -> Option<Box<dyn ExpiryClock + '_>> {
+        Some(Box::new(self.now().timestamp_ms))
     }
 
     fn allocate_producer_id(&self) -> HostTask<Option<i64>> {

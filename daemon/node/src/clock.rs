@@ -1,0 +1,224 @@
+//! The node's clock history and arrival marks, which all shards share: sampling, loading, saving.
+//!
+//! The rules are in `storage::age`. A member of a cluster follows the cluster time instead, so it
+//! sees no jumps here and keeps its marks only in memory.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use cluster::time::{LocalTime, in_words};
+use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
+use runtime::clock_files;
+use runtime::lock::lock;
+use storage::RecoveredLog;
+use storage::age::{Ages, ClockHistory, Sample};
+use tracing::{info, warn};
+
+use crate::controller::CONTROLLER_SHARD;
+use crate::housekeeping::ages::note_arrivals;
+use crate::shard::Shard;
+
+/// The state, and copies of what is needed for each record, so that no record takes the mutex.
+#[derive(Debug, Default)]
+pub struct NodeClock {
+    root: PathBuf,
+    /// `None` until it is loaded.
+    ages: Mutex<Option<Ages>>,
+    origin_ms: AtomicI64,
+    continuous_since_ms: AtomicI64,
+    /// [`ClockHistory::distrusted_jump_ms`], or 0.
+    distrusted_jump_ms: AtomicI64,
+    /// Held during a save.
+    files: Mutex<()>,
+    has_save_failed: AtomicBool,
+    opened_shards: AtomicU16,
+    closed_shards: AtomicU16,
+}
+
+impl NodeClock {
+    /// For the data directory at `root`.
+    pub fn new(root: &Path) -> Self {
+        Self {
+            root: root.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// How far the clock has jumped while it is not trusted; else 0.
+    pub(crate) fn distrusted_jump_ms(&self) -> i64 {
+        self.distrusted_jump_ms.load(SeqCst)
+    }
+
+    /// See [`ClockHistory::continuous_since_ms`].
+    pub(crate) fn continuous_since_ms(&self) -> i64 {
+        self.continuous_since_ms.load(SeqCst)
+    }
+
+    /// One sentence for the operator while the clock is set but not trusted.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let jump_ms = Some(self.distrusted_jump_ms()).filter(|ms| *ms != 0)?;
+        let direction = if jump_ms > 0 { "ahead" } else { "back" };
+        let span = in_words(jump_ms.unsigned_abs());
+        Some(format!(
+            "the clock is not trusted: it has jumped {span} {direction}; retention ignores the jump"
+        ))
+    }
+
+    /// Returns whether the verdict on the clock has changed.
+    fn publish(&self, history: &ClockHistory) -> bool {
+        let jump_ms = history.distrusted_jump_ms().unwrap_or(0);
+        let has_changed = self.distrusted_jump_ms.swap(jump_ms, SeqCst) != jump_ms;
+        (self.continuous_since_ms).store(history.continuous_since_ms(), SeqCst);
+        // Last, because it admits readers to the other two.
+        self.origin_ms.store(history.origin_ms(), SeqCst);
+        has_changed
+    }
+
+    fn log_verdict(&self, history: &ClockHistory) {
+        match self.problem() {
+            Some(problem) => warn!("{problem}"),
+            None if history.is_trusted() => info!("the clock is trusted"),
+            None => warn!("the clock is not trusted: it is not set, so no record expires by time"),
+        }
+    }
+
+    /// Blocks.
+    fn store(&self) -> io::Result<()> {
+        let _files = lock(&self.files);
+        let Some(bytes) = lock(&self.ages).as_ref().map(Ages::encode) else {
+            return Ok(());
+        };
+        let bytes = bytes.map_err(|error| io::Error::other(error.to_string()))?;
+        clock_files::store(&self.root, bytes)
+    }
+}
+
+fn sample(shard: &Shard, now: LocalTime) -> Sample {
+    let monotonic_ms = i64::try_from(now.monotonic.as_millis()).unwrap_or(0);
+    match shard.is_clustered() {
+        true => Sample::new(monotonic_ms, WALL_CLOCK_PLAUSIBLE_MS + monotonic_ms),
+        false => Sample::new(monotonic_ms, now.wall_ms),
+    }
+}
+
+/// A single node's wall clock, ms since 1970. The history learns of every reading that is used.
+pub(crate) fn read_ms(shard: &Shard) -> i64 {
+    let now = shard.local_time();
+    let origin_ms = shard.process().clock.origin_ms.load(SeqCst);
+    let jump_ms = sample(shard, now).jump_ms(origin_ms);
+    let noted = jump_ms.and_then(|_| with_ages(shard, |ages| ages.history.wall_ms()));
+    noted.unwrap_or(now.wall_ms)
+}
+
+/// Calls `work` with the state as of now; `None` before it is loaded. `work` must not read a
+/// single node's wall clock.
+pub(crate) fn with_ages<T>(shard: &Shard, work: impl FnOnce(&mut Ages) -> T) -> Option<T> {
+    let clock = &shard.process().clock;
+    let mut ages = lock(&clock.ages);
+    let ages = ages.as_mut()?;
+    let (history, now) = (&mut ages.history, sample(shard, shard.local_time()));
+    let is_steady = now.jump_ms(history.origin_ms()).is_none();
+    let urgent_jump_ms = history.handle_sample(now);
+    let has_changed = clock.publish(history);
+    if let Some(jump_ms) = urgent_jump_ms {
+        info!(jump_ms, "the wall clock has jumped");
+        shard.post(shard.id(), Box::new(spawn_save));
+    }
+    if urgent_jump_ms.is_some() || has_changed && is_steady {
+        clock.log_verdict(history);
+    }
+    Some(work(ages))
+}
+
+/// Loads the state on the first shard, before anything is stamped.
+pub(crate) async fn load(shard: &Shard, logs: &[RecoveredLog]) {
+    if shard.id() != CONTROLLER_SHARD {
+        return;
+    }
+    let clock = &shard.process().clock;
+    let root = clock.root.clone();
+    let (copies, logs) = match shard.is_clustered() {
+        true => (Vec::new(), &[][..]),
+        false => (
+            shard.helper().run(move || clock_files::load(&root)).await,
+            logs,
+        ),
+    };
+    let now = sample(shard, shard.local_time());
+    let ages = match Ages::decode(copies.iter().map(Vec::as_slice)) {
+        Some(mut ages) => {
+            ages.history.handle_start(now);
+            ages
+        }
+        None if copies.is_empty() => Ages::new(ClockHistory::new(now, timestamps(shard, logs))),
+        None => {
+            warn!(
+                file = clock_files::FIRST,
+                "no copy of the clock history is readable; retention and expiry count from now"
+            );
+            Ages::new(ClockHistory::after_loss(now))
+        }
+    };
+    clock.publish(&ages.history);
+    if !ages.history.is_trusted() {
+        clock.log_verdict(&ages.history);
+    }
+    *lock(&clock.ages) = Some(ages);
+}
+
+/// The largest timestamp of each segment.
+fn timestamps(shard: &Shard, logs: &[RecoveredLog]) -> impl Iterator<Item = i64> {
+    let engine = shard.state().engine();
+    let logs = logs.iter().filter_map(move |log| engine.log(log.key));
+    logs.flat_map(|log| {
+        let segments = log.segments();
+        let files = segments.closed.into_iter().chain(segments.active);
+        (files.filter_map(|one| one.max_timestamp)).chain(segments.buffered_max_timestamp)
+    })
+}
+
+/// The shard's partitions are open, and no client has written to them yet.
+pub(crate) async fn handle_opened(shard: &Shard) {
+    save_after_last_shard(shard, &shard.process().clock.opened_shards).await;
+}
+
+/// The shard has closed its logs.
+pub async fn handle_closed(shard: &Shard) {
+    if shard.state().is_open() {
+        save_after_last_shard(shard, &shard.process().clock.closed_shards).await;
+    }
+}
+
+async fn save_after_last_shard(shard: &Shard, count: &AtomicU16) {
+    note_arrivals(shard);
+    if count.fetch_add(1, SeqCst) + 1 == shard.shard_count() {
+        save(shard).await;
+    }
+}
+
+/// Saves the state if that is due.
+pub(crate) async fn save_if_due(shard: &Shard) {
+    if with_ages(shard, |ages| ages.history.poll_save()) == Some(true) {
+        save(shard).await;
+    }
+}
+
+fn spawn_save(shard: &Rc<Shard>) {
+    let shard = Rc::clone(shard);
+    drop(monoio::spawn(async move { save(&shard).await }));
+}
+
+async fn save(shard: &Shard) {
+    if shard.is_clustered() {
+        return;
+    }
+    let process = Arc::clone(shard.process());
+    let stored = shard.helper().run(move || process.clock.store()).await;
+    let had_failed = (shard.process().clock.has_save_failed).swap(stored.is_err(), SeqCst);
+    if let (Err(error), false) = (stored, had_failed) {
+        warn!(%error, "failed to save the clock history; records may be retained for longer");
+    }
+}

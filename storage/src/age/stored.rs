@@ -1,0 +1,71 @@
+//! The stored form of the clock history and the arrival marks: docs/formats/clock.md.
+
+use std::collections::BTreeMap;
+
+use super::{Arrivals, ClockHistory};
+use crate::LogKey;
+
+const MAGIC: &[u8; 8] = b"SLCLOCK1";
+
+/// Everything by which a node measures ages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ages {
+    /// Its wall clock.
+    pub history: ClockHistory,
+    /// Its logs.
+    pub logs: BTreeMap<LogKey, Arrivals>,
+}
+
+impl Ages {
+    /// Without arrival marks.
+    pub const fn new(history: ClockHistory) -> Self {
+        let logs = BTreeMap::new();
+        Self { history, logs }
+    }
+
+    /// The bytes of a file. The history comes first and has its own checksum, so it survives a
+    /// write that a full disk cuts short.
+    ///
+    /// # Errors
+    /// A failure of the serializer.
+    pub fn encode(&self) -> postcard::Result<Vec<u8>> {
+        let (mut bytes, mut crc) = (MAGIC.to_vec(), 0);
+        let history = postcard::to_allocvec(&self.history)?;
+        for body in [history, postcard::to_allocvec(&self.logs)?] {
+            crc = crc32c::crc32c_append(crc, &body);
+            bytes.extend((body.len() as u64).to_be_bytes());
+            bytes.extend(crc.to_be_bytes());
+            bytes.extend(body);
+        }
+        Ok(bytes)
+    }
+
+    /// The latest valid state in the copies of the file.
+    pub fn decode<'a>(copies: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
+        let mut valid: Vec<Self> = copies.filter_map(Self::decode_copy).collect();
+        valid.sort_by_key(|one| one.history.running_ms());
+        let mut latest = valid.pop()?;
+        if let Some(other) = valid.pop().filter(|_| latest.logs.is_empty()) {
+            latest.logs = other.logs;
+        }
+        Some(latest)
+    }
+
+    fn decode_copy(bytes: &[u8]) -> Option<Self> {
+        let (history, crc, rest) = section(bytes.strip_prefix(MAGIC)?, 0)?;
+        let logs = section(rest, crc).and_then(|(logs, ..)| postcard::from_bytes(logs).ok());
+        Some(Self {
+            history: postcard::from_bytes(history).ok()?,
+            logs: logs.unwrap_or_default(),
+        })
+    }
+}
+
+/// The body of a valid section, its checksum, and the bytes after it.
+fn section(bytes: &[u8], previous_crc: u32) -> Option<(&[u8], u32, &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    let (stored_crc, rest) = rest.split_first_chunk()?;
+    let (body, rest) = rest.split_at_checked(u64::from_be_bytes(*length).try_into().ok()?)?;
+    let crc = crc32c::crc32c_append(previous_crc, body);
+    (crc == u32::from_be_bytes(*stored_crc)).then_some((body, crc, rest))
+}
