@@ -58,10 +58,12 @@ mod side_table;
 #[cfg(test)]
 mod testing;
 mod transfer_buffers;
+mod unfinished;
 
 pub use disk::DiskError;
 pub use engine::{
-    Engine, EngineStats, LogLosses, Opened, RecoveredLog, Suspicion, Worker, prepare_shards,
+    Engine, EngineStats, Exposure, LogLosses, NodeSet, Opened, RecoveredLog, Suspicion, Worker,
+    prepare_shards,
 };
 pub use errors::{AppendError, ChangeError, OpenError, ReadError};
 pub use events::LogEvents;

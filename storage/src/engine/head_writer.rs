@@ -95,6 +95,15 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
     }
 
+    /// Flushes the journal and then the head. Returns whether recovery would now notice the loss of
+    /// anything that has been acknowledged.
+    pub(super) async fn flush_head(&self) -> bool {
+        self.journal.flush().await.is_ok()
+            && self.head.slots.borrow().len() < limits::HEAD_LOGS_MAX
+            && !self.closing.get()
+            && self.write_head(true).await.is_ok()
+    }
+
     /// Writes the head if it has changed.
     pub(crate) async fn write_head(&self, is_last: bool) -> Result<(), DiskError> {
         if !self.options.keeps_head {

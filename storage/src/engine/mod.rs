@@ -6,6 +6,7 @@
 //!                   workers.
 //! Reading order     [`Engine::open`], `recovery.rs`, then `write_back.rs`.
 
+mod contacts;
 mod early;
 mod evidence;
 mod head_writer;
@@ -30,12 +31,13 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+pub use contacts::NodeSet;
 use kafka_lite::producer::ProducerTable;
 pub use losses::LogLosses;
 pub use redistribute::prepare_shards;
 pub(crate) use state::EngineState;
 pub use stats::EngineStats;
-pub use suspicion::Suspicion;
+pub use suspicion::{Exposure, Suspicion};
 pub(crate) use write_back::log_checkpoint;
 
 use crate::disk::{Clock, Disk, DiskError};

@@ -16,6 +16,7 @@ use kafka_lite::record_batch::ControlRecord;
 use crate::checkpoint::{Checkpoint, LogCheckpoint, checkpoint_path};
 use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::replay::{Candidate, Replay, ReplayedLog};
+use crate::engine::suspicion::Loss;
 use crate::engine::tails::{FoundSegments, recover_segments};
 use crate::engine::{EngineState, RecoveredLog, Suspicion, evidence};
 use crate::error::Corrupt;
@@ -89,7 +90,8 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
         }
     }
     let has_remnants = scanned.has_remnants && lost.is_none();
-    let suspicion = suspicion(&options, &head, has_remnants);
+    let tail = has_remnants.then_some(Loss::of_tail(scanned.may_be_corrupt));
+    let (suspicion, last_run) = (suspicion(&options, &head, tail), scanned.chain_incarnation);
     let journal = open_journal(&disk, clock.clone(), &options, start.number, scanned).await?;
     let shared = Rc::new(EngineState::new(disk, clock, options, events, journal));
     shared.replay_from.set(start.number);
@@ -104,6 +106,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     }
     *shared.cursors.borrow_mut() = std::mem::take(&mut replay.cursors);
     // Before any other entry: the first commit overwrites the remnants.
+    shared.inherit_contacts(last_run);
     shared.suspect_shard(suspicion);
     let recovered = build_logs(shared, replay).await?;
     recovered.shared.complete_suspicions();
@@ -111,7 +114,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
 }
 
 /// Logs what is doubtful about the shard as a whole. Returns it for a cluster member.
-fn suspicion(options: &Options, head: &FoundHead, has_remnants: bool) -> Option<Suspicion> {
+fn suspicion(options: &Options, head: &FoundHead, tail: Option<Loss>) -> Option<(Suspicion, Loss)> {
     let mut found = None;
     let fault = match head {
         FoundHead::Corrupt => Some("corrupt"),
@@ -122,18 +125,24 @@ fn suspicion(options: &Options, head: &FoundHead, has_remnants: bool) -> Option<
     if let Some(fault) = fault {
         let file = head_path(options.shard);
         tracing::warn!(file, "the journal head is {fault}; it is written again");
-        found = Some(Suspicion::JournalHead);
+        // A power cut can tear the head, but does not remove it.
+        let loss = match matches!(head, FoundHead::Corrupt) {
+            true => Loss::LastWrites,
+            false => Loss::Unknown,
+        };
+        found = Some((Suspicion::JournalHead, loss));
     }
-    if has_remnants {
+    if let Some(tail) = tail {
         tracing::warn!(
             directory = options.journal_directory(),
             "discarded the last journal commit, which is incomplete or corrupt; after a power cut \
              that is expected, and it had not been acknowledged"
         );
-        found = Some(Suspicion::JournalTail);
+        let loss = found.map_or(tail, |(_, loss)| tail.max(loss));
+        found = Some((Suspicion::JournalTail, loss));
     }
     if options.suspicion.is_some() {
-        found = Some(Suspicion::Directory);
+        found = Some((Suspicion::Directory, Loss::Unknown));
     }
     found.filter(|_| options.is_cluster_member)
 }
@@ -412,7 +421,8 @@ fn build_log<D: Disk, C: Clock>(
     state.failure = damage.map(AppendError::Halted);
     let log = Rc::new(Log::new(slot, key, &name, state));
     shared.add_log(Rc::clone(&log));
-    report_end(shared, &log, has_given_up, is_cut);
+    let loss = has_given_up.then_some(Loss::of_tail(found.may_be_corrupt));
+    report_end(shared, &log, loss, is_cut);
     (log, lost_producers)
 }
 
@@ -420,7 +430,7 @@ fn build_log<D: Disk, C: Clock>(
 fn report_end<D: Disk, C: Clock>(
     shared: &EngineState<D, C>,
     log: &Log<D>,
-    has_given_up: bool,
+    loss: Option<Loss>,
     is_cut: bool,
 ) {
     let (topic, partition) = (&*log.name, log.key.partition);
@@ -428,14 +438,14 @@ fn report_end<D: Disk, C: Clock>(
         tracing::error!(%topic, partition, %damage, "log is corrupt; partition halted");
         return;
     }
-    if has_given_up {
+    if let Some(loss) = loss {
         tracing::warn!(
             %topic, partition, offset = log.state.borrow().log_end_offset,
             "discarded the batches from this offset on, of which one is incomplete or corrupt; \
              after a power cut that is expected, and they had not been acknowledged"
         );
         if shared.options.is_cluster_member {
-            shared.suspect(log, Suspicion::SegmentTail);
+            shared.suspect(log, Suspicion::SegmentTail, loss);
         }
     }
     if is_cut {

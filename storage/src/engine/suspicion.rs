@@ -1,7 +1,7 @@
 //! Suspect logs: those of a cluster member that may have lost something it had acknowledged.
 //!
-//! Recovery cannot tell a torn write from corruption in the last write. It marks those logs, and
-//! their replicas compare themselves with the other voters before they take part again.
+//! Recovery cannot always tell a torn write from corruption in the last write. It marks those logs,
+//! and their replicas compare themselves with the other voters before they take part again.
 //!
 //! Invariant         a mark is durable before the evidence for it is overwritten, and stays over
 //!                   restarts until its owner clears it.
@@ -11,8 +11,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::disk::{Clock, Disk};
-use crate::engine::{Engine, EngineState};
+use crate::engine::{Engine, EngineState, NodeSet};
 use crate::journal::format::JournalEntry;
 use crate::log_key::LogKey;
 use crate::partition::PartitionLog;
@@ -60,6 +62,35 @@ impl fmt::Display for Suspicion {
     }
 }
 
+/// How much a log may have lost, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Loss {
+    /// A write that never finished, unless the disk has dropped sectors that it had flushed.
+    UnfinishedWrite,
+    /// Writes since the contacts were stored.
+    LastWrites,
+    /// Anything, the contacts included.
+    Unknown,
+}
+
+impl Loss {
+    pub(super) fn of_tail(may_be_corrupt: bool) -> Self {
+        match may_be_corrupt {
+            true => Self::LastWrites,
+            false => Self::UnfinishedWrite,
+        }
+    }
+}
+
+/// The nodes that may know of what a suspect log has lost. By default, all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exposure {
+    /// The shard's contacts at the time of the lost writes.
+    pub contacts: NodeSet,
+    /// The same, without counting the writes that never finished.
+    pub dependents: NodeSet,
+}
+
 fn name_of(key: LogKey) -> Vec<u8> {
     [PREFIX, &key.topic_id, &key.partition.to_be_bytes()].concat()
 }
@@ -67,10 +98,58 @@ fn name_of(key: LogKey) -> Vec<u8> {
 impl<D: Disk, C: Clock> EngineState<D, C> {
     /// Marks the shard. That makes all its logs suspect, and those that are created until
     /// [`Engine::confirm_logs`]: whole logs may be missing.
-    pub(super) fn suspect_shard(&self, cause: Option<Suspicion>) {
-        if let Some(cause) = cause {
-            self.queue_cursor(PREFIX, &[cause as u8]);
+    pub(super) fn suspect_shard(&self, found: Option<(Suspicion, Loss)>) {
+        if let Some((cause, loss)) = found {
+            self.mark(PREFIX, cause, self.exposure_to(loss));
         }
+    }
+
+    fn exposure_to(&self, loss: Loss) -> Exposure {
+        let (contacts, dependents) = match loss {
+            Loss::UnfinishedWrite => (self.contacts(), NodeSet::EMPTY),
+            Loss::LastWrites => (self.contacts(), self.contacts()),
+            Loss::Unknown => (NodeSet::All, NodeSet::All),
+        };
+        Exposure {
+            contacts,
+            dependents,
+        }
+    }
+
+    /// Sets a mark, or widens the one that exists. Returns the commit that stores a change.
+    fn mark(&self, name: &[u8], mut cause: Suspicion, mut exposure: Exposure) -> Option<u64> {
+        if let Some(first_cause) = self.suspicion_named(name) {
+            let before = self.exposure_named(name);
+            exposure.contacts = exposure.contacts.union(&before.contacts);
+            exposure.dependents = exposure.dependents.union(&before.dependents);
+            if cause != Suspicion::Directory {
+                cause = first_cause;
+            }
+            if cause == first_cause && exposure == before {
+                return None;
+            }
+        }
+        let mut value = vec![cause as u8];
+        value.extend(postcard::to_allocvec(&exposure).unwrap_or_default());
+        Some(self.queue_cursor(name, &value))
+    }
+
+    /// Widens all marks to every node: an older release may have lost more without changing them.
+    pub(super) fn forget_exposures(&self) {
+        let names: Vec<_> = self.cursors.borrow().keys().cloned().collect();
+        for name in names.iter().filter(|name| name.starts_with(PREFIX)) {
+            if let Some(cause) = self.suspicion_named(name) {
+                self.mark(name, cause, Exposure::default());
+            }
+        }
+    }
+
+    fn exposure_named(&self, name: &[u8]) -> Exposure {
+        let cursors = self.cursors.borrow();
+        let stored = cursors.get(name).and_then(|value| value.get(1..));
+        stored
+            .and_then(|bytes| postcard::from_bytes(bytes).ok())
+            .unwrap_or_default()
     }
 
     /// After recovery: passes the shard's mark on to the logs, and drops marks without a log.
@@ -98,14 +177,16 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// Gives a log the shard's mark, if there is one.
     pub(super) fn inherit_suspicion(&self, log: &Log<D>) {
         if let Some(cause) = self.suspicion_named(PREFIX) {
-            self.suspect(log, cause);
+            self.mark_log(log, cause, self.exposure_named(PREFIX));
         }
     }
 
-    pub(super) fn suspect(&self, log: &Log<D>, cause: Suspicion) {
-        let name = name_of(log.key);
-        if self.suspicion_named(&name).is_none() {
-            let commit = self.queue_cursor(&name, &[cause as u8]);
+    pub(super) fn suspect(&self, log: &Log<D>, cause: Suspicion, loss: Loss) {
+        self.mark_log(log, cause, self.exposure_to(loss));
+    }
+
+    fn mark_log(&self, log: &Log<D>, cause: Suspicion, exposure: Exposure) {
+        if let Some(commit) = self.mark(&name_of(log.key), cause, exposure) {
             // The next write to the segment cuts what recovery has stopped at.
             let mut state = log.state.borrow_mut();
             state.last_side_commit = state.last_side_commit.max(commit);
@@ -178,9 +259,14 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         self.shared.suspicion_of(self.log.key)
     }
 
-    /// Marks the log as suspect, unless it is already.
+    /// Who may know of what the log has lost, while it is suspect.
+    pub fn exposure(&self) -> Exposure {
+        self.shared.exposure_named(&name_of(self.log.key))
+    }
+
+    /// Marks the log as one that may have lost anything.
     pub fn suspect(&self, cause: Suspicion) {
-        self.shared.suspect(&self.log, cause);
+        self.shared.suspect(&self.log, cause, Loss::Unknown);
     }
 
     /// Removes the mark. That is durable after everything that is queued in the journal.

@@ -43,6 +43,8 @@ pub(crate) struct FoundSegments<D: Disk> {
     pub(crate) was_cut: bool,
     /// The scan stopped at bytes that are no valid batch of this log: a torn write, or corruption.
     pub(crate) has_remnants: bool,
+    /// Nothing shows that their write was unfinished, so it may have been acknowledged.
+    pub(crate) may_be_corrupt: bool,
     pub(crate) damage: Option<Corrupt>,
     /// Of the closed segments that begin below, only the files know the sizes.
     pub(crate) unrecorded_end: Option<i64>,
@@ -144,6 +146,7 @@ impl<'a, D: Disk> Tails<'a, D> {
                 scanned_bytes: 0,
                 was_cut: false,
                 has_remnants: false,
+                may_be_corrupt: false,
                 damage: None,
                 unrecorded_end: replayed.compacted_end,
                 producers,
@@ -448,6 +451,8 @@ impl<'a, D: Disk> Tails<'a, D> {
             Some((_, offset)) => offset < cut,
             None => !is_clean_end && scan.next_offset < cut,
         };
+        self.found.may_be_corrupt = self.found.has_remnants
+            && (bad.is_some() || !segment.is_tail_unfinished().await.unwrap_or(false));
         if let Some((position, offset)) = bad {
             if self.files.packed.contains_key(&segment.base_offset()) {
                 return Err(self.broken_packed(segment, position));

@@ -11,6 +11,7 @@ use crate::aligned_buffer::AlignedBuffer;
 use crate::journal::mask::{apply_mask, mask_entries};
 use crate::log_key::LogKey;
 use crate::side_table::SideKind;
+use crate::unfinished::{SECTOR_BYTES, is_blank, is_one_bit_off};
 
 /// "SLJ1" in the file.
 pub(crate) const COMMIT_MAGIC: u32 = u32::from_le_bytes(*b"SLJ1");
@@ -124,6 +125,29 @@ pub(crate) fn is_remnant_of(bytes: &[u8], number: u64, previous_crc: u32) -> boo
         has(40, &previous_crc.to_le_bytes()),
     ];
     matches.iter().filter(|is_match| **is_match).count() >= 2
+}
+
+/// Whether the invalid commit at the start of `bytes` was written only in part, by the rule of
+/// [`crate::unfinished`]. A sector that begins with the magic is left from an earlier lap.
+pub(crate) fn is_unfinished_commit(bytes: &[u8]) -> bool {
+    let magic = COMMIT_MAGIC.to_le_bytes();
+    let header = bytes.strip_prefix(&magic);
+    let Some((crc, length, ..)) = header.and_then(|rest| decode_header(&mut Reader::new(rest)))
+    else {
+        return false;
+    };
+    let crc_with = |length: u32| {
+        let rest = bytes.get(CRC_START + size_of::<u32>()..length as usize)?;
+        Some(crc32c::crc32c_append(
+            crc32c::crc32c(&length.to_le_bytes()),
+            rest,
+        ))
+    };
+    let whole = bytes.get(..length as usize).unwrap_or_default();
+    let mut sectors = whole.chunks(SECTOR_BYTES).skip(1);
+    sectors.any(|part| is_blank(part) || part.starts_with(&magic))
+        && crc_with(length).is_some_and(|found| !is_one_bit_off(crc, found, whole.len()))
+        && (0..u32::BITS).all(|bit| crc_with(length ^ (1 << bit)) != Some(crc))
 }
 
 /// Decodes the commit at the start of `bytes`; at most `length_maximum` bytes are believed.

@@ -10,7 +10,9 @@
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, OpenMode};
 use crate::error::Corrupt;
-use crate::journal::format::{FoundCommit, NotCommit, decode_commit, is_remnant_of};
+use crate::journal::format::{
+    FoundCommit, NotCommit, decode_commit, is_remnant_of, is_unfinished_commit,
+};
 use crate::journal::ring::RingFile;
 use crate::journal::{RING_MODE, ring_path};
 use crate::limits;
@@ -52,6 +54,10 @@ pub(crate) struct ScannedRing<F> {
     pub(crate) incarnation: u64,
     /// A commit after the end was begun: it is torn, or corrupt.
     pub(crate) has_remnants: bool,
+    /// Nothing shows that its write was unfinished, so it may have been acknowledged.
+    pub(crate) may_be_corrupt: bool,
+    /// The run that wrote the last valid commit, or the checkpoint if that is later.
+    pub(crate) chain_incarnation: u64,
 }
 
 /// Why the ring cannot be read.
@@ -132,6 +138,8 @@ pub(crate) async fn scan_ring<D: Disk>(
         previous_crc: cursor.previous_crc,
         incarnation: cursor.incarnation.max(scan.incarnation_seen),
         has_remnants: scan.has_remnants,
+        may_be_corrupt: scan.may_be_corrupt,
+        chain_incarnation: cursor.incarnation.max(start.incarnation),
     })
 }
 
@@ -183,6 +191,7 @@ struct Scanner<'a, D: Disk> {
     window_start: u64,
     incarnation_seen: u64,
     has_remnants: bool,
+    may_be_corrupt: bool,
 }
 
 impl<'a, D: Disk> Scanner<'a, D> {
@@ -201,6 +210,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
             window_start: 0,
             incarnation_seen: 0,
             has_remnants: false,
+            may_be_corrupt: false,
         }
     }
 
@@ -376,8 +386,11 @@ impl<'a, D: Disk> Scanner<'a, D> {
                 None => continue,
             }
             let length = self.files.get(place).map_or(0, |file| file.bytes);
-            self.has_remnants |= position < length
-                && is_remnant_of(self.bytes_at(position), cursor.number, cursor.previous_crc);
+            let bytes = self.bytes_at(position);
+            if position < length && is_remnant_of(bytes, cursor.number, cursor.previous_crc) {
+                self.may_be_corrupt |= !is_unfinished_commit(bytes);
+                self.has_remnants = true;
+            }
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ mod staging;
 mod store;
 mod survey;
 mod timestamps;
+mod unfinished;
 
 pub use append::Appended;
 pub use error::SegmentError;
