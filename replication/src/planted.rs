@@ -82,6 +82,12 @@ pub enum Bug {
     SuspectReplicaVotes,
     /// A suspect replica does not wait for the last of the other voters.
     SurveyOfMajority,
+    /// A node that is down stays a contact, so a replica with a torn write waits for it for ever.
+    DeadNodeStaysContact,
+    /// A shard sends to a node that has returned without storing it as a contact.
+    ContactNotStored,
+    /// A suspect replica waits for a dead node although an intact majority has a leader.
+    IntactMajorityIgnored,
     /// A suspect replica votes freely once all have reported, before it has caught up.
     SuspicionEndsEarly,
     /// Recovery takes a journal or a segment that has become shorter for a complete one.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use replication::{
     AppendRequest, EntryId, InstallRequest, LogIndex, Message, NodeId, Term, VoterSet,
 };
-use serde::{Deserialize, Serialize};
-use storage::{LogKey, SideKind};
+use serde::{Deserialize, Deserializer, Serialize};
+use storage::{LogKey, NodeSet, SideKind};
 
 /// A message and its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +26,13 @@ pub struct GroupHeader {
     pub group: LogKey,
     /// What the sender says.
     pub message: GroupMessage,
+    /// With an acknowledgement of entries: some voter is not among the sender's contacts, so the
+    /// leader must not commit them before its own flush.
+    #[serde(
+        deserialize_with = "if_present",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub needs_leader_flush: bool,
 }
 
 /// What a replica says to another.
@@ -92,6 +99,41 @@ pub struct LogReport {
     pub standby: Option<(EntryId, LogIndex)>,
     /// The nodes that its catalog shows as being removed or replaced.
     pub leaving: Vec<NodeId>,
+    /// `None` from a release before 0.3.0.
+    #[serde(deserialize_with = "if_present")]
+    pub reporter: Option<Box<Reporter>>,
+}
+
+/// What decides whether a report makes up for those of the voters that are down.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reporter {
+    /// The state of its replica.
+    pub state: ReporterState,
+    /// The nodes with which it has links.
+    pub nodes_up: NodeSet,
+    /// The nodes whose data directories it knows to be lost or abandoned.
+    pub nodes_lost: Vec<NodeId>,
+}
+
+/// How far the last entry in a report can be relied on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReporterState {
+    /// It is intact, and leads the reported term.
+    Leader,
+    /// It has all that it has acknowledged.
+    Intact,
+    /// It may have lost something that these nodes know of.
+    Suspect(NodeSet),
+    /// It cannot lead, and reports no entry.
+    Ineligible,
+}
+
+/// Decodes a field at the end of a header, which older releases neither send nor read.
+#[expect(clippy::unnecessary_wraps, reason = "the signature that serde calls")]
+fn if_present<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 /// What travels with every Raft message. It is outside the log because a follower with a full disk

@@ -56,6 +56,7 @@ impl Raft {
             peer.map_or(LogIndex::ZERO, |peer| peer.match_index)
         };
         let index = committed_index(self.voter_set(), match_index);
+        let index = self.limit_to_own_flush(index, leading.own_flush_index);
         if index > self.commit_index && self.log.term_at(index) == Some(self.hard_state.term) {
             self.raise_commit(index);
             self.handle_voters_committed(now);

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::{Raft, micros};
-use crate::{EntryId, Term};
+use super::{Raft, State, micros};
+use crate::{EntryId, LogIndex, Term};
 
 impl Raft {
     /// While `entry` is set, the replica does not stand for election, and votes only for a
@@ -20,6 +20,28 @@ impl Raft {
     #[must_use]
     pub fn is_suspect(&self) -> bool {
         self.required_entry.is_some()
+    }
+
+    /// Makes a leader commit the entries up to `index` only after it has persisted them itself. The
+    /// follower that acknowledges them would not ask all other voters if it lost them.
+    pub fn require_own_flush(&mut self, index: LogIndex) {
+        if let State::Leader(leading) = &mut self.state {
+            leading.own_flush_index = leading.own_flush_index.max(index);
+        }
+    }
+
+    /// How much of what a majority has, up to `index`, the leader may commit.
+    pub(super) fn limit_to_own_flush(&self, index: LogIndex, required: LogIndex) -> LogIndex {
+        let (voters, mut held) = (self.voters.current(), self.log.persisted_index());
+        if held > voters.index && required > voters.index && !voters.set.is_voter(self.node) {
+            // A follower that has the entry which removes this leader would not ask it.
+            held = voters.index;
+        }
+        if held < required {
+            index.min(held)
+        } else {
+            index
+        }
     }
 
     /// Records that the replica may have voted in any term up to `term`. It votes no more in those.

@@ -166,7 +166,11 @@ fn group_headers() -> Vec<GroupHeader> {
     ];
     let group = KEY;
     messages
-        .map(|message| GroupHeader { group, message })
+        .map(|message| GroupHeader {
+            group,
+            message,
+            needs_leader_flush: false,
+        })
         .into()
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use replication::Raft;
 use replication::planted::{Bug, is_planted};
 use storage::{OpenError, Options};
-use tests::sim::disk::{LOSSES, SimDisk};
+use tests::sim::disk::{LOSSES, Loss, SimDisk};
 use tests::sim::executor::Executor;
 
 use crate::corruption::choose_position;
@@ -70,6 +70,8 @@ pub(crate) struct Damage {
     restored: Cell<Option<usize>>,
     /// The nodes that have lost their head together with another file.
     headless: RefCell<BTreeSet<usize>>,
+    /// The nodes whose next start finds a part of one more commit, and whether it has a gap.
+    torn: RefCell<BTreeMap<usize, bool>>,
     strikes_left: Cell<usize>,
 }
 
@@ -106,6 +108,42 @@ pub(crate) fn restore(world: &World, node: usize, image: Files) {
     world.damage.chosen_image.replace(Some(image));
     world.damage.due.replace(Some((node, None)));
     world.nodes[node].crash(Ending::Kill, ms(1));
+}
+
+/// Cuts the power of a node during a commit. Without a gap, that looks like a corrupt one.
+pub(crate) fn tear(world: &World, node: usize, has_gap: bool) {
+    world.damage.torn.borrow_mut().insert(node, has_gap);
+    let loss = match has_gap {
+        true => Loss::DropAll,
+        false => *world.choose(&LOSSES),
+    };
+    world.nodes[node].crash(Ending::PowerCut(loss), world.spread_ms(2000));
+}
+
+/// Writes the header of a commit after the newest one, unless its file is full.
+fn add_torn_commit(disk: &SimDisk, has_gap: bool) {
+    let files = files_of(disk);
+    let rings = files.iter().filter(|(path, _)| path.ends_with(".journal"));
+    let commits = rings.flat_map(|(path, bytes)| {
+        let starts = (0..bytes.len().saturating_sub(511)).step_by(512);
+        let number = |at: usize| u64::from_le_bytes(bytes[at + 16..at + 24].try_into().unwrap());
+        starts
+            .filter(|at| bytes[*at..].starts_with(b"SLJ1"))
+            .map(move |at| (number(at), path, at))
+    });
+    let (number, path, start) = commits.max().unwrap();
+    let mut bytes = files[path].clone();
+    let mut torn = bytes[start..start + 56].to_vec();
+    let length = u32::from_le_bytes(torn[8..12].try_into().unwrap()) as usize;
+    torn.copy_within(4..8, 40);
+    torn[8..12].copy_from_slice(&1024_u32.to_le_bytes());
+    torn[16..24].copy_from_slice(&(number + 1).to_le_bytes());
+    torn.resize(1024, u8::from(!has_gap));
+    let end = start + length.next_multiple_of(512);
+    if let Some(place) = bytes.get_mut(end..end + torn.len()) {
+        place.copy_from_slice(&torn);
+        disk.plant(path, &bytes);
+    }
 }
 
 /// One node, and a second one if the two are a minority of every partition.
@@ -242,6 +280,9 @@ pub(crate) fn before_start(world: &World, node: usize) -> Options {
                 damage.headless.borrow_mut().insert(node);
             }
         }
+    }
+    if let Some(has_gap) = damage.torn.borrow_mut().remove(&node) {
+        add_torn_commit(&world.nodes[node].disk(), has_gap);
     }
     let is_restored = damage.restored.get() == Some(node) && !is_planted(Bug::OlderCopyTrusted);
     Options {
@@ -402,6 +443,7 @@ fn planted_bugs_of_suspect_replicas_are_found() {
         (Bug::OlderCopyTrusted, "[unnoticed loss]", 1),
         (Bug::SuspectReplicaVotes, "[loss]", 34),
         (Bug::SurveyOfMajority, "[loss]", 7),
+        (Bug::ContactNotStored, "[loss]", 0),
         (Bug::SuspicionEndsEarly, "[loss]", 1),
     ];
     assert_found(&bugs, 0..0, |seed| simulate(seed, false));

@@ -33,6 +33,7 @@ mod fence;
 mod full_disk;
 mod housekeeping;
 mod identity;
+mod liveness;
 mod mirroring;
 mod model;
 mod moves;

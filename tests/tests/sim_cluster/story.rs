@@ -62,7 +62,7 @@ pub(crate) async fn disturb(world: &Rc<World>) {
     }
 }
 
-async fn heal(world: &World) {
+pub(crate) async fn heal(world: &World) {
     world.is_healing.set(true);
     // Without load nothing but the protocol itself repairs what the faults have left.
     world.is_loaded.set(world.happens(50));
@@ -128,7 +128,7 @@ fn members(world: &World, partition: usize) -> Option<Vec<Rc<Hosted>>> {
         .collect()
 }
 
-fn is_converged(world: &World, partition: usize) -> bool {
+pub(crate) fn is_converged(world: &World, partition: usize) -> bool {
     let (Some(leader), Some(members)) = (world.leader_of(partition), members(world, partition))
     else {
         return false;
@@ -308,8 +308,9 @@ pub(crate) fn describe(world: &World) -> String {
         for hosted in world.nodes.iter().filter_map(|node| node.hosted(partition)) {
             let (view, status) = (hosted.view(), hosted.replica.status());
             let (leader, waiting) = (hosted.replica.leader(), hosted.waiting.get());
+            let suspect = hosted.replica.suspect_status();
             lines.push(format!(
-                "  {hosted:?} {view}, {leader:?}, {status:?}, {waiting} waiting"
+                "  {hosted:?} {view}, {leader:?}, {status:?}, {suspect:?}, {waiting} waiting"
             ));
         }
     }

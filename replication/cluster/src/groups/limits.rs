@@ -85,9 +85,16 @@ pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// its replica yet.
 pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Time for which a suspect replica waits for a voter that is down and is being removed, or for a
-/// standby. That node may only be starting too.
+/// Time for which a suspect replica waits for a voter that is down and is being removed, for a
+/// standby, and for any voter after an unfinished write. That node may only be starting too.
 pub(crate) const LEAVING_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time after a start for which a shard keeps contacts that are not up yet. Removing and adding
+/// them would delay their links by four flushes.
+pub(crate) const CONTACTS_STARTUP_DELAY: Duration = Duration::from_secs(1);
+
+/// Pause after the contacts could not be stored, as on a full disk.
+pub(crate) const CONTACTS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Grants that a leader keeps for one partition. At the bound, those without an open transaction
 /// are dropped, and their producers are verified again.

@@ -4,13 +4,14 @@
 //! them. A dead or slow peer therefore holds no payload in memory. Groups that sleep have no timer;
 //! they wake on a message, an append, or a change in a peer's liveness.
 
+mod contacts;
 mod invariants;
 pub(crate) mod limits;
 mod roles;
 pub(crate) mod shared;
 pub(crate) mod throttle;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 
@@ -30,6 +31,7 @@ pub struct Groups<H: Host> {
     shared: Rc<Shared<H>>,
     by_key: RefCell<BTreeMap<LogKey, Rc<Replica<H>>>>,
     by_slot: RefCell<BTreeMap<u32, Rc<Replica<H>>>>,
+    keeps_contacts: Cell<bool>,
 }
 
 /// Counts of the replicas of one shard.
@@ -58,6 +60,7 @@ impl<H: Host> Groups<H> {
             shared: Rc::new(Shared::new(host, clock, settings)),
             by_key: RefCell::default(),
             by_slot: RefCell::default(),
+            keeps_contacts: Cell::new(false),
         });
         if settings.is_clustered {
             let timers = run_timers(Rc::downgrade(&groups), Rc::clone(&groups.shared));
@@ -76,12 +79,13 @@ impl<H: Host> Groups<H> {
     /// # Errors
     /// The stored Raft state is corrupt.
     pub fn open(
-        &self,
+        self: &Rc<Self>,
         engine: &Engine<H::Disk, H::Clock>,
         log: PartitionLog<H::Disk, H::Clock>,
         options: GroupOptions,
         observer: Weak<dyn Observer>,
     ) -> Result<Rc<Replica<H>>, OpenError> {
+        self.start_contacts(engine);
         let (key, slot) = (log.key(), log.slot());
         let replica = Replica::open(&self.shared, engine, log, options)?;
         self.by_key.borrow_mut().insert(key, Rc::clone(&replica));
@@ -115,10 +119,12 @@ impl<H: Host> Groups<H> {
         self.shared.catalog_version.set(version);
     }
 
-    /// Waits for votes, heartbeats and responses to send to `peer`. Cancel-safe.
-    pub async fn next_control(&self, peer: NodeId) -> Vec<GroupHeader> {
-        let peer = self.shared.peer(peer);
-        let has_some = || !peer.control.borrow().is_empty();
+    /// Waits for votes, heartbeats and responses to send to `node`. Cancel-safe.
+    pub async fn next_control(&self, node: NodeId) -> Vec<GroupHeader> {
+        let peer = self.shared.peer(node);
+        // A node that is down gets only heartbeats, which promise nothing.
+        let may_send = || self.shared.is_contact(node) || !self.shared.is_up(node);
+        let has_some = || !peer.control.borrow().is_empty() && may_send();
         peer.control_queued.until(has_some).await;
         let mut queue = peer.control.borrow_mut();
         let count = queue.len().min(MESSAGES_PER_PULL_MAX);
@@ -135,7 +141,10 @@ impl<H: Host> Groups<H> {
         let peer = self.shared.peer(node);
         let (mut frames, mut bytes) = (Vec::new(), 0);
         loop {
-            let next = peer.data.borrow_mut().pop_front();
+            let next = match self.shared.is_contact(node) {
+                true => peer.data.borrow_mut().pop_front(),
+                false => None,
+            };
             match next.map(|replica| replica.upgrade()) {
                 Some(Some(replica)) => {
                     let frame = replica.next_frame(node, bytes_max.saturating_sub(bytes));
@@ -151,7 +160,8 @@ impl<H: Host> Groups<H> {
                 Some(None) => {}
                 None if !frames.is_empty() => return frames,
                 None => {
-                    let has_some = || !peer.data.borrow().is_empty();
+                    let has_some =
+                        || !peer.data.borrow().is_empty() && self.shared.is_contact(node);
                     peer.data_queued.until(has_some).await;
                 }
             }
@@ -162,6 +172,9 @@ impl<H: Host> Groups<H> {
     /// of the two nodes differ for a moment.
     pub fn handle_frame(&self, from: NodeId, header: GroupHeader, payload: Bytes) {
         if let Some(replica) = self.get(header.group) {
+            if header.needs_leader_flush {
+                replica.require_own_flush(&header.message);
+            }
             replica.handle_message(from, header.message, payload);
         }
     }
@@ -175,6 +188,7 @@ impl<H: Host> Groups<H> {
         let peer = self.shared.peer(node);
         peer.up_since.set(Some(now));
         peer.is_lost.set(false);
+        self.shared.liveness_changed.notify();
         peer.control.replace(VecDeque::new());
         for replica in self.all() {
             replica.handle_peer_up(node);
@@ -187,6 +201,7 @@ impl<H: Host> Groups<H> {
         if peer.up_since.take().is_none() {
             return;
         }
+        self.shared.liveness_changed.notify();
         peer.control.replace(VecDeque::new());
         for replica in self.all() {
             replica.handle_peer_down(node);
@@ -201,7 +216,7 @@ impl<H: Host> Groups<H> {
     /// A node that is down has lost its data directory. No suspect replica waits for it, unless it
     /// comes up again.
     pub fn handle_peer_lost(&self, node: NodeId) {
-        self.shared.peer(node).is_lost.set(!self.shared.is_up(node));
+        self.shared.set_lost(node);
     }
 
     /// Names the nodes that are being removed or replaced.

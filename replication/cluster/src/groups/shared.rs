@@ -6,6 +6,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use replication::NodeId;
+use storage::NodeSet;
 use storage::disk::Clock;
 use storage::notify::Changes;
 
@@ -21,6 +22,10 @@ pub(crate) struct Shared<H: Host> {
     pub(crate) clock: H::Clock,
     pub(crate) settings: Settings,
     peers: RefCell<BTreeMap<NodeId, Rc<Peer<H>>>>,
+    /// A peer has come up or gone down.
+    pub(super) liveness_changed: Changes,
+    /// The nodes that the links may send to; see `contacts`.
+    contacts: RefCell<NodeSet>,
     /// Replicas whose timers run.
     pub(super) awake: RefCell<Vec<Weak<Replica<H>>>>,
     pub(super) woken: Changes,
@@ -49,7 +54,7 @@ pub(crate) struct Peer<H: Host> {
     pub(super) is_draining: Cell<bool>,
     /// Its release responds to suspect replicas.
     pub(super) reports_logs: Cell<bool>,
-    /// It is down, and its data directory is known to be empty or corrupt.
+    /// It is down, and its data directory is known to be empty or corrupt, or was abandoned.
     pub(super) is_lost: Cell<bool>,
     pub(super) control: RefCell<VecDeque<GroupHeader>>,
     pub(super) control_queued: Changes,
@@ -65,6 +70,8 @@ impl<H: Host> Shared<H> {
             clock,
             settings,
             peers: RefCell::default(),
+            liveness_changed: Changes::default(),
+            contacts: RefCell::default(),
             awake: RefCell::default(),
             woken: Changes::default(),
             replica_count: Cell::new(0),
@@ -110,6 +117,40 @@ impl<H: Host> Shared<H> {
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.up_since(node).is_some()
+    }
+
+    pub(crate) fn nodes_up(&self) -> NodeSet {
+        let peers = self.peers.borrow();
+        let up = peers.keys().filter(|node| self.is_up(**node));
+        NodeSet::Only(up.map(|node| node.0).collect())
+    }
+
+    pub(crate) fn is_contact(&self, node: NodeId) -> bool {
+        self.contacts.borrow().contains(node.0)
+    }
+
+    pub(super) fn set_contacts(&self, contacts: NodeSet) {
+        self.contacts.replace(contacts);
+        for peer in self.peers.borrow().values() {
+            peer.control_queued.notify();
+            peer.data_queued.notify();
+        }
+    }
+
+    pub(crate) fn nodes_lost(&self) -> Vec<NodeId> {
+        let peers = self.peers.borrow();
+        peers
+            .keys()
+            .copied()
+            .filter(|node| self.is_lost(*node))
+            .collect()
+    }
+
+    /// Has no effect on a node that is up.
+    pub(crate) fn set_lost(&self, node: NodeId) {
+        if node != self.settings.node {
+            self.peer(node).is_lost.set(!self.is_up(node));
+        }
     }
 
     pub(crate) fn reports_logs(&self, node: NodeId) -> bool {

@@ -69,7 +69,12 @@ impl<H: Host> Replica<H> {
 
     pub(super) fn header(&self, message: GroupMessage) -> GroupHeader {
         let group = self.log.key();
-        GroupHeader { group, message }
+        let needs_leader_flush = self.needs_leader_flush(&message);
+        GroupHeader {
+            group,
+            message,
+            needs_leader_flush,
+        }
     }
 
     pub(super) fn sender_state(&self, to: NodeId) -> SenderState {

@@ -1,6 +1,7 @@
 //! A replica whose log may lack entries, or a vote, that it had acknowledged.
 //!
-//! 1. It ignores Raft until every other voter has reported its term and its last entry.
+//! 1. It ignores Raft until the voters that may know more have reported their terms and last
+//!    entries.
 //! 2. It then follows again, but votes as if it had the most recent of those logs.
 //! 3. Once its own flushed log is that recent, it is an ordinary replica.
 //!
@@ -8,15 +9,17 @@
 
 use std::time::Duration;
 
-use replication::{AppendResult, EntryId, LogIndex, Message, NodeId, Term, VoterSet, planted};
-use storage::Suspicion;
+use replication::{
+    AppendResult, EntryId, LogIndex, Message, NodeId, Role, Term, VoterSet, planted,
+};
 use storage::disk::Clock;
+use storage::{NodeSet, Suspicion};
 
 use super::{Log, Replica};
 use crate::groups::limits::{LEAVING_NODE_TIMEOUT, SURVEY_INTERVAL};
 use crate::host::{Event, Host, Members};
-use crate::message::{GroupMessage, LogReport};
-use crate::survey::{Survey, recency};
+use crate::message::{GroupMessage, LogReport, Reporter, ReporterState};
+use crate::survey::{Electorate, Survey, recency};
 
 /// What a replica requires before it knows better.
 pub(super) const UNKNOWN_ENTRY: EntryId = EntryId {
@@ -30,9 +33,9 @@ pub(super) struct Suspect {
     cause: Suspicion,
     since: Duration,
     survey: Survey,
-    /// The voters that have not reported yet.
+    /// As [`SuspectStatus::waits_for`].
     missing: Vec<NodeId>,
-    /// `None` until all have.
+    /// `None` until enough voters have reported.
     required: Option<EntryId>,
     /// The last node that has sent a Raft message. It may be of a voter set that this log lacks.
     sender: Option<NodeId>,
@@ -43,7 +46,8 @@ pub(super) struct Suspect {
 pub struct SuspectStatus {
     /// What was found.
     pub cause: Suspicion,
-    /// The voters that have not reported yet. Without any, it waits for entries from a leader.
+    /// The voters that have not reported yet, or have gone down with entries that it lacks. Without
+    /// any, it waits for entries from a leader.
     pub waits_for: Vec<NodeId>,
 }
 
@@ -62,6 +66,16 @@ pub(super) fn is_suspect<H: Host>(
         log.clear_suspicion();
     }
     log.suspicion().is_some()
+}
+
+fn acknowledged_index(message: &GroupMessage) -> Option<LogIndex> {
+    if let GroupMessage::Raft { message, .. } = message
+        && let Message::AppendResponse { result, .. } = message
+        && let AppendResult::Accepted { match_index } = result
+    {
+        return Some(*match_index);
+    }
+    None
 }
 
 impl<H: Host> Replica<H> {
@@ -114,6 +128,9 @@ impl<H: Host> Replica<H> {
                     if let Some(last) = self.loss_shown_by_standby(&report, suspect.cause) {
                         report.last = last;
                     }
+                    for node in report.reporter.iter().flat_map(|one| &one.nodes_lost) {
+                        self.shared.set_lost(*node);
+                    }
                     suspect.survey.handle_report(from, report);
                 }
                 self.evaluate_survey();
@@ -139,6 +156,12 @@ impl<H: Host> Replica<H> {
         let raft = self.raft.borrow();
         // A log that cannot become the leader's would be waited for in vain.
         let can_lead = raft.is_eligible() && !self.is_stopped();
+        let state = match self.suspect.borrow().as_ref() {
+            _ if !can_lead => ReporterState::Ineligible,
+            Some(suspect) => ReporterState::Suspect(self.exposed_nodes(suspect)),
+            None if raft.role() == Role::Leader => ReporterState::Leader,
+            None => ReporterState::Intact,
+        };
         let report = LogReport {
             term: raft.term(),
             last: match can_lead {
@@ -149,8 +172,44 @@ impl<H: Host> Replica<H> {
             standby: (self.shared.is_standby(raft.node()) && !self.is_stopped())
                 .then(|| (raft.log().last(), raft.commit_index())),
             leaving: self.shared.leaving_nodes.borrow().clone(),
+            reporter: Some(Box::new(Reporter {
+                state,
+                nodes_up: self.shared.nodes_up(),
+                nodes_lost: self.shared.nodes_lost(),
+            })),
         };
         self.send_control(to, GroupMessage::Report(report));
+    }
+
+    fn has_waited(&self, suspect: &Suspect) -> bool {
+        self.shared.now().saturating_sub(suspect.since) >= LEAVING_NODE_TIMEOUT
+    }
+
+    /// The nodes that may know of what the log has lost. An unfinished write was not acknowledged,
+    /// so after one they are asked only as a precaution against a disk that drops flushed sectors.
+    fn exposed_nodes(&self, suspect: &Suspect) -> NodeSet {
+        let exposure = self.log.exposure();
+        match self.has_waited(suspect) {
+            true => exposure.dependents,
+            false => exposure.contacts,
+        }
+    }
+
+    /// Whether `message` acknowledges entries about which this replica would not ask every voter.
+    pub(super) fn needs_leader_flush(&self, message: &GroupMessage) -> bool {
+        acknowledged_index(message).is_some()
+            && self.with_raft(|raft| {
+                let set = &raft.voters().set;
+                let mut voters = set.voters().iter().chain(set.outgoing());
+                voters.any(|node| *node != raft.node() && !self.shared.is_contact(*node))
+            })
+    }
+
+    /// On the leader, before it handles such a message.
+    pub(crate) fn require_own_flush(&self, message: &GroupMessage) {
+        if let Some(index) = acknowledged_index(message) {
+            self.raft.borrow_mut().require_own_flush(index);
+        }
     }
 
     /// The last entry of a standby, if a sole voter must not lead without it. After a power cut a
@@ -162,26 +221,23 @@ impl<H: Host> Replica<H> {
         (is_shown && raft.voters().set.is_sole_voter(raft.node())).then_some(last)
     }
 
-    /// Asks those that have not reported. Without a leader it also asks those that are ahead again:
-    /// they may have lost unflushed entries since. After a long wait it asks all again: they may
-    /// know by now that the missing node is being removed.
+    /// Asks those that have not reported. Until it follows a leader it also asks the others again:
+    /// they may have lost unflushed entries, elected a leader, or learnt that a node is gone.
     pub(super) fn request_reports(&self) {
         let suspect = self.suspect.borrow();
         let Some(suspect) = suspect.as_ref() else {
             return;
         };
-        let mut nodes = self.electorate(&suspect.survey);
+        let mut nodes = self.electorate(&suspect.survey).others;
         nodes.extend(self.wanted.borrow().voters.iter().chain(&suspect.sender));
         nodes.sort_unstable();
         nodes.dedup();
         let raft = self.raft.borrow();
-        let has_waited = self.shared.now().saturating_sub(suspect.since) >= LEAVING_NODE_TIMEOUT;
         let is_due = |node: &NodeId| match suspect.survey.last_of(*node) {
             None => suspect.required.is_none(),
             // Its commit index does not survive its restart.
             Some(_) if self.shared.is_standby(*node) => false,
-            Some(_) if has_waited && suspect.required.is_none() => true,
-            Some(last) => raft.leader().is_none() && recency(last) > recency(raft.log().last()),
+            Some(_) => suspect.required.is_none() || raft.leader().is_none(),
         };
         for node in nodes.into_iter().filter(is_due) {
             if node != raft.node() && self.shared.reports_logs(node) {
@@ -190,8 +246,7 @@ impl<H: Host> Replica<H> {
         }
     }
 
-    /// The other nodes that may know what this replica has acknowledged.
-    fn electorate(&self, survey: &Survey) -> Vec<NodeId> {
+    fn electorate(&self, survey: &Survey) -> Electorate {
         let raft = self.raft.borrow();
         let newer = survey.newer_voters(raft.log().last());
         let set = newer.unwrap_or_else(|| &raft.voters().set);
@@ -209,41 +264,55 @@ impl<H: Host> Replica<H> {
         nodes.retain(|node| *node != raft.node());
         nodes.sort_unstable();
         nodes.dedup();
-        nodes
+        Electorate {
+            own: raft.node(),
+            set: set.clone(),
+            others: nodes,
+        }
     }
 
-    /// Lets the replica follow once all have reported, and keeps the required entry up to date.
+    /// The voters to wait for, and the required entry once enough of them have reported.
+    fn judge_survey(&self, suspect: &Suspect) -> (Vec<NodeId>, Option<EntryId>) {
+        let (shared, survey) = (&self.shared, &suspect.survey);
+        let (group, has_waited) = (self.electorate(survey), self.has_waited(suspect));
+        let is_sufficient =
+            survey.is_sufficient(&group, &self.exposed_nodes(suspect), &shared.nodes_up());
+        let is_ignored = |node| {
+            let is_leaving = has_waited && (shared.is_leaving(node) || survey.is_leaving(node));
+            // The report of a standby is proof of a loss.
+            let is_proof = shared.is_standby(node) && survey.last_of(node).is_some();
+            shared.is_lost(node)
+                || !shared.is_up(node) && (is_leaving || is_sufficient && !is_proof)
+        };
+        // An older release cannot report. Being up, it can at least be elected.
+        let is_older = |node| shared.is_up(node) && !shared.reports_logs(node);
+        // A torn write is ordinary, and must not make a primary depend on its standby.
+        let is_late = has_waited && suspect.cause != Suspicion::Directory;
+        let is_excused = |node| is_older(node) || is_late && shared.is_standby(node);
+        let mut nodes = group.others;
+        nodes.retain(|node| !is_ignored(*node));
+        let mut silent = nodes.clone();
+        silent.retain(|node| survey.last_of(*node).is_none() && !is_excused(*node));
+        if suspect.required.is_none() && silent.len() > usize::from(planted!(SurveyOfMajority)) {
+            return (silent, None);
+        }
+        let own = Some(recency(self.raft.borrow().log().last()));
+        nodes.retain(|node| !shared.is_up(*node) && !shared.is_standby(*node));
+        nodes.retain(|node| survey.last_of(*node).map(recency) > own);
+        (nodes, Some(survey.required_entry(is_ignored)))
+    }
+
+    /// Lets the replica follow once enough have reported, and keeps the required entry up to date.
     pub(super) fn evaluate_survey(&self) {
         let mut guard = self.suspect.borrow_mut();
         let Some(suspect) = guard.as_mut().filter(|_| !self.is_closed.get()) else {
             return;
         };
-        let (now, shared) = (self.shared.now(), &self.shared);
-        let has_waited = now.saturating_sub(suspect.since) >= LEAVING_NODE_TIMEOUT;
-        let is_gone = |node| {
-            !shared.is_up(node) && (shared.is_leaving(node) || suspect.survey.is_leaving(node))
-        };
-        let is_lost = |node| shared.is_lost(node) || has_waited && is_gone(node);
-        let mut missing = Vec::new();
-        if suspect.required.is_none() {
-            // An older release cannot report. Being up, it can at least be elected.
-            let is_older = |node| shared.is_up(node) && !shared.reports_logs(node);
-            // A torn write is ordinary, and must not make a primary depend on its standby.
-            let is_late = has_waited && suspect.cause != Suspicion::Directory;
-            let is_excused = |node| is_older(node) || is_late && shared.is_standby(node);
-            missing = self.electorate(&suspect.survey);
-            missing.retain(|node| {
-                suspect.survey.last_of(*node).is_none() && !is_lost(*node) && !is_excused(*node)
-            });
-            if planted!(SurveyOfMajority) && missing.len() == 1 {
-                missing.clear();
-            }
-        }
+        let (now, (missing, required)) = (self.shared.now(), self.judge_survey(suspect));
         let is_changed = suspect.missing != missing;
-        let required = suspect.survey.required_entry(is_lost);
-        let is_due = missing.is_empty() && suspect.required != Some(required);
+        let is_due = suspect.required != required;
         suspect.missing = missing;
-        if is_due {
+        if let Some(required) = required.filter(|_| is_due) {
             let mut raft = self.raft.borrow_mut();
             if suspect.required.replace(required).is_none() {
                 raft.handle_votes_forgotten(now, suspect.survey.term());
