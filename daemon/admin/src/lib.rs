@@ -116,6 +116,10 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
             "/cluster/recovery",
             get(recovery::describe).post(recovery::carry_out),
         )
+        .route(
+            "/cluster/nodes/{id}/abandon",
+            get(recovery::abandon).post(recovery::abandon),
+        )
         .route("/tier", get(tier::status))
         .route("/tier/claim", post(tier::claim))
         .route("/mqtt", get(mqtt::status))

@@ -1,10 +1,11 @@
 //! `/cluster/recovery`: GET describes a recovery on this node, and POST carries it out.
+//! `/cluster/nodes/{id}/abandon`: GET checks that a node can be given up, and POST does that.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::extract::{Path, State};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use node::controller::{describe_recovery, recover};
 
@@ -16,6 +17,21 @@ pub(super) async fn describe(State(admin): State<Arc<Admin>>) -> Response {
 
 pub(super) async fn carry_out(State(admin): State<Arc<Admin>>) -> Response {
     respond(&admin, true).await
+}
+
+pub(super) async fn abandon(
+    State(admin): State<Arc<Admin>>,
+    method: Method,
+    Path(id): Path<i32>,
+) -> Response {
+    let outcome = admin.control.call(0, move |shard, answer| {
+        drop(answer.send(node::abandon_node(shard, id, method != Method::POST)));
+    });
+    match outcome.await {
+        Ok(Ok(())) => "ok\n".into_response(),
+        Ok(Err(reason)) => (StatusCode::CONFLICT, reason + "\n").into_response(),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
+    }
 }
 
 async fn respond(admin: &Admin, is_carried_out: bool) -> Response {

@@ -34,3 +34,4 @@ mod suspects;
 pub mod verdict;
 
 pub use leader_call::call_leader;
+pub use suspects::{abandon_node, startup_obstacle};

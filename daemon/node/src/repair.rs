@@ -67,6 +67,8 @@ pub struct RepairReport {
     pub suspect: usize,
     /// The first of them.
     pub suspect_replicas: Vec<SuspectReplica>,
+    /// What ends their wait for nodes that are down.
+    pub suspect_advice: Option<String>,
     /// Logs that a copy has repaired since the start.
     pub repaired_logs: u64,
     /// Segment indexes that were rewritten since the start.
@@ -147,6 +149,7 @@ pub(crate) fn report(shard: &Shard) -> RepairReport {
         corrupt_replicas: state.corrupt.values().take(LISTED_MAX).cloned().collect(),
         suspect,
         suspect_replicas,
+        suspect_advice: suspects::advice(shard),
         repaired_logs: state.logs,
         repaired_indexes: state.indexes,
         repaired_journals: state.journals,

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::partition::Partition;
 use crate::peers;
-use crate::shard::Shard;
+use crate::shard::{Process, Shard};
 
 /// Suspect replicas that a report lists.
 const LISTED_MAX: usize = 20;
@@ -23,6 +23,17 @@ const LISTED_MAX: usize = 20;
 /// The suspect replicas of all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects(Mutex<BTreeMap<LogKey, SuspectReplica>>);
+
+impl Suspects {
+    fn awaited_nodes(&self) -> BTreeSet<u32> {
+        let suspects = lock(&self.0);
+        suspects
+            .values()
+            .flat_map(|one| &one.waits_for)
+            .copied()
+            .collect()
+    }
+}
 
 /// A replica that does not vote freely. Field names are part of the admin interface.
 #[derive(Clone, Debug, Serialize)]
@@ -80,7 +91,7 @@ pub(crate) fn handle_changed(shard: &Shard, partition: &Partition) {
             ?partition,
             reason = replica.reason,
             "a replica may have lost acknowledged records; it does not vote until it has compared \
-             its log with all other voters"
+             its log with the other voters"
         );
     }
     suspects.insert(partition.log().key(), replica);
@@ -113,12 +124,68 @@ pub(crate) fn handle_lost_directory(shard: &Rc<Shard>, host: &str, port: u16) {
     for (id, node) in shard.catalog().nodes() {
         let is_there = node.rpc_port == port && node.rpc_host.eq_ignore_ascii_case(host);
         if is_there && !peers::is_up(shard, *id) {
-            let node = NodeId(id.cast_unsigned());
-            for target in 0..shard.shard_count() {
-                shard.send(target, move |there| {
-                    there.state().groups().handle_peer_lost(node);
-                });
-            }
+            stop_waiting_for(shard, *id);
         }
     }
+}
+
+/// Checks that the operator may give up a node, and does that unless `is_dry_run`. The suspect
+/// replicas of other nodes learn of it from this node's reports.
+///
+/// # Errors
+/// The node is up, or is no member.
+pub fn abandon_node(shard: &Rc<Shard>, id: i32, is_dry_run: bool) -> Result<(), String> {
+    if id == shard.node_id() || peers::is_up(shard, id) {
+        return Err(format!(
+            "node {id} is up; only a node that is down can be abandoned"
+        ));
+    }
+    // The catalog of a suspect node may be older than its voter sets.
+    let awaited = shard.process().repairs.suspects.awaited_nodes();
+    if !shard.catalog().nodes().contains_key(&id) && !awaited.contains(&id.cast_unsigned()) {
+        return Err(format!("node {id} is not a member of the cluster"));
+    }
+    if !is_dry_run {
+        warn!(
+            node = id,
+            "abandoned a node; records that only it holds are lost"
+        );
+        stop_waiting_for(shard, id);
+    }
+    Ok(())
+}
+
+fn stop_waiting_for(shard: &Rc<Shard>, id: i32) {
+    let node = NodeId(id.cast_unsigned());
+    for target in 0..shard.shard_count() {
+        shard.send(target, move |there| {
+            there.state().groups().handle_peer_lost(node);
+        });
+    }
+}
+
+/// What to do about the nodes that are down and that suspect replicas wait for, if there are any.
+pub(crate) fn advice(shard: &Shard) -> Option<String> {
+    let mut nodes = shard.process().repairs.suspects.awaited_nodes();
+    nodes.retain(|id| !peers::is_up(shard, id.cast_signed()));
+    advice_about(&nodes)
+}
+
+/// Why a node does not open whose suspect controller log has left it without a catalog.
+pub fn startup_obstacle(process: &Process) -> Option<String> {
+    let advice = advice_about(&process.repairs.suspects.awaited_nodes())?;
+    Some(format!(
+        "the node may have lost records; {advice} on another node"
+    ))
+}
+
+fn advice_about(nodes: &BTreeSet<u32>) -> Option<String> {
+    let ids: Vec<String> = nodes.iter().map(u32::to_string).collect();
+    let (names, arguments) = (ids.join(" and node "), ids.join(" "));
+    (!ids.is_empty()).then(|| {
+        format!(
+            "start node {names}; if that is impossible, give up the records that exist only there: \
+         run `sluice cluster abandon {arguments} --force`"
+        )
+    })
 }

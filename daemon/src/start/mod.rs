@@ -312,8 +312,10 @@ fn start_shards(
     }
     let (mut driver, mut admin) = (FileDriver::Ring, None);
     let mut on_pause = || {
-        if admin.is_none() && process.repairs.has_corrupt_replica() {
-            admin = Some(serve_during_repair(prepared));
+        if let Some(reason) = reason_to_wait(process)
+            && let Some(admin) = admin.get_or_insert_with(|| serve_during_repair(prepared))
+        {
+            admin.set_reason(reason);
         }
     };
     for _ in 0..shards {
@@ -330,12 +332,18 @@ fn start_shards(
     Ok(driver)
 }
 
-/// Responds on the admin listener while a corrupt controller log keeps the shards from opening.
+/// Responds on the admin listener while the controller's log keeps the shards from opening.
 fn serve_during_repair(prepared: &Prepared) -> Option<Background> {
-    let admin = Background::start(prepared.listeners.admin.as_ref()?).ok()?;
+    Background::start(prepared.listeners.admin.as_ref()?).ok()
+}
+
+fn reason_to_wait(process: &Process) -> Option<String> {
     let reason = "the node is waiting for a copy of a corrupt log; start the other nodes";
-    admin.set_reason(reason.to_owned());
-    Some(admin)
+    let corrupt = process
+        .repairs
+        .has_corrupt_replica()
+        .then(|| reason.to_owned());
+    corrupt.or_else(|| process.doubt.as_ref().and(node::startup_obstacle(process)))
 }
 
 /// Waits for the next shard that is open, or for the signal to stop: the disk may be slow or stuck.

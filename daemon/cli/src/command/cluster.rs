@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::abandon::AbandonArguments;
 use super::admin_client::{AdminOptions, cells};
 use super::client::{CommandError, TableOptions};
 use super::cluster_moves::MoveCommand;
@@ -76,6 +77,8 @@ pub enum ClusterCommand {
     /// The commands that move replicas and leaderships.
     #[command(flatten)]
     Move(MoveCommand),
+    /// Stop waiting for dead nodes that may hold records which this one has lost
+    Abandon(AbandonArguments),
     /// After the loss of a majority, make one node a cluster again; records may be lost
     Recover(RecoverArguments),
     /// Make the standby of two nodes the only member; the newest records may be lost
@@ -108,6 +111,7 @@ impl ClusterCommand {
             Self::Members(arguments) => arguments.members(),
             Self::Health(arguments) => arguments.health(),
             Self::Move(command) => command.run(),
+            Self::Abandon(arguments) => arguments.run(),
             Self::Recover(arguments) | Self::Promote(arguments) => arguments.run(),
         }
     }

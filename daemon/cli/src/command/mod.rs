@@ -5,6 +5,7 @@
 //!                      configuration.
 //!                   2. an error is one line on standard error.
 
+mod abandon;
 pub mod acl;
 mod admin_client;
 pub mod client;

@@ -39,7 +39,8 @@ pub(in super::super) fn repair(broker: &Snapshot) -> Option<Check> {
             "{} may have lost records, and cannot vote freely",
             count(suspect, "replica")
         );
-        Some(Check::warning("repair", detail).advise("start all other nodes"))
+        let advice = text(report, "suspect_advice").unwrap_or("start all other nodes");
+        Some(Check::warning("repair", detail).advise(advice))
     } else if let Some(directory) = kept.and_then(|one| text(one, "directory")) {
         let detail = format!("{directory} holds records that other nodes may not have");
         Some(Check::warning("repair", detail).advise("save what you need, then delete it"))
