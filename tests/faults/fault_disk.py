@@ -36,7 +36,7 @@ class FaultDisk:
         directory = pathlib.Path(directory)
         self.mount = directory / "mount"
         self.control = directory / "control"
-        backing = directory / "backing"
+        self.backing = backing = directory / "backing"
         for path in (self.mount, backing):
             path.mkdir()
         command = [faultfs_binary(), str(backing), str(self.mount), str(self.control)]

@@ -4,6 +4,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;
 use std::sync::{Mutex, PoisonError};
 
+use crate::bad_block::BadBlock;
 use crate::faults::{Faults, Operation, When};
 use crate::speed::{Pauses, Speed};
 
@@ -43,6 +44,13 @@ fn obey(words: &[&str], faults: &mut Faults) -> String {
                 other => return format!("error: {other} is neither once nor always"),
             };
             faults.arm(operation, when, path.concat());
+            "ok".to_owned()
+        }
+        ["lose", position, path] => {
+            let Some(block) = BadBlock::new(position, path) else {
+                return "error: lose takes a position and a backing file".to_owned();
+            };
+            faults.bad_blocks.push(block);
             "ok".to_owned()
         }
         ["hold", "write", "once", path] => {

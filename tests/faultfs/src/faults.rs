@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use fuser::ReplyWrite;
 use rustix::io::Errno;
 
+use crate::bad_block::BadBlock;
 use crate::speed::Speed;
 
 /// What can be told to fail.
@@ -48,6 +49,7 @@ pub(crate) struct HeldWrite {
 pub(crate) struct Faults {
     orders: Vec<Order>,
     held: Vec<HeldWrite>,
+    pub(crate) bad_blocks: Vec<BadBlock>,
     pub(crate) figures: Figures,
     pub(crate) speed: Speed,
 }
@@ -77,6 +79,7 @@ impl Faults {
     /// Forgets all orders.
     pub(crate) fn heal(&mut self) {
         self.orders.clear();
+        self.bad_blocks.clear();
     }
 
     /// Keeps a write back until [`Self::release`].

@@ -18,8 +18,10 @@
 //!                   a slow disk that serves one request at a time; `slow 0 0 0` ends that.
 //!                   After it, `pause EVERY-BYTES SHORTEST-MS LONGEST-MS` adds the pauses of a card
 //!                   that collects garbage.
+//!                   `lose POSITION BACKING-FILE` makes one block unreadable.
 //! Source            issue "Faults"; man 2 fsync; fuse.h of Linux.
 
+mod bad_block;
 mod control;
 mod faults;
 mod files;

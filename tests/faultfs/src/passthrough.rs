@@ -46,6 +46,14 @@ impl Passthrough {
         self.faults().strikes(operation, &path.to_string_lossy())
     }
 
+    fn has_bad_block(&self, handle: u64, start: u64, size: u32) -> bool {
+        let (faults, end) = (self.faults(), start + u64::from(size));
+        let mut blocks = faults.bad_blocks.iter();
+        self.files
+            .handle(handle)
+            .is_ok_and(|open| blocks.any(|one| one.overlaps(&open.file, start..end)))
+    }
+
     /// Blocks the only thread, and so every other request, until a slow disk would have finished
     /// an operation that began at `started`.
     fn delay(&self, started: Instant, duration: impl FnOnce(&mut Speed) -> Duration) {
@@ -104,6 +112,9 @@ impl Passthrough {
         let length = u64::try_from(data.len()).unwrap_or(u64::MAX);
         self.files.note_change(number, &file, offset, length)?;
         file.write_all_at(data, offset)?;
+        self.faults()
+            .bad_blocks
+            .retain(|one| !one.is_within(&file, offset..offset + length));
         self.delay(started, |speed| speed.write(number, offset, length));
         Ok(number)
     }
@@ -335,7 +346,9 @@ impl Filesystem for Passthrough {
         _owner: Option<u64>,
         reply: ReplyData,
     ) {
-        if self.strikes(Operation::Read, number) {
+        if self.strikes(Operation::Read, number)
+            || self.has_bad_block(handle, position(offset), size)
+        {
             return reply.error(Errno::IO.raw_os_error());
         }
         self.delay(Instant::now(), |speed| speed.transfer(u64::from(size)));
