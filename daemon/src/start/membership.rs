@@ -22,7 +22,7 @@ use kafka_lite::catalog::NodeRegistration;
 use node::peers::Endpoint;
 use runtime::data_directory::{
     DataDirectory, DataDirectoryError, Identity, LockedDirectory, complete_discard,
-    discard_if_unused,
+    discard_if_unused, require_intact_marker,
 };
 use runtime::sys::process::StopSignals;
 use tracing::{info, warn};
@@ -45,6 +45,9 @@ pub(super) fn open_directory(
     admin: Option<&TcpListener>,
     signals: &StopSignals,
 ) -> Result<DataDirectory, NotStarted> {
+    if config.storage_on_corruption == storage::OnCorruption::Halt {
+        require_intact_marker(&config.data_dir).map_err(unusable)?;
+    }
     discard_unused(config).map_err(unusable)?;
     let (Some(cluster), Some(endpoint)) = (&config.cluster, endpoint) else {
         return DataDirectory::open(&config.data_dir, config.node_id).map_err(unusable);

@@ -94,6 +94,8 @@ pub struct Process {
     pub doubt: Option<String>,
     /// The member's last run kept journal heads.
     pub had_heads: bool,
+    /// The damage in the marker or its copy that this start has repaired.
+    pub repaired_marker: Option<storage::error::Corrupt>,
     /// The RPC listener and what the links of all shards share; `None` on a single node.
     pub endpoint: Option<Arc<Endpoint>>,
     /// One mailbox per shard, in the order of their ids.

@@ -133,6 +133,9 @@ impl ShardState {
         crate::repair::start(shard);
         crate::peers::start(shard)?;
         if shard.id() == CONTROLLER_SHARD {
+            if let Some(damage) = &shard.process().repaired_marker {
+                state.engine().record_repair(damage);
+            }
             state.open_controller(shard).await?;
         } else {
             state.catalog_received.taken().await;

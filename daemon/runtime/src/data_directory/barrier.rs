@@ -38,6 +38,7 @@ pub(crate) fn raise_format(root: &Path) -> io::Result<()> {
         Err(error) if is_full(&error) && can_overwrite => overwrite_marker(root, &new)?,
         other => other?,
     }
+    super::marker_copy::synchronise(root, &identity);
     info!("raised the format of the data directory; release 0.1.0 can no longer open it");
     Ok(())
 }

@@ -14,6 +14,7 @@ mod barrier;
 mod file_identity;
 mod identity;
 mod inspect;
+mod marker_copy;
 mod member;
 mod progress;
 mod set_aside;
@@ -22,6 +23,7 @@ mod unused;
 pub(crate) use self::barrier::raise_format;
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
+pub use self::marker_copy::require_intact_marker;
 pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::set_aside::{CorruptDirectory, SetAside, set_aside_directories};
@@ -36,16 +38,19 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock, syncfs};
 use rustix::io::Errno;
+use storage::error::Corrupt;
 use thiserror::Error;
 use tracing::warn;
 use uuid::Uuid;
 
+use self::marker_copy::read_marker;
 use self::progress::ProgressFault;
 use crate::io::blocking::sync_directory;
 use crate::io::probe::PROBE_FILE_NAME;
 
 const MARKER: &str = "sluice.meta";
 const MARKER_NEW: &str = "sluice.meta.new";
+const MARKER_COPY: &str = "sluice.identity";
 const LOCK: &str = "sluice.lock";
 const CLEAN: &str = "sluice.clean";
 const JOINING: &str = "sluice.joining";
@@ -107,6 +112,7 @@ pub struct DataDirectory {
     is_new: bool,
     doubt: Option<String>,
     had_heads: bool,
+    repaired_marker: Option<Corrupt>,
     /// Holds the lock; the system frees it with the process.
     _lock: File,
 }
@@ -299,9 +305,15 @@ impl LockedDirectory {
             refuse_foreign(&path)?;
         }
         let is_changed = self.identity.as_ref() != Some(&identity);
+        let previous = self.identity.as_ref();
+        let repaired_marker = previous.and_then(|one| marker_copy::synchronise(&root, one));
+        if identity.founder.is_some() && is_present(&root.join(MARKER_COPY)) {
+            marker_copy::remove(&root).map_err(failed(&path, "remove sluice.identity"))?;
+        }
         if is_changed {
             replace_file(&root, MARKER_NEW, MARKER, &identity.encode())
                 .map_err(failed(&path, "write sluice.meta"))?;
+            marker_copy::synchronise(&root, &identity);
         } else if identity.is_format_raised {
             // The process that raised it may have been killed before it had synced.
             barrier::sync_marker(&root).map_err(failed(&path, "sync sluice.meta"))?;
@@ -323,6 +335,7 @@ impl LockedDirectory {
             is_new,
             doubt,
             had_heads,
+            repaired_marker,
             _lock: self.lock,
         })
     }
@@ -365,6 +378,11 @@ impl DataDirectory {
     /// Whether a member's progress shows that its last run kept journal heads.
     pub fn had_heads(&self) -> bool {
         self.had_heads
+    }
+
+    /// The damage in the marker or its copy that this start has repaired.
+    pub fn repaired_marker(&self) -> Option<&Corrupt> {
+        self.repaired_marker.as_ref()
     }
 
     /// As [`LockedDirectory::doubt`].
@@ -440,7 +458,7 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirectoryError> {
             .file_name()
             .to_string_lossy()
             .into_owned();
-        if name == MARKER {
+        if name == MARKER || name == MARKER_COPY && marker_copy::usable_copy(path).is_some() {
             return Ok(());
         }
         if !HARMLESS.contains(&name.as_str()) {
@@ -460,6 +478,7 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirectoryError> {
 fn refuse_other_kinds(path: &Path) -> Result<(), DataDirectoryError> {
     for name in [
         LOCK,
+        MARKER_COPY,
         MARKER,
         MARKER_NEW,
         CLEAN,
@@ -537,10 +556,6 @@ fn take_lock(path: &Path, root: &Path) -> Result<File, DataDirectoryError> {
         }),
         Err(error) => Err(failed(error.into())),
     }
-}
-
-fn read_marker(root: &Path) -> io::Result<Option<String>> {
-    read_small_file(&root.join(MARKER))
 }
 
 /// `None` if the file is missing. One that is too long to be ours is cut.
@@ -734,6 +749,7 @@ mod tests {
             matches!(error, DataDirectoryError::OtherNode { .. }),
             "{error}"
         );
+        std::fs::remove_file(parent.path().join("sluice.identity")).unwrap();
         let marker = parent.path().join("sluice.meta");
         let text = std::fs::read_to_string(&marker).unwrap();
         std::fs::write(&marker, text.replace("node.id=1", "node.id=2")).unwrap();

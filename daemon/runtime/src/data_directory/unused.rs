@@ -12,13 +12,14 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use storage::journal::appends_in;
 
 use super::set_aside::ignore_missing;
 use super::{
-    CLEAN, DataDirectoryError, HARMLESS, Identity, JOURNALS, LOGS, MARKER, failed, is_present,
-    read_marker, refuse_other_kinds, take_lock,
+    CLEAN, DataDirectoryError, HARMLESS, Identity, JOURNALS, LOGS, MARKER, MARKER_COPY, failed,
+    is_present, read_small_file, refuse_other_kinds, take_lock,
 };
 use crate::io::blocking::sync_directory;
 
@@ -27,6 +28,10 @@ const MARKER_UNUSED: &str = "sluice.meta.unused";
 
 /// Where the log engine keeps the journal heads.
 const HEADS: &str = "heads";
+
+/// The second copies of records and of the controller's log.
+const COPIES: &str = "copies";
+const CATALOG_COPY: &str = "sluice.catalog";
 
 /// A file with anything but zeros after this many bytes is not read, and counts as used.
 const CONTENT_BYTES_MAX: usize = 8 << 20;
@@ -84,32 +89,41 @@ pub fn complete_discard(path: &Path) -> Result<(), DataDirectoryError> {
 
 fn remove_logs(root: &Path) -> io::Result<()> {
     sync_directory(root)?;
-    for name in [LOGS, JOURNALS, HEADS] {
+    for name in [LOGS, JOURNALS, HEADS, COPIES] {
         ignore_missing(fs::remove_dir_all(root.join(name)))?;
     }
-    ignore_missing(fs::remove_file(root.join(CLEAN)))?;
+    for name in [CLEAN, MARKER_COPY, CATALOG_COPY] {
+        ignore_missing(fs::remove_file(root.join(name)))?;
+    }
     sync_directory(root)?;
     fs::remove_file(root.join(MARKER_UNUSED))?;
     sync_directory(root)
 }
 
 fn is_single(root: &Path) -> bool {
-    let text = read_marker(root).ok().flatten();
+    let text = read_small_file(&root.join(MARKER)).ok().flatten();
     let identity = text.and_then(|text| Identity::decode(&text).ok());
     identity.is_some_and(|identity| identity.founder.is_none())
 }
 
 /// Whether it is a single node's directory with only `own` data. It changes nothing.
 pub fn is_unused(root: &Path, own: OwnData) -> bool {
-    let is_known = |name: &str| HARMLESS.contains(&name) || [MARKER, CLEAN].contains(&name);
+    let is_known = |name: &str| {
+        HARMLESS.contains(&name) || [MARKER, MARKER_COPY, CLEAN, COPIES].contains(&name)
+    };
     is_single(root)
-        && all_entries(root, |name, path| match name {
+        && all_entries(root, |name, path| {
+            match name {
             LOGS => all_entries(path, |name, log| is_unused_log(name, log, own)),
             JOURNALS => all_entries(path, |name, journal| {
-                name == "layout" || is_unused_journal(journal, own)
+                name.starts_with("layout") || is_unused_journal(journal, own)
             }),
             HEADS => all_entries(path, |name, _| name.starts_with("shard-")),
-            _ => is_known(name),
+            CATALOG_COPY => content(path).is_some_and(|all| {
+// The first batch is the title.
+matches!(BatchView::split_first(&all), Ok(Some((_, changes))) if are_own(METADATA_TOPIC, changes, own)) }),
+_ => is_known(name),
+        }
         })
 }
 
