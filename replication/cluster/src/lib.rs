@@ -2,6 +2,7 @@
 //! socket or thread, so that the simulator runs the same code as the broker.
 #![forbid(unsafe_code)]
 
+mod batch_file;
 pub mod control;
 pub mod controller;
 pub mod disk_health;

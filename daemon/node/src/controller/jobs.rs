@@ -25,6 +25,9 @@ use crate::{peers, route};
 const FIRST_LEADERS_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_LEADERS_PAUSE: Duration = Duration::from_millis(5);
 
+/// Pause after the catalog's second copy could not be written, as on a full disk.
+const COPY_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
 type Plan = Box<dyn Fn(&Catalog, &PlanContext) -> Vec<Command>>;
 
 /// A change that has not begun.
@@ -57,7 +60,7 @@ impl Controller {
         loop {
             let job = self.jobs.borrow_mut().pop_front();
             let Some(job) = job else {
-                self.job_added.wait().await;
+                self.wait_for_job().await;
                 continue;
             };
             let committed = match shard.is_clustered() {
@@ -79,6 +82,15 @@ impl Controller {
         }
     }
 
+    /// May return early, to try again to write the second copy.
+    async fn wait_for_job(&self) {
+        let Some(copy) = self.copy.as_ref().filter(|copy| copy.is_stale()) else {
+            return self.job_added.wait().await;
+        };
+        self.job_added.wait_at_most(Some(COPY_RETRY_PAUSE)).await;
+        copy.retry(self.partition.log()).await;
+    }
+
     async fn commit_alone(&self, shard: &Rc<Shard>, job: &Job) -> Result<Vec<Command>, ErrorCode> {
         let context = PlanContext {
             partitions_max: partitions_max(shard),
@@ -89,7 +101,11 @@ impl Controller {
             return Ok(commands);
         }
         let batch = encode_change(shard.wall_clock_ms(), &commands)?;
-        append_and_wait(shard, Location::of(shard, &self.partition), batch).await?;
+        let offset = self.partition.log().log_end_offset();
+        append_and_wait(shard, Location::of(shard, &self.partition), batch.clone()).await?;
+        if let Some(copy) = &self.copy {
+            copy.append(offset, &batch).await;
+        }
         let next_offset = self.partition.log().log_end_offset();
         self.log
             .apply(&self.on(shard), &commands, next_offset)

@@ -28,7 +28,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use cluster::controller::CatalogLog;
+use cluster::controller::{CatalogCopy, CatalogLog};
 use kafka_lite::catalog::{
     Catalog, CatalogSnapshot, Command, METADATA_TOPIC, NodeRegistration, Planner, Topic, TopicId,
 };
@@ -36,6 +36,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerIds;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 use runtime::data_directory::Progress;
+use runtime::io::disk::FileDisk;
 use runtime::notify::Notify;
 use storage::LogConfig;
 
@@ -83,6 +84,8 @@ impl PlanContext {
 pub(crate) struct Controller {
     partition: Rc<Partition>,
     log: CatalogLog<ShardHost>,
+    /// Only on a single node.
+    copy: Option<CatalogCopy<FileDisk>>,
     context: PlanContext,
     jobs: RefCell<VecDeque<Job>>,
     job_added: Notify,
@@ -241,6 +244,49 @@ pub async fn next_producer_id(shard: &Rc<Shard>) -> Result<i64, ErrorCode> {
     }
 }
 
+/// Opens the controller's replica, with a log that its second copy has restored if need be.
+async fn open_log(
+    shard: &Rc<Shard>,
+    engine: &LogEngine,
+    progress: Option<Progress>,
+) -> Result<(Rc<Partition>, Option<CatalogCopy<FileDisk>>), String> {
+    let config = LogConfig {
+        uses_reserve: true,
+        ..LogConfig::default()
+    };
+    let log = || engine.create_log(route::CONTROLLER_KEY, METADATA_TOPIC, config.clone());
+    let (disk, policy) = (shard.disk(), shard.config().storage_on_corruption);
+    let was_single = shard.is_clustered() && CatalogCopy::exists(disk).await;
+    // Once other nodes may have the log, only they repair it.
+    let is_converting = was_single && progress.is_some_and(|one| one.controller_offset == 0);
+    let mut copy = None;
+    if (!shard.is_clustered() || is_converting) && !shard.config().storage_discard {
+        let opened = CatalogCopy::open(disk.clone(), engine, &log(), policy).await;
+        copy = Some(opened.map_err(|error| error.to_string())?);
+    }
+    let identity = &shard.process().identity;
+    let founder = identity.founder.unwrap_or(identity.node_id).cast_signed();
+    let partition = shard.state().open_metadata(shard, log(), founder)?;
+    if !partition.replica().has_peers() {
+        partition.wait_until_ready().await;
+    }
+    if let Some(failure) = partition.failure()
+        && !partition.log().is_repairable()
+    {
+        return Err(format!("controller log failed: {failure}"));
+    }
+    if let Some(copy) = &copy {
+        let restored = copy.restore_log(engine, partition.replica()).await;
+        restored.map_err(|error| error.to_string())?;
+    }
+    if was_single {
+        CatalogCopy::remove(disk)
+            .await
+            .map_err(|error| error.to_string())?;
+    }
+    Ok((partition, copy.filter(|_| !shard.is_clustered())))
+}
+
 impl Controller {
     /// Finds or creates the controller's log and replays what is known to be committed. A member
     /// needs no other node for that.
@@ -252,27 +298,13 @@ impl Controller {
         engine: &LogEngine,
         context: PlanContext,
     ) -> Result<Rc<Self>, String> {
-        let config = LogConfig {
-            uses_reserve: true,
-            ..LogConfig::default()
-        };
-        let log = engine.create_log(route::CONTROLLER_KEY, METADATA_TOPIC, config);
-        let identity = &shard.process().identity;
-        let founder = identity.founder.unwrap_or(identity.node_id).cast_signed();
-        let partition = shard.state().open_metadata(shard, log, founder)?;
-        if !partition.replica().has_peers() {
-            partition.wait_until_ready().await;
-        }
-        if let Some(failure) = partition.failure()
-            && !partition.log().is_repairable()
-        {
-            return Err(format!("controller log failed: {failure}"));
-        }
         let progress = match shard.is_clustered() {
             true => shard.disk().load_progress().await,
             false => None,
         };
+        let (partition, copy) = open_log(shard, engine, progress).await?;
         let controller = Rc::new(Self {
+            copy,
             log: CatalogLog::new(Rc::clone(partition.replica()), shard.clock()),
             partition,
             context,

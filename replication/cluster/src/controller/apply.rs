@@ -16,7 +16,7 @@ use super::{CatalogLog, ControllerNode};
 use crate::host::Host;
 
 /// Bytes that are read at a time.
-const READ_BYTES: usize = 256 * 1024;
+pub(super) const READ_BYTES: usize = 256 * 1024;
 
 /// Attempts to read the log before the node gives up. One may fail because a copy from the leader
 /// replaces the segments.
@@ -154,6 +154,9 @@ fn decode(mut bytes: &[u8], changes: &mut Vec<Change>) -> Result<(), Box<dyn std
     while let Some((view, rest)) = BatchView::split_first(bytes)? {
         bytes = rest;
         view.check_crc()?;
+        if view.header().is_placeholder() {
+            return Err("a change of the catalog is lost".into());
+        }
         let (mut commands, mut scratch) = (Vec::new(), Vec::new());
         for record in view.records(&DecompressLimits::default(), &mut scratch)? {
             let value = record?.value.ok_or("command record without a value")?;

@@ -10,6 +10,7 @@
 
 mod apply;
 mod change;
+mod copy;
 mod leader;
 
 use std::cell::{Cell, Ref, RefCell};
@@ -25,6 +26,7 @@ use storage::notify::Changes;
 
 pub use self::apply::ReadFailure;
 pub use self::change::{QUORUM_TIMEOUT, encode_change};
+pub use self::copy::{CatalogCopy, RestoreError};
 pub use self::leader::{Request, Response};
 use crate::control::controller_members;
 use crate::host::{Host, Leadership, Members};
