@@ -121,6 +121,8 @@ pub struct Built {
     pub record_bytes: usize,
     /// The limit ended it: there is more to read.
     pub is_full: bool,
+    /// Lost offsets ended it.
+    pub ends_at_loss: bool,
 }
 
 /// Why no batch can be built.
@@ -216,6 +218,11 @@ impl<'a> Building<'a> {
             return Ok(false);
         }
         view.check_crc().map_err(BatchReadError::from)?;
+        if header.is_placeholder() {
+            self.built.end_offset = self.built.end_offset.max(header.base_offset);
+            self.built.ends_at_loss = true;
+            return Ok(false);
+        }
         if !header.is_control() {
             for record in view.records(&DecompressLimits::default(), scratch)? {
                 let record = record.map_err(BatchReadError::from)?;

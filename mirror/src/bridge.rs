@@ -95,6 +95,8 @@ pub struct Chunk {
     pub loops: u64,
     /// Messages that were skipped because their expiry had passed.
     pub expired: u64,
+    /// Offsets whose records were lost to damage.
+    pub lost: u64,
 }
 
 /// Messages of one partition for its dead-letter topic.
@@ -239,6 +241,7 @@ impl Forwarder {
         let Ok(chunk) = read else { return };
         self.handle_source_moved(key, chunk.bounds);
         (self.cursors).advance_read(key, chunk.end_offset, chunk.messages.len());
+        self.counts.missing_records += chunk.lost;
         self.counts.loops += chunk.loops;
         self.counts.expired += chunk.expired;
         for (message, refusal) in chunk.messages {

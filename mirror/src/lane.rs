@@ -13,10 +13,12 @@
 //! Source            KIP-98: a leader recognises the last five batches of a producer.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::Compression;
 
 use crate::backoff::Backoff;
@@ -119,6 +121,8 @@ pub(crate) struct Lane {
     pub(crate) marks: Marks,
     pub(crate) phase: Phase,
     pub(crate) log_start_offset: i64,
+    /// The latest offsets that a read has found lost to damage. They are a gap like deleted ones.
+    lost: Range<i64>,
     /// Records from here on were appended by this process: its clock corrects them.
     pub(crate) own_offset: i64,
     pub(crate) high_watermark: i64,
@@ -203,6 +207,7 @@ impl Lane {
             marks: Marks::default(),
             phase: Phase::Placing,
             log_start_offset: 0,
+            lost: 0..0,
             own_offset: 0,
             high_watermark: 0,
             schemas_listed_below: 0,
@@ -259,10 +264,34 @@ impl Lane {
         }
     }
 
+    /// The first offset from `offset` on that is not known to be deleted or lost.
+    fn first_present(&self, offset: i64) -> i64 {
+        let offset = offset.max(self.log_start_offset);
+        match self.lost.contains(&offset) {
+            true => self.lost.end,
+            false => offset,
+        }
+    }
+
+    /// Where the next new batch begins.
+    pub(crate) fn first_unread(&self) -> i64 {
+        self.first_present(self.read_offset)
+    }
+
+    /// Steps over the lost offsets at which a read begins, so that it is repeated after them.
+    pub(crate) fn skip_lost(&mut self, pieces: &[Bytes]) {
+        for header in batch_headers(pieces).filter(|header| header.is_placeholder()) {
+            if (header.base_offset..header.next_offset()).contains(&self.first_unread()) {
+                self.lost = self.read_offset..header.next_offset();
+                self.settle_lag();
+            }
+        }
+    }
+
     /// There are records above what was read. What was removed does not: the gap is announced with
     /// the next record, whenever that comes.
     pub(crate) fn has_unread(&self) -> bool {
-        self.read_offset.max(self.log_start_offset) < self.high_watermark
+        self.first_unread() < self.high_watermark
     }
 
     /// The centre does not have everything that is there, or was not told of what it has.
@@ -272,13 +301,13 @@ impl Lane {
 
     /// First offset that is there and not acknowledged.
     pub(crate) fn waits_from(&self) -> i64 {
-        self.progress.cursor.max(self.log_start_offset)
+        self.first_present(self.progress.cursor)
     }
 
     /// Records that were removed before they were read, and are to be announced.
     pub(crate) fn unannounced(&self) -> u64 {
         let removed = match self.gap_start() {
-            Some(start) => self.log_start_offset.saturating_sub(start),
+            Some(start) => self.first_unread().saturating_sub(start),
             None => 0,
         };
         u64::try_from(removed).unwrap_or(0)

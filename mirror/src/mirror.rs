@@ -256,6 +256,9 @@ impl Mirror {
                 start.high_watermark,
                 self.options.linger,
             );
+            if start.may_be_outdated {
+                lane.count_backlog(now, lane.waits_from());
+            }
             self.lanes.insert(key, lane);
             self.due.insert(key);
         }

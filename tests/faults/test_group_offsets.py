@@ -80,7 +80,7 @@ def offsets_files(broker):
 
 @pytest.mark.parametrize("place", ["first batch", "last record"])
 def test_groups_whose_offsets_are_damaged_are_refused_and_others_served(start_broker, place):
-    broker = start(start_broker)
+    broker = start(start_broker, "--storage-on-corruption", "halt")
     with Wire(broker.bootstrap) as wire:
         for offset in range(1, COMMITS + 1):
             for group in GROUPS:

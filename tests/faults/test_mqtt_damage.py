@@ -18,6 +18,7 @@ MAGIC = 16
 LAST_OFFSET_DELTA = 25
 MESSAGES = 30
 FLAGS = ["--shards", "1", "--log-segment-bytes", str(SEGMENT_BYTES)]
+FLAGS += ["--storage-on-corruption", "halt"]
 
 
 def publish(port, first, count):

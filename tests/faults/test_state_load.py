@@ -44,6 +44,8 @@ def segment_of(broker, topic):
 
 
 def restart_with_a_failed_read(gateway, disk, topic):
+    # Otherwise the log engine repeats the read, and the service does not notice.
+    gateway.settings["storage.on.corruption"] = "halt"
     gateway.stop()
     disk.tell(f"fail read once {segment_of(gateway, topic).relative_to(disk.mount)}")
     gateway.start()
@@ -76,6 +78,7 @@ def test_the_mirror_sends_nothing_again(gateway, disk, centre):
 
 
 def test_a_corrupt_state_stops_the_mirror_and_the_status_says_so(gateway, centre):
+    gateway.settings["storage.on.corruption"] = "halt"
     mirror_some(gateway, centre)
     gateway.stop()
     segment = segment_of(gateway, "__sluice_mirror")
@@ -105,6 +108,7 @@ def test_sessions_and_retained_messages_are_still_there(gateway, disk, topic):
 
 
 def test_corrupt_sessions_refuse_persistent_clients_and_no_others(gateway):
+    gateway.settings["storage.on.corruption"] = "halt"
     gateway.start()
     Client(gateway.mqtt_port, "away", clean=False).disconnect()
     gateway.stop()
@@ -148,6 +152,7 @@ def test_the_status_names_a_skipped_retained_message(gateway):
 
 
 def test_groups_are_not_listed_in_part(gateway):
+    gateway.settings["storage.on.corruption"] = "halt"
     gateway.start()
     gateway.cli("topic", "create", "events")
     gateway.cli("produce", "events", stdin="a\n")

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchError, BatchHeader, BuildError, DecompressLimits, Record, RecordHeaders,
-    field,
+    BatchBuilder, BatchError, BatchHeader, BatchProducer, BuildError, DecompressLimits, Record,
+    RecordHeaders, field, set_producer,
 };
 use thiserror::Error;
 
@@ -222,7 +222,17 @@ impl Pass {
                 record.offset_delta = delta(record.offset);
                 builder.append_copy(&record)?;
             }
-            builder.finish()
+            let mut batch = builder.finish()?;
+            if header.is_placeholder() {
+                // The mirror must still tell lost records from dropped ones.
+                let mark = BatchProducer {
+                    id: header.producer_id,
+                    epoch: header.producer_epoch,
+                    base_sequence: header.base_sequence,
+                };
+                set_producer(&mut batch, mark)?;
+            }
+            Ok(batch)
         };
         begun.map(rewrite).collect()
     }

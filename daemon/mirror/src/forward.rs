@@ -67,6 +67,7 @@ impl Runner {
             progress: claimed.progress,
             marks: claimed.marks,
             replays: claimed.replays,
+            may_be_outdated: claimed.may_be_outdated,
             ..SourceStart::default()
         };
         Some(start.with_epoch_ends(|epoch| source.end_of_epoch(epoch)))

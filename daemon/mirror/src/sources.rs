@@ -69,9 +69,13 @@ impl Source {
             if let Some(StateResponse::Claimed {
                 records,
                 is_downlink,
+                may_be_outdated,
             }) = response
             {
-                let claimed = Claimed::decode(&records, is_downlink);
+                let claimed = Claimed {
+                    may_be_outdated,
+                    ..Claimed::decode(&records, is_downlink)
+                };
                 for fault in &claimed.faults {
                     warn!(mirror, partition = ?self.partition, "{fault}");
                 }

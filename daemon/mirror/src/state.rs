@@ -80,23 +80,32 @@ impl LeaderCall for StateCall {
 }
 
 impl MirrorState {
-    /// Loads the partition, then serves requests until the leadership ends. With a part of the
-    /// progress the mirrors would send records again, so a corrupt state stops them.
+    /// Loads the partition, then serves requests until the leadership ends. Lost progress
+    /// makes the mirrors send records again, which they count.
     pub(super) fn lead(&self, shard: &Rc<Shard>, partition: &Partition, leadership: Leadership) {
         let led = Rc::new(Led {
             log: state::open(shard, partition, leadership, Acks::Majority),
             keeper: RefCell::default(),
         });
+        state::keep_copies(shard, &led.log, StateKeeper::is_irreplaceable);
         self.led.replace(Some(Rc::clone(&led)));
         drop(monoio::spawn(async move {
+            let mut last_loss = None;
+            let mut follow_losses = |loss: Option<i64>| {
+                if std::mem::replace(&mut last_loss, loss) != loss {
+                    led.keeper.borrow_mut().load_lost_records();
+                }
+            };
             let loaded = led.log.load(OnCorruption::Fail, |record| {
+                follow_losses(led.log.last_loss_before(record.offset));
                 if let Some(key) = record.key {
                     led.keeper.borrow_mut().load(key, record.value);
                 }
                 Ok(())
             });
-            if loaded.await.is_err() {
-                led.keeper.take();
+            match loaded.await {
+                Ok(()) => follow_losses(led.log.last_loss()),
+                Err(_) => drop(led.keeper.take()),
             }
         }));
     }

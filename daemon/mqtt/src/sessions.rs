@@ -84,8 +84,15 @@ pub(super) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
         }
     };
     let (mut count, mut bytes) = (0_usize, 0);
+    let mut intent_offsets = BTreeMap::new();
     let loaded = log.load(OnCorruption::Skip(CORRUPT_STATE), |record| {
         if let Some(Ok(key)) = record.key.map(SessionKey::decode) {
+            if let SessionKey::Intent(..) = key {
+                match record.value {
+                    Some(_) => intent_offsets.insert(key.encode(), record.offset),
+                    None => intent_offsets.remove(&key.encode()),
+                };
+            }
             count += 1;
             bytes += size_of::<Pair>() + record.value.map_or(0, <[u8]>::len);
             let pairs = by_owner.entry(owner_of(&shard, key.name())).or_default();
@@ -101,6 +108,17 @@ pub(super) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
         Err(StateError::NotLeader) => return false,
         result => result.is_err(),
     };
+    // If the tombstone of an intent is lost, a new message with that packet identifier would be
+    // dropped as a duplicate.
+    let outdated = intent_offsets
+        .iter()
+        .filter(|(_, offset)| Some(**offset) < log.last_loss());
+    for key in outdated.filter_map(|(key, _)| SessionKey::decode(key).ok()) {
+        by_owner
+            .entry(owner_of(&shard, key.name()))
+            .or_default()
+            .push((key, None));
+    }
     send(by_owner);
     if count > 0 && !is_corrupt {
         info!(records = count, "MQTT sessions loaded");

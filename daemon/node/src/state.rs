@@ -46,6 +46,18 @@ pub fn open(
     log
 }
 
+/// On a single node, keeps a second copy of the records whose key `is_copied`. Call it before the
+/// load.
+pub fn keep_copies(shard: &Shard, log: &StateLog, is_copied: fn(&[u8]) -> bool) {
+    if !shard.is_clustered() && !shard.config().storage_discard {
+        log.keep_copies(
+            shard.disk().clone(),
+            shard.state().engine().clone(),
+            is_copied,
+        );
+    }
+}
+
 struct Writer {
     shard: Rc<Shard>,
     location: Location,

@@ -100,6 +100,7 @@ impl Store {
             is_committing: Cell::new(false),
             other_keys: RefCell::default(),
         });
+        state::keep_copies(shard, &store.log, |_| true);
         drop(monoio::spawn(Rc::clone(&store).load()));
         store
     }

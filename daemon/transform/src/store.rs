@@ -84,6 +84,8 @@ impl Store {
             is_closed: Cell::new(false),
             changed: Notify::default(),
         });
+        let is_chunk = |key: &[u8]| matches!(StateKey::decode(key), Some(StateKey::Chunk { .. }));
+        state::keep_copies(shard, &store.log, is_chunk);
         drop(monoio::spawn(Rc::clone(&store).run()));
         store
     }
@@ -152,6 +154,9 @@ impl Store {
         let pieces = read.await.map_err(text)?;
         let batch = BatchView::new(pieces.first().ok_or_else(missing)?).map_err(text)?;
         batch.check_crc().map_err(text)?;
+        if batch.header().is_placeholder() {
+            return self.log.read_copy(&key.encode()).await.ok_or_else(missing);
+        }
         let mut scratch = Vec::new();
         let records = batch.records(&DecompressLimits::default(), &mut scratch);
         let mut records = records.map_err(text)?.map_while(Result::ok);

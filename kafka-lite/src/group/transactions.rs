@@ -77,6 +77,23 @@ impl Coordinator {
         }
     }
 
+    /// A load has met lost records. They may hold any marker, so the undecided offsets are dropped:
+    /// they would stay unstable for ever, or be committed with the producer's next transaction.
+    pub fn load_lost_records(&mut self, partition: i32) {
+        let groups = self
+            .groups
+            .values_mut()
+            .filter(|one| one.partition == partition);
+        for consumer in groups.filter_map(|group| group.consumer.as_mut()) {
+            consumer.load_lost_records();
+        }
+        let open = self.transactions.keys().filter(|key| key.0 == partition);
+        let producer_ids: Vec<i64> = open.map(|key| key.1).collect();
+        for producer_id in producer_ids {
+            self.handle_marker(partition, producer_id, false);
+        }
+    }
+
     /// Notes that the group has offsets in the producer's transaction.
     pub(super) fn await_marker(&mut self, producer_id: i64, group_id: &str) {
         if let Some(group) = self.groups.get(group_id) {

@@ -100,6 +100,32 @@ impl Coordinator {
         Ok(())
     }
 
+    /// The record at `offset` is lost; call it after all others. It may have been the state of any
+    /// id that has no later one. Continuing from an older state could commit a part of a
+    /// transaction, or the wrong one, or give an epoch out twice. So those ids need a new producer
+    /// id, and the partitions abort what they have open, which no coordinator claims any more.
+    pub fn load_lost_record(&mut self, offset: i64) {
+        let outdated = self.entries.values().filter(|entry| entry.offset < offset);
+        let outdated: Vec<_> = outdated
+            .map(|one| (Arc::clone(&one.id), one.stored.decision.clone()))
+            .collect();
+        for (id, decision) in outdated {
+            // Only a marker that raises the epoch cannot end a later transaction.
+            let Some(decision) = decision.filter(|one| one.raises_epoch) else {
+                self.remove(&id);
+                self.tombstones.push_back(id);
+                continue;
+            };
+            self.update(self.context.now, &id, |entry, context| {
+                entry.stored.producer.epoch = i16::MAX;
+                entry.stored.previous = None;
+                entry.stored.partitions = Partitions::default();
+                entry.stored.status = rules::ended(decision.is_commit);
+                entry.mark_changed(context);
+            });
+        }
+    }
+
     /// Starts the timeouts anew and resends outstanding markers.
     pub fn finish_loading(&mut self, now: Now) {
         let ids: Vec<_> = self.entries.keys().cloned().collect();

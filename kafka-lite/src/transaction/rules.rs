@@ -221,7 +221,7 @@ impl Entry {
     }
 }
 
-const fn ended(is_commit: bool) -> Status {
+pub(super) const fn ended(is_commit: bool) -> Status {
     match is_commit {
         true => Status::Committed,
         false => Status::Aborted,

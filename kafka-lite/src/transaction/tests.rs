@@ -167,6 +167,16 @@ impl Site {
     }
 
     fn fail_over(&mut self) {
+        self.load(None);
+    }
+
+    /// Starts a coordinator that finds the last record lost.
+    fn lose_last_record(&mut self) {
+        self.log.pop();
+        self.load(i64::try_from(self.log.len()).ok());
+    }
+
+    fn load(&mut self, lost: Option<i64>) {
         let mut options = self.core.context.options;
         options.coordinator_epoch += 1;
         self.core = Coordinator::new(options, self.now);
@@ -176,6 +186,9 @@ impl Site {
                 .core
                 .load_record(offset, &one.key, one.value.as_deref()))
             .unwrap();
+        }
+        if let Some(offset) = lost {
+            self.core.load_lost_record(offset);
         }
         self.core.finish_loading(self.now);
         self.drain();
@@ -508,4 +521,24 @@ fn filters_select_by_state_producer_age_and_whole_id() {
     assert_eq!(matches(&|one| one.producer_id_filters.push(1)), Ok(false));
     assert_eq!(matches(&|one| one.duration_filter = 9), Ok(true));
     assert_eq!(matches(&|one| one.duration_filter = 10), Ok(false));
+}
+
+#[test]
+fn a_decision_before_a_lost_record_does_not_commit_the_next_transaction() {
+    for is_v2 in [false, true] {
+        let mut site = Site::new();
+        let first = site.producer(init(None));
+        site.producer(add(first, 0));
+        let next = site.producer(end(first, true, is_v2));
+        site.write_markers();
+        site.producer(add(next, 0));
+        site.lose_last_record();
+        if is_v2 {
+            assert!(site.write_markers().0.raises_epoch);
+        }
+        assert!(site.markers.is_empty());
+        assert!(site.ask(end(next, true, is_v2)).is_err());
+        assert!(!site.core.claim(site.now, next, &partition(0)));
+        assert_ne!(site.producer(init(None)).id, first.id);
+    }
 }

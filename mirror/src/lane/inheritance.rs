@@ -182,6 +182,12 @@ impl Lane {
     pub(crate) fn handle_conflict(&mut self, now: &Now) {
         let first = self.common_end().max(self.log_start_offset);
         self.inheritance.is_searched = true;
+        self.count_backlog(now, first);
+    }
+
+    /// Counts the backlog from `first` on as possible duplicates: the centre may have it under a
+    /// producer id that this lane does not know.
+    pub(crate) fn count_backlog(&mut self, now: &Now, first: i64) {
         if first < self.own_offset && self.inheritance.copied.is_empty() {
             // The first batch now, since a restart may no longer find the other copy's records.
             self.progress.possible_duplicates += 1;

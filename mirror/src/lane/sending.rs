@@ -268,7 +268,7 @@ impl Lane {
 
     /// First offset of a gap in front of what is read next.
     pub(crate) fn gap_start(&self) -> Option<i64> {
-        (self.log_start_offset > self.read_offset).then(|| self.progress.next_offset())
+        (self.first_unread() > self.read_offset).then(|| self.progress.next_offset())
     }
 }
 

@@ -283,7 +283,7 @@ impl Mirror {
     /// Reads behind what was looked at.
     pub(super) fn read_new(&mut self, lane: &mut Lane) {
         let reading = Reading {
-            first_offset: lane.read_offset.max(lane.log_start_offset),
+            first_offset: lane.first_unread(),
             end_offset: lane.high_watermark,
             is_rebuild: false,
         };
@@ -343,6 +343,9 @@ impl Mirror {
             return;
         };
         if let Some(reading) = lane.reading.take() {
+            if let (Ok(pieces), false) = (&result, reading.is_rebuild) {
+                lane.skip_lost(pieces);
+            }
             match result {
                 Err(reason) => {
                     lane.last_fault = Some(format!("failed to read the local partition: {reason}"));
@@ -362,7 +365,7 @@ impl Mirror {
 
     /// Makes a new batch and its intent.
     fn build(&mut self, now: &Now, lane: &mut Lane, reading: Reading, pieces: &[Bytes]) {
-        let is_expected = reading.first_offset == lane.read_offset.max(lane.log_start_offset);
+        let is_expected = reading.first_offset == lane.first_unread();
         if !is_expected || !lane.may_read_new(now) {
             return;
         }
@@ -438,7 +441,8 @@ impl Mirror {
         let compression = batching.compression;
         let built = match batching::build(pieces, &batching) {
             Err(BuildFault::Schema(unknown)) => return self.find_out(now, lane, unknown),
-            built => built.ok(),
+            // A range with lost offsets is cut anew, so that they are announced.
+            built => built.ok().filter(|built| !built.ends_at_loss),
         };
         match built {
             Some(mut built) if built.records == intent.records => {

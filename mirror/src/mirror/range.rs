@@ -28,7 +28,7 @@ impl Mirror {
     ) -> Batching<'a> {
         let lanes = lane.progress.lanes;
         let own = (lanes > 1).then_some((lane.key.lane, lanes));
-        let first_offset = lane.read_offset.max(lane.log_start_offset);
+        let first_offset = lane.first_unread();
         // What an earlier process wrote knows another clock: a batch holds one or the other.
         let is_own = self.clock_shift_ms == 0 || first_offset >= lane.own_offset;
         let base = Batching {

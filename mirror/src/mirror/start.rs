@@ -37,6 +37,8 @@ pub struct SourceStart {
     pub marks: BTreeMap<i32, Marks>,
     /// The stored replays of its lanes.
     pub replays: BTreeMap<i32, Replay>,
+    /// Later progress may have been lost to damage.
+    pub may_be_outdated: bool,
 }
 
 impl SourceStart {

@@ -41,7 +41,7 @@ impl Mirror {
         reading: Reading,
         pieces: &[Bytes],
     ) {
-        let is_expected = reading.first_offset == lane.read_offset.max(lane.log_start_offset);
+        let is_expected = reading.first_offset == lane.first_unread();
         if !is_expected || !lane.batches.is_empty() {
             return;
         }

@@ -10,7 +10,7 @@
 //! request names the keeper's term and carries a sequence number, and one that was overtaken is
 //! refused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_lite::primitive::Uuid;
@@ -108,6 +108,9 @@ pub enum StateResponse {
         records: Vec<StateRecord>,
         /// Whether some downlink has filled its topic.
         is_downlink: bool,
+        /// Later progress may have been lost to damage. Not sent between nodes, which repair it.
+        #[serde(skip)]
+        may_be_outdated: bool,
     },
     /// To `Write` and `SetPaused`.
     Stored,
@@ -146,6 +149,8 @@ pub struct StateKeeper {
     latest: BTreeMap<WriterId, (u64, u64)>,
     /// When each shard last polled for a mirror, and whether it had records to send.
     polled: BTreeMap<(String, WriterId), (Duration, bool)>,
+    /// The keys that were written after the last lost record, if there is one.
+    written_since_loss: Option<BTreeSet<Vec<u8>>>,
 }
 
 impl StateKeeper {
@@ -159,8 +164,38 @@ impl StateKeeper {
             *highest = i32::from_be_bytes(epoch).max(*highest);
             return;
         }
+        if let Some(written) = &mut self.written_since_loss {
+            written.insert(key.to_vec());
+        }
         self.found.remove(key);
         self.table.load(key, value);
+    }
+
+    /// Records are lost at this point of the log.
+    pub fn load_lost_records(&mut self) {
+        self.written_since_loss = Some(BTreeSet::new());
+    }
+
+    /// Whether a record holds a choice that is written once and cannot be derived again.
+    #[must_use]
+    pub fn is_irreplaceable(key: &[u8]) -> bool {
+        matches!(
+            StateKey::decode(key),
+            Ok(StateKey::Control(_) | StateKey::Found(..) | StateKey::Spelling(..))
+        )
+    }
+
+    /// Whether a lost record may have been the latest progress of a lane of this source.
+    fn may_be_outdated(&self, mirror: &str, source: SourceKey) -> bool {
+        let key = |lane| StateKey::Lane(mirror.to_owned(), LaneKey { source, lane }).encode();
+        self.written_since_loss.as_ref().is_some_and(|written| {
+            let first = self
+                .table
+                .get(&key(0))
+                .and_then(|value| Progress::decode(value).ok());
+            let lanes = first.map_or(1, |progress| progress.lanes.max(1));
+            (0..lanes).any(|lane| !written.contains(&key(lane)))
+        })
     }
 
     /// Decides about a request.
@@ -323,6 +358,7 @@ impl StateKeeper {
         let mut cursors = self.table.starting_with(vec![VERSION, KIND_DOWNLINK]);
         StateResponse::Claimed {
             records: of_lanes.chain(single).collect(),
+            may_be_outdated: self.may_be_outdated(mirror, source),
             is_downlink: cursors.any(|(_, value)| {
                 Cursor::decode(value).is_ok_and(|one| one.local_topic_id == source.topic_id)
             }),
@@ -386,6 +422,8 @@ pub struct Claimed {
     pub marks: BTreeMap<i32, Marks>,
     /// By lane.
     pub replays: BTreeMap<i32, Replay>,
+    /// Later progress may have been lost to damage.
+    pub may_be_outdated: bool,
     /// For a dead-letter topic: the offset below which it is to be sent again.
     pub retry_end: Option<i64>,
     /// For a partition that a downlink fills.

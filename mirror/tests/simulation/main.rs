@@ -13,6 +13,7 @@
 )]
 
 mod centre;
+mod damage;
 mod delivery;
 mod identity;
 mod limits;

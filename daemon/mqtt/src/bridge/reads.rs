@@ -10,8 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
+    BatchBuilder, BatchHeader, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
 };
 use kafka_lite::wall_clock::ExpiryClock;
 use mirror::bridge::{Chunk, DeadLetters, LogBounds, Message};
@@ -240,6 +241,10 @@ pub(super) async fn read(
         bytes < BRIDGE_CHUNK_BYTES
     })?;
     chunk.bounds = bounds;
+    let lost = batch_headers(&pieces).filter(BatchHeader::is_placeholder);
+    let counts =
+        lost.map(|one| one.next_offset().min(chunk.end_offset) - one.base_offset.max(first_offset));
+    chunk.lost = counts.filter_map(|count| u64::try_from(count).ok()).sum();
     Ok(chunk)
 }
 

@@ -82,6 +82,8 @@ pub(super) struct Member {
     pub(super) revoking: Held,
     /// Monotonic milliseconds.
     pub(super) session_deadline_ms: u64,
+    /// The load has found its subscription, and no lost record after that.
+    pub(super) is_subscription_loaded: bool,
     pub(super) revocation_deadline_ms: Option<u64>,
 }
 

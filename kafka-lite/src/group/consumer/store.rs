@@ -102,9 +102,17 @@ impl ConsumerGroup {
         })
     }
 
+    /// A load has met lost records, which may have changed any member.
+    pub(in crate::group) fn load_lost_records(&mut self) {
+        for member in self.members.values_mut() {
+            member.is_subscription_loaded = false;
+        }
+    }
+
     fn retire(&mut self) {
         let member_ids: Vec<String> = self.members.keys().cloned().collect();
         member_ids.iter().for_each(|id| self.remove_member(id));
+
         self.is_retired = true;
         self.writes.mark(Key::Group);
         self.writes.mark(Key::AssignmentEpoch);
@@ -205,6 +213,24 @@ impl Group {
 }
 
 impl Coordinator {
+    /// At the end of a load that has met lost records, makes the members join again whose
+    /// subscription may be among those: a client sends it only once.
+    pub fn remove_outdated_members(&mut self, partition: i32) {
+        let groups = self
+            .groups
+            .values_mut()
+            .filter(|one| one.partition == partition);
+        for consumer in groups.filter_map(|group| group.consumer.as_mut()) {
+            consumer.epoch = consumer.epoch.max(consumer.assignment_epoch);
+            let outdated = consumer
+                .members
+                .iter()
+                .filter(|(_, one)| !one.is_subscription_loaded);
+            let member_ids: Vec<String> = outdated.map(|(id, _)| id.clone()).collect();
+            member_ids.iter().for_each(|id| consumer.remove_member(id));
+        }
+    }
+
     /// Replays a record if it is of a consumer group.
     pub(in crate::group) fn load_consumer_record(
         &mut self,
@@ -220,7 +246,14 @@ impl Coordinator {
         match (value, key.member_id(), &mut group.consumer) {
             (Some(value), _, consumer) => {
                 let consumer = consumer.get_or_insert_default();
+                let subscriber = key
+                    .member_id()
+                    .filter(|_| matches!(key, Key::Member(_)))
+                    .cloned();
                 result = consumer.apply_value(key, value, &mut group.state_timestamp_ms);
+                if let Some(member) = subscriber.and_then(|id| consumer.members.get_mut(&id)) {
+                    member.is_subscription_loaded = true;
+                }
             }
             (None, Some(member_id), Some(consumer)) => drop(consumer.members.remove(member_id)),
             (None, None, consumer) if key == Key::Group => *consumer = None,

@@ -25,6 +25,17 @@ pub(crate) struct Image {
     sources: BTreeMap<i32, (Stored, i64)>,
 }
 
+impl Image {
+    /// Damage takes the batch of partition 0 that holds `offset`; returns its offsets.
+    pub(crate) fn lose_batch(&mut self, offset: i64) -> std::ops::Range<i64> {
+        let (stored, _) = self.sources.get_mut(&0).expect("a partition");
+        let found = stored.batches.iter_mut().find(|(_, end, _)| offset < *end);
+        let (base, end, bytes) = found.expect("a batch");
+        *bytes = storage::lost::placeholder(*base..*end, 1);
+        *base..*end
+    }
+}
+
 impl Stored {
     pub(super) fn end_of(&self, epoch: u32) -> Option<i64> {
         let later = self.epochs.iter().find(|(one, _)| *one > epoch);

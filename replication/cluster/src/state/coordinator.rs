@@ -81,16 +81,27 @@ impl<H: Host> GroupCoordinator<H> {
         let index = log.replica().log().key().partition;
         self.input(|core, _| core.start_loading(index, partition_count));
         self.logs.borrow_mut().insert(index, Rc::clone(&log));
+        let mut last_loss = None;
+        let mut follow_losses = |loss: Option<i64>| {
+            if std::mem::replace(&mut last_loss, loss) != loss {
+                self.core.borrow_mut().load_lost_records(index);
+            }
+        };
         let loaded = log.load_with_markers(OnCorruption::Fail, |batch, record| {
+            follow_losses(log.last_loss_before(record.offset));
             if let Err(error) = load_record(&mut self.core.borrow_mut(), index, batch, record) {
                 warn!(index, offset = record.offset, %error, "skipping invalid group record");
             }
             Ok(())
         });
-        match loaded.await {
+        let loaded = loaded.await;
+        match loaded.map(|()| follow_losses(log.last_loss())) {
             Ok(()) => self.input(|core, now| {
                 for (producer_id, is_commit) in self.take_late_markers(index) {
                     core.handle_marker(index, producer_id, is_commit);
+                }
+                if log.last_loss().is_some() {
+                    core.remove_outdated_members(index);
                 }
                 core.finish_loading(now, index);
                 let topic_id = |name: &str| self.host.topic_id(name).map(Uuid);

@@ -4,18 +4,22 @@
 //! |---|---|---|
 //! | A read fails | Retry; after three failures in a row, hand over | Retry |
 //! | A batch is corrupt | Hand over | [`OnCorruption`] |
+//! | Offsets are lost | Continue | Restore second copies, and continue |
 //! | The log is halted | The replica resigns and is repaired | Fail |
 //! | The service rejects a record | Fail: every replica has the same | Fail |
 
 use std::time::Duration;
 
-use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
+use kafka_lite::record_batch::{
+    BatchHeader, BatchView, DecompressLimits, Record, patch_base_offset_and_leader_epoch,
+};
 use replication::planted;
 use storage::disk::Clock;
 use storage::{AppendError, ReadError, join_parts};
 use tracing::{error, info, warn};
 
-use super::{StateError, StateLog};
+use super::copies::Copies;
+use super::{StateError, StateLog, StateRecord, outcome_channel};
 use crate::host::Host;
 
 /// Bytes that are read at a time.
@@ -74,12 +78,80 @@ impl<H: Host> StateLog<H> {
         on_corruption: OnCorruption,
         mut apply: impl FnMut(&BatchHeader, &Record<'_>) -> Result<(), String>,
     ) -> Result<(), StateError> {
-        let loaded = self.replay(on_corruption, &mut apply).await;
+        let mut apply = |batch: &BatchHeader, record: &Record<'_>| {
+            if let Some(copies) = self.copies.get()
+                && let Some(hash) = record.key.and_then(|key| copies.hash(key))
+            {
+                copies.handle_record(hash, record.offset, record.value.is_none());
+            }
+            apply(batch, record)
+        };
+        // Compaction may have removed their placeholders.
+        self.lost.replace(self.replica.log().lost_ranges());
+        let mut loaded = self.replay(on_corruption, &mut apply).await;
+        if let (Ok(()), Some(copies)) = (&loaded, self.copies.get()) {
+            loaded = Box::pin(self.restore(copies, &mut apply)).await;
+            copies.start_writing();
+        }
         if let Err(error @ StateError::Corrupt(_)) = &loaded {
             error!(partition = ?self.replica, %error, "failed to load the state; it is not served");
         }
         self.set_status(loaded.clone());
         loaded
+    }
+
+    /// The last lost offset below `offset`, which the load has reached. Any record before the
+    /// result may have been replaced by a lost one.
+    pub fn last_loss_before(&self, offset: i64) -> Option<i64> {
+        let lost = self.lost.borrow();
+        let earlier = lost.iter().filter(|range| range.start < offset);
+        earlier.map(|range| range.end.min(offset) - 1).max()
+    }
+
+    /// After the load, the last lost offset.
+    pub fn last_loss(&self) -> Option<i64> {
+        self.last_loss_before(i64::MAX)
+    }
+
+    /// Appends and applies the lost records that have a second copy.
+    async fn restore(&self, copies: &Copies<H>, apply: Apply<'_>) -> Result<(), StateError> {
+        let is_lost = |offset| {
+            offset >= self.leadership.own_offset
+                || self
+                    .lost
+                    .borrow()
+                    .iter()
+                    .any(|range| range.contains(&offset))
+        };
+        for hash in copies.list().await {
+            let Some(copy) = copies.compare(hash, is_lost).await else {
+                continue;
+            };
+            let batch = self.encode(None, [StateRecord::new(&copy.key, Some(&copy.value))])?;
+            let (report, outcome) = outcome_channel();
+            let done = |result: Result<_, _>| report(result.map_err(StateError::Append));
+            self.writer
+                .append(batch.clone(), self.term(), Box::new(done));
+            // If the disk is full, the record is served all the same, and the file stays.
+            let (offset, mut batch) = (outcome.await.unwrap_or(copy.offset), batch.to_vec());
+            let patched = patch_base_offset_and_leader_epoch(&mut batch, offset, 0);
+            let view = patched.and_then(|()| BatchView::new(&batch));
+            apply_batch(
+                &view.map_err(|error| StateError::Corrupt(error.to_string()))?,
+                apply,
+            )?;
+            warn!(partition = ?self.replica, copy.offset, "restored a lost record from its copy");
+        }
+        Ok(())
+    }
+
+    fn handle_placeholder(&self, header: &BatchHeader, policy: OnCorruption) {
+        let offset = header.base_offset;
+        self.lost.borrow_mut().push(offset..header.next_offset());
+        if let OnCorruption::Skip(message) = policy {
+            error!(partition = ?self.replica, offset, "{message}");
+            self.skipped_batches.set(self.skipped_batches.get() + 1);
+        }
     }
 
     /// Corrupt batches that the load has left out.
@@ -146,6 +218,9 @@ impl<H: Host> StateLog<H> {
                 BatchView::split_first(rest).map_err(|error| self.corruption(*offset, error))?
             {
                 match batch.check_crc() {
+                    Ok(()) if batch.header().is_placeholder() => {
+                        self.handle_placeholder(batch.header(), policy)
+                    }
                     Ok(()) => apply_batch(&batch, apply).map_err(Interruption::Stop)?,
                     Err(error) => self.skip(*offset, policy, error).await?,
                 }

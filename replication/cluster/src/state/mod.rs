@@ -10,20 +10,23 @@
 //! Reading order     this file, `load`, then `coordinator` as the largest user.
 
 mod coordinator;
+mod copies;
 mod load;
 mod transactions;
 mod verifier;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer, RecordHeader};
-use storage::DiskError;
 use storage::notify::Changes;
+use storage::{DiskError, Engine};
 
 pub use self::coordinator::{GroupCoordinator, GroupHost};
+use self::copies::Copies;
 pub use self::load::OnCorruption;
 pub use self::transactions::{HostTask, TransactionCoordinator, TransactionHost};
 pub use self::verifier::{GrantError, Permit, Verifier, VerifierHost, Writer, marker_of};
@@ -98,6 +101,9 @@ pub struct StateLog<H: Host> {
     status: RefCell<Result<(), StateError>>,
     status_changed: Changes,
     skipped_batches: Cell<u64>,
+    /// The lost offsets that the load has met so far.
+    lost: RefCell<Vec<Range<i64>>>,
+    copies: OnceCell<Rc<Copies<H>>>,
 }
 
 impl<H: Host> StateLog<H> {
@@ -114,7 +120,26 @@ impl<H: Host> StateLog<H> {
             status: RefCell::new(Err(StateError::Loading)),
             status_changed: Changes::default(),
             skipped_batches: Cell::new(0),
+            lost: RefCell::default(),
+            copies: OnceCell::new(),
         })
+    }
+
+    /// Keeps a second copy of the records whose key `is_copied`, from which the load restores those
+    /// that are lost. Only for a topic with one partition and one replica, and before the load.
+    pub fn keep_copies(
+        &self,
+        disk: H::Disk,
+        engine: Engine<H::Disk, H::Clock>,
+        is_copied: fn(&[u8]) -> bool,
+    ) {
+        let copies = Copies::new(disk, engine, Rc::clone(&self.replica), is_copied);
+        self.copies.get_or_init(|| Rc::new(copies));
+    }
+
+    /// The value in the second copy of a key, for a record that was lost after the load.
+    pub async fn read_copy(&self, key: &[u8]) -> Option<Bytes> {
+        Some(self.copies.get()?.read(key).await?.value)
     }
 
     /// The replica.
@@ -176,9 +201,21 @@ impl<H: Host> StateLog<H> {
         records: impl IntoIterator<Item = StateRecord<'a>>,
         done: impl FnOnce(Result<i64, StateError>) + 'static,
     ) {
+        let (copies, mut copied) = (self.copies.get().cloned(), Vec::new());
+        let records = records.into_iter().zip(0_i64..).map(|(record, delta)| {
+            let hash = copies.as_ref().and_then(|copies| copies.hash(record.key));
+            copied.extend(hash.map(|hash| (hash, delta, record.value.is_none())));
+            record
+        });
         match self.check().and_then(|()| self.encode(producer, records)) {
             Ok(batch) => {
-                let done = |result: Result<i64, ErrorCode>| {
+                let done = move |result: Result<i64, ErrorCode>| {
+                    if let (Ok(base_offset), Some(copies)) = (result, copies) {
+                        for (hash, delta, is_tombstone) in copied {
+                            copies.handle_record(hash, base_offset + delta, is_tombstone);
+                        }
+                        copies.start_writing();
+                    }
                     done(
                         result.map_err(|code| match code == ErrorCode::NotLeaderOrFollower {
                             true => StateError::NotLeader,
@@ -202,21 +239,9 @@ impl<H: Host> StateLog<H> {
         record: StateRecord<'_>,
         apply: F,
     ) -> impl Future<Output = Result<i64, StateError>> + use<H, F> {
-        let outcome = Rc::new((Cell::new(None), Changes::default()));
-        let reported = Rc::clone(&outcome);
-        self.append([record], move |result| {
-            reported.0.set(Some(result.inspect(|_| apply())));
-            reported.1.notify();
-        });
-        async move {
-            let mut result = None;
-            let is_reported = || {
-                result = outcome.0.take();
-                result.is_some()
-            };
-            outcome.1.until(is_reported).await;
-            result.unwrap_or(Err(StateError::NotLeader))
-        }
+        let (report, outcome) = outcome_channel();
+        self.append([record], move |result| report(result.inspect(|_| apply())));
+        outcome
     }
 
     fn encode<'a>(
@@ -237,4 +262,26 @@ impl<H: Host> StateLog<H> {
         let batch = added.and_then(|()| builder.finish()).map(Bytes::from);
         batch.map_err(|_| StateError::Append(ErrorCode::MessageTooLarge))
     }
+}
+
+type Appended = Result<i64, StateError>;
+
+/// A callback for the outcome of an append, and the future that it resolves.
+fn outcome_channel() -> (impl FnOnce(Appended), impl Future<Output = Appended>) {
+    let outcome = Rc::new((Cell::new(None), Changes::default()));
+    let reported = Rc::clone(&outcome);
+    let report = move |result| {
+        reported.0.set(Some(result));
+        reported.1.notify();
+    };
+    let wait = async move {
+        let mut result = None;
+        let is_reported = || {
+            result = outcome.0.take();
+            result.is_some()
+        };
+        outcome.1.until(is_reported).await;
+        result.unwrap_or(Err(StateError::NotLeader))
+    };
+    (report, wait)
 }

@@ -125,6 +125,9 @@ impl<H: Host> TransactionCoordinator<H> {
         if loaded.await.is_err() {
             return;
         }
+        if let Some(offset) = self.log.last_loss() {
+            self.core.borrow_mut().load_lost_record(offset);
+        }
         self.input(Coordinator::finish_loading);
         while !self.is_stopped.get() {
             // In a task of its own, so that the requests that arrive together share a record.

@@ -71,7 +71,11 @@ pub(in super::super) fn storage(broker: &Snapshot) -> Check {
             let detail = "the journal had lost its end at this start; the newest records are gone";
             Check::warning("storage", detail).advise("the broker's log names the file")
         }
-        0 if metric("sluice_state_batches_skipped") > 0 => {
+        // Lost offsets stay in the log, and are reported as damage.
+        0 if metric("sluice_state_batches_skipped") > 0
+            && (metric("sluice_storage_lost_offsets") == 0
+                || metric("sluice_storage_recent_loss_offsets") > 0) =>
+        {
             let detail = "corrupt MQTT sessions or retained messages were skipped at this start";
             Check::warning("storage", detail).advise("older versions may have taken their place")
         }
