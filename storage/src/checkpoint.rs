@@ -15,7 +15,9 @@ use crate::error::Corrupt;
 use crate::journal::format::Reader;
 use crate::limits;
 use crate::log_key::LogKey;
-use crate::segment::ClosedSegment;
+use crate::options::Options;
+use crate::second_copy::FilePair;
+use crate::segment::{ClosedSegment, remove_if_there};
 use crate::side_table::SideTable;
 
 const MAGIC: [u8; 8] = *b"SLCHKPT1";
@@ -191,10 +193,14 @@ pub(crate) fn checkpoint_path(directory: &str) -> String {
 /// The body of a framed file. Version 2 appends the replica state of each log in it.
 pub(crate) trait Framed: Serialize + DeserializeOwned {
     /// The checkpoints that the body contains.
-    fn checkpoints(&self) -> &[Checkpoint];
+    fn checkpoints(&self) -> &[Checkpoint] {
+        &[]
+    }
 
     /// The same, to fill in the replica states.
-    fn checkpoints_mut(&mut self) -> &mut [Checkpoint];
+    fn checkpoints_mut(&mut self) -> &mut [Checkpoint] {
+        &mut []
+    }
 }
 
 impl Framed for Checkpoint {
@@ -208,17 +214,22 @@ impl Framed for Checkpoint {
 }
 
 impl Checkpoint {
-    /// Replaces the shard's checkpoint; durable when it returns.
-    pub(crate) async fn write<D: Disk>(&self, disk: &D, directory: &str) -> Result<u64, DiskError> {
-        write_framed(disk, &checkpoint_path(directory), MAGIC, self).await
+    /// The checkpoint of the shard that has these options, and its copy.
+    pub(crate) fn files<'a, D: Disk>(disk: &'a D, options: &Options) -> FilePair<'a, D> {
+        FilePair::new(
+            disk,
+            &checkpoint_path(&options.journal_directory()),
+            MAGIC,
+            options,
+        )
     }
 
-    /// Reads the shard's checkpoint; `None` when there is none.
+    /// Reads the shard's checkpoint or else its copy; `None` when there is none.
     pub(crate) async fn read<D: Disk>(
         disk: &D,
-        directory: &str,
+        options: &Options,
     ) -> Result<Option<Self>, CheckpointError> {
-        read_framed(disk, &checkpoint_path(directory), MAGIC).await
+        Ok(Self::files(disk, options).read(|_| true).await?.0)
     }
 }
 
@@ -262,28 +273,48 @@ pub(crate) async fn write_framed<D: Disk>(
     magic: [u8; 8],
     value: &impl Framed,
 ) -> Result<u64, DiskError> {
-    let temporary = format!("{path}.tmp");
-    let buffer = framed(magic, value).map_err(|error| DiskError::Io {
+    let temporary = temporary_path(path);
+    let buffer = write_new(disk, &temporary, encode_file(path, magic, value)?).await?;
+    disk.rename(&temporary, path).await?;
+    Ok(buffer.len() as u64)
+}
+
+/// The name under which [`write_framed`] writes a file. All releases use the same.
+pub(crate) fn temporary_path(path: &str) -> String {
+    format!("{path}.tmp")
+}
+
+/// The bytes of a framed file.
+pub(crate) fn encode_file(
+    path: &str,
+    magic: [u8; 8],
+    value: &impl Framed,
+) -> Result<AlignedBuffer, DiskError> {
+    framed(magic, value).map_err(|error| DiskError::Io {
         operation: "encode",
         path: path.to_owned(),
         reason: error.to_string(),
-    })?;
-    match disk.remove(&temporary).await {
-        Ok(()) | Err(DiskError::NotFound { .. }) => {}
-        Err(error) => return Err(error),
-    }
+    })
+}
+
+/// Writes and syncs a new file, in the place of any that has this name.
+pub(crate) async fn write_new<D: Disk>(
+    disk: &D,
+    path: &str,
+    buffer: AlignedBuffer,
+) -> Result<AlignedBuffer, DiskError> {
+    remove_if_there(disk, path).await?;
     let mode = OpenMode {
         create: true,
         write: true,
         durable: false,
         direct: false,
     };
-    let bytes = buffer.len() as u64;
-    let file = disk.open(&temporary, mode).await?;
-    disk.write(&file, 0, buffer).await.0?;
+    let file = disk.open(path, mode).await?;
+    let (written, buffer) = disk.write(&file, 0, buffer).await;
+    written?;
     disk.sync(&file).await?;
-    disk.rename(&temporary, path).await?;
-    Ok(bytes)
+    Ok(buffer)
 }
 
 /// Reads what [`write_framed`] wrote; `None` when there is no such file.
@@ -295,19 +326,27 @@ pub(crate) async fn read_framed<D: Disk, T: Framed>(
     let Some(bytes) = read_whole(disk, path).await? else {
         return Ok(None);
     };
+    decode_file(path, &bytes, magic).map(Some)
+}
+
+/// Decodes the bytes of the framed file at `path`.
+pub(crate) fn decode_file<T: Framed>(
+    path: &str,
+    bytes: &[u8],
+    magic: [u8; 8],
+) -> Result<T, CheckpointError> {
     let file = path.to_owned();
-    if let Some(found) = newer_version(&bytes, magic).filter(|_| !planted!(NewerFormatIsCorrupt)) {
+    if let Some(found) = newer_version(bytes, magic).filter(|_| !planted!(NewerFormatIsCorrupt)) {
         return Err(CheckpointError::Newer { file, found });
     }
-    let value = decode_framed(&bytes, magic).map_err(|(position, expected)| {
+    decode_framed(bytes, magic).map_err(|(position, expected)| {
         CheckpointError::Damaged(Corrupt {
             file,
             position,
             expected: expected.to_owned(),
             got: format!("{} invalid bytes", bytes.len()),
         })
-    });
-    value.map(Some)
+    })
 }
 
 /// The version in a header, if it is a later one. No checksum covers it, so it may also be corrupt;

@@ -44,6 +44,16 @@ pub enum OpenError {
         /// Topic and partition.
         log: String,
     },
+    /// A damaged journal cannot be replaced now. The next start tries again.
+    #[error("{directory} is damaged, and its records of {log} cannot be written back: {cause}")]
+    Salvage {
+        /// The journal.
+        directory: String,
+        /// Topic and partition.
+        log: String,
+        /// Why not.
+        cause: Box<AppendError>,
+    },
     /// A file is intact, but a later release has written it.
     #[error(
         "{file} has {found}, which this release cannot read; install the release that wrote it; \
@@ -80,6 +90,7 @@ impl OpenError {
             }) => path.starts_with("journal/"),
             Self::Disk(_)
             | Self::Unmovable { .. }
+            | Self::Salvage { .. }
             | Self::NewerFormat { .. }
             | Self::ForeignShard { .. } => false,
         }
@@ -96,7 +107,9 @@ impl OpenError {
             | Self::JournalMissing { .. }
             | Self::NewerFormat { .. }
             | Self::ForeignShard { .. } => true,
-            Self::Disk(_) | Self::Damaged(_) | Self::Unmovable { .. } => false,
+            Self::Disk(_) | Self::Damaged(_) | Self::Unmovable { .. } | Self::Salvage { .. } => {
+                false
+            }
         }
     }
 }

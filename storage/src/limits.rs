@@ -350,6 +350,18 @@ pub const HEAD_INTERVAL: Duration = Duration::from_millis(10);
 /// The loss of a further log's last batches shows only if it leaves a corrupt one.
 pub const HEAD_LOGS_MAX: usize = 1024;
 
+/// Bytes of the head's summary that add one [`HEAD_INTERVAL`] between its writes, so that its cost
+/// does not grow with the number of logs. They describe about 500 logs.
+pub const HEAD_BYTES_PER_INTERVAL: usize = 4096;
+
+/// Offsets that an active log skips when the journal has lost its end. The head may lag by 30
+/// seconds, which this covers at 2,000 records per second.
+pub const UNRECORDED_OFFSETS: i64 = 65_536;
+
+/// Offsets that a log skips at most for damage of unknown content: one for each byte of the largest
+/// ring, and well within what one segment can span.
+pub const UNCERTAIN_OFFSETS_MAX: i64 = 1 << 28;
+
 /// Most padding after a commit: one block of the disk.
 pub const COMMIT_PADDING_BYTES_MAX: u64 = 4096;
 

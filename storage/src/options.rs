@@ -154,6 +154,13 @@ impl Options {
         self
     }
 
+    /// Whether recovery continues after damage: no other node can repair it.
+    pub(crate) fn salvages(&self) -> bool {
+        self.on_corruption == OnCorruption::Continue
+            && !self.is_cluster_member
+            && !self.store_nothing
+    }
+
     /// Bounds of one log's producers.
     pub(crate) fn producer_options(&self) -> ProducerTableOptions {
         ProducerTableOptions {

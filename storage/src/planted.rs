@@ -10,6 +10,10 @@ pub(crate) enum Bug {
     CompactedFilesTrusted,
     /// A missing journal head counts as the first start of this release.
     MissingHeadIgnored,
+    /// After lost commits, a log continues at the last offset that recovery has found.
+    LostEndReused,
+    /// A transaction stays open across lost offsets, which may have held its abort marker.
+    LostAbortIgnored,
     /// A start flushes only the ring file in which the commits of a killed process end.
     OnlyLastRingFileFlushed,
     /// A start believes a checkpoint about an active segment whose records are all deleted.

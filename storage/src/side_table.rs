@@ -121,6 +121,52 @@ impl SideTable {
         }
     }
 
+    /// Takes an entry of a journal with lost commits, in the order of terms and offsets, and numbers
+    /// it and all later ones anew. Only for a log whose indices no other node knows.
+    pub(crate) fn restore(&mut self, entry: SideEntry) {
+        let (term, offset) = (entry.term, entry.offset);
+        let is_pruned = self
+            .pruned_term
+            .is_some_and(|pruned| term < pruned.0 || offset < pruned.1);
+        let is_cut = self
+            .entries
+            .iter()
+            .any(|side| side.term > term && side.offset < offset);
+        if is_pruned || is_cut {
+            return;
+        }
+        let place = self
+            .entries
+            .partition_point(|side| side.term <= term && side.offset <= offset);
+        let later = self.entries.split_off(place).into_iter();
+        // Those of earlier terms were cut.
+        for side in [entry]
+            .into_iter()
+            .chain(later.filter(|side| side.term >= term))
+        {
+            let index = u64::try_from(side.offset).unwrap_or(0) + 1 + self.count();
+            self.push(SideEntry { index, ..side });
+        }
+    }
+
+    /// Restores the lost start of `term`, if the record at `offset` has that term and lacks it.
+    pub(crate) fn restore_term(&mut self, term: u32, offset: i64) {
+        if self.term_at_offset(offset) < Some(term) {
+            self.restore(SideEntry {
+                index: 0,
+                offset,
+                term,
+                kind: SideKind::TermStart,
+                payload: Vec::new(),
+            });
+        }
+    }
+
+    /// Removes the entries that follow the record at `offset`.
+    pub(crate) fn truncate_after_offset(&mut self, offset: i64) {
+        self.entries.retain(|side| side.offset <= offset);
+    }
+
     /// Offset of the record at `index`; for a side entry the offset of the first record after it.
     pub fn offset_of_index(&self, index: u64) -> i64 {
         let before = self.entries.partition_point(|side| side.index < index);

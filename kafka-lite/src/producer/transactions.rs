@@ -144,6 +144,15 @@ impl ProducerTable {
         });
     }
 
+    /// Aborts all open transactions, as if each had a marker at `offset`, where records are lost.
+    pub fn abort_open_transactions(&mut self, offset: i64) {
+        if let Some(transactions) = &mut self.transactions {
+            while let Some(producer_id) = transactions.open.keys().next().copied() {
+                transactions.end(producer_id, offset, None);
+            }
+        }
+    }
+
     /// Notes that the markers below `end_offset` are committed and flushed.
     pub fn release_markers(&mut self, end_offset: i64) {
         let Some(transactions) = &mut self.transactions else {

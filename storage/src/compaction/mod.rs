@@ -30,8 +30,8 @@ pub use plan::{CompactionFacts, CompactionPlan, CompactionRules, plan_compaction
 pub(crate) use record::SwitchRecord;
 pub use round::{CompactionFigures, CompactionJob, compact_log};
 pub(crate) use stream::BatchStream;
-pub(crate) use swap::remove_unfinished;
 pub use swap::{SegmentSwitch, recover_interrupted};
+pub(crate) use swap::{remove_unfinished, replace_sources};
 
 #[cfg(test)]
 mod tests;

@@ -41,6 +41,26 @@ impl SwitchRecord {
         self.before.last().unwrap_or(&self.output).next_offset
     }
 
+    /// Whether `files`, as base offsets and lengths, have all sources of the output unchanged.
+    pub(crate) fn has_all_sources(&self, files: &[(i64, u64)]) -> bool {
+        let range = self.output.base_offset..self.output.next_offset;
+        let mut sources = self
+            .before
+            .iter()
+            .filter(|one| range.contains(&one.base_offset));
+        sources.all(|source| files.contains(&file_of(source)))
+    }
+
+    /// Whether the first source is in the place of the output, even if other sources are gone.
+    pub(crate) fn lacks_output(&self, files: &[(i64, u64)]) -> bool {
+        let first = self
+            .before
+            .iter()
+            .find(|one| one.base_offset == self.output.base_offset);
+        first.is_some_and(|first| files.contains(&file_of(first)))
+            && !files.contains(&file_of(&self.output))
+    }
+
     /// The segments that must exist from `start_offset` on. The switch has happened unless `files`,
     /// as base offsets and lengths, have all its sources unchanged.
     pub(crate) fn expected(&self, files: &[(i64, u64)], start_offset: i64) -> Vec<ClosedSegment> {
@@ -48,9 +68,7 @@ impl SwitchRecord {
         let is_source = |segment: &ClosedSegment| range.contains(&segment.base_offset);
         let mut segments = self.before.clone();
         segments.retain(|segment| segment.next_offset > start_offset);
-        let is_unchanged = |source: &ClosedSegment| {
-            files.contains(&(source.base_offset, u64::from(source.size_bytes)))
-        };
+        let is_unchanged = |source: &ClosedSegment| files.contains(&file_of(source));
         if !segments
             .iter()
             .filter(|one| is_source(one))
@@ -62,6 +80,10 @@ impl SwitchRecord {
         }
         segments
     }
+}
+
+fn file_of(segment: &ClosedSegment) -> (i64, u64) {
+    (segment.base_offset, segment.size_bytes.into())
 }
 
 fn decode_segment(bytes: &[u8]) -> Option<ClosedSegment> {

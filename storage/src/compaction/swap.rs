@@ -15,6 +15,7 @@
 //! Source            Kafka 4.3 `UnifiedLog.replaceSegments`, `LogLoader`; docs/formats/segment.md.
 
 use std::future::Future;
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::Pace;
@@ -194,10 +195,22 @@ async fn finish_swap<D: Disk>(
     let swap_path = file_path(directory, base, FileKind::Swap);
     let size = u32::try_from(length).map_err(|_| DiskError::Io {
         operation: "recover",
-        path: swap_path.clone(),
+        path: swap_path,
         reason: format!("{length} bytes exceed the maximum segment size"),
     })?;
     let end = note_all_batches(store, directory, base, FileKind::Swap, size).await?;
+    Ok(replace_sources(disk, directory, base..end, logs).await?)
+}
+
+/// Steps 3 and 4 for the output that spans `offsets`; `logs` are the base offsets of all log files.
+pub(crate) async fn replace_sources<D: Disk>(
+    disk: &D,
+    directory: &str,
+    offsets: Range<i64>,
+    logs: &[i64],
+) -> Result<(), DiskError> {
+    let (base, end) = (offsets.start, offsets.end);
+    let swap_path = file_path(directory, base, FileKind::Swap);
     for source in logs
         .iter()
         .filter(|source| **source > base && **source < end)

@@ -1,17 +1,18 @@
 //! Keeps the journal head up to date, off the path of every acknowledgement.
 //!
 //! The head is overwritten in the page cache and flushed only at a start, at a stop, when the ring
-//! gets a file and after a cluster member's checkpoint. Otherwise it costs the device one block per
-//! write-back interval of the kernel.
+//! gets a file, after a cluster member's checkpoint, and when its summary gets a log. Otherwise it
+//! costs the device one write per write-back interval of the kernel.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Clock, Disk, DiskError, OpenMode};
 use crate::engine::{Engine, EngineState};
-use crate::journal::head::{CheckpointId, Head, LogEnd, head_path};
+use crate::journal::head::{CheckpointId, Head, LogEnd, LogSummary, Summary, head_path};
 use crate::journal::ring::Ring;
 use crate::limits;
 use crate::notify::{Changes, Gate};
@@ -29,6 +30,8 @@ pub(crate) struct HeadWriter<D: Disk> {
     /// Something that the head records may have changed.
     pub(crate) changed: Changes,
     checkpoint: Cell<CheckpointId>,
+    /// That checkpoint has the logs of the slots below.
+    checkpoint_slots: Cell<u32>,
     /// Slots of the logs with large batches that no checkpoint covers.
     slots: RefCell<BTreeSet<u32>>,
     file: RefCell<Option<D::File>>,
@@ -41,6 +44,7 @@ impl<D: Disk> Default for HeadWriter<D> {
         Self {
             changed: Changes::default(),
             checkpoint: Cell::default(),
+            checkpoint_slots: Cell::default(),
             slots: RefCell::default(),
             file: RefCell::default(),
             written: RefCell::default(),
@@ -50,7 +54,8 @@ impl<D: Disk> Default for HeadWriter<D> {
 }
 
 impl<D: Disk> HeadWriter<D> {
-    pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointId) {
+    pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointId, next_slot: u32) {
+        self.checkpoint_slots.set(next_slot);
         self.checkpoint.set(checkpoint);
     }
 
@@ -82,7 +87,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         while !self.stopped() {
             let seen = self.head.changed.seen();
             let pause = match self.write_head(false).await {
-                Ok(()) => limits::HEAD_INTERVAL,
+                Ok(()) => self.head.interval(),
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "failed to write the journal head");
@@ -133,7 +138,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         self.disk.write(&file, 0, buffer).await.0?;
         let is_flush_due = {
             let written = self.head.written.borrow();
+            let next_slot = |head: &Head| head.summary.as_ref().map(|one| one.next_slot);
             written.ring != head.ring
+                || next_slot(&written) != next_slot(&head)
                 || written.checkpoint != head.checkpoint && self.options.is_cluster_member
         };
         if is_last || is_flush_due {
@@ -145,7 +152,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
 
     /// A checkpoint is durable, and takes over what the head said about logs.
     pub(crate) fn advance_head(&self, checkpoint: &Checkpoint) {
-        self.head.set_checkpoint(CheckpointId::of(checkpoint));
+        self.head
+            .set_checkpoint(CheckpointId::of(checkpoint), checkpoint.next_slot);
         self.head.slots.borrow_mut().retain(|slot| {
             let stored = checkpoint.logs.binary_search_by_key(slot, |log| log.slot);
             let stored = stored.ok().and_then(|index| checkpoint.logs.get(index));
@@ -165,11 +173,42 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             checkpoint: self.head.checkpoint.get(),
             ring: self.journal.with_ring(Ring::lengths),
             logs: logs.map(|log| log_end(&log)).collect(),
+            summary: self
+                .options
+                .salvages()
+                .then(|| self.build_summary())
+                .flatten(),
         }
+    }
+
+    fn build_summary(&self) -> Option<Summary> {
+        let mut encoded = Vec::new();
+        for log in self.logs.borrow().values() {
+            let state = log.state.borrow();
+            let is_new = log.slot >= self.head.checkpoint_slots.get();
+            let summary = LogSummary {
+                slot: log.slot,
+                start_offset: state.log_start_offset,
+                end_offset: state.log_end_offset,
+                created: is_new.then_some((log.key, state.home, &log.name)),
+            };
+            encoded = postcard::to_extend(&summary, encoded).ok()?;
+        }
+        Some(Summary {
+            next_slot: self.next_slot.get(),
+            encoded,
+        })
     }
 }
 
 impl<D: Disk> HeadWriter<D> {
+    fn interval(&self) -> Duration {
+        let written = self.written.borrow();
+        let bytes = written.summary.as_ref().map_or(0, |one| one.encoded.len());
+        let count = bytes.div_ceil(limits::HEAD_BYTES_PER_INTERVAL).max(1);
+        limits::HEAD_INTERVAL * u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
     fn keep(&self, file: D::File, written: Head) {
         self.file.replace(Some(file));
         self.written.replace(written);

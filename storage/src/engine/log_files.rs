@@ -23,11 +23,13 @@ pub(super) struct LogFiles {
 }
 
 impl LogFiles {
-    /// Lists `directory`. Only packed files of segments that are not `known` are opened.
+    /// Lists `directory`. Only packed files of segments that are not `known` are opened. If recovery
+    /// `salvages`, damage in a packed file or in its source is no error.
     pub(super) async fn list<D: Disk>(
         store: &SegmentStore<D>,
         directory: &Rc<str>,
         known: &[ClosedSegment],
+        salvages: bool,
     ) -> Result<Self, SegmentError> {
         let (mut lengths, mut found) = (BTreeMap::new(), Vec::new());
         for entry in store.disk().list(directory).await? {
@@ -54,14 +56,30 @@ impl LogFiles {
         let mut packed = BTreeMap::new();
         for (base, file_bytes) in found {
             if let Some(log_bytes) = lengths.get(&base) {
-                remove_duplicate(store, directory, base, *log_bytes).await?;
-                continue;
+                match remove_duplicate(store, directory, base, *log_bytes).await {
+                    Ok(()) => continue,
+                    // The packed file was verified, so the log file is the one whose length is wrong.
+                    Err(SegmentError::Corrupt(damage)) if salvages => {
+                        store.disk().remove(&damage.file).await?
+                    }
+                    Err(error) if salvages && error.damage().is_some() => {
+                        store
+                            .disk()
+                            .remove(&file_path(directory, base, FileKind::Packed))
+                            .await?;
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                }
             }
             let place = known.binary_search_by_key(&base, |one| one.base_offset);
             let listed = place.ok().and_then(|place| known.get(place));
             let length = match listed.filter(|_| file_bytes > PACKED_HEADER_BYTES.into()) {
                 Some(listed) => Some(listed.size_bytes.into()),
-                None => unpacked_bytes(store, directory, base).await?,
+                None => match unpacked_bytes(store, directory, base).await {
+                    Err(error) if salvages && error.damage().is_some() => None,
+                    length => length?,
+                },
             };
             // A corrupt file counts as empty, which is an error if the log needs it.
             lengths.insert(base, length.unwrap_or(0));

@@ -15,6 +15,7 @@ mod losses;
 mod recovery;
 mod redistribute;
 pub(crate) mod replay;
+mod salvage;
 mod scrub;
 mod shortage;
 mod state;
@@ -125,7 +126,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
     /// mention are not touched.
     ///
     /// # Errors
-    /// [`OpenError`]; nothing on the disk was changed then.
+    /// [`OpenError`]; no record on the disk was changed then.
     pub async fn open(
         disk: D,
         clock: C,
@@ -225,6 +226,10 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         let log = Rc::new(Log::new(slot, key, name, state));
         self.shared.add_log(Rc::clone(&log));
         self.shared.inherit_suspicion(&log);
+        if self.lost_commits().is_some() {
+            // If its first creation is lost, a writer sets the segments from that time aside.
+            self.shared.queue_write(&log, &mut log.state.borrow_mut());
+        }
         PartitionLog {
             shared: Rc::clone(&self.shared),
             log,

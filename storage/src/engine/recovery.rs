@@ -3,11 +3,13 @@
 //! What it is        the reading side of every promise: what was acknowledged is there, what does
 //!                   not follow without gap is cut, and a cut is recorded before anything new is
 //!                   appended.
-//! What it is not    a repair of damage: a log whose durable mark is not reached halts.
+//! What it is not    a repair of damage. A single node does that in `salvage.rs` and `tails/`;
+//!                   otherwise a log whose durable mark is not reached halts.
 //! Source            docs/formats/journal.md "Recovery"; decision 2026-11-23 "one gateway".
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 
 use kafka_lite::producer::SnapshotError;
@@ -15,7 +17,9 @@ use kafka_lite::record_batch::ControlRecord;
 
 use crate::checkpoint::{Checkpoint, LogCheckpoint, checkpoint_path};
 use crate::disk::{Clock, Disk, DiskError};
+use crate::engine::redistribute::restore_layout;
 use crate::engine::replay::{Candidate, Replay, ReplayedLog};
+use crate::engine::salvage::{Salvaged, salvage};
 use crate::engine::suspicion::Loss;
 use crate::engine::tails::{FoundSegments, recover_segments};
 use crate::engine::{EngineState, RecoveredLog, Suspicion, evidence};
@@ -32,10 +36,12 @@ use crate::journal::{
 use crate::limits;
 use crate::notify::run_all;
 use crate::options::Options;
+use crate::partition::UNREACHABLE_MARK;
 use crate::partition::append_buffer::counted_bytes;
 use crate::partition::change::remove_log_files;
 use crate::partition::producers::ProducerReplay;
 use crate::partition::state::{Log, LogState};
+use crate::second_copy::Restore;
 use crate::segment::SegmentError;
 
 /// An engine without its workers.
@@ -53,41 +59,30 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     options: Options,
     events: Rc<dyn LogEvents>,
 ) -> Result<Recovered<D, C>, OpenError> {
-    let directory = options.journal_directory();
-    let checkpoint = read_checkpoint(&disk, &options).await?;
-    let start = checkpoint.as_ref().map(replay_start).unwrap_or_default();
-    let has_checkpoint = checkpoint.is_some();
-    let checkpoint_id = checkpoint
-        .as_ref()
-        .map(CheckpointId::of)
-        .unwrap_or_default();
-    let mut replay = Replay::new(checkpoint);
-    let mut apply = |commit: &FoundCommit<'_>| replay.handle_commit(commit);
-    let scanned = scan_ring(&disk, &directory, start, &mut apply).await;
-    let scanned = scanned.map_err(|error| match error {
-        ScanError::Disk(error) => OpenError::Disk(error),
-        ScanError::Damaged(damage) => OpenError::Damaged(damage),
-        ScanError::Newer { file, found } => OpenError::NewerFormat { file, found },
-    })?;
-    if !has_checkpoint {
-        check_complete(&scanned, &directory)?;
-    }
-    let head = match options.keeps_head {
-        true => Head::read(&disk, options.shard).await?,
-        false => FoundHead::Missing,
+    let mut read = read_journal(&disk, &options).await;
+    let mut salvaged = None;
+    let is_doubtful = match &read {
+        Ok(read) => read.lost.is_some() || read.scanned.has_remnants,
+        Err(OpenError::Disk(error)) => error.damage().is_some(),
+        Err(error) => error.is_corruption(),
     };
-    let mut lost = None;
-    if let FoundHead::Valid(head) = &head {
-        lost = evidence::lost_commits(head, (&start, &scanned), &options);
-        let older = || evidence::lost_checkpoint(head, checkpoint_id, &options);
-        if options.is_cluster_member
-            && let Some(damage) = lost.take().or_else(older)
-        {
-            return Err(OpenError::Damaged(damage));
-        }
-        if lost.is_none() {
-            evidence::raise_marks(head, &start, &mut replay);
-        }
+    if is_doubtful && options.salvages() {
+        let lost = read.ok().and_then(|read| read.lost);
+        salvaged = Box::pin(salvage((&disk, &clock), &options, lost)).await?;
+        read = read_journal(&disk, &options).await;
+    }
+    let ReadJournal {
+        head,
+        checkpoint,
+        restore,
+        start,
+        mut replay,
+        scanned,
+        lost,
+    } = read?;
+    let mut repairs = Vec::from_iter(restore_layout(&disk, &options).await?);
+    if let Some(restore) = restore {
+        repairs.extend(restore.apply(&disk).await?);
     }
     let has_remnants = scanned.has_remnants && lost.is_none();
     let tail = has_remnants.then_some(Loss::of_tail(scanned.may_be_corrupt));
@@ -96,7 +91,18 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     let shared = Rc::new(EngineState::new(disk, clock, options, events, journal));
     shared.replay_from.set(start.number);
     shared.next_replay_from.set(start.number);
-    shared.head.set_checkpoint(checkpoint_id);
+    shared.head.set_checkpoint(checkpoint.0, checkpoint.1);
+    match salvaged {
+        Some(Salvaged::Lost(damage)) => {
+            tracing::error!(%damage, "the journal has lost commits; continuing with the others");
+            shared.lost_commits.get_or_init(|| damage);
+        }
+        Some(Salvaged::Repaired(damage)) => repairs.push(damage),
+        None => {}
+    }
+    repairs
+        .iter()
+        .for_each(|damage| shared.record_repair(damage));
     if let Some(damage) = lost {
         tracing::error!(
             %damage,
@@ -108,9 +114,107 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     // Before any other entry: the first commit overwrites the remnants.
     shared.inherit_contacts(last_run);
     shared.suspect_shard(suspicion);
+    let was_stopped = replay.is_clean;
     let recovered = build_logs(shared, replay).await?;
     recovered.shared.complete_suspicions();
+    if was_stopped && recovered.shared.options.salvages() {
+        // The old head says that no commit follows the checkpoint. The head writer reports a failure.
+        drop(recovered.shared.write_head(false).await);
+    }
     Ok(recovered)
+}
+
+/// The head and the checkpoint of a shard.
+pub(super) struct Stored {
+    pub(super) head: FoundHead,
+    pub(super) checkpoint: Option<Checkpoint>,
+    restore: Option<Restore>,
+}
+
+impl Stored {
+    pub(super) async fn read<D: Disk>(disk: &D, options: &Options) -> Result<Self, OpenError> {
+        let head = match options.keeps_head {
+            true => Head::read(disk, options.shard).await?,
+            false => FoundHead::Missing,
+        };
+        let newest = head.valid().map(|head| head.checkpoint).unwrap_or_default();
+        let is_current =
+            |found: Option<&Checkpoint>| found.map(CheckpointId::of).unwrap_or_default() >= newest;
+        let (found, restore) = Checkpoint::files(disk, options).read(is_current).await?;
+        Ok(Self {
+            head,
+            checkpoint: check_checkpoint(found, options)?,
+            restore,
+        })
+    }
+}
+
+/// All that the head, the checkpoint and the ring say.
+struct ReadJournal<F> {
+    head: FoundHead,
+    /// The checkpoint's identity and next slot.
+    checkpoint: (CheckpointId, u32),
+    restore: Option<Restore>,
+    start: ReplayStart,
+    replay: Replay,
+    scanned: ScannedRing<F>,
+    /// The lost end of a single node's journal.
+    lost: Option<Corrupt>,
+}
+
+/// Replays the journal up to its first invalid commit; changes nothing.
+async fn read_journal<D: Disk>(
+    disk: &D,
+    options: &Options,
+) -> Result<ReadJournal<D::File>, OpenError> {
+    let directory = options.journal_directory();
+    let Stored {
+        head,
+        checkpoint,
+        restore,
+    } = Stored::read(disk, options).await?;
+    let start = checkpoint.as_ref().map(replay_start).unwrap_or_default();
+    let identity = checkpoint
+        .as_ref()
+        .map(|one| (CheckpointId::of(one), one.next_slot));
+    let mut replay = Replay::new(checkpoint);
+    let mut apply = |commit: &FoundCommit<'_>| replay.handle_commit(commit);
+    let scanned = scan_ring(disk, &directory, start, &mut apply).await?;
+    if identity.is_none() {
+        check_complete(&scanned, &directory)?;
+    }
+    let (checkpoint, mut lost) = (identity.unwrap_or_default(), None);
+    if let FoundHead::Valid(head) = &head {
+        lost = evidence::lost_commits(head, (&start, &scanned), options);
+        let older = || evidence::lost_checkpoint(head, checkpoint.0, options);
+        if options.is_cluster_member
+            && let Some(damage) = lost.take().or_else(older)
+        {
+            return Err(OpenError::Damaged(damage));
+        }
+        if lost.is_none() {
+            evidence::raise_marks(head, &start, &mut replay);
+        }
+    }
+    Ok(ReadJournal {
+        head,
+        checkpoint,
+        restore,
+        start,
+        replay,
+        scanned,
+        lost,
+    })
+}
+
+impl From<ScanError> for OpenError {
+    fn from(error: ScanError) -> Self {
+        match error {
+            ScanError::Disk(error) => Self::Disk(error),
+            ScanError::Damaged(damage) => Self::Damaged(damage),
+            ScanError::Newer { file, found } => Self::NewerFormat { file, found },
+        }
+    }
 }
 
 /// Logs what is doubtful about the shard as a whole. Returns it for a cluster member.
@@ -147,12 +251,12 @@ fn suspicion(options: &Options, head: &FoundHead, tail: Option<Loss>) -> Option<
     found.filter(|_| options.is_cluster_member)
 }
 
-async fn read_checkpoint<D: Disk>(
-    disk: &D,
+fn check_checkpoint(
+    found: Option<Checkpoint>,
     options: &Options,
 ) -> Result<Option<Checkpoint>, OpenError> {
     let directory = options.journal_directory();
-    match Checkpoint::read(disk, &directory).await? {
+    match found {
         Some(checkpoint) if checkpoint.shard != options.shard => Err(OpenError::ForeignShard {
             file: checkpoint_path(&directory),
             expected: options.shard,
@@ -194,13 +298,7 @@ fn check_complete<F>(scanned: &ScannedRing<F>, directory: &str) -> Result<(), Op
     }
 }
 
-async fn open_journal<D: Disk, C: Clock>(
-    disk: &D,
-    clock: C,
-    options: &Options,
-    free_below: u64,
-    scanned: ScannedRing<D::File>,
-) -> Result<Journal<D, C>, OpenError> {
+pub(super) fn journal_shapes<D: Disk>(disk: &D, options: &Options) -> (JournalShape, RingShape) {
     let shape = JournalShape {
         shard: options.shard,
         directory: options.journal_directory(),
@@ -215,6 +313,17 @@ async fn open_journal<D: Disk, C: Clock>(
         file_bytes: options.ring_file_bytes,
         commit_bytes: commit_capacity(&shape) as u64,
     };
+    (shape, ring_shape)
+}
+
+async fn open_journal<D: Disk, C: Clock>(
+    disk: &D,
+    clock: C,
+    options: &Options,
+    free_below: u64,
+    scanned: ScannedRing<D::File>,
+) -> Result<Journal<D, C>, OpenError> {
+    let (shape, ring_shape) = journal_shapes(disk, options);
     let mut files = scanned.files;
     let mut end = scanned.end;
     let mut refused = Vec::new();
@@ -263,33 +372,30 @@ async fn open_journal<D: Disk, C: Clock>(
     Ok(Journal::new(disk.clone(), clock, shape, start, ring))
 }
 
-async fn build_logs<D: Disk, C: Clock>(
+pub(super) async fn build_logs<D: Disk, C: Clock>(
     engine: Rc<EngineState<D, C>>,
     replay: Replay,
 ) -> Result<Recovered<D, C>, OpenError> {
     let shared = &engine;
     shared.next_slot.set(replay.next_slot);
     shared.producers.set_base_ms(replay.producer_time_ms);
-    let leftovers = replay
-        .logs
-        .values()
-        .flat_map(ReplayedLog::other_directories);
-    // A key is created again only after its earlier files are gone, and then has the same paths.
-    let mut obsolete: BTreeSet<String> = replay.obsolete.into_iter().collect();
-    for log in replay.logs.values() {
-        obsolete.remove(&log.directory());
-    }
-    for directory in leftovers.chain(obsolete) {
-        remove_log_files(&shared.disk, &directory).await?;
-    }
+    remove_obsolete(&shared.disk, &replay).await?;
     let (is_clean, halts) = (replay.is_clean, shared.options.is_cluster_member);
-    let replayed: Vec<ReplayedLog> = replay.logs.into_values().collect();
+    let mut replayed: Vec<ReplayedLog> = replay.logs.into_values().collect();
+    for log in replayed.iter_mut().filter(|_| shared.options.salvages()) {
+        if log.marked_end_offset == UNREACHABLE_MARK {
+            // It was halted until a copy replaces it, and none will.
+            log.marked_end_offset = log.checkpoint.segments_end_offset;
+        }
+    }
     let found: RefCell<Vec<_>> = RefCell::new(replayed.iter().map(|_| None).collect());
     let scans = replayed.iter().enumerate().map(|(place, log)| {
         let found = &found;
         async move {
             let segments = match replay_producers(shared, log) {
-                Ok(producers) => recover_segments(&shared.store, log, producers, halts).await,
+                Ok(producers) => {
+                    recover_segments(&shared.store, log, producers, &shared.options).await
+                }
                 Err(error) => Err(error),
             };
             if let Some(slot) = found.borrow_mut().get_mut(place) {
@@ -301,11 +407,19 @@ async fn build_logs<D: Disk, C: Clock>(
     let (mut logs, mut with_remnants) = (Vec::with_capacity(replayed.len()), Vec::new());
     for (log, segments) in replayed.into_iter().zip(found.into_inner()) {
         if let Some(segments) = segments {
-            let segments = segments?;
+            let mut segments = segments?;
+            let survived = segments.survived.take();
+            let lost_offsets = std::mem::take(&mut segments.producers.lost_offsets);
             let unchecked = shared.unchecked_bytes.get() + segments.scanned_bytes;
             shared.unchecked_bytes.set(unchecked);
             let has_remnants = segments.has_remnants;
             let (log, lost_producers) = build_log(shared, (log, is_clean), segments);
+            report_damage(
+                shared,
+                &log,
+                lost_offsets,
+                (replay.lost_commits.as_ref(), survived),
+            );
             if has_remnants && shared.suspicion_of(log.key).is_some() {
                 with_remnants.push(Rc::clone(&log));
             }
@@ -328,6 +442,50 @@ async fn build_logs<D: Disk, C: Clock>(
         logs,
         with_remnants,
     })
+}
+
+async fn remove_obsolete<D: Disk>(disk: &D, replay: &Replay) -> Result<(), DiskError> {
+    let leftovers = replay
+        .logs
+        .values()
+        .flat_map(ReplayedLog::other_directories);
+    // A key is created again only after its earlier files are gone, and then has the same paths.
+    let mut obsolete: BTreeSet<String> = replay.obsolete.iter().cloned().collect();
+    for log in replay.logs.values() {
+        obsolete.remove(&log.directory());
+    }
+    for directory in leftovers.chain(obsolete) {
+        remove_log_files(disk, &directory).await?;
+    }
+    Ok(())
+}
+
+/// Records the placeholders in a log's tail, also those of an earlier start that crashed before it
+/// had stored its list. Damage in the tail that has left none counts as repaired.
+fn report_damage<D: Disk, C: Clock>(
+    shared: &EngineState<D, C>,
+    log: &Log<D>,
+    lost_offsets: Vec<Range<i64>>,
+    (lost_commits, survived): (Option<&Corrupt>, Option<Corrupt>),
+) {
+    if lost_offsets.is_empty() {
+        return survived
+            .iter()
+            .for_each(|damage| shared.record_repair(damage));
+    }
+    let damage = lost_commits
+        .cloned()
+        .or(survived)
+        .unwrap_or_else(|| Corrupt {
+            file: log.directory().to_string(),
+            position: 0,
+            expected: "records".to_owned(),
+            got: "a placeholder for lost ones".to_owned(),
+        });
+    let start = log.state.borrow().log_start_offset;
+    for offsets in lost_offsets.into_iter().filter(|one| one.end > start) {
+        shared.record_loss(log, offsets.start.max(start)..offsets.end, &damage);
+    }
 }
 
 /// Batches below `end_offset` were held although the segments have them: until the next checkpoint
@@ -364,7 +522,7 @@ fn build_log<D: Disk, C: Clock>(
         home: checkpoint.home,
         term: checkpoint.term,
         vote: checkpoint.vote,
-        side: checkpoint.side,
+        side: found.side,
         log_start_offset: checkpoint.log_start_offset,
         durable_start_offset: checkpoint.log_start_offset,
         log_end_offset: end,
@@ -468,7 +626,7 @@ fn resume_at_end<D: Disk>(state: &mut LogState<D>) {
 
 /// Where the journal's batches go on: the end of the segments, or the log start when they end below
 /// it. A log start inside a batch that the journal alone has begins with that batch.
-fn first_end(
+pub(super) fn first_end(
     checkpoint: &LogCheckpoint,
     segments_end: i64,
     candidates: &BTreeMap<i64, Candidate>,

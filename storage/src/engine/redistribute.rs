@@ -20,9 +20,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoint::{
-    Checkpoint, CheckpointError, Framed, checkpoint_path, read_framed, write_framed,
-};
+use crate::checkpoint::{Checkpoint, CheckpointError, Framed, checkpoint_path, temporary_path};
 use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::{Engine, Worker, suspicion};
 use crate::error::Corrupt;
@@ -32,7 +30,8 @@ use crate::journal::head::head_path;
 use crate::journal::ring_path;
 use crate::journal::scan::ring_index;
 use crate::log_key::LOGS_DIRECTORY;
-use crate::options::Options;
+use crate::options::{OnCorruption, Options};
+use crate::second_copy::FilePair;
 use crate::segment::{FileKind, parse_file_name};
 
 /// Where the journals of all shards are.
@@ -55,15 +54,7 @@ struct Manifest {
     checkpoints: Vec<Checkpoint>,
 }
 
-impl Framed for Layout {
-    fn checkpoints(&self) -> &[Checkpoint] {
-        &[]
-    }
-
-    fn checkpoints_mut(&mut self) -> &mut [Checkpoint] {
-        &mut []
-    }
-}
+impl Framed for Layout {}
 
 impl Framed for Manifest {
     fn checkpoints(&self) -> &[Checkpoint] {
@@ -93,40 +84,82 @@ pub async fn prepare_shards<D: Disk, C: Clock>(
     if template.store_nothing {
         return Ok(());
     }
-    let manifest: Option<Manifest> = read_framed(disk, MANIFEST_PATH, MANIFEST_MAGIC).await?;
-    if let Some(manifest) = manifest {
-        resume(disk, &manifest).await?;
+    let manifest_files = FilePair::new(disk, MANIFEST_PATH, MANIFEST_MAGIC, template);
+    if let (Some(manifest), restore) = manifest_files.read(|_| true).await? {
+        let is_copy = restore.as_ref().is_some_and(|one| one.is_from_copy);
+        if let Some(damage) = restore.and_then(|one| one.damage) {
+            tracing::warn!(%damage, "using the other copy of a damaged file");
+        }
+        resume(disk, template, &manifest, is_copy).await?;
+        manifest_files.remove().await?;
     }
-    let old_shards = old_layout(disk).await?;
+    let old_shards = old_layout(disk, template).await?;
     check_journals(disk, old_shards).await?;
     if old_shards == Some(shards) {
         return Ok(());
     }
     let Some(old_shards) = old_shards else {
-        return write_layout(disk, shards).await;
+        return write_layout(disk, template, shards).await;
     };
     tracing::info!(old_shards, shards, "moving logs to other shards");
     let mut old = Vec::new();
     for shard in 0..old_shards {
-        let options = Options {
-            shard,
-            ..template.clone()
-        };
+        let options = of_shard(template, shard);
         settle(disk, clock, options.clone()).await?;
-        let directory = options.journal_directory();
-        old.extend(Checkpoint::read(disk, &directory).await?);
+        old.extend(Checkpoint::read(disk, &options).await?);
     }
     let manifest = Manifest {
         old_shards,
         checkpoints: distribute(old, shards),
     };
-    write_framed(disk, MANIFEST_PATH, MANIFEST_MAGIC, &manifest).await?;
-    carry_out(disk, &manifest).await
+    manifest_files.write(&manifest).await?;
+    carry_out(disk, template, &manifest).await?;
+    Ok(manifest_files.remove().await?)
+}
+
+fn of_shard(template: &Options, shard: u32) -> Options {
+    Options {
+        shard,
+        ..template.clone()
+    }
+}
+
+fn layout_files<'a, D: Disk>(disk: &'a D, options: &Options) -> FilePair<'a, D> {
+    FilePair::new(disk, LAYOUT_PATH, LAYOUT_MAGIC, options)
+}
+
+/// Lets the first shard restore one copy of the layout from the other. Returns the damage.
+pub(super) async fn restore_layout<D: Disk>(
+    disk: &D,
+    options: &Options,
+) -> Result<Option<Corrupt>, DiskError> {
+    if options.shard == 0
+        && options.on_corruption == OnCorruption::Continue
+        && let Ok((_, Some(restore))) = layout_files(disk, options).read::<Layout>(|_| true).await
+    {
+        return restore.apply(disk).await;
+    }
+    Ok(None)
 }
 
 /// The number of shards of the last start; `None` for a directory without journals.
-async fn old_layout<D: Disk>(disk: &D) -> Result<Option<u32>, OpenError> {
-    let layout: Option<Layout> = read_framed(disk, LAYOUT_PATH, LAYOUT_MAGIC).await?;
+async fn old_layout<D: Disk>(disk: &D, options: &Options) -> Result<Option<u32>, OpenError> {
+    let read = layout_files(disk, options).read::<Layout>(|_| true).await;
+    let layout = match read.map_err(OpenError::from) {
+        Err(error) if options.salvages() && error.is_corruption() => {
+            tracing::warn!(
+                path = LAYOUT_PATH,
+                "both copies are damaged; counting the journals instead"
+            );
+            let mut shards = 1;
+            while has_journal(disk, &Options::gateway(shards).journal_directory()).await? {
+                shards += 1;
+            }
+            write_layout(disk, options, shards).await?;
+            return Ok(Some(shards));
+        }
+        read => read?.0,
+    };
     if let Some(layout) = layout {
         // An older layout would have the logs of the other shards forgotten.
         let surplus = Options::gateway(layout.shards).journal_directory();
@@ -199,8 +232,10 @@ async fn find_segment<D: Disk>(disk: &D) -> Result<Option<String>, OpenError> {
     Ok(None)
 }
 
-async fn write_layout<D: Disk>(disk: &D, shards: u32) -> Result<(), OpenError> {
-    write_framed(disk, LAYOUT_PATH, LAYOUT_MAGIC, &Layout { shards }).await?;
+async fn write_layout<D: Disk>(disk: &D, options: &Options, shards: u32) -> Result<(), OpenError> {
+    layout_files(disk, options)
+        .write(&Layout { shards })
+        .await?;
     Ok(())
 }
 
@@ -287,27 +322,43 @@ fn empty(shard: u32, replay_from: u64, incarnation: u64, producer_time_ms: i64) 
 
 /// Carries out a manifest that an earlier start has left, unless an engine has run since: it was
 /// restored then, and would put older checkpoints back.
-async fn resume<D: Disk>(disk: &D, manifest: &Manifest) -> Result<(), OpenError> {
+///
+/// Its copy alone may be from before the decision, unless the first checkpoint has been written.
+async fn resume<D: Disk>(
+    disk: &D,
+    template: &Options,
+    manifest: &Manifest,
+    is_copy: bool,
+) -> Result<(), OpenError> {
     for planned in &manifest.checkpoints {
-        let directory = Options::gateway(planned.shard).journal_directory();
-        let found = Checkpoint::read(disk, &directory).await.ok().flatten();
+        let found = Checkpoint::read(disk, &of_shard(template, planned.shard))
+            .await
+            .ok()
+            .flatten();
+        if is_copy && planned.shard == 0 && found.as_ref() != Some(planned) {
+            return Ok(());
+        }
         if found.is_some_and(|found| found.incarnation > planned.incarnation) {
             tracing::warn!(
                 path = MANIFEST_PATH,
                 "removing a file that is older than the journals"
             );
-            return Ok(disk.remove(MANIFEST_PATH).await?);
+            return Ok(());
         }
     }
-    carry_out(disk, manifest).await
+    carry_out(disk, template, manifest).await
 }
 
 /// Makes the manifest true; may be done again from any point.
-async fn carry_out<D: Disk>(disk: &D, manifest: &Manifest) -> Result<(), OpenError> {
+async fn carry_out<D: Disk>(
+    disk: &D,
+    template: &Options,
+    manifest: &Manifest,
+) -> Result<(), OpenError> {
     let shards = u32::try_from(manifest.checkpoints.len()).unwrap_or(u32::MAX);
     for checkpoint in &manifest.checkpoints {
-        let directory = Options::gateway(checkpoint.shard).journal_directory();
-        checkpoint.write(disk, &directory).await?;
+        let files = Checkpoint::files(disk, &of_shard(template, checkpoint.shard));
+        files.write(checkpoint).await?;
     }
     for shard in shards..manifest.old_shards {
         match disk.remove(&head_path(shard)).await {
@@ -316,8 +367,7 @@ async fn carry_out<D: Disk>(disk: &D, manifest: &Manifest) -> Result<(), OpenErr
         }
         remove_journal(disk, &Options::gateway(shard).journal_directory()).await?;
     }
-    write_layout(disk, shards).await?;
-    Ok(disk.remove(MANIFEST_PATH).await?)
+    write_layout(disk, template, shards).await
 }
 
 /// Removes the files of a shard that is no more; what is not ours stays.
@@ -325,7 +375,9 @@ async fn remove_journal<D: Disk>(disk: &D, directory: &str) -> Result<(), OpenEr
     for entry in disk.list(directory).await? {
         let path = format!("{directory}/{}", entry.name);
         let ring = ring_index(&entry.name).map(|index| ring_path(directory, index));
-        if ring.as_ref() == Some(&path) || path == checkpoint_path(directory) {
+        let checkpoint = checkpoint_path(directory);
+        if ring.as_ref() == Some(&path) || path == checkpoint || path == temporary_path(&checkpoint)
+        {
             disk.remove(&path).await?;
         } else {
             tracing::warn!(path, "ignoring unknown file");
@@ -358,7 +410,7 @@ impl From<CheckpointError> for OpenError {
 }
 
 /// Nobody listens while shards are settled.
-struct Deaf;
+pub(super) struct Deaf;
 
 impl LogEvents for Deaf {
     fn handle_persisted(&self, _slot: u32, _last_index: u64, _term: u32) {}

@@ -6,6 +6,8 @@
 //! Invariants        1. later entries win over earlier ones and over the checkpoint.
 //! Source            docs/formats/journal.md "Recovery"; decision 2026-11-23 "one gateway".
 
+mod gaps;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use kafka_lite::record_batch::BatchHeader;
 
 use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint, ReplicaState};
 use crate::compaction::SwitchRecord;
+use crate::error::Corrupt;
 use crate::journal::format::{CommitHeader, FoundCommit, JournalEntry, decode_entry};
 use crate::log_key::LogKey;
 use crate::partition::append_buffer::{BufferedBatch, SharedBlock};
@@ -75,6 +78,8 @@ pub(crate) struct ReplayedLog {
     mentioned: bool,
     /// Highest offset and index that any entry spoke of (exclusive).
     pub(crate) seen_end: i64,
+    /// Set if the journal has lost commits.
+    pub(crate) gaps: Option<gaps::Gaps>,
 }
 
 /// All logs and cursors of a shard.
@@ -92,6 +97,11 @@ pub(crate) struct Replay {
     /// Last commit whose changes the checkpoint has.
     checkpoint_commit: u64,
     block: SharedBlock,
+    /// Some commits are lost, before or after the present one.
+    has_gaps: bool,
+    /// The first of them, and their number.
+    pub(crate) lost_commits: Option<Corrupt>,
+    lost_count: u64,
 }
 
 impl Replay {
@@ -110,7 +120,7 @@ impl Replay {
             producer_time_ms: checkpoint.producer_time_ms,
             is_clean: checkpoint.clean,
             checkpoint_commit: checkpoint.acknowledged,
-            block: SharedBlock::default(),
+            ..Self::default()
         }
     }
 
@@ -130,6 +140,20 @@ impl Replay {
         body.is_empty()
     }
 
+    fn handle_created(&mut self, slot: u32, key: LogKey, name: &str, home: u32) {
+        self.next_slot = self.next_slot.max(slot.saturating_add(1));
+        // The head may have named a log whose creation a crash took, and whose slot was used again.
+        if self
+            .logs
+            .get(&slot)
+            .is_none_or(|log| self.has_gaps && log.checkpoint.key != key)
+        {
+            let mut log = ReplayedLog::created(slot, key, name, home);
+            log.gaps = self.has_gaps.then(gaps::Gaps::default);
+            self.logs.insert(slot, log);
+        }
+    }
+
     fn handle_entry(&mut self, header: &CommitHeader, slot: u32, entry: JournalEntry<'_>) -> bool {
         let (commit, shard) = (header.number, header.shard);
         match entry {
@@ -142,11 +166,7 @@ impl Replay {
                 return true;
             }
             JournalEntry::Created { key, home, name } => {
-                let home = home.unwrap_or(shard);
-                self.next_slot = self.next_slot.max(slot.saturating_add(1));
-                self.logs
-                    .entry(slot)
-                    .or_insert_with(|| ReplayedLog::created(slot, key, name, home));
+                self.handle_created(slot, key, name, home.unwrap_or(shard));
                 return true;
             }
             JournalEntry::Deleted => {
@@ -196,6 +216,7 @@ impl ReplayedLog {
             compacted_end,
             switch: None,
             last_cut_commit: 0,
+            gaps: None,
             announced_offset: None,
             may_have_large_batches: mentioned,
             mentioned,
@@ -239,9 +260,10 @@ impl ReplayedLog {
     }
 
     /// Whether the side table takes an entry of the journal. A replicated log's table may have
-    /// gaps, so what its checkpoint already contains cannot be replayed over it.
+    /// gaps, so what its checkpoint already contains cannot be replayed over it. Nor can a
+    /// journal that has lost commits.
     fn replays_side_table(&self, is_new: bool) -> bool {
-        is_new || self.checkpoint.replica.is_none()
+        is_new || self.checkpoint.replica.is_none() && self.gaps.is_none()
     }
 
     /// Whether the files tell more than the checkpoint: the journal mentions the log, or a crash
@@ -354,9 +376,12 @@ impl ReplayedLog {
 
     fn handle_side(&mut self, entry: SideEntry, is_new: bool) {
         self.mentioned = true;
+        self.handle_appended_at(entry.offset);
         self.seen_end = self.seen_end.max(entry.offset);
-        if self.replays_side_table(is_new) {
-            self.checkpoint.side.replay(entry);
+        match (self.replays_side_table(is_new), self.gaps) {
+            (true, None) => self.checkpoint.side.replay(entry),
+            (true, Some(_)) => self.checkpoint.side.restore(entry),
+            (false, _) => {}
         }
     }
 
@@ -365,7 +390,10 @@ impl ReplayedLog {
     fn handle_cut(&mut self, from_index: u64, end_offset: i64, is_new: bool) {
         self.mentioned = true;
         if self.replays_side_table(is_new) {
-            self.checkpoint.side.truncate_from(from_index);
+            match self.gaps {
+                None => self.checkpoint.side.truncate_from(from_index),
+                Some(_) => self.checkpoint.side.truncate_after_offset(end_offset),
+            }
         }
         self.candidates
             .retain(|_, candidate| candidate.header.last_offset() < end_offset);
@@ -397,6 +425,7 @@ impl ReplayedLog {
                 return false;
             };
             batches = rest;
+            self.handle_appended_at(header.base_offset);
             self.seen_end = self.seen_end.max(header.next_offset());
             if header.last_offset() < in_segments_end {
                 continue;

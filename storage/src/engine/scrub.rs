@@ -9,11 +9,13 @@ use crate::checkpoint::{Checkpoint, CheckpointError, checkpoint_path};
 use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::Engine;
 use crate::engine::recovery::replay_start;
+use crate::engine::redistribute::restore_layout;
 use crate::error::Corrupt;
 use crate::errors::ChangeError;
 use crate::journal::format::FoundCommit;
 use crate::journal::ring_path;
 use crate::journal::scan::{ScanError, scan_ring};
+use crate::options::OnCorruption;
 
 /// How often, and at which interval, a repair checks for a moment without a commit in flight.
 const IDLE_ATTEMPTS: u32 = 1_000;
@@ -28,7 +30,42 @@ impl<D: Disk, C: Clock> Engine<D, C> {
     /// records from being written back.
     pub async fn scrub_journal(&self) -> Result<Option<Corrupt>, ChangeError> {
         let shared = &self.shared;
-        if shared.options.store_nothing || self.verify_journal().await.is_ok() {
+        if shared.options.store_nothing {
+            return Ok(None);
+        }
+        let restored = self.restore_copies().await?;
+        let damage = self.repair_journal().await?.or(restored);
+        if let Some(damage) = damage
+            .as_ref()
+            .filter(|_| !shared.options.is_cluster_member)
+        {
+            shared.record_repair(damage);
+        }
+        Ok(damage)
+    }
+
+    /// Restores a damaged checkpoint or layout from its other copy.
+    async fn restore_copies(&self) -> Result<Option<Corrupt>, ChangeError> {
+        let (disk, options) = (&self.shared.disk, &self.shared.options);
+        if options.on_corruption == OnCorruption::Halt {
+            return Ok(None);
+        }
+        let _no_checkpoint = self.shared.write_back_gate.enter().await;
+        self.shared.check_open().map_err(|_| ChangeError::Closed)?;
+        let layout = restore_layout(disk, options).await?;
+        let files = Checkpoint::files(disk, options);
+        match files
+            .read(|found: Option<&Checkpoint>| found.is_some())
+            .await
+        {
+            Ok((_, Some(restore))) => Ok(restore.apply(disk).await?.or(layout)),
+            // Without a valid copy, a new checkpoint follows.
+            Ok((_, None)) | Err(_) => Ok(layout),
+        }
+    }
+
+    async fn repair_journal(&self) -> Result<Option<Corrupt>, ChangeError> {
+        if self.verify_journal().await.is_ok() {
             return Ok(None);
         }
         // A checkpoint may have freed a ring file under the first attempt.
@@ -84,7 +121,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
             DiskError::Full { .. } | DiskError::NotFound { .. } => ChangeError::Disk(error),
         };
         let acknowledged = self.shared.journal.acknowledged();
-        let checkpoint = Checkpoint::read(disk, &directory).await;
+        let checkpoint = Checkpoint::read(disk, &self.shared.options).await;
         let checkpoint = checkpoint.map_err(|error| match error {
             CheckpointError::Disk(error) => unreadable(checkpoint_path(&directory), error),
             CheckpointError::Damaged(damage) => ChangeError::Corrupt(damage),

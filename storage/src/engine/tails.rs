@@ -9,16 +9,22 @@
 //!                   start or after a recorded cut.
 //! Source            docs/formats/journal.md "Recovery".
 
+mod continuation;
+mod damage;
+mod switch;
+
 use std::ops::Range;
 use std::rc::Rc;
 
+use kafka_lite::record_batch::BatchHeader;
+
 use crate::compaction::recover_interrupted;
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskError};
 use crate::engine::log_files::LogFiles;
 use crate::engine::replay::ReplayedLog;
 use crate::error::Corrupt;
 use crate::errors::OpenError;
-use crate::options::LogConfig;
+use crate::options::{LogConfig, Options};
 use crate::partition::producers::ProducerReplay;
 use crate::partition::segments::SegmentList;
 use crate::segment::{
@@ -46,6 +52,10 @@ pub(crate) struct FoundSegments<D: Disk> {
     /// Nothing shows that their write was unfinished, so it may have been acknowledged.
     pub(crate) may_be_corrupt: bool,
     pub(crate) damage: Option<Corrupt>,
+    /// The first damage after which the log has continued.
+    pub(crate) survived: Option<Corrupt>,
+    /// The replayed side table, with the term starts that only the batches still show.
+    pub(crate) side: SideTable,
     /// Of the closed segments that begin below, only the files know the sizes.
     pub(crate) unrecorded_end: Option<i64>,
     /// The producers of the checkpoint and of the batches that were scanned.
@@ -57,22 +67,31 @@ pub(crate) async fn recover_segments<D: Disk>(
     store: &SegmentStore<D>,
     replayed: &ReplayedLog,
     producers: ProducerReplay,
-    is_cluster_member: bool,
+    options: &Options,
 ) -> Result<FoundSegments<D>, OpenError> {
+    let is_cluster_member = options.is_cluster_member;
     let directory: Rc<str> = Rc::from(replayed.directory());
     // A crash or a failure may have interrupted the switch of a compaction.
     let finished = match replayed.compacted_end {
-        Some(_) => recover_interrupted(store, &directory).await.map(drop),
-        None => Ok(()),
+        _ if options.salvages() => switch::end_switch(store, &directory, replayed).await,
+        Some(end) => recover_interrupted(store, &directory)
+            .await
+            .map(|_| Some(end)),
+        None => Ok(None),
     };
-    let compacted_end = replayed.compacted_end.filter(|_| finished.is_ok());
+    let compacted_end = finished.as_ref().ok().copied().flatten();
     let mut tails = Tails::new(store, directory, (replayed, compacted_end), producers);
-    let scanned = tails.recover(finished, is_cluster_member).await;
+    tails.salvages = options.salvages();
+    let scanned = tails.recover(finished.map(drop), is_cluster_member).await;
     tails
         .files
         .mark_packed(store, &mut tails.found.segments.closed);
     match scanned.map_err(|error| error.unreadable_as_corrupt(is_cluster_member)) {
         Ok(()) => {}
+        // The other logs go on, and a start that finds space continues this one.
+        Err(SegmentError::Disk(DiskError::Full { .. })) if tails.found.survived.is_some() => {
+            tails.found.damage = tails.found.survived.take();
+        }
         Err(SegmentError::Disk(error)) => return Err(error.into()),
         Err(SegmentError::Replaced) => {}
         Err(SegmentError::Corrupt(damage)) => tails.found.damage = Some(damage),
@@ -98,6 +117,8 @@ struct Tails<'a, D: Disk> {
     replayed: &'a ReplayedLog,
     /// Closed segments that begin below may have been compacted since the checkpoint.
     compacted_end: Option<i64>,
+    /// The log continues after damage.
+    salvages: bool,
     files: LogFiles,
     found: FoundSegments<D>,
 }
@@ -134,6 +155,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             directory,
             replayed,
             compacted_end,
+            salvages: false,
             files: LogFiles::default(),
             found: FoundSegments {
                 segments: SegmentList {
@@ -148,6 +170,8 @@ impl<'a, D: Disk> Tails<'a, D> {
                 has_remnants: false,
                 may_be_corrupt: false,
                 damage: None,
+                survived: None,
+                side: checkpoint.side.clone(),
                 unrecorded_end: replayed.compacted_end,
                 producers,
             },
@@ -181,7 +205,7 @@ impl<'a, D: Disk> Tails<'a, D> {
         self.open_untouched();
         listed?;
         // A replica must not vote or lead with records that it no longer has.
-        if has_files && is_replica {
+        if has_files && is_replica && !self.salvages {
             self.check_known_files(&self.files.lengths.clone());
         }
         Ok(())
@@ -189,7 +213,7 @@ impl<'a, D: Disk> Tails<'a, D> {
 
     async fn list_files(&mut self) -> Result<(), SegmentError> {
         let known = &self.found.segments.closed;
-        self.files = LogFiles::list(self.store, &self.directory, known).await?;
+        self.files = LogFiles::list(self.store, &self.directory, known, self.salvages).await?;
         Ok(())
     }
 
@@ -222,7 +246,10 @@ impl<'a, D: Disk> Tails<'a, D> {
         let compacted_end = self.compacted_end;
         let files = self.files.lengths.clone();
         let recorded = self.take_recorded(&files);
-        self.check_known_files(&files);
+        match self.salvages {
+            true => self.close_short_active(&files),
+            false => self.check_known_files(&files),
+        }
         let start = self.replayed.checkpoint.log_start_offset;
         for place in 0..files.len() {
             let Some((base_offset, length)) = files.get(place).copied() else {
@@ -252,6 +279,9 @@ impl<'a, D: Disk> Tails<'a, D> {
             }
             if compacted_end.is_some_and(|end| base_offset < end) {
                 self.take_compacted(base_offset, length, next_base).await?;
+            } else if self.salvages {
+                self.scan_past_damage((base_offset, length), next_base)
+                    .await?;
             } else {
                 self.scan_file(base_offset, length).await?;
             }
@@ -259,6 +289,9 @@ impl<'a, D: Disk> Tails<'a, D> {
         if self.found.end_offset < start {
             // The journal alone had what was deleted: the next segment begins at the log start.
             self.close_active().await?;
+        }
+        if self.salvages {
+            self.fill_gaps(None).await?;
         }
         self.found.was_cut |= self.replayed.open_cut.is_some();
         Ok(())
@@ -269,7 +302,12 @@ impl<'a, D: Disk> Tails<'a, D> {
         let Some((switch, end)) = self.replayed.switch.as_ref().zip(self.compacted_end) else {
             return 0..0;
         };
-        let recorded = switch.expected(files, self.replayed.checkpoint.log_start_offset);
+        let start_offset = self.replayed.checkpoint.log_start_offset;
+        let mut recorded = switch.expected(files, start_offset);
+        if self.salvages && switch.lacks_output(files) {
+            recorded.clone_from(&switch.before);
+            recorded.retain(|segment| segment.next_offset > start_offset);
+        }
         let recorded_end = switch.end_offset();
         let start = recorded.first().map_or(recorded_end, |one| one.base_offset);
         for segment in &recorded {
@@ -293,7 +331,17 @@ impl<'a, D: Disk> Tails<'a, D> {
         let recover = self
             .store
             .recover_closed(&self.directory, base_offset, size);
-        let mut closed = recover.await?;
+        let mut closed = match recover.await {
+            Err(error) if self.salvages && error.damage().is_some() => {
+                let end = next_base.or(self.compacted_end).unwrap_or(base_offset);
+                self.adopt_unread(base_offset..end, file_length_bytes)
+            }
+            closed => closed?,
+        };
+        if let Some(next_base) = next_base.filter(|_| self.salvages) {
+            // No CRC covers the offset of its last batch.
+            closed.next_offset = next_base;
+        }
         closed.next_offset = next_base
             .unwrap_or(self.replayed.replica.installed_end_offset)
             .max(closed.next_offset);
@@ -354,24 +402,38 @@ impl<'a, D: Disk> Tails<'a, D> {
             .filter(|_| intact && self.found.damage.is_none())
     }
 
-    async fn scan_file(
-        &mut self,
-        base_offset: i64,
-        file_length_bytes: u64,
-    ) -> Result<(), SegmentError> {
+    /// Checks that a file continues the log, and closes the one before it.
+    async fn begin_file(&mut self, base_offset: i64) -> Result<(), SegmentError> {
         let end = self.found.end_offset;
         let first = self.found.segments.closed.is_empty() && self.found.segments.active.is_none();
         // The first segment may begin below the log start offset.
         if base_offset != end && !(first && base_offset < end) {
             return Err(self.gap(base_offset));
         }
-        self.close_active().await?;
+        self.close_active().await
+    }
+
+    async fn scan_file(
+        &mut self,
+        base_offset: i64,
+        file_length_bytes: u64,
+    ) -> Result<(), SegmentError> {
+        self.begin_file(base_offset).await?;
         let tail = self.known_tail(base_offset, file_length_bytes);
         let segment = self.open(base_offset, tail);
-        let is_journaled = self.take_tail(&segment, tail).await?;
+        let is_journaled = self.take_tail(&segment, tail, None).await?;
         if self.files.packed.contains_key(&base_offset) {
             return self.take_packed(&segment, file_length_bytes);
         }
+        self.take_active(segment, tail, is_journaled).await
+    }
+
+    async fn take_active(
+        &mut self,
+        segment: Segment<D>,
+        tail: KnownTail,
+        is_journaled: bool,
+    ) -> Result<(), SegmentError> {
         self.make_growth_durable(&segment, tail, is_journaled)
             .await?;
         self.found.end_position = segment.end_position();
@@ -415,14 +477,16 @@ impl<'a, D: Disk> Tails<'a, D> {
     }
 
     /// Takes the batches after what is known, up to the first that was cut or is of a term that
-    /// nobody knows; says whether the journal has all that were found.
+    /// nobody knows; says whether the journal has all that were found. The next segment begins
+    /// at `limit`.
     async fn take_tail(
         &mut self,
         segment: &Segment<D>,
         tail: KnownTail,
+        limit: Option<i64>,
     ) -> Result<bool, SegmentError> {
-        let side = &self.replayed.checkpoint.side;
-        let start = self.replayed.checkpoint.log_start_offset;
+        let (replayed, salvages, side) = (self.replayed, self.salvages, &mut self.found.side);
+        let limit = limit.unwrap_or(i64::MAX);
         let cut = self.replayed.open_cut.unwrap_or(i64::MAX);
         let candidates = &self.replayed.candidates;
         let mut bad: Option<(u32, i64)> = None;
@@ -431,25 +495,27 @@ impl<'a, D: Disk> Tails<'a, D> {
         let epoch = side.term_at_offset(tail.next_offset - 1).unwrap_or(0);
         let epoch = i32::try_from(epoch).unwrap_or(i32::MAX);
         let scan = segment
-            .scan_tail(epoch, |position, header, control| {
-                let term = u32::try_from(header.partition_leader_epoch).unwrap_or(0);
+            .scan_tail_while(epoch, |position, header, control| {
+                let known_term = accept_term(side, replayed, header);
+                let fits = known_term && header.last_offset() < limit;
+                if salvages && !fits && header.last_offset() < cut {
+                    return false;
+                }
                 is_journaled &= candidates.contains_key(&header.base_offset);
-                // Below the log start the side table may lack a batch's term.
-                let known_term =
-                    header.last_offset() < start || is_term_known(side, header.base_offset, term);
                 if bad.is_none() && (!known_term || header.last_offset() >= cut) {
                     bad = Some((position, header.base_offset));
                 }
                 if bad.is_none() {
                     producers.handle_batch(header, control);
                 }
+                true
             })
             .await?;
         self.found.end_offset = scan.next_offset;
         let is_clean_end = matches!(scan.stop, TailStop::EndOfFile | TailStop::Zeroes);
         self.found.has_remnants = match bad {
             Some((_, offset)) => offset < cut,
-            None => !is_clean_end && scan.next_offset < cut,
+            None => !is_clean_end && scan.next_offset < cut.min(limit),
         };
         self.found.may_be_corrupt = self.found.has_remnants
             && (bad.is_some() || !segment.is_tail_unfinished().await.unwrap_or(false));
@@ -496,7 +562,13 @@ impl<'a, D: Disk> Tails<'a, D> {
             // The log may go on at its base offset: with another segment of the same name.
             return active.remove().await;
         }
-        self.found.segments.closed.push(active.roll().await?);
+        let closed = match active.roll().await {
+            Err(error) if self.salvages && error.damage().is_some() => {
+                active.roll_damaged().await?
+            }
+            closed => closed?,
+        };
+        self.found.segments.closed.push(closed);
         Ok(())
     }
 
@@ -508,6 +580,27 @@ impl<'a, D: Disk> Tails<'a, D> {
             got: format!("one that begins at {base_offset}"),
         })
     }
+}
+
+fn unknown_tail(base_offset: i64, file_length_bytes: u64) -> KnownTail {
+    KnownTail {
+        end_position: 0,
+        next_offset: base_offset,
+        max_timestamp: None,
+        file_length_bytes,
+    }
+}
+
+/// Whether a stored batch has the term of its offsets. If commits are lost, it may begin one.
+fn accept_term(side: &mut SideTable, replayed: &ReplayedLog, header: &BatchHeader) -> bool {
+    let term = u32::try_from(header.partition_leader_epoch).unwrap_or(0);
+    if replayed.gaps.is_some() && term <= replayed.checkpoint.term {
+        side.restore_term(term, header.base_offset);
+    }
+    // Below the log start the side table may lack a batch's term, and a hole has none of its own.
+    header.last_offset() < replayed.checkpoint.log_start_offset
+        || header.is_placeholder()
+        || is_term_known(side, header.base_offset, term)
 }
 
 /// Whether the side table knows that the record at `offset` is of `term`: a batch whose term start

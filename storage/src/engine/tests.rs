@@ -15,6 +15,7 @@ mod producers;
 mod replica;
 mod ring;
 mod room;
+mod salvage;
 pub(crate) mod segments;
 mod shards;
 mod stepping_over;

@@ -48,6 +48,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         durability: Durability,
     ) -> Result<(), SegmentError> {
         let _turn = log.gate.enter().await;
+        if self.lost_commits.get().is_some() && log.state.borrow().is_fresh {
+            self.check_no_segments(&log.directory()).await?;
+        }
         let goal = log.state.borrow().write_goal;
         loop {
             let step = self.next_step(&log.state.borrow(), goal);
@@ -194,7 +197,16 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 parse_file_name(&entry.name),
                 Some((_, FileKind::Log | FileKind::Packed))
             );
-            if is_log && entry.length_bytes > 0 {
+            if self.options.salvages() && parse_file_name(&entry.name).is_some() {
+                let file = format!("{directory}/{}", entry.name);
+                let kept = format!("{}/{file}", crate::lost::DAMAGED_DIRECTORY);
+                tracing::error!(
+                    file,
+                    kept,
+                    "the journal has lost the log of this file; set it aside"
+                );
+                self.disk.rename(&file, &kept).await?;
+            } else if is_log && entry.length_bytes > 0 {
                 return Err(SegmentError::Corrupt(Corrupt {
                     file: format!("{directory}/{}", entry.name),
                     position: 0,

@@ -17,7 +17,7 @@ use crate::disk::{Clock, Disk, DiskError};
 use crate::disk_pacer::Backlog;
 use crate::engine::EngineState;
 use crate::journal::format::JournalEntry;
-use crate::journal::ring::Ring;
+use crate::journal::ring::{ReplayPoint, Ring};
 use crate::limits;
 use crate::notify::run_all;
 use crate::partition::producers::encode_producers;
@@ -358,8 +358,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         edit(&mut checkpoint);
         let kept = self.ends_with_producers();
         self.next_replay_from.set(checkpoint.replay_from);
-        let directory = self.options.journal_directory();
-        let bytes = checkpoint.write(&self.disk, &directory).await?;
+        let files = Checkpoint::files(&self.disk, &self.options);
+        let bytes = files.write(&checkpoint).await?;
         self.checkpoint_bytes
             .set(self.checkpoint_bytes.get() + bytes);
         self.last_checkpoint_bytes.set(bytes);
@@ -480,8 +480,13 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let point = self
             .journal
             .replay_point(oldest.unwrap_or(u64::MAX), clean && oldest.is_none())?;
+        Some(self.checkpoint_at(point, clean))
+    }
+
+    /// The present state, as a checkpoint whose replay begins at `point`.
+    pub(super) fn checkpoint_at(&self, point: ReplayPoint, clean: bool) -> Checkpoint {
         let logs = self.logs.borrow();
-        Some(Checkpoint {
+        Checkpoint {
             shard: self.options.shard,
             incarnation: self.journal.incarnation(),
             replay_from: point.number,
@@ -502,7 +507,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 .iter()
                 .map(|(key, value)| (key.clone(), value.clone()))
                 .collect(),
-        })
+        }
     }
 
     /// Makes everything durable in segments, as far as `time_max` permits, and in a last
@@ -517,14 +522,19 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             return Ok(());
         }
         let all: Vec<Rc<Log<D>>> = self.logs.borrow().values().map(Rc::clone).collect();
-        for log in &all {
+        self.write_to_end(&all, time_max).await;
+        self.checkpoint(true).await
+    }
+
+    /// Writes these logs back completely, as far as `time_max` permits, and settles their files.
+    pub(super) async fn write_to_end(&self, all: &[Rc<Log<D>>], time_max: Duration) {
+        for log in all {
             let mut state = log.state.borrow_mut();
             state.write_goal = state.log_end_offset;
         }
-        self.write_and_sync_in_time(&all, time_max).await;
+        self.write_and_sync_in_time(all, time_max).await;
         // Before the checkpoint, which tells the next start whether anything is left to settle.
-        self.settle_all(&all).await;
-        self.checkpoint(true).await
+        self.settle_all(all).await;
     }
 
     /// Leaves the files as other programs read them, as far as time permits: nothing depends on it.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::aligned_buffer::AlignedBuffer;
 use crate::checkpoint::{Checkpoint, Framed, decode_padded, encode, read_whole};
 use crate::disk::{Disk, DiskError};
+use crate::log_key::LogKey;
 
 const MAGIC: [u8; 8] = *b"SLJHEAD1";
 
@@ -28,6 +29,40 @@ pub(crate) struct Head {
     pub(crate) ring: Vec<(u32, u64)>,
     /// The logs with large batches that neither the journal nor the checkpoint has.
     pub(crate) logs: Vec<LogEnd>,
+    /// Stored after the other fields, and only by a single node that continues after damage.
+    #[serde(skip)]
+    pub(crate) summary: Option<Summary>,
+}
+
+/// What a salvage must know of the commits up to the head's, should one of them be lost.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub(crate) next_slot: u32,
+    /// A [`LogSummary`] of each log, encoded because there may be tens of thousands.
+    pub(crate) encoded: Vec<u8>,
+}
+
+/// One log in a [`Summary`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct LogSummary<'a> {
+    pub(crate) slot: u32,
+    pub(crate) start_offset: i64,
+    /// No offset from here on had been assigned. Those below need not have been durable.
+    pub(crate) end_offset: i64,
+    /// Key, home and topic name, if the checkpoint lacks the log.
+    #[serde(borrow)]
+    pub(crate) created: Option<(LogKey, u32, &'a str)>,
+}
+
+impl Summary {
+    pub(crate) fn logs(&self) -> impl Iterator<Item = LogSummary<'_>> {
+        let mut rest = self.encoded.as_slice();
+        std::iter::from_fn(move || {
+            let (log, later) = postcard::take_from_bytes(rest).ok()?;
+            rest = later;
+            Some(log)
+        })
+    }
 }
 
 /// Orders the checkpoints of a shard; the default is below all of them.
@@ -64,15 +99,18 @@ pub(crate) enum FoundHead {
     Valid(Head),
 }
 
-impl Framed for Head {
-    fn checkpoints(&self) -> &[Checkpoint] {
-        &[]
-    }
-
-    fn checkpoints_mut(&mut self) -> &mut [Checkpoint] {
-        &mut []
+impl FoundHead {
+    pub(crate) fn valid(&self) -> Option<&Head> {
+        match self {
+            Self::Valid(head) => Some(head),
+            Self::Missing | Self::Corrupt => None,
+        }
     }
 }
+
+impl Framed for Head {}
+
+impl Framed for (Head, Summary) {}
 
 /// Path of a shard's head, relative to the data directory.
 pub(crate) fn head_path(shard: u32) -> String {
@@ -82,14 +120,27 @@ pub(crate) fn head_path(shard: u32) -> String {
 impl Head {
     /// The bytes that overwrite the start of the file.
     pub(crate) fn encode(&self) -> postcard::Result<AlignedBuffer> {
-        encode(MAGIC, 1, self)
+        match &self.summary {
+            Some(summary) => encode(MAGIC, 1, &(self, summary)),
+            None => encode(MAGIC, 1, self),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        match decode_padded::<(Self, Summary)>(bytes, MAGIC) {
+            Some((head, summary)) => Some(Self {
+                summary: Some(summary),
+                ..head
+            }),
+            None => decode_padded(bytes, MAGIC),
+        }
     }
 
     pub(crate) async fn read<D: Disk>(disk: &D, shard: u32) -> Result<FoundHead, DiskError> {
         match read_whole(disk, &head_path(shard)).await {
             Ok(None) => Ok(FoundHead::Missing),
             Ok(Some(bytes)) => {
-                Ok(decode_padded(&bytes, MAGIC).map_or(FoundHead::Corrupt, FoundHead::Valid))
+                Ok(Self::decode(&bytes).map_or(FoundHead::Corrupt, FoundHead::Valid))
             }
             Err(DiskError::Io { .. }) => Ok(FoundHead::Corrupt),
             Err(error) => Err(error),

@@ -14,14 +14,17 @@
 
 mod appends;
 mod commit;
+mod correct;
 pub(crate) mod format;
 pub(crate) mod head;
 mod mask;
 mod release;
 pub(crate) mod ring;
 mod ring_keeper;
+mod salvage_reader;
 pub(crate) mod scan;
 mod scheduler;
+pub(crate) mod survivors;
 mod writer;
 
 use std::cell::{Cell, RefCell};

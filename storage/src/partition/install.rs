@@ -170,8 +170,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Whether the checkpoint on the disk certainly names the generation that is in use.
     async fn is_stored_generation(&self) -> bool {
-        let directory = self.shared.options.journal_directory();
-        let Ok(stored) = Checkpoint::read(&self.shared.disk, &directory).await else {
+        let Ok(stored) = Checkpoint::read(&self.shared.disk, &self.shared.options).await else {
             return false;
         };
         let mut logs = stored.iter().flat_map(|checkpoint| &checkpoint.logs);

@@ -37,3 +37,4 @@ pub use log::{AppendedEntry, Entry, PartitionLog};
 pub use log_read::{LogRead, join_parts};
 pub use manifest::{Manifest, ManifestError};
 pub use pack::PackOutcome;
+pub(crate) use repair::UNREACHABLE_MARK;

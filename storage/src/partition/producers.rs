@@ -11,6 +11,7 @@
 
 use std::cell::Cell;
 use std::cmp::Reverse;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -123,6 +124,8 @@ pub(crate) struct ProducerReplay {
     lost: Vec<i64>,
     /// What the table starts again with when batches are missing; `None` keeps its watermarks.
     after_gap: Option<ProducerTableOptions>,
+    /// The offsets of placeholders, and of the transactions that these have aborted.
+    pub(crate) lost_offsets: Vec<Range<i64>>,
 }
 
 impl ProducerReplay {
@@ -143,6 +146,7 @@ impl ProducerReplay {
             now_ms,
             lost: Vec::new(),
             after_gap: None,
+            lost_offsets: Vec::new(),
         };
         if !snapshot.is_empty() {
             let known = ProducerSnapshot::decode(snapshot, options)?;
@@ -179,12 +183,30 @@ impl ProducerReplay {
     /// Takes a batch of the log; batches come in offset order, some of them known already.
     /// `control` is the record of a marker.
     pub(crate) fn handle_batch(&mut self, header: &BatchHeader, control: Option<ControlRecord>) {
-        if header.base_offset >= self.next_offset {
+        if header.is_placeholder() {
+            self.handle_loss(header.base_offset..header.next_offset());
+        } else if header.base_offset >= self.next_offset {
             self.skip_to(header.base_offset);
             (self.table).record_transactional(header, header.base_offset, control, self.now_ms);
             self.table.record_stored(header, self.now_ms);
             self.next_offset = header.next_offset();
         }
+    }
+
+    /// Takes lost offsets. Unless the table knows them, they may have held any producer's batches,
+    /// and the abort marker of any open transaction.
+    pub(crate) fn handle_loss(&mut self, mut offsets: Range<i64>) {
+        if offsets.end > self.next_offset {
+            self.skip_to(offsets.start);
+            if !planted!(LostAbortIgnored) {
+                let open = self.table.open_transactions(self.now_ms);
+                offsets.start = open.fold(offsets.start, |start, one| start.min(one.first_offset));
+                self.table.abort_open_transactions(offsets.end - 1);
+            }
+            self.table.forget_sequences();
+            self.next_offset = offsets.end;
+        }
+        self.lost_offsets.push(offsets);
     }
 
     /// Offset below which the table knows every batch (exclusive): above the log's end when the

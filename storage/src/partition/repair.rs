@@ -13,7 +13,7 @@ use crate::segment::{BatchWish, ClosedSegment, ReadBatches, SegmentError, Segmen
 use crate::side_table::SideTable;
 
 /// A durable end offset that no log reaches: recovery halts a log that has it.
-pub(super) const UNREACHABLE_MARK: i64 = i64::MAX >> 1;
+pub(crate) const UNREACHABLE_MARK: i64 = i64::MAX >> 1;
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// States whether another node can replace this log if it is corrupt.

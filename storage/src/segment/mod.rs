@@ -23,6 +23,7 @@ mod parts;
 mod path;
 mod reader;
 mod roll;
+mod salvage;
 mod scan;
 mod source;
 mod staging;
@@ -41,7 +42,7 @@ pub(crate) use reader::WholeBatches;
 pub use reader::{BatchWish, ReadBatches, SegmentReader};
 pub use scan::{TailScan, TailScanStart, TailStop};
 pub use store::{ClosedSegment, SegmentStore, StoreOptions};
-pub(crate) use store::{note_all_batches, remove_all_but_log, remove_log_files};
+pub(crate) use store::{note_all_batches, remove_all_but_log, remove_if_there, remove_log_files};
 pub(crate) use survey::{Extent, Hole, Survey};
 
 use std::cell::{Cell, RefCell};

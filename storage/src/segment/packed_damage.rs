@@ -9,13 +9,11 @@ use zstd::zstd_safe;
 
 use crate::block::{BlockEntry, BlockIndex};
 use crate::disk::Disk;
+use crate::flipped_bit::{flip, locate};
 use crate::limits::{PACKED_BATCH_BYTES_MAX, SCAN_WINDOW_BYTES};
 use crate::segment::packed::{PACKED_HEADER_BYTES, position};
 use crate::segment::source::Source;
 use crate::segment::survey::{Extent, blocks};
-
-/// The reflected polynomial of CRC-32C.
-const POLYNOMIAL: u32 = 0x82F6_3B78;
 
 /// The first bytes of a zstd frame.
 const FRAME_MAGIC: [u8; 4] = zstd_safe::MAGICNUMBER.to_le_bytes();
@@ -23,16 +21,9 @@ const FRAME_MAGIC: [u8; 4] = zstd_safe::MAGICNUMBER.to_le_bytes();
 /// A copy of `bytes` in which one bit is flipped so that their CRC is `expected`, if there is one.
 /// The CRCs of the batches inside confirm the result.
 pub(super) fn correct_bit(bytes: &[u8], expected: u32) -> Option<Vec<u8>> {
-    let syndrome = crc32c::crc32c(bytes) ^ expected;
-    // How a flip changes the CRC depends only on its distance from the end.
-    let shifted = |change: &u32| Some((change >> 1) ^ ((change & 1) * POLYNOMIAL));
-    let changes = std::iter::successors(Some(POLYNOMIAL), shifted);
-    let (bit, _) = (0..bytes.len() * 8)
-        .rev()
-        .zip(changes)
-        .find(|(_, change)| *change == syndrome)?;
+    let bit = locate(bytes, expected)?;
     let mut corrected = bytes.to_vec();
-    *corrected.get_mut(bit >> 3)? ^= 1 << (bit & 7);
+    flip(&mut corrected, bit);
     Some(corrected)
 }
 

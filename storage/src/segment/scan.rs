@@ -35,6 +35,8 @@ pub enum TailStop {
     OffsetGap,
     /// A sound batch with a smaller leader epoch than the one before.
     EpochWentBack,
+    /// A sound batch that the caller has not taken.
+    Declined,
 }
 
 /// Where a tail scan starts and what it expects there.
@@ -76,6 +78,19 @@ impl<D: Disk> Segment<D> {
         leader_epoch_min: i32,
         mut on_batch: impl FnMut(u32, &BatchHeader, Option<ControlRecord>),
     ) -> Result<TailScan, SegmentError> {
+        let take = |position, header: &BatchHeader, control| {
+            on_batch(position, header, control);
+            true
+        };
+        self.scan_tail_while(leader_epoch_min, take).await
+    }
+
+    /// As [`Segment::scan_tail`], and stops before the first batch that `take` declines.
+    pub(crate) async fn scan_tail_while(
+        &self,
+        leader_epoch_min: i32,
+        mut take: impl FnMut(u32, &BatchHeader, Option<ControlRecord>) -> bool,
+    ) -> Result<TailScan, SegmentError> {
         let _turn = self.writing.acquire().await;
         self.check_usable()?;
         let start = TailScanStart {
@@ -85,6 +100,9 @@ impl<D: Disk> Segment<D> {
         };
         let source = self.source().await?;
         let scan = scan_source(&source, start, |position, header, control| {
+            if !take(position, header, control) {
+                return false;
+            }
             self.index.borrow_mut().note_batch(position, header);
             self.store
                 .active_indexes()
@@ -92,8 +110,7 @@ impl<D: Disk> Segment<D> {
             let mut state = self.state.borrow_mut();
             state.note_batch(header);
             state.end_position = after(position, header);
-            drop(state);
-            on_batch(position, header, control);
+            true
         })
         .await?;
         let mut state = self.state.borrow_mut();
@@ -107,7 +124,7 @@ impl<D: Disk> Segment<D> {
 pub(crate) async fn scan_source<D: Disk>(
     source: &Source<D>,
     start: TailScanStart,
-    mut on_batch: impl FnMut(u32, &BatchHeader, Option<ControlRecord>),
+    mut take: impl FnMut(u32, &BatchHeader, Option<ControlRecord>) -> bool,
 ) -> Result<TailScan, SegmentError> {
     let mut window = source.window(SCAN_WINDOW_BYTES);
     let mut scan = TailScan {
@@ -129,7 +146,10 @@ pub(crate) async fn scan_source<D: Disk>(
                     let bytes = window.at(u64::from(scan.valid_end), size_bytes).await?;
                     control = ControlRecord::decode(bytes);
                 }
-                on_batch(scan.valid_end, &header, control);
+                if !take(scan.valid_end, &header, control) {
+                    scan.stop = TailStop::Declined;
+                    return Ok(scan);
+                }
                 scan.valid_end = after(scan.valid_end, &header);
                 scan.next_offset = header.next_offset();
                 scan.leader_epoch = header.partition_leader_epoch;

@@ -1,0 +1,125 @@
+//! What a replay assumes about commits that are lost: they may have held any entry of any log.
+//!
+//! Source            docs/formats/journal.md "Salvage", which lists each kind of entry.
+
+use std::collections::BTreeMap;
+
+use super::{Replay, ReplayedLog};
+use crate::error::Corrupt;
+use crate::journal::head::Summary;
+use crate::limits;
+
+/// What lost commits mean for one log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gaps {
+    /// So many offsets after its known end may have been assigned.
+    pub(crate) uncertain_offsets: i64,
+}
+
+impl Replay {
+    /// Announces, before the first commit, that some are lost.
+    pub(crate) fn expect_gaps(&mut self) {
+        (self.has_gaps, self.is_clean) = (true, false);
+        for log in self.logs.values_mut() {
+            log.gaps = Some(Gaps::default());
+        }
+    }
+
+    /// At least `count` commits are lost at this point.
+    pub(crate) fn handle_gap(&mut self, damage: Corrupt, count: u64, summary: Option<&Summary>) {
+        self.lost_commits.get_or_insert(damage);
+        self.lost_count = self.lost_count.saturating_add(count.max(1));
+        for log in summary.into_iter().flat_map(Summary::logs) {
+            if let Some((key, home, name)) = log.created.filter(|_| log.slot >= self.next_slot) {
+                self.handle_created(log.slot, key, name, home);
+            }
+        }
+        for log in self.logs.values_mut() {
+            // Its completion may be lost, and a second cut would take what was appended since.
+            log.open_cut = None;
+        }
+    }
+
+    /// Nothing says what the last `bytes` of the journal held. Each counts as a record of every log,
+    /// until a later entry shows where that log ended.
+    pub(crate) fn add_uncertainty(&mut self, bytes: u64) {
+        for log in self.logs.values_mut() {
+            log.add_uncertainty(i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+    }
+
+    /// Completes the logs after the last commit. `summary` is the head's, with the last commit that
+    /// it covers. If `is_end_open`, commits after that one may be lost without a trace.
+    pub(crate) fn finish_gaps(&mut self, summary: Option<(&Summary, u64)>, is_end_open: bool) {
+        if let Some((summary, covered)) = summary {
+            self.apply_summary(summary, covered);
+        }
+        // A key is created again only after its deletion.
+        let slots = self
+            .logs
+            .iter()
+            .map(|(slot, log)| (log.checkpoint.key, *slot));
+        let newest: BTreeMap<_, _> = slots.collect();
+        self.logs
+            .retain(|slot, log| newest.get(&log.checkpoint.key) == Some(slot));
+        // Each lost commit may have begun a term.
+        let lost_terms = u16::try_from(self.lost_count).unwrap_or(u16::MAX);
+        for log in self.logs.values_mut() {
+            if is_end_open && log.seen_end > log.checkpoint.segments_end_offset {
+                log.add_uncertainty(limits::UNRECORDED_OFFSETS);
+            }
+            log.finish_gaps(lost_terms.into());
+        }
+    }
+
+    fn apply_summary(&mut self, summary: &Summary, covered: u64) {
+        let bounds = summary
+            .logs()
+            .map(|log| (log.slot, (log.start_offset, log.end_offset)));
+        let bounds: BTreeMap<_, _> = bounds.collect();
+        self.next_slot = self.next_slot.max(summary.next_slot);
+        self.logs.retain(|slot, log| {
+            let Some((start_offset, end_offset)) = bounds.get(slot).copied() else {
+                // It was deleted, with its files, or created later.
+                return *slot >= summary.next_slot;
+            };
+            let stored = &mut log.checkpoint;
+            stored.log_start_offset = stored.log_start_offset.max(start_offset);
+            if log.last_cut_commit <= covered && !planted!(LostEndReused) {
+                log.seen_end = log.seen_end.max(end_offset);
+            }
+            true
+        });
+    }
+}
+
+impl ReplayedLog {
+    fn add_uncertainty(&mut self, offsets: i64) {
+        let gaps = self.gaps.get_or_insert_default();
+        let sum = gaps.uncertain_offsets.saturating_add(offsets);
+        gaps.uncertain_offsets = sum.min(limits::UNCERTAIN_OFFSETS_MAX);
+    }
+
+    /// An entry was appended at `offset`. Unless it was only carried forward, the log ended there.
+    pub(super) fn handle_appended_at(&mut self, offset: i64) {
+        if let Some(gaps) = self.gaps.as_mut().filter(|_| offset >= self.seen_end) {
+            gaps.uncertain_offsets = 0;
+        }
+    }
+
+    fn finish_gaps(&mut self, lost_terms: u32) {
+        (self.mentioned, self.may_have_large_batches) = (true, true);
+        self.marked_end_offset = self.marked_end_offset.max(self.seen_end);
+        // The record of a later switch may be lost.
+        self.switch = None;
+        self.announced_offset = None;
+        let stored = &mut self.checkpoint;
+        stored.side.restore_term(1, 0);
+        for header in self.candidates.values().map(|one| one.header) {
+            let term = u32::try_from(header.partition_leader_epoch).unwrap_or(0);
+            stored.side.restore_term(term, header.base_offset);
+        }
+        let term = stored.term.max(stored.side.last_term().unwrap_or(0));
+        (stored.term, stored.vote) = (term.saturating_add(lost_terms), None);
+    }
+}

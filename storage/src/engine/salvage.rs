@@ -1,0 +1,276 @@
+//! Replaces the damaged journal of a single node by a checkpoint of all that has survived.
+//!
+//! What it is        a recovery of its own before the ordinary one. It replays the surviving
+//!                   commits, writes all logs back, writes a checkpoint and removes the ring.
+//! Invariant         until that checkpoint is durable the ring is unchanged, so that a crash only
+//!                   repeats the salvage.
+//! Source            docs/formats/journal.md "Salvage".
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::checkpoint::Checkpoint;
+use crate::disk::{Clock, Disk};
+use crate::engine::recovery::{Stored, build_logs, journal_shapes, replay_start};
+use crate::engine::redistribute::Deaf;
+use crate::engine::replay::Replay;
+use crate::engine::{EngineState, evidence};
+use crate::error::Corrupt;
+use crate::errors::{AppendError, OpenError};
+use crate::journal::head::{CheckpointId, Head, Summary};
+use crate::journal::ring::{ReplayPoint, Ring};
+use crate::journal::scan::ReplayStart;
+use crate::journal::survivors::{DamagedRing, Location, Survivor, chain};
+use crate::journal::{Journal, JournalStart};
+use crate::limits;
+use crate::options::Options;
+
+/// What a salvage has found.
+#[derive(Debug)]
+pub(super) enum Salvaged {
+    /// Damage that has cost nothing.
+    Repaired(Corrupt),
+    /// Commits that are lost, or may be.
+    Lost(Corrupt),
+}
+
+/// Salvages the journal; `None` if it has nothing worse than a torn write, or if its checkpoint is
+/// lost. `short_file` is the damage that the head has shown.
+pub(super) async fn salvage<D: Disk, C: Clock>(
+    (disk, clock): (&D, &C),
+    options: &Options,
+    short_file: Option<Corrupt>,
+) -> Result<Option<Salvaged>, OpenError> {
+    let Stored {
+        head, checkpoint, ..
+    } = Stored::read(disk, options).await?;
+    let start = checkpoint.as_ref().map(replay_start).unwrap_or_default();
+    let head = head.valid();
+    let mut ring = DamagedRing::open(disk, options.journal_directory()).await?;
+    let found = ring.search(start.number).await?;
+    if is_checkpoint_lost(checkpoint.as_ref(), head, &found) {
+        return Ok(None);
+    }
+    // A start after a clean stop writes its head before it acknowledges anything.
+    let has_stopped = checkpoint.as_ref().is_some_and(|one| one.clean)
+        && head.is_some_and(|head| head.incarnation <= start.incarnation);
+    // An older head may describe other files and slots.
+    let head = head.filter(|head| head.incarnation >= start.incarnation);
+    let headers = || found.iter().map(|one| one.header);
+    let incarnation = (headers().map(|one| one.incarnation))
+        .chain(head.map(|head| head.incarnation))
+        .fold(start.incarnation, u64::max);
+    let acknowledged = (headers().map(|one| one.acknowledged))
+        .chain(head.map(|head| head.acknowledged))
+        .fold(start.acknowledged, u64::max);
+    let next = JournalStart {
+        // Above any commit in the ring, also one that is unreadable now.
+        next_number: acknowledged + 2 + (ring.total_bytes() >> 9),
+        previous_crc: 0,
+        incarnation: incarnation.saturating_add(1),
+    };
+    let mut walk = Walk {
+        ring,
+        head,
+        start,
+        acknowledged,
+        commit_bytes: u64::from(options.commit_bytes) + limits::COMMIT_PADDING_BYTES_MAX,
+        replay: Replay::new(checkpoint),
+        corrected: None,
+    };
+    walk.run(found, has_stopped).await?;
+    if let Some(head) = head {
+        evidence::raise_marks(head, &start, &mut walk.replay);
+    }
+    let repaired = walk.corrected.or_else(|| walk.ring.unreadable());
+    let outcome = match (walk.replay.lost_commits.clone(), repaired.or(short_file)) {
+        (Some(damage), _) => Salvaged::Lost(damage),
+        (None, Some(damage)) => Salvaged::Repaired(damage),
+        (None, None) => return Ok(None),
+    };
+    let paths = walk.ring.into_paths();
+    store((disk, clock), options, walk.replay, next).await?;
+    for path in paths {
+        disk.remove(&path).await?;
+    }
+    Ok(Some(outcome))
+}
+
+/// Whether the ring goes on from a checkpoint of which no copy is left. Nothing else names the logs.
+fn is_checkpoint_lost(
+    checkpoint: Option<&Checkpoint>,
+    head: Option<&Head>,
+    found: &[Survivor],
+) -> bool {
+    let first = found.iter().min_by_key(|one| one.header.number);
+    if checkpoint.is_some() || first.is_some_and(|first| first.header.number == 1) {
+        return false;
+    }
+    match head {
+        Some(head) => head.checkpoint != CheckpointId::default(),
+        None => first.is_some_and(|first| first.location.1 == 0),
+    }
+}
+
+/// The replay of a damaged ring.
+struct Walk<'a, D: Disk> {
+    ring: DamagedRing<D>,
+    head: Option<&'a Head>,
+    start: ReplayStart,
+    /// The last commit that anything shows to have been acknowledged.
+    acknowledged: u64,
+    /// The length of the longest commit.
+    commit_bytes: u64,
+    replay: Replay,
+    /// The first flipped bit.
+    corrected: Option<Corrupt>,
+}
+
+impl<'a, D: Disk> Walk<'a, D> {
+    async fn run(&mut self, found: Vec<Survivor>, has_stopped: bool) -> Result<(), OpenError> {
+        let start = self.start;
+        let commits = chain(found, &start, self.acknowledged, |end| {
+            self.hidden_bytes(end) > 0
+        });
+        let (mut number, mut end) = (start.number, (start.file_index, start.position));
+        let hidden_bytes = match has_stopped {
+            true => 0,
+            false => self.hidden_bytes(commits.last().map_or(end, Survivor::end)),
+        };
+        let last = commits.last().map_or(number - 1, |one| one.header.number);
+        let has_lost_end = last < self.acknowledged || hidden_bytes > 0;
+        if has_lost_end || number + commits.len() as u64 <= last {
+            self.replay.expect_gaps();
+        }
+        for commit in &commits {
+            if commit.header.number > number {
+                self.handle_gap(number..commit.header.number, end, Some(commit.location))
+                    .await;
+            }
+            self.note_correction(commit).await;
+            let replay = &mut self.replay;
+            self.ring
+                .replay(commit, |one| replay.handle_commit(one))
+                .await?;
+            (number, end) = (commit.header.number + 1, commit.end());
+        }
+        if has_lost_end {
+            self.handle_gap(number..number.max(self.acknowledged + 1), end, None)
+                .await;
+            self.replay.add_uncertainty(hidden_bytes);
+        }
+        if self.replay.lost_commits.is_some() {
+            let is_end_open = has_lost_end && !has_stopped && hidden_bytes == 0;
+            self.replay.finish_gaps(self.summary(), is_end_open);
+        }
+        Ok(())
+    }
+
+    /// The head's summary of the logs, and the last commit that it covers.
+    fn summary(&self) -> Option<(&'a Summary, u64)> {
+        let head = self.head?;
+        Some((head.summary.as_ref()?, head.acknowledged))
+    }
+
+    fn hidden_bytes(&self, end: Location) -> u64 {
+        let lengths = self.head.map_or(&[][..], |head| &head.ring);
+        self.ring.hidden_bytes(end, lengths, self.commit_bytes)
+    }
+
+    /// The commits `numbers` are lost; they were between `from` and `to`.
+    async fn handle_gap(&mut self, numbers: Range<u64>, from: Location, to: Option<Location>) {
+        let count = numbers.end - numbers.start;
+        let bytes = match to {
+            Some(to) if to.0 == from.0 && to.1 > from.1 => to.1 - from.1,
+            Some(_) | None => count.saturating_mul(self.commit_bytes),
+        };
+        self.ring.keep_aside(from, bytes.max(1)).await;
+        if let Some(to) = to.filter(|to| to.0 != from.0) {
+            self.ring.keep_aside((to.0, 0), to.1).await;
+        }
+        let expected = match count {
+            0 => format!("commit {}, or the end of the journal", numbers.start),
+            _ => format!(
+                "the acknowledged commits {} to {}",
+                numbers.start,
+                numbers.end - 1
+            ),
+        };
+        let (damage, summary) = (self.ring.damage(from, expected), self.summary());
+        self.replay
+            .handle_gap(damage, count, summary.map(|(summary, _)| summary));
+        if summary.is_none_or(|(_, covered)| covered + 1 < numbers.end) {
+            self.replay.add_uncertainty(bytes);
+        }
+    }
+
+    async fn note_correction(&mut self, commit: &Survivor) {
+        let Some(bit) = commit.flipped_bit else {
+            return;
+        };
+        self.ring
+            .keep_aside(commit.location, commit.padded_bytes)
+            .await;
+        let location = (commit.location.0, commit.location.1 + (bit >> 3) as u64);
+        let expected = format!("commit {}", commit.header.number);
+        self.corrected.get_or_insert(Corrupt {
+            got: "one with a flipped bit".to_owned(),
+            ..self.ring.damage(location, expected)
+        });
+    }
+}
+
+/// Makes the replayed state durable without the journal, through an engine that runs no workers.
+async fn store<D: Disk, C: Clock>(
+    (disk, clock): (&D, &C),
+    options: &Options,
+    mut replay: Replay,
+    next: JournalStart,
+) -> Result<(), OpenError> {
+    let (shape, ring_shape) = journal_shapes(disk, options);
+    let ring = Ring::new(Vec::new(), (0, 0), next.next_number, ring_shape);
+    let journal = Journal::new(disk.clone(), clock.clone(), shape, next, ring);
+    let unlimited = Options {
+        disk_limit_bytes: None,
+        ..options.clone()
+    };
+    let shared = EngineState::new(
+        disk.clone(),
+        clock.clone(),
+        unlimited,
+        Rc::new(Deaf),
+        journal,
+    );
+    shared.closing.set(true);
+    shared.update_pacing();
+    *shared.cursors.borrow_mut() = std::mem::take(&mut replay.cursors);
+    // No checkpoint could say that a halted log has yet to skip offsets.
+    let has_gaps = replay.lost_commits.is_some();
+    let shared = build_logs(Rc::new(shared), replay).await?.shared;
+    let logs: Vec<_> = shared.logs.borrow().values().cloned().collect();
+    for log in &logs {
+        // One at a time, so that each gives its preallocated space back before the next needs some.
+        shared
+            .write_to_end(std::slice::from_ref(log), Duration::MAX)
+            .await;
+        let state = log.state.borrow();
+        if state.dirty_commit.is_some() || state.failure.is_some() && has_gaps {
+            return Err(OpenError::Salvage {
+                directory: options.journal_directory(),
+                log: format!("{}-{}", log.name, log.key.partition),
+                cause: Box::new(state.failure.clone().unwrap_or(AppendError::DiskFull)),
+            });
+        }
+    }
+    let point = ReplayPoint {
+        number: next.next_number,
+        previous_crc: next.previous_crc,
+        file_index: 0,
+        position: 0,
+    };
+    Checkpoint::files(disk, options)
+        .write(&shared.checkpoint_at(point, true))
+        .await?;
+    Ok(())
+}
