@@ -9,6 +9,7 @@ use admin::Admin;
 use admin::process_info;
 use config::listener::{ListenerConfig, ListenerProtocol};
 use config::{Config, HostPort};
+use node::peers::Resolver;
 use node::shard::Protocol;
 use runtime::sys::process::StopSignals;
 
@@ -35,10 +36,14 @@ impl Bound {
 }
 
 /// Binds all of them and reads their TLS files.
-pub(super) fn bind_all(config: &Config, signals: &StopSignals) -> Result<Vec<Bound>, NotStarted> {
+pub(super) fn bind_all(
+    config: &Config,
+    resolver: &Arc<Resolver>,
+    signals: &StopSignals,
+) -> Result<Vec<Bound>, NotStarted> {
     let mut all = Vec::new();
     for table in &config.listeners {
-        let socket = bind(&table.listen_key(), &table.listen, signals)?;
+        let socket = bind(&table.listen_key(), &table.listen, resolver, signals)?;
         let address = socket.local_addr().map_err(failure("listener.listen"))?;
         process_info::set_effective(&table.listen_key(), address);
         let listener = Listener::of_table(table, address).map_err(usage)?;

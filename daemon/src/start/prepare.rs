@@ -4,7 +4,7 @@
 //! Invariants        1. nothing is made on disk before configuration and sockets are fine.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -18,7 +18,7 @@ use config::listener::exposures;
 use config::load::{self, Flags};
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, memory};
-use node::peers::Endpoint;
+use node::peers::{Endpoint, Resolver};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::mount::{Mount, nearest_existing};
@@ -89,14 +89,15 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     for line in warnings(&config) {
         warn!("{line}");
     }
-    wait_while_read_only(&config, signals)?;
-    let kafka = bind("kafka.listen", &config.kafka_listen, signals)?;
+    let resolver = &Resolver::load(&config.data_dir);
+    wait_while_read_only(&config, resolver, signals)?;
+    let kafka = bind("kafka.listen", &config.kafka_listen, resolver, signals)?;
     let kafka_address = kafka.local_addr().map_err(failure("kafka.listen"))?;
-    let listeners = Listeners::bind(&config, signals)?;
+    let listeners = Listeners::bind(&config, resolver, signals)?;
     for line in exposures(&config) {
         warn!("{line}");
     }
-    let endpoint = open_endpoint(&mut config, kafka_address, signals)?;
+    let endpoint = open_endpoint(&mut config, kafka_address, resolver, signals)?;
     let disk_bytes = disk_bytes(&config.data_dir)?;
     let is_memory_locked = config.memory_lock && super::layout::lock_memory(&sizes)?;
     let data = open_directory(
@@ -118,6 +119,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     warn_if_volatile(&config);
     tell_last_stop(&data);
     data.begin_use().map_err(failure("data directory"))?;
+    resolver.store_in(data.root());
     Ok(Prepared {
         config,
         loaded,
@@ -138,17 +140,19 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
 fn open_endpoint(
     config: &mut Config,
     kafka: SocketAddr,
+    resolver: &Arc<Resolver>,
     signals: &StopSignals,
 ) -> Result<Option<Arc<Endpoint>>, NotStarted> {
     let Some(cluster) = &config.cluster else {
         return Ok(None);
     };
-    let listener = bind("rpc.listen", &cluster.listen, signals)?;
+    let listener = bind("rpc.listen", &cluster.listen, resolver, signals)?;
     let secret = cluster.read_secret().map_err(usage)?;
     if secret.accepted.is_some() {
         warn!("two secrets are accepted; remove cluster.secret.accepted.file after the change");
     }
-    let endpoint = Endpoint::new(cluster, &secret, listener).map_err(failure("rpc.listen"))?;
+    let endpoint = Endpoint::new(cluster, &secret, listener, Arc::clone(resolver))
+        .map_err(failure("rpc.listen"))?;
     if config.kafka_advertise.is_none() && kafka.ip().is_unspecified() && !cluster.is_local() {
         // Gateways often share one host name; this address is known to work between them.
         config.kafka_advertise = Some(HostPort {
@@ -160,13 +164,22 @@ fn open_endpoint(
 }
 
 /// Stays degraded for as long as the data directory is on a read-only file system.
-fn wait_while_read_only(config: &Config, signals: &StopSignals) -> Result<(), NotStarted> {
+fn wait_while_read_only(
+    config: &Config,
+    resolver: &Arc<Resolver>,
+    signals: &StopSignals,
+) -> Result<(), NotStarted> {
     let Some(read_only) = ReadOnly::detect(config)? else {
         return Ok(());
     };
     // All ports are tried, so that a wrong one still ends the start. Clients are then refused.
-    drop(bind("kafka.listen", &config.kafka_listen, signals)?);
-    let admin = Listeners::bind(config, signals)?.admin;
+    drop(bind(
+        "kafka.listen",
+        &config.kafka_listen,
+        resolver,
+        signals,
+    )?);
+    let admin = Listeners::bind(config, resolver, signals)?.admin;
     read_only.wait(admin, signals)
 }
 
@@ -203,10 +216,14 @@ fn load_config(flags: &Flags) -> Result<Config, NotStarted> {
 }
 
 impl Listeners {
-    fn bind(config: &Config, signals: &StopSignals) -> Result<Self, NotStarted> {
+    fn bind(
+        config: &Config,
+        resolver: &Arc<Resolver>,
+        signals: &StopSignals,
+    ) -> Result<Self, NotStarted> {
         let bind_if_on = |key: &str, address: &Option<HostPort>| {
             let address = address.as_ref();
-            let bound = address.map(|address| bind(key, address, signals));
+            let bound = address.map(|address| bind(key, address, resolver, signals));
             bound.transpose()
         };
         Ok(Self {
@@ -215,7 +232,7 @@ impl Listeners {
             http: bind_if_on("http.listen", &config.http_listen)?,
             schemas: bind_if_on("schemas.listen", &config.schemas_listen)?,
             admin: bind_if_on("admin.listen", &config.admin_listen)?,
-            tables: listeners::bind_all(config, signals)?,
+            tables: listeners::bind_all(config, resolver, signals)?,
         })
     }
 }
@@ -294,6 +311,7 @@ fn disk_bytes(directory: &Path) -> Result<u64, NotStarted> {
 pub(super) fn bind(
     key: &str,
     address: &HostPort,
+    resolver: &Arc<Resolver>,
     signals: &StopSignals,
 ) -> Result<TcpListener, NotStarted> {
     let failed = |error: std::io::Error| {
@@ -305,10 +323,7 @@ pub(super) fn bind(
         let advice = bind_advice(key, address, error.kind());
         refused(!is_final, format!("{key} {address}: {error}; {advice}"))
     };
-    let resolved = (address.host.as_str(), address.port)
-        .to_socket_addrs()
-        .map_err(failed)?
-        .collect::<Vec<_>>();
+    let resolved = resolver.listen_addresses(address).map_err(failed)?;
     let deadline = Instant::now() + PORT_WAIT;
     loop {
         match TcpListener::bind(resolved.as_slice()) {
@@ -317,7 +332,11 @@ pub(super) fn bind(
                 end_if_told(signals);
                 thread::sleep(PORT_PAUSE);
             }
-            other => return other.map_err(failed),
+            Err(error) => return Err(failed(error)),
+            Ok(listener) => {
+                resolver.handle_bound(address, listener.local_addr().map_err(failed)?);
+                return Ok(listener);
+            }
         }
     }
 }

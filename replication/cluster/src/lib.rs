@@ -2,6 +2,7 @@
 //! socket or thread, so that the simulator runs the same code as the broker.
 #![forbid(unsafe_code)]
 
+pub mod addresses;
 mod batch_file;
 pub mod control;
 pub mod controller;

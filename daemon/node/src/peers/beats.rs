@@ -24,9 +24,10 @@ use tracing::{debug, info, warn};
 use super::dial::{DialError, dial};
 use super::limits::{
     BEAT_LINK_IDLE_MAX, PROGRESS_INTERVAL, REDIAL_PAUSE_MAX, REDIAL_PAUSE_MIN, REFUSED_PAUSE,
-    STALL_MAX,
+    SEED_SEARCH_PAUSE, STALL_MAX,
 };
 use super::link::Link;
+use super::resolver::needs_name_server;
 use super::time::Clocks;
 use super::{Endpoint, leaders, session, until, within};
 use crate::health;
@@ -138,7 +139,7 @@ fn wake_without_timers(shard: &Rc<Shard>, contact: &Contact) {
 pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>) {
     let seeds = shard.config().cluster.iter().flat_map(|one| &one.seeds);
     for seed in seeds.filter(|seed| *seed != endpoint.advertised()) {
-        let greeting = greet_seed(Rc::clone(&shard), Arc::clone(&endpoint), seed.clone());
+        let greeting = follow_seed(Rc::clone(&shard), Arc::clone(&endpoint), seed.clone());
         super::spawn(&shard, greeting);
     }
     let (watch, clock) = (&shard.peers().watch, shard.clock());
@@ -165,12 +166,38 @@ pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>) {
     }
 }
 
+/// Greets a seed, and again whenever its name may lead to a node that has moved.
+async fn follow_seed(shard: Rc<Shard>, endpoint: Arc<Endpoint>, seed: HostPort) {
+    let mut is_due = true;
+    loop {
+        if is_due {
+            greet_seed(&shard, &endpoint, &seed).await;
+        }
+        if !needs_name_server(&seed) {
+            return;
+        }
+        monoio::time::sleep(SEED_SEARCH_PAUSE).await;
+        is_due = misses_unnamed_node(&shard);
+    }
+}
+
+/// Whether a node is down that advertises no name of its own.
+fn misses_unnamed_node(shard: &Shard) -> bool {
+    shard.state().try_catalog().is_some_and(|catalog| {
+        let down = catalog
+            .staying_nodes()
+            .filter(|node| !super::is_up(shard, *node));
+        let mut addresses = down.filter_map(|node| session::registered_address(&catalog, node));
+        addresses.any(|address| !needs_name_server(&address))
+    })
+}
+
 /// Learns which node is at a seed's address; that node learns this one's.
-async fn greet_seed(shard: Rc<Shard>, endpoint: Arc<Endpoint>, seed: HostPort) {
+async fn greet_seed(shard: &Rc<Shard>, endpoint: &Arc<Endpoint>, seed: &HostPort) {
     let mut pause = REDIAL_PAUSE_MIN;
     loop {
-        match dial(&shard, &endpoint, &seed, Lane::Beats).await {
-            Ok((_link, card)) => return learn_address(&shard, &endpoint, &card),
+        match dial(shard, endpoint, seed, Lane::Beats).await {
+            Ok((_link, card)) => return learn_address(shard, endpoint, &card),
             Err(DialError::OwnAddress) => return,
             Err(error) if error.is_lasting() => pause = REFUSED_PAUSE,
             Err(_) => pause = (pause * 2).min(REFUSED_PAUSE),

@@ -1,9 +1,10 @@
 //! Opens a link to another node: connection, preamble, TLS and greeting.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::control::{Claimant, Credentials, MembershipRefusal, Rejection};
@@ -13,13 +14,15 @@ use monoio::net::TcpStream;
 use runtime::stream::Stream;
 use runtime::sys::socket;
 use thiserror::Error;
+use tracing::warn;
 
 use super::limits::{
     BEAT_UNACKNOWLEDGED_MAX, CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, LANE_UNACKNOWLEDGED_MAX,
-    LOOKUP_THREADS,
+    LINK_SETUP_WAIT,
 };
 use super::link::Link;
-use super::{Endpoint, claimants, rejections, tls, within};
+use super::resolver::peer;
+use super::{Endpoint, claimants, rejections, session, tls, within};
 use crate::shard::Shard;
 
 /// Why there is no link. What the operator has to know of it is already logged.
@@ -45,14 +48,58 @@ impl DialError {
     }
 }
 
-/// Opens a link to whichever member is at `address`, and returns who that is.
+type Dialed = Result<(Link, NodeCard), DialError>;
+
+/// Opens a link to the member that advertises `address`, or else to whichever member that address
+/// leads to, and returns who that is.
 pub(super) async fn dial(
     shard: &Shard,
     endpoint: &Endpoint,
     address: &HostPort,
     lane: Lane,
-) -> Result<(Link, NodeCard), DialError> {
-    let socket = connect(shard, address).await?;
+) -> Dialed {
+    let (resolver, subject) = (&endpoint.resolver, peer(address));
+    let candidates = resolver.candidates(address).await?;
+    let timeout = candidates.share_of(CONNECT_TIMEOUT);
+    let mut best = Err(io::Error::from(io::ErrorKind::AddrNotAvailable).into());
+    for &target in &candidates.addresses {
+        let dialed = Box::pin(dial_at(shard, endpoint, address, (target, timeout), lane)).await;
+        match dialed.as_ref().map(|(_, card)| session::address(card)) {
+            Ok(advertised) if advertised == *address => {
+                if !candidates.expected.contains(&target) {
+                    warn!(%address, found_at = %target, "a node's advertised address does not lead to it");
+                }
+                resolver.update(|book| book.handle_success(subject, target));
+                return dialed;
+            }
+            Ok(advertised) => resolver.update(|book| book.handle_hint(peer(&advertised), target)),
+            // The node is starting, which says nothing against the address.
+            Err(DialError::Refused(Refusal::Down)) => return dialed,
+            Err(_) => {}
+        }
+        resolver.update(|book| book.handle_failure(&subject, target));
+        best = std::cmp::max_by_key(best, dialed, progress);
+    }
+    best
+}
+
+/// How far an attempt got. The caller learns of the one that got furthest.
+fn progress(dialed: &Dialed) -> u8 {
+    match dialed {
+        Err(error @ DialError::Connection(_)) => u8::from(error.is_lasting()),
+        Err(DialError::Refused(_) | DialError::OwnAddress) => 2,
+        Ok(_) => 3,
+    }
+}
+
+async fn dial_at(
+    shard: &Shard,
+    endpoint: &Endpoint,
+    address: &HostPort,
+    (target, timeout): (SocketAddr, Duration),
+    lane: Lane,
+) -> Dialed {
+    let socket = within(timeout, TcpStream::connect_addr(target)).await?;
     socket.set_nodelay(true)?;
     let unacknowledged_max = match lane == Lane::Beats {
         true => BEAT_UNACKNOWLEDGED_MAX,
@@ -134,25 +181,11 @@ async fn greet(
     Ok((link, response, appended))
 }
 
-pub(super) async fn connect(shard: &Shard, address: &HostPort) -> io::Result<TcpStream> {
-    let mut failure = io::ErrorKind::AddrNotAvailable.into();
-    for resolved in resolve(shard, address).await? {
-        match within(CONNECT_TIMEOUT, TcpStream::connect_addr(resolved)).await {
-            Ok(socket) => return Ok(socket),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
-}
-
-async fn resolve(shard: &Shard, address: &HostPort) -> io::Result<Vec<SocketAddr>> {
-    let HostPort { host, port } = address.clone();
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![(address, port).into()]);
-    }
-    let new_helper = || shard.new_helper("peers", LOOKUP_THREADS);
-    let helper = shard.peers().lookups.get_or_init(new_helper).as_ref();
-    let helper = helper.map_err(|error| io::Error::other(error.to_string()))?;
-    let lookup = move || (host, port).to_socket_addrs().map(Iterator::collect);
-    helper.run(lookup).await
+/// Connects to where the links have found a node, for a connection without a greeting of its own.
+pub(super) async fn connect(endpoint: &Endpoint, address: &HostPort) -> io::Result<TcpStream> {
+    let found = || endpoint.resolver.worked(&peer(address));
+    // A node is up from its first beat, which may precede the first link to it.
+    super::poll_until(LINK_SETUP_WAIT, || found().is_some()).await;
+    let target = found().ok_or(io::ErrorKind::NotConnected)?;
+    within(CONNECT_TIMEOUT, TcpStream::connect_addr(target)).await
 }

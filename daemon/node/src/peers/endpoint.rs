@@ -1,11 +1,12 @@
 //! The RPC port of a node, and what the links of all its shards share.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use cluster::addresses::{AddressBook, Subject};
 use cluster::control::{Claimant, Credentials, Rejection, offered_versions};
 use cluster::leaders::LeaderTable;
 use cluster::link::{NodeCard, VERSIONS, Versions};
@@ -15,6 +16,7 @@ use runtime::data_directory::{Identity, Origin, Progress};
 use runtime::lock::lock;
 
 use super::listener::Handshakes;
+use super::resolver::{Resolver, is_own, lookup_wait, needs_name_server};
 use super::time::SharedTime;
 use super::tls::Tls;
 use crate::admission::Admission;
@@ -27,6 +29,7 @@ pub struct Endpoint {
     advertised: HostPort,
     process_id: u64,
     pub(super) tls: Tls,
+    pub(super) resolver: Arc<Resolver>,
     /// The connections that are served before the shards are open.
     pub(super) visitors: Arc<Admission>,
     leaders: Mutex<LeaderTable>,
@@ -48,10 +51,12 @@ impl Endpoint {
         config: &ClusterConfig,
         secrets: &ClusterSecrets,
         listener: TcpListener,
+        resolver: Arc<Resolver>,
     ) -> io::Result<Self> {
         let bound = listener.local_addr()?;
         Ok(Self {
-            advertised: advertised(config, bound)?,
+            advertised: advertised(config, bound, &resolver)?,
+            resolver,
             listener,
             process_id: uuid::Uuid::new_v4().as_u64_pair().1,
             tls: Tls::from_secrets(secrets).map_err(io::Error::other)?,
@@ -90,6 +95,9 @@ impl Endpoint {
         let mut credentials = self.credentials();
         credentials.starts = progress.map(|progress| progress.starts);
         credentials.is_copy = progress.is_some_and(|one| one.origin != Origin::Original);
+        if credentials.is_copy {
+            self.resolver.update(AddressBook::handle_copied);
+        }
     }
 
     /// The part of the credentials that does not depend on the links.
@@ -145,7 +153,11 @@ pub(super) fn own_versions(shard: &Shard) -> Versions {
     offered_versions(agreed, shard.config().protocol_version_max)
 }
 
-fn advertised(config: &ClusterConfig, bound: SocketAddr) -> io::Result<HostPort> {
+fn advertised(
+    config: &ClusterConfig,
+    bound: SocketAddr,
+    resolver: &Arc<Resolver>,
+) -> io::Result<HostPort> {
     if let Some(advertise) = &config.advertise {
         return Ok(advertise.clone());
     }
@@ -162,17 +174,8 @@ fn advertised(config: &ClusterConfig, bound: SocketAddr) -> io::Result<HostPort>
         let host = config.listen.host.clone();
         return Ok(HostPort { host, port });
     }
-    let seeds = config.seeds.iter();
-    let sources: Vec<(IpAddr, IpAddr)> = seeds
-        .filter_map(|seed| (seed.host.as_str(), seed.port).to_socket_addrs().ok())
-        .flatten()
-        .filter(|seed| seed.is_ipv4() || bound.is_ipv6())
-        .filter_map(|seed| Some((seed.ip(), source_towards(seed).ok()?)))
-        .filter(|(_, source)| config.is_local() || !source.is_loopback())
-        .collect();
-    let own_seed = sources.iter().find(|(seed, source)| seed == source);
-    let host = match own_seed.or_else(|| sources.first()) {
-        Some((_, source)) => source.to_string(),
+    let host = match own_address(config, bound, resolver) {
+        Some(address) => address.to_string(),
         None if config.seeds.iter().any(|seed| seed.host == machine_name()) => machine_name(),
         None => {
             return Err(io::Error::other(
@@ -182,6 +185,51 @@ fn advertised(config: &ClusterConfig, bound: SocketAddr) -> io::Result<HostPort>
         }
     };
     Ok(HostPort { host, port })
+}
+
+/// This machine's address in the network of the seeds. Unless a seed is this machine, the address
+/// of the last start counts more than a route to wherever the names resolve.
+fn own_address(
+    config: &ClusterConfig,
+    bound: SocketAddr,
+    resolver: &Arc<Resolver>,
+) -> Option<IpAddr> {
+    let named = config.seeds.iter().find(|seed| needs_name_server(seed));
+    let subject = named.map(|seed| Subject::Advertised(seed.to_string()));
+    let route = |target: SocketAddr| {
+        let source = source_towards(target).ok()?;
+        let is_usable =
+            (target.is_ipv4() || bound.is_ipv6()) && (config.is_local() || !source.is_loopback());
+        is_usable.then_some((target.ip(), source))
+    };
+    let previous = subject
+        .as_ref()
+        .and_then(|subject| resolver.worked(subject));
+    let kept = previous
+        .filter(is_own)
+        .and_then(route)
+        .map(|(address, _)| address);
+    let lookups = Vec::from_iter(
+        config
+            .seeds
+            .iter()
+            .map(|seed| (resolver.lookups.start(&seed.host), seed.port)),
+    );
+    let seeds = lookups.iter().flat_map(|(lookup, port)| {
+        lookup.wait_blocking(lookup_wait(kept.is_some()));
+        lookup.addresses(*port).unwrap_or_default()
+    });
+    let routes = Vec::from_iter(seeds.filter_map(route));
+    let own_seed = routes
+        .iter()
+        .find_map(|(seed, source)| (seed == source).then_some(*source));
+    let first = routes.first().copied().or_else(|| route(previous?));
+    let address = own_seed.or(kept).or_else(|| Some(first?.1))?;
+    // A guess must not displace the remembered address, whose interface may only be late.
+    if let Some(subject) = subject.filter(|_| own_seed.is_some() || previous.is_none()) {
+        resolver.update(|book| book.handle_success(subject, (address, bound.port()).into()));
+    }
+    Some(address)
 }
 
 /// The local address that the routing table chooses for `target`. No packet is sent.

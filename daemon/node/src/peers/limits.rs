@@ -53,8 +53,21 @@ pub(super) const LINK_SETUP_WAIT: Duration = Duration::from_secs(1);
 /// Time between checks of a condition that another thread may change.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Threads of a shard that look up names. They are not the disk's: a lookup may block for long.
-pub(super) const LOOKUP_THREADS: usize = 2;
+/// Time for a name server to respond before the other known addresses are tried.
+pub(super) const LOOKUP_WAIT: Duration = Duration::from_millis(300);
+
+/// The same for a start that knows no other address, and then fails. It outlasts two silent name
+/// servers with the C library's defaults.
+pub(super) const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Stack of a thread that looks up a name or stores addresses. `memory.lock` makes it resident.
+pub(super) const RESOLVER_STACK_BYTES: usize = 256 * 1024;
+
+/// Pause before `sluice.addresses` is written again after an error, as on a full disk.
+pub(super) const ADDRESSES_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// Pause between two greetings of a seed while a node is missing. Each costs a handshake.
+pub(super) const SEED_SEARCH_PAUSE: Duration = Duration::from_secs(5);
 
 /// Bytes of a link's read buffer: one TLS record. Larger frames are read into their own buffers.
 pub(super) const READ_BUFFER_BYTES: usize = 16 * 1024;

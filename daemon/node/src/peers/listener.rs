@@ -234,7 +234,15 @@ async fn serve_link(
     link.writer.send(&response).await?;
     match verdict {
         Err(_refused) => Ok(()),
-        Ok(None) => beats::receive(shard, endpoint, link, &greeting.card).await,
+        Ok(None) => {
+            // A copy on another machine may advertise the address of its original.
+            if credentials.is_none_or(|one| !one.is_copy) {
+                endpoint
+                    .resolver
+                    .handle_caller(&super::session::address(&greeting.card), other);
+            }
+            beats::receive(shard, endpoint, link, &greeting.card).await
+        }
         Ok(Some(session)) => inbound::receive(shard, endpoint, &session, link, &greeting).await,
     }
 }

@@ -19,9 +19,11 @@ mod leaders;
 mod limits;
 mod link;
 mod listener;
+mod lookups;
 mod metrics;
 mod outbound;
 mod rejections;
+mod resolver;
 mod session;
 pub mod status;
 mod survival;
@@ -30,7 +32,7 @@ mod tls;
 mod tunnel;
 mod visit;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
@@ -38,8 +40,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use replication::NodeId;
-use runtime::io::helper_thread::Helper;
-use runtime::mail::TooManySenders;
 use runtime::notify::Step;
 use tracing::{info, warn};
 
@@ -60,6 +60,7 @@ use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
 use self::listener::Handshakes;
 use self::outbound::Outbound;
+pub use self::resolver::Resolver;
 use self::session::Session;
 pub(crate) use self::session::registered_address;
 pub(crate) use self::time::SharedTime;
@@ -87,7 +88,6 @@ pub(crate) struct Peers {
     received: ReceiveBudget,
     traffic: Rc<Traffic>,
     handshakes: Handshakes,
-    lookups: OnceCell<Result<Helper, TooManySenders>>,
     stopped: Step,
 }
 

@@ -113,7 +113,7 @@ pub async fn open_tunnel(
     let Some((endpoint, session)) = endpoint.zip(shard.peers().session(node)) else {
         return Err(io::ErrorKind::NotConnected.into());
     };
-    let socket = dial::connect(shard, &session::address(&session.card)).await?;
+    let socket = dial::connect(endpoint, &session::address(&session.card)).await?;
     socket.set_nodelay(true)?;
     let mut tunnel = Tunnel::new(session, Stream::new(socket))?;
     let stream = &mut tunnel.stream;

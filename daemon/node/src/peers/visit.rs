@@ -3,7 +3,7 @@
 //! A visit is one request and one response of opaque bytes. Only the secret is checked.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
@@ -30,9 +30,31 @@ impl Endpoint {
         request: &[u8],
         timeout: Duration,
     ) -> io::Result<Vec<u8>> {
+        let candidates = self
+            .resolver
+            .candidates_blocking(address, timeout)
+            .map_err(not_connected)?;
+        let (mut unreachable, mut failed) = (io::ErrorKind::AddrNotAvailable.into(), None);
+        for target in &candidates.addresses {
+            let connected = TcpStream::connect_timeout(target, candidates.share_of(timeout));
+            match connected.map(|socket| self.exchange(socket, address, request, timeout)) {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(error)) => failed = Some(error),
+                Err(error) => unreachable = error,
+            }
+        }
+        Err(failed.unwrap_or_else(|| not_connected(unreachable)))
+    }
+
+    fn exchange(
+        &self,
+        socket: TcpStream,
+        address: &HostPort,
+        request: &[u8],
+        timeout: Duration,
+    ) -> io::Result<Vec<u8>> {
         let exchange = || {
-            let mut socket =
-                Timed::new(connect(address, timeout).map_err(not_connected)?, timeout)?;
+            let mut socket = Timed::new(socket, timeout)?;
             socket.write_all(&Preamble::Visit.encode())?;
             let session = ClientConnection::new(self.tls.client.clone(), tls::server_name());
             let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
@@ -76,21 +98,16 @@ impl Endpoint {
             let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
             if preamble != Preamble::Visit {
                 let header = read_frame(&mut stream, FrameLimits::GREETING)?;
-                return Ok(Some(decode::<Greeting>(&header).map_err(invalid)?.card));
+                let card = decode::<Greeting>(&header).map_err(invalid)?.card;
+                self.resolver
+                    .handle_caller(&super::session::address(&card), visitor);
+                return Ok(Some(card));
             }
             let request = read_frame(&mut stream, FrameLimits::VISIT)?;
             write_message(&mut stream, &answer(&request)).map(|()| None)
         };
         exchange().inspect_err(|error| rejections::report(visitor, error))
     }
-}
-
-fn connect(address: &HostPort, timeout: Duration) -> io::Result<TcpStream> {
-    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
-    for resolved in (address.host.as_str(), address.port).to_socket_addrs()? {
-        result = result.or_else(|_: io::Error| TcpStream::connect_timeout(&resolved, timeout));
-    }
-    result
 }
 
 fn not_connected(error: io::Error) -> io::Error {
@@ -171,6 +188,7 @@ impl Write for Timed {
 mod tests {
     use std::io::{self, ErrorKind};
     use std::net::TcpListener;
+    use std::sync::Arc;
     use std::time::Duration;
 
     use config::HostPort;
@@ -194,7 +212,8 @@ mod tests {
             own: secret.to_owned(),
             accepted: None,
         };
-        Endpoint::new(&config, &secrets, TcpListener::bind("127.0.0.1:0").unwrap()).unwrap()
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Endpoint::new(&config, &secrets, listener, Arc::default()).unwrap()
     }
 
     fn visit(host: &Endpoint, visitor: &Endpoint) -> (io::Result<()>, io::Result<Vec<u8>>) {

@@ -10,6 +10,7 @@
 //!                   3. nothing but the lock is written before the marker was read and accepted.
 //!                   4. what is mounted over the directory later is never touched.
 
+mod addresses;
 mod barrier;
 mod file_identity;
 mod identity;
@@ -20,6 +21,7 @@ mod progress;
 mod set_aside;
 mod unused;
 
+pub use self::addresses::{read_addresses, write_addresses};
 pub(crate) use self::barrier::raise_format;
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
@@ -72,7 +74,9 @@ const CORRUPT: &str = "corrupt";
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 8] = [
+const HARMLESS: [&str; 10] = [
+    addresses::ADDRESSES,
+    addresses::ADDRESSES_NEW,
     LOCK,
     MARKER_NEW,
     JOINING,
