@@ -7,10 +7,9 @@ use cli::command::tools::access::Account;
 use cli::command::{EXIT_USAGE, complain, show};
 use config::check::check_memory;
 use config::load::{self, DEFAULT_FILE, Flags, check_file};
-use config::security::Security;
+use config::uplink::Uplink;
 use config::warnings::{ignored_files, warnings};
 use config::{Config, environment, passwords};
-use mqtt_server::bridge;
 
 use crate::start::choose_memory_and_shards;
 
@@ -44,6 +43,7 @@ fn check_as_start() -> Result<Config, String> {
     check_memory(&config, memory_bytes, shards)
         .map_err(|fault| format!("{}: {}", fault.key, fault.reason))?;
     check_named_files(&config)?;
+    Uplink::check_all(&config)?;
     check_access(&config, true)?;
     ignored_files(&config).into_iter().for_each(complain);
     if let Some(names) = unknown {
@@ -56,6 +56,7 @@ fn check_as_start() -> Result<Config, String> {
 fn check_alone(file: &Path) -> Result<Config, String> {
     let config = check_file(file).map_err(|error| error.to_string())?;
     check_named_files(&config)?;
+    Uplink::check_all(&config)?;
     let is_default = file
         .canonicalize()
         .is_ok_and(|file| file == Path::new(DEFAULT_FILE));
@@ -78,7 +79,7 @@ fn check_access(config: &Config, is_default_configuration: bool) -> Result<(), S
     }
 }
 
-/// Passwords, certificates, keys and modules that cannot be used are found now, not at first use.
+/// Checks the files without which the broker does not start. Those of uplinks are not among them.
 pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
     if let Some(file) = &config.mqtt_password_file {
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
@@ -89,13 +90,8 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
     for listener in &config.listeners {
         drop(listener.load_tls()?);
     }
-    for mirror in &config.mirrors {
-        let refused = |reason| format!("mirror.{reason} (mirror {})", mirror.name);
-        drop(Security::load(mirror).map_err(refused)?);
-    }
     if config.tier.is_configured() {
-        drop(config::tier::Client::new(&config.tier)?);
+        drop(config::tier::Client::unchecked(&config.tier)?);
     }
-    config::transform::check_modules(config, choose_memory_and_shards(config).0)?;
-    bridge::build(config, 1).map(drop)
+    config::transform::check_modules(config, choose_memory_and_shards(config).0)
 }

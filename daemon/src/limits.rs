@@ -47,5 +47,8 @@ pub(crate) const START_SIGNAL_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two tries to take the port.
 pub(crate) const PORT_PAUSE: Duration = Duration::from_millis(10);
 
-/// How often TLS files are checked for changes.
+/// How often the log repeats that a file cannot be used, so that a rotated log still says it.
+pub(crate) const FILE_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// How often the files of listeners and uplinks are checked for changes.
 pub(crate) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);

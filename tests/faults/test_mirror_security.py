@@ -130,16 +130,15 @@ def test_tls_to_a_listener_without_it_is_told(centre, start_gateway):
     wait_for_fault(gateway, "is it a listener with TLS?")
 
 
-def test_a_secret_that_everybody_can_read_is_refused_at_the_start(tmp_path):
+def test_a_secret_that_everybody_can_read_is_refused(tmp_path):
     password = tmp_path / "password"
     password.write_text("secret")
     password.chmod(0o644)
     config = write_config(tmp_path, "127.0.0.1:1", **{
         "security.protocol": "SASL_SSL", "sasl.mechanism": "PLAIN", "sasl.username": "u",
         "sasl.password.file": str(password)})
-    done = subprocess.run([sluice_binary(), "start", "--config", config, "--data-dir",
-                           tmp_path / "data"], capture_output=True, text=True, timeout=30)
+    done = subprocess.run([sluice_binary(), "config", "check", config],
+                          capture_output=True, text=True, timeout=30)
     assert done.returncode == 2
     assert done.stderr.count("\n") == 1 and "mirror.sasl.password.file" in done.stderr
     assert "chmod o=" in done.stderr
-    assert not (tmp_path / "data").exists()

@@ -364,8 +364,6 @@ def test_a_message_that_is_too_large_is_named_and_one_too_large_for_its_topic_is
 
 
 @pytest.mark.parametrize("lines, error", [
-    (['password.file = "/nowhere"', 'username = "u"'],
-     "mqtt.bridge.password.file /nowhere: No such file"),
     (['filters = ["a qos=2"]'], "qos=0 or qos=1 is expected, not `qos=2`"),
     (['ssl.ca.location = "/nowhere"'], "is of no use without mqtts://"),
     (['adress = "x"'], "did you mean `mqtt.bridge.address`?"),

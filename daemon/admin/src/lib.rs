@@ -23,10 +23,11 @@ mod tier;
 mod transforms;
 mod transport;
 
+use std::collections::BTreeMap;
 use std::future::IntoFuture;
 use std::io;
 use std::net::TcpListener;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use ::access::Listener;
 use axum::Router;
@@ -59,6 +60,8 @@ pub struct Admin {
     pub driver: FileDriver,
     /// The bridges to other MQTT brokers.
     pub bridges: Vec<Arc<BridgeTask>>,
+    /// The warning about each uplink that has a file which cannot be used.
+    pub file_warnings: Mutex<BTreeMap<String, String>>,
 }
 
 impl Admin {

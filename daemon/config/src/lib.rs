@@ -37,6 +37,7 @@ pub mod tls;
 pub mod tls_files;
 mod toml_text;
 pub mod transform;
+pub mod uplink;
 pub mod value;
 pub mod warnings;
 

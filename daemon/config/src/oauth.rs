@@ -15,7 +15,7 @@ use rustls::ClientConfig;
 
 use crate::HostPort;
 use crate::limits::{TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
-use crate::security::{client_tls, read_password};
+use crate::security::{client_tls, required_password};
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, list, path, printable};
 
@@ -126,6 +126,22 @@ impl OAuthConfig {
         }
     }
 
+    /// Reads `token.file`.
+    pub(crate) fn read_token(&self) -> Result<String, String> {
+        let key = "sasl.oauthbearer.token.file";
+        let file = self
+            .token_file
+            .as_ref()
+            .ok_or_else(|| format!("{key} is missing"))?;
+        let token = Some(required_password(key, file)?).filter(|text| is_token(text.trim()));
+        token.ok_or_else(|| {
+            format!(
+                "{key} {}: the bearer token is empty or contains spaces",
+                file.display()
+            )
+        })
+    }
+
     /// Checks the files. A token file may be missing until whatever writes it has run.
     pub(crate) fn load(&self, proxy: Option<&Proxy>) -> Result<TokenSource, String> {
         let has_tls = self.endpoint.as_ref().is_some_and(|one| one.has_tls);
@@ -143,18 +159,19 @@ impl OAuthConfig {
     }
 }
 
+fn is_token(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
 impl TokenSource {
     /// Gets a token, and says after what time to get the next. It blocks.
     ///
     /// # Errors
     /// One line for the operator.
     pub fn fetch(&self) -> Result<(Credentials, Duration), String> {
-        let (token, lifetime) = match (&self.config.token_file, &self.config.endpoint) {
-            (Some(file), _) => {
-                let refused = |reason| format!("{PREFIX}token.file {}: {reason}", file.display());
-                (read_password(file).map_err(refused)?, Duration::ZERO)
-            }
-            (None, Some(endpoint)) => {
+        let (token, lifetime) = match &self.config.endpoint {
+            None => (self.config.read_token()?, Duration::ZERO),
+            Some(endpoint) => {
                 let request = TokenRequest {
                     host: &endpoint.address.host,
                     port: endpoint.address.port,
@@ -169,10 +186,9 @@ impl TokenSource {
                     format!("OAuth server {}: {}", endpoint.address, printable(&reason))
                 })?
             }
-            (None, None) => return Err(format!("{PREFIX}token.file is missing")),
         };
         let token = token.trim();
-        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if !is_token(token) {
             return Err("the bearer token is empty or contains spaces".to_owned());
         }
         let refresh = (lifetime / 2).clamp(TOKEN_REFRESH_MIN, TOKEN_REFRESH_MAX);
@@ -183,8 +199,7 @@ impl TokenSource {
         let Some(file) = &self.config.secret_file else {
             return Ok(String::new());
         };
-        let refused = |reason| format!("{PREFIX}client.secret.file {}: {reason}", file.display());
-        read_password(file).map_err(refused)
+        required_password("sasl.oauthbearer.client.secret.file", file)
     }
 }
 

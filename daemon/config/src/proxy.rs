@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use runtime::http::proxy::Proxy;
 
 use crate::HostPort;
-use crate::security::read_password;
+use crate::security::required_password;
 use crate::value::{self, path};
 
 /// `proxy.*` of a mirror.
@@ -40,10 +40,7 @@ impl ProxyConfig {
     }
 
     pub(crate) fn load(&self) -> Result<Option<Proxy>, String> {
-        let read = |file: &PathBuf| {
-            let refused = |reason| format!("proxy.password.file {}: {reason}", file.display());
-            read_password(file).map_err(refused)
-        };
+        let read = |file: &PathBuf| required_password("proxy.password.file", file);
         let password = self.password_file.as_ref().map(read).transpose()?;
         let login = self.username.as_deref().zip(password.as_deref());
         let proxy = |HostPort { host, port }| Proxy::new(host, port, login);

@@ -15,7 +15,7 @@ use rustls::ClientConfig;
 
 use crate::HostPort;
 use crate::mirror::MirrorConfig;
-use crate::security::{client_tls, read_password};
+use crate::security::{client_tls, required_password};
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, path, printable};
 
@@ -155,9 +155,7 @@ impl RemoteRegistry {
             .as_ref()
             .zip(config.password_file.as_ref())
             .map(|(username, file)| {
-                let password = read_password(file).map_err(|reason| {
-                    format!("schemas.password.file {}: {reason}", file.display())
-                });
+                let password = required_password("schemas.password.file", file);
                 password.map(|password| basic_authorization(username, &password))
             });
         Ok(Self {

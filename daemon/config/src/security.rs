@@ -19,6 +19,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
+use crate::mqtt_bridge::BridgeConfig;
 use crate::oauth::TokenSource;
 use crate::text_file;
 use crate::tls::identity;
@@ -38,16 +39,13 @@ pub struct Security {
 }
 
 impl Security {
-    /// Reads the files of a mirror.
+    /// Reads the files of a mirror's connections to brokers.
     ///
     /// # Errors
     /// One line that names the key and the file.
     pub fn load(config: &MirrorConfig) -> Result<Self, String> {
         let protocol = config.security_protocol;
         let proxy = config.proxy.load()?;
-        if config.schemas.options().is_some() {
-            crate::registry::RemoteRegistry::load(config)?;
-        }
         Ok(Self {
             tokens: match config.sasl_mechanism == Some(Mechanism::OAuthBearer) {
                 true => Some(Arc::new(config.oauth.load(proxy.as_ref())?)),
@@ -64,6 +62,51 @@ impl Security {
             },
         })
     }
+}
+
+/// What the files of a bridge say. It has no `Debug`, so that the password cannot reach a log.
+pub struct BridgeSecurity {
+    /// With `password.file`.
+    pub password: Option<String>,
+    /// With TLS.
+    pub tls: Option<Arc<ClientConfig>>,
+}
+
+impl BridgeSecurity {
+    /// Reads the files of a bridge.
+    ///
+    /// # Errors
+    /// One line that names the key, the file and the bridge.
+    pub fn load(config: &BridgeConfig) -> Result<Self, String> {
+        let named = |reason| format!("mqtt.bridge.{reason} (bridge {})", config.name);
+        let password = config
+            .password_file
+            .as_deref()
+            .map(|file| required_password("password.file", file));
+        let password = password.transpose().map_err(named)?;
+        let tls = config.has_tls.then(|| tls(&config.tls_files).map(Arc::new));
+        Ok(Self {
+            password,
+            tls: tls.transpose().map_err(named)?,
+        })
+    }
+}
+
+/// The login that a mirror with SASL starts with. No broker accepts it: its credentials are
+/// replaced when the files have been read.
+///
+/// # Errors
+/// As [`random_bytes`].
+pub fn pending_login(config: &MirrorConfig) -> Result<Option<Login>, String> {
+    let login = |nonce_key| Login {
+        credentials: Credentials::bearer("", &[]),
+        nonce_key,
+    };
+    config
+        .security_protocol
+        .has_sasl()
+        .then(|| random_bytes().map(login))
+        .transpose()
 }
 
 fn login(config: &MirrorConfig) -> Result<Login, String> {
@@ -189,6 +232,17 @@ pub fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static
 pub fn read_password(file: &Path) -> Result<String, String> {
     let text = text_file::decode(&read_secret(file)?)?;
     Ok(text_file::password(&text).to_owned())
+}
+
+/// Reads the password of an uplink, which must not log in without one. A power cut can leave a file
+/// empty, or filled with zeros.
+pub(crate) fn required_password(key: &str, file: &Path) -> Result<String, String> {
+    let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
+    let password = read_password(file).map_err(|reason| refused(&reason))?;
+    match password.bytes().all(|byte| byte == 0) {
+        true => Err(refused("the file is empty")),
+        false => Ok(password),
+    }
 }
 
 /// A file that only its owner and group may read.

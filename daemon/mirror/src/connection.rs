@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::mirror::MirrorConfig;
+use config::security::Security;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
 use mirror::{Address, ConnectionId};
@@ -27,6 +28,7 @@ use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
 use storage::disk::Clock;
 
+use super::MirrorService;
 use super::lookup::Lookups;
 use super::transport::{Transport, explain};
 use crate::limits::{
@@ -43,8 +45,8 @@ pub(super) trait Host: 'static {
     fn shard(&self) -> &Rc<Shard>;
     /// What the operator wants.
     fn config(&self) -> &MirrorConfig;
-    /// How connections are opened.
-    fn transport(&self) -> Transport;
+    /// How connections are opened; `None` until the files have been read.
+    fn transport(&self) -> Option<Transport>;
     /// The connection is open.
     fn handle_connected(self: &Rc<Self>, id: ConnectionId);
     /// It could not be opened, or is gone.
@@ -195,9 +197,22 @@ async fn dial<H: Host>(host: &H, address: &Address) -> io::Result<TcpStream> {
     Err(last)
 }
 
+/// Reads the files of a mirror that has started without them. Nothing is sent before that.
+async fn load_transport<H: Host>(host: &H) -> io::Result<Transport> {
+    if host.transport().is_none() {
+        let config = Box::new(host.config().clone());
+        let loading = host.lookups().helper().run(move || Security::load(&config));
+        let security = loading.await.map_err(io::Error::other)?;
+        let service = host.shard().service::<MirrorService>();
+        service.replace_security(&host.config().name, &security);
+    }
+    host.transport()
+        .ok_or_else(|| io::Error::other("the mirror is starting"))
+}
+
 /// Gets a token, connects, and passes the proxy and the TLS handshake, as far as there are any.
 async fn open<H: Host>(host: &H, link: &Link, address: &Address) -> io::Result<Stream> {
-    let transport = host.transport();
+    let transport = load_transport(host).await?;
     if let Some(token) = &transport.token {
         token
             .refresh(host.shard())
@@ -226,7 +241,7 @@ async fn serve<H: Host>(host: &Rc<H>, link: &Rc<Link>, id: ConnectionId, stream:
     }
     link.descriptor.set(Some(stream.descriptor()));
     let (mut reader, writer) = stream.split();
-    let token = host.transport().token;
+    let token = host.transport().and_then(|transport| transport.token);
     let count_overhead = |reader: &Reader| match reader.take_overhead() {
         (0, 0) => {}
         (sent, received) => host.handle_overhead(sent, received),

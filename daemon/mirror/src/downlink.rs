@@ -324,7 +324,7 @@ impl Host for DownlinkRunner {
         self.uplink.config()
     }
 
-    fn transport(&self) -> Transport {
+    fn transport(&self) -> Option<Transport> {
         self.uplink.transport()
     }
 

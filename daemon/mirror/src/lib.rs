@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
-use config::security::Security;
+use config::security::{Security, pending_login};
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
@@ -58,8 +58,6 @@ use self::limits::{MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY};
 use self::lookup::Lookups;
 use self::runner::Runner;
 use self::state::MirrorState;
-use self::token::Token;
-use self::transport::Transport;
 
 /// Parts of a mirror's lanes of which its downlink gets one.
 const DOWNLINK_LANES_PARTS: usize = 4;
@@ -177,6 +175,10 @@ impl MirrorService {
                         drop(monoio::spawn(handover::run(Rc::clone(&runner))));
                     }
                     service.runners.borrow_mut().push(runner);
+                    // After an error, each attempt to connect reads the files and reports it.
+                    if let Ok(security) = Security::load(config) {
+                        service.replace_security(&config.name, &security);
+                    }
                 }
                 Err(reason) => error!(mirror = %config.name, reason, "failed to start a mirror"),
             }
@@ -201,17 +203,10 @@ impl MirrorService {
         let nodes = shard.config().cluster.as_ref().map(|one| one.seeds.len());
         let shards = u64::from(shard.shard_count()).max(1) * nodes.unwrap_or(1) as u64;
         let part = |bytes: u64| bytes.div_euclid(shards).max(1);
-        let Security {
-            login,
-            tls,
-            tokens,
-            proxy,
-        } = Security::load(config)?;
-        let token = tokens.map(|source| Token::new(&config.name, source, lookups.helper().clone()));
         let kept_bytes = per_mirror(shard, shard.budgets().plan.mirror_kept_bytes());
         let lanes = per_mirror(shard, shard.budgets().plan.mirror_lanes_max());
         let options = Options {
-            login,
+            login: pending_login(config)?,
             cluster_id: identity.cluster_id.clone(),
             target: config.target.clone(),
             spelling,
@@ -239,13 +234,7 @@ impl MirrorService {
         if let Some(pool) = pool {
             mirror.join_pool(pool);
         }
-        Ok(Runner::new(
-            shard,
-            config.clone(),
-            mirror,
-            Transport { tls, proxy, token },
-            lookups,
-        ))
+        Ok(Runner::new(shard, config.clone(), mirror, lookups))
     }
 
     /// Starts the downlink of a mirror that has one.
@@ -263,7 +252,7 @@ impl MirrorService {
         let bytes = downlink_kept_bytes(shard, config);
         let options = Site::new(&config.site_name(), [0; 8]).and_then(|site| {
             Ok(DownlinkOptions {
-                login: Security::load(config)?.login,
+                login: pending_login(config)?,
                 cluster_id: shard.process().identity.cluster_id.clone(),
                 start: config.downlink.start,
                 metadata_age: config.downlink.metadata_age,

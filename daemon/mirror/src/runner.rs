@@ -36,13 +36,15 @@ use super::lookup::Lookups;
 use super::retry::Retries;
 use super::sources::{Source, Sources};
 use super::state::{self, write_state};
+use super::token::Token;
 use super::transport::Transport;
 
 /// One mirror of this shard.
 pub(crate) struct Runner {
     shard: Rc<Shard>,
     config: MirrorConfig,
-    transport: RefCell<Transport>,
+    /// `None` until the files have been read.
+    transport: RefCell<Option<Transport>>,
     mirror: RefCell<Mirror>,
     links: Links,
     lookups: Rc<Lookups>,
@@ -71,13 +73,12 @@ impl Runner {
         shard: &Rc<Shard>,
         config: MirrorConfig,
         mirror: Mirror,
-        transport: Transport,
         lookups: &Rc<Lookups>,
     ) -> Rc<Self> {
         Rc::new(Self {
             shard: Rc::clone(shard),
             config,
-            transport: RefCell::new(transport),
+            transport: RefCell::default(),
             mirror: RefCell::new(mirror),
             links: Links::default(),
             lookups: Rc::clone(lookups),
@@ -103,11 +104,16 @@ impl Runner {
     /// Sets the certificates, the proxy and the source of tokens of later connections.
     pub(super) fn replace_security(&self, security: &Security) {
         let mut transport = self.transport.borrow_mut();
-        transport.tls.clone_from(&security.tls);
-        transport.proxy.clone_from(&security.proxy);
-        if let Some((token, source)) = transport.token.as_ref().zip(security.tokens.clone()) {
-            token.replace_source(source);
-        }
+        let previous = transport.take().and_then(|transport| transport.token);
+        let token = security.tokens.clone().map(|source| match previous {
+            Some(token) => {
+                token.replace_source(source);
+                token
+            }
+            None => Token::new(&self.config.name, source, self.lookups.helper().clone()),
+        });
+        let (tls, proxy) = (security.tls.clone(), security.proxy.clone());
+        *transport = Some(Transport { tls, proxy, token });
     }
 
     pub(super) fn replace_credentials(&self, login: &mirror::Login) {
@@ -415,7 +421,7 @@ impl Host for Runner {
         &self.config
     }
 
-    fn transport(&self) -> Transport {
+    fn transport(&self) -> Option<Transport> {
         self.transport.borrow().clone()
     }
 

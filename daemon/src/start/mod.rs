@@ -10,6 +10,7 @@
 mod announce;
 mod disk_speed;
 mod effective;
+mod file_watch;
 mod layout;
 mod listeners;
 mod membership;
@@ -17,7 +18,6 @@ mod not_started;
 mod prepare;
 mod read_only;
 mod reload;
-mod tls_watch;
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::ExitCode;
@@ -93,7 +93,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let (process, receivers) = build_process(&prepared)?;
     effective::record(&prepared, &process);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
-    let bridges = bridge::build(&prepared.config, prepared.sizes.shards).map_err(usage)?;
+    let bridges = bridge::build(&prepared.config, prepared.sizes.shards);
     let control = Arc::new(Control::new(&process).map_err(usage)?);
     let supervision = hang_up.map(|hang_up| Supervision {
         hang_up,
@@ -120,6 +120,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         control,
         driver,
         bridges,
+        file_warnings: Mutex::default(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -386,7 +387,7 @@ async fn serve(
     let tables = std::mem::take(&mut listeners.tables);
     let (control, admin) = (Arc::clone(&admin.control), Arc::new(admin));
     let secured = tables.iter().map(|one| Arc::clone(&one.listener));
-    tls_watch::start(&admin, secured.collect()).await?;
+    file_watch::start(&admin, secured.collect()).await?;
     match process.config.is_witness {
         true => drop(kafka),
         false => accept(&control, kafka, listeners).await?,

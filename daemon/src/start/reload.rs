@@ -11,6 +11,7 @@ use admin::process_info;
 use config::load::{self, Flags};
 use config::mirror::MirrorConfig;
 use config::security::Security;
+use config::uplink::Uplink;
 use config::{Config, environment, passwords};
 use mirror_service::MirrorService;
 use mqtt_server::MqttService;
@@ -53,10 +54,12 @@ impl Reloader {
 
     async fn reload(&self) -> Vec<String> {
         let mut results = vec![self.reload_log_level(), self.reload_mqtt_passwords().await];
-        for mirror in &self.config.mirrors {
-            results.push(reload_mirror(&self.control, mirror).await);
+        for uplink in Uplink::all(&self.config) {
+            // A token may be missing until its program has run.
+            if !matches!(uplink, Uplink::Token(_)) {
+                results.push(reload_uplink(&self.control, &self.bridges, &uplink).await);
+            }
         }
-        results.extend(self.bridges.iter().map(|bridge| bridge.reload()));
         for listener in &self.listeners {
             results.push(reload_listener(&self.control, listener).await);
         }
@@ -103,8 +106,25 @@ pub(super) async fn reload_listener(control: &Control, listener: &Listener) -> R
     result.and(on_all_shards(control, access::close_revoked_connections).await)
 }
 
-/// Reads the passwords and the TLS files of a mirror again.
-pub(super) async fn reload_mirror(control: &Control, mirror: &MirrorConfig) -> Result<(), String> {
+/// Reads the files of an uplink again. Those that are read for each use are only checked.
+pub(super) async fn reload_uplink(
+    control: &Control,
+    bridges: &[Arc<BridgeTask>],
+    uplink: &Uplink,
+) -> Result<(), String> {
+    match uplink {
+        Uplink::Mirror(mirror) => reload_mirror(control, mirror).await,
+        Uplink::Bridge(config) => {
+            let mut named = bridges
+                .iter()
+                .filter(|one| one.status().name == config.name);
+            named.try_for_each(|bridge| bridge.reload())
+        }
+        Uplink::Token(_) | Uplink::Registry(_) | Uplink::Bucket(_) => uplink.check(),
+    }
+}
+
+async fn reload_mirror(control: &Control, mirror: &MirrorConfig) -> Result<(), String> {
     let name = mirror.name.clone();
     let security = Security::load(mirror);
     let security = security.map_err(|reason| format!("mirror.{reason} (mirror {name})"))?;

@@ -42,7 +42,7 @@ impl Bucket {
     fn new(shard: &Shard) -> Result<Self, String> {
         let threads = shard.new_helper("tier", THREADS);
         Ok(Self {
-            client: Arc::new(Client::new(&shard.config().tier)?),
+            client: Arc::new(Client::unchecked(&shard.config().tier)?),
             threads: threads.map_err(|error| error.to_string())?,
             clear_at: Cell::default(),
         })

@@ -97,6 +97,15 @@ pub(super) async fn examine(responses: Responses, scope: Scope) -> Value {
     })
 }
 
+fn unusable_files(admin: &Admin) -> Vec<Finding> {
+    let advice = "correct the file; no restart is needed";
+    let finding = |detail: &String| Finding::warning("uplink files", detail.clone(), advice);
+    runtime::lock::lock(&admin.file_warnings)
+        .values()
+        .map(finding)
+        .collect()
+}
+
 /// A route whose facts do not come in time is left out, which the checks report.
 pub(super) async fn gather(admin: &Admin, scope: Scope) -> Facts {
     let control = &admin.control;
@@ -147,6 +156,7 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> Facts {
     let config = &admin.process.config;
     let mut of_node = watch::findings(config, &samples, disk.as_ref());
     of_node.extend(clock(admin).await);
+    of_node.extend(unusable_files(admin));
     let of_tier = |(detail, advice)| Finding::warning("tier", detail, advice);
     of_node.extend(tier.warnings().into_iter().map(of_tier));
     let conditions = json!({

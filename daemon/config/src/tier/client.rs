@@ -6,7 +6,7 @@
 
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use runtime::http::persistent::Exchange;
@@ -50,7 +50,7 @@ pub struct Client {
     config: TierConfig,
     address: HostPort,
     /// With the system's authorities, which are slow to load and are loaded once.
-    system_tls: Option<Arc<ClientConfig>>,
+    system_tls: OnceLock<Arc<ClientConfig>>,
     has_tls: bool,
     credentials_file: PathBuf,
     endpoint: Endpoint,
@@ -69,34 +69,49 @@ impl Client {
     /// # Errors
     /// One line that names the key and the file.
     pub fn new(config: &TierConfig) -> Result<Self, String> {
+        let client = Self::unchecked(config)?;
+        drop((client.credentials()?, client.proxy()?, client.tls()?));
+        Ok(client)
+    }
+
+    /// Reads no file: each request fails for as long as one cannot be used.
+    ///
+    /// # Errors
+    /// One line that names the key.
+    pub fn unchecked(config: &TierConfig) -> Result<Self, String> {
         let missing = || "[tier] needs endpoint, bucket and credentials.file".to_owned();
         let (address, has_tls) = config.endpoint.clone().ok_or_else(missing)?;
         let url = format!("{}://{address}", if has_tls { "https" } else { "http" });
         let bucket = config.bucket.as_deref().ok_or_else(missing)?;
         let endpoint = Endpoint::new(&url, bucket, &config.region);
-        let tls = has_tls
-            .then(|| client_tls(&config.tls_files, TLS_KEYS))
-            .transpose()?;
-        let client = Self {
+        Ok(Self {
             endpoint: endpoint.map_err(|reason| format!("tier.endpoint: {reason}"))?,
             credentials_file: config.credentials_file.clone().ok_or_else(missing)?,
-            system_tls: tls
-                .filter(|_| config.tls_files == TlsFiles::default())
-                .map(Arc::new),
+            system_tls: OnceLock::new(),
             config: config.clone(),
             address,
             has_tls,
             idle: Mutex::default(),
             store_time: Mutex::default(),
-        };
-        drop(client.credentials()?);
-        drop(
-            config
-                .proxy
-                .load()
-                .map_err(|reason| format!("tier.{reason}"))?,
-        );
-        Ok(client)
+        })
+    }
+
+    fn proxy(&self) -> Result<Option<proxy::Proxy>, String> {
+        self.config
+            .proxy
+            .load()
+            .map_err(|reason| format!("tier.{reason}"))
+    }
+
+    fn tls(&self) -> Result<Option<Arc<ClientConfig>>, String> {
+        if !self.has_tls || self.system_tls.get().is_some() {
+            return Ok(self.system_tls.get().cloned());
+        }
+        let tls = Arc::new(client_tls(&self.config.tls_files, TLS_KEYS)?);
+        if self.config.tls_files == TlsFiles::default() {
+            drop(self.system_tls.set(Arc::clone(&tls)));
+        }
+        Ok(Some(tls))
     }
 
     fn credentials(&self) -> Result<Credentials, String> {
@@ -168,12 +183,8 @@ impl Client {
             return Ok(stream);
         }
         drop(idle);
-        let proxy = self.config.proxy.load().map_err(TierError::Refused)?;
-        let mut tls = self.system_tls.clone();
-        if self.has_tls && tls.is_none() {
-            let loaded = client_tls(&self.config.tls_files, TLS_KEYS);
-            tls = Some(Arc::new(loaded.map_err(TierError::Refused)?));
-        }
+        let proxy = self.proxy().map_err(TierError::Refused)?;
+        let tls = self.tls().map_err(TierError::Refused)?;
         let HostPort { host, port } = &self.address;
         let connected = proxy::connect(host, *port, proxy.as_ref()).and_then(|socket| {
             socket.set_nodelay(true)?;

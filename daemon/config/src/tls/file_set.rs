@@ -1,5 +1,5 @@
-//! The TLS files of one listener, mirror or bridge, which are reloaded together, and the expiry of
-//! their certificates.
+//! The files of one listener or uplink, which are reloaded together, and the expiry of their
+//! certificates.
 
 use std::path::PathBuf;
 
@@ -9,11 +9,10 @@ use security::certificate::{Certificate, unsupported_key};
 use crate::Config;
 use crate::limits::CERTIFICATE_WARNING_DAYS;
 use crate::listener::ListenerConfig;
-use crate::mirror::MirrorConfig;
-use crate::mqtt_bridge::BridgeConfig;
 use crate::passwords::{Stamp, stamp};
 use crate::security::certificates;
 use crate::tls_files::TlsFiles;
+use crate::uplink::Uplink;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -42,7 +41,7 @@ fn is_of_authorities(key: &str) -> bool {
 }
 
 impl FileSet {
-    fn new(owner: String, files: &[(&'static str, &Option<PathBuf>)]) -> Self {
+    pub(crate) fn new(owner: String, files: &[(&'static str, &Option<PathBuf>)]) -> Self {
         let files = files
             .iter()
             .filter_map(|(key, file)| Some((*key, (*file).clone()?)));
@@ -50,14 +49,17 @@ impl FileSet {
         Self { owner, files }
     }
 
-    fn of_client(owner: String, files: &TlsFiles, oauth: &Option<PathBuf>) -> Self {
+    pub(crate) fn of_client(
+        owner: String,
+        files: &TlsFiles,
+        others: &[(&'static str, &Option<PathBuf>)],
+    ) -> Self {
         let files = [
             ("ssl.certificate.location", &files.certificate),
             ("ssl.key.location", &files.key),
             ("ssl.ca.location", &files.authorities),
-            ("sasl.oauthbearer.ca.location", oauth),
         ];
-        Self::new(owner, &files)
+        Self::new(owner, &[files.as_slice(), others].concat())
     }
 
     /// Those of a listener, with the default file of revocations, which may appear later.
@@ -73,23 +75,10 @@ impl FileSet {
         Self::new(format!("listener {}", listener.name), &files)
     }
 
-    /// Those of a mirror.
-    pub fn of_mirror(mirror: &MirrorConfig) -> Self {
-        let owner = format!("mirror {}", mirror.name);
-        Self::of_client(owner, &mirror.tls_files, &mirror.oauth.authorities)
-    }
-
-    /// Those of a bridge.
-    pub fn of_bridge(bridge: &BridgeConfig) -> Self {
-        Self::of_client(format!("bridge {}", bridge.name), &bridge.tls_files, &None)
-    }
-
-    /// Those of every listener, mirror and bridge.
+    /// Those of every listener and uplink.
     pub fn all(config: &Config) -> impl Iterator<Item = Self> {
         let listeners = config.listeners.iter().map(Self::of_listener);
-        let mirrors = config.mirrors.iter().map(Self::of_mirror);
-        let bridges = config.mqtt_bridges.iter().map(Self::of_bridge);
-        listeners.chain(mirrors).chain(bridges)
+        listeners.chain(Uplink::all(config).into_iter().map(|one| one.files()))
     }
 
     /// Whether the owner names no file.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use config::mqtt_bridge::BridgeConfig;
-use config::security::{read_password, tls};
+use config::security::BridgeSecurity;
 use mqtt::bridge::BridgeFilter;
 use mqtt::message::{Message, Qos};
 use rumqttc::mqttbytes::Error as CodecError;
@@ -61,7 +61,7 @@ pub(super) enum Received {
 pub(super) struct Dialler {
     connect: Connect,
     tls: Option<Arc<ClientConfig>>,
-    pub(super) packet_bytes_max: usize,
+    packet_bytes_max: usize,
 }
 
 /// An open connection.
@@ -109,19 +109,13 @@ impl Dialler {
         let mut connect = Connect::new(client_id);
         connect.clean_session = config.filters.is_empty();
         connect.keep_alive = u16::try_from(config.keep_alive.as_secs()).unwrap_or(u16::MAX);
+        let BridgeSecurity { password, tls } = BridgeSecurity::load(config)?;
         if let Some(username) = &config.username {
-            let password = match &config.password_file {
-                Some(file) => read_password(file)
-                    .map_err(|reason| format!("password.file {}: {reason}", file.display()))?,
-                None => String::new(),
-            };
-            connect.set_login(username, password);
+            connect.set_login(username, password.unwrap_or_default());
         }
-        let files = &config.tls_files;
-        let tls = config.has_tls.then(|| tls(files)).transpose()?;
         Ok(Self {
             connect,
-            tls: tls.map(Arc::new),
+            tls,
             packet_bytes_max,
         })
     }

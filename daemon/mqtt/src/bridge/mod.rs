@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use self::client::Dialler;
+use self::client::{Client, Dialler};
 use self::forward::Forward;
 use self::session::Session;
 pub(crate) use self::state::{Forwarding, load_cursor, unload_cursors};
@@ -52,8 +52,9 @@ const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT
 pub struct BridgeTask {
     config: BridgeConfig,
     client_id: Arc<str>,
-    /// For the next connection; a reload replaces it.
-    dialler: Mutex<Dialler>,
+    packet_bytes_max: usize,
+    /// For the next connection; a reload replaces it. `None` until the files have been read.
+    dialler: Mutex<Option<Dialler>>,
     /// The shard that appends for it.
     shard: ShardId,
     core: Mutex<Bridge>,
@@ -88,24 +89,21 @@ pub struct BridgeStatus {
     pub forward: Option<ForwardStatus>,
 }
 
-/// Makes the bridges of a configuration; nothing is dialled yet.
-///
-/// # Errors
-/// One line that names the key, the file and the bridge.
-pub fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>, String> {
+/// Makes the bridges of a configuration; nothing is read or dialled yet.
+pub fn build(config: &Config, shards: u16) -> Vec<Arc<BridgeTask>> {
     let configs = config.mqtt_bridges.iter().enumerate();
     configs
         .map(|(number, bridge)| {
             let client_id = bridge.client_identifier();
             let packet_bytes = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
-            let dialler = read_dialler(bridge, &client_id, packet_bytes)?;
             let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
             let shard = u16::try_from(number).unwrap_or_default() % shards.max(1);
             let forward = || Arc::new(Forward::new(bridge, &config.mqtt_bridges, shard));
-            Ok(Arc::new(BridgeTask {
+            Arc::new(BridgeTask {
                 config: bridge.clone(),
                 client_id: client_id.into(),
-                dialler: Mutex::new(dialler),
+                packet_bytes_max: packet_bytes,
+                dialler: Mutex::default(),
                 shard,
                 forward: bridge.forward.is_enabled().then(forward),
                 echoes: Mutex::default(),
@@ -113,18 +111,9 @@ pub fn build(config: &Config, shards: u16) -> Result<Vec<Arc<BridgeTask>>, Strin
                 core: Mutex::new(Bridge::new(bridge.filters.clone(), seed)),
                 started: Instant::now(),
                 work: Notify::new(),
-            }))
+            })
         })
         .collect()
-}
-
-fn read_dialler(
-    bridge: &BridgeConfig,
-    client_id: &str,
-    packet_bytes: usize,
-) -> Result<Dialler, String> {
-    Dialler::new(bridge, client_id, packet_bytes)
-        .map_err(|reason| format!("mqtt.bridge.{reason} (bridge {})", bridge.name))
 }
 
 /// Starts the bridges; they end when what is returned is dropped.
@@ -175,10 +164,22 @@ impl BridgeTask {
     /// # Errors
     /// A file cannot be used; the bridge keeps what it had.
     pub fn reload(&self) -> Result<(), String> {
-        let packet_bytes = self.dialler().packet_bytes_max;
-        let dialler = read_dialler(&self.config, &self.client_id, packet_bytes)?;
-        *self.dialler() = dialler;
-        Ok(())
+        self.load().map(drop)
+    }
+
+    fn load(&self) -> Result<Dialler, String> {
+        let dialler = Dialler::new(&self.config, &self.client_id, self.packet_bytes_max)?;
+        *self.dialler() = Some(dialler.clone());
+        Ok(dialler)
+    }
+
+    /// As [`Dialler::dial`]. Until the files have been read, each attempt reads them first.
+    async fn dial(&self) -> Result<(Client, bool), String> {
+        let loaded = self.dialler().clone();
+        loaded
+            .map_or_else(|| self.load(), Ok)?
+            .dial(&self.config)
+            .await
     }
 
     /// What it is doing.
@@ -271,8 +272,7 @@ impl BridgeTask {
     /// One connection, from dialling to its end; returns why it ended.
     async fn serve(self: &Arc<Self>, control: &Arc<Control>) -> String {
         let dialled = Instant::now();
-        let dialler = self.dialler().clone();
-        let (client, session_present) = match dialler.dial(&self.config).await {
+        let (client, session_present) = match self.dial().await {
             Ok(accepted) => accepted,
             Err(reason) => return reason,
         };
@@ -360,7 +360,7 @@ impl BridgeTask {
         }
     }
 
-    fn dialler(&self) -> MutexGuard<'_, Dialler> {
+    fn dialler(&self) -> MutexGuard<'_, Option<Dialler>> {
         self.dialler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

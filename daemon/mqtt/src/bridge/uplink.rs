@@ -66,8 +66,7 @@ impl BridgeTask {
     pub(super) async fn check_on_request(self: Arc<Self>) {
         loop {
             self.uplinks.check_wanted.notified().await;
-            let dialler = self.dialler().clone();
-            if !self.has_uplink() && dialler.dial(&self.config).await.is_ok() {
+            if !self.has_uplink() && self.dial().await.is_ok() {
                 self.handle_accepted();
             }
         }

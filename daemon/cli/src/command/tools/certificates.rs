@@ -21,10 +21,7 @@ pub(super) fn examine(broker: &Snapshot) -> Vec<Check> {
     let failed = series(broker, "sluice_tls_reload_failed").filter(|(_, value)| *value > 0);
     let owners: Vec<&str> = failed.map(|(labels, _)| label(labels, "owner")).collect();
     if !owners.is_empty() {
-        let detail = format!(
-            "the changed TLS files of {} failed to load",
-            owners.join(", ")
-        );
+        let detail = format!("the changed files of {} failed to load", owners.join(", "));
         let advice = "the previous ones are in force; `sluice config check` names the cause";
         checks.push(Check::warning("TLS reload", detail).advise(advice));
     }

@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use config::security::{Security, read_password, tls};
+use config::security::Security;
+use config::uplink::Uplink;
 use config::value::{ADMIN, TimeUnit, duration, remote_address};
 use config::{Config, HostPort, passwords};
 
@@ -279,6 +280,12 @@ fn permissions(config: &Config, is_default_configuration: bool) -> Check {
     if let Err(error) = read_named_files(config) {
         return Check::failed(NAME, error).advise("correct the file; the broker cannot start");
     }
+    // The check `tier` reports the files of the bucket, and that of a mirror its token.
+    let mut uplinks = Uplink::all(config);
+    uplinks.retain(|one| !matches!(one, Uplink::Bucket(_) | Uplink::Token(_)));
+    if let Err(error) = uplinks.iter().try_for_each(Uplink::check) {
+        return Check::failed(NAME, error).advise("correct the file; its uplink waits until then");
+    }
     let user = account.map_or_else(
         || "this user".to_owned(),
         |one| format!("user {}", one.name),
@@ -299,17 +306,6 @@ fn read_named_files(config: &Config) -> Result<(), String> {
     }
     for listener in &config.listeners {
         drop(listener.load_tls()?);
-    }
-    for mirror in &config.mirrors {
-        drop(Security::load(mirror)?);
-    }
-    for bridge in &config.mqtt_bridges {
-        if let Some(file) = &bridge.password_file {
-            drop(read_password(file).map_err(|error| format!("{}: {error}", file.display()))?);
-        }
-        if bridge.has_tls {
-            drop(tls(&bridge.tls_files)?);
-        }
     }
     Ok(())
 }

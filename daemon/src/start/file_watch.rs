@@ -1,0 +1,221 @@
+//! Reloads the files of listeners and uplinks when they change. Reports those that cannot be used,
+//! and when the certificates in force expire.
+//!
+//! Invariants        1. files that cannot be loaded leave the earlier ones in force, and are tried
+//!                      again at every interval: the correction may be elsewhere, as in the mode of
+//!                      a directory.
+//!                   2. the metrics describe what is in force, not what is on the disk.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use access::Listener;
+use admin::Admin;
+use config::passwords::Stamp;
+use config::tls::file_set::{Expiry, FileSet};
+use config::uplink::Uplink;
+use runtime::metrics::{Collector, Family, Kind};
+use tracing::{info, warn};
+
+use super::not_started::{NotStarted, no_answer};
+use super::reload::{reload_listener, reload_uplink};
+use crate::limits::{CERTIFICATE_CHECK_INTERVAL, FILE_WARNING_INTERVAL};
+
+enum Owner {
+    Listener(Arc<Listener>),
+    Uplink(Uplink),
+}
+
+/// The files of one owner.
+struct Watch {
+    owner: Owner,
+    files: FileSet,
+    /// Their state before they were last read.
+    stamps: Vec<Option<Stamp>>,
+    state: Arc<Mutex<State>>,
+    /// What the log has said about their expiry.
+    warnings: Vec<String>,
+    /// Why the files cannot be used, and when the log last said so.
+    failure: Option<(String, Instant)>,
+}
+
+/// What the metrics show.
+#[derive(Default)]
+struct State {
+    expiries: Vec<Expiry>,
+    has_failed: bool,
+    /// The owner keeps contents that it has read before.
+    has_contents: bool,
+}
+
+/// Starts one task on the control thread for each owner of files.
+pub(super) async fn start(
+    admin: &Arc<Admin>,
+    listeners: Vec<Arc<Listener>>,
+) -> Result<(), NotStarted> {
+    let config = &admin.process.config;
+    let listeners = listeners.into_iter();
+    let listeners = listeners.map(|one| (FileSet::of_listener(&one.config), Owner::Listener(one)));
+    let uplinks = Uplink::all(config)
+        .into_iter()
+        .map(|one| (one.files(), Owner::Uplink(one)));
+    let interval = CERTIFICATE_CHECK_INTERVAL / config.timeout_divisor();
+    for (files, owner) in listeners.chain(uplinks) {
+        let admin = Arc::clone(admin);
+        let mut watch = Watch::new(owner, files);
+        watch.load(&admin).await;
+        // An owner without files fails while the system's authorities are missing.
+        if watch.files.is_empty() && watch.failure.is_none() {
+            continue;
+        }
+        watch.log_expiries();
+        let (name, state) = (watch.files.owner.clone(), Arc::clone(&watch.state));
+        let registered = admin.control.ask(0, move |shard| {
+            shard.register_collector(move |collector| lock(&state).collect(&name, collector));
+        });
+        registered.await.map_err(no_answer)?;
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                watch.check(&admin).await;
+            }
+        });
+    }
+    Ok(())
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Watch {
+    fn new(owner: Owner, files: FileSet) -> Self {
+        let stamps = files.stamps();
+        let state = State {
+            expiries: files.expiries(),
+            has_failed: false,
+            has_contents: matches!(owner, Owner::Listener(_)),
+        };
+        Self {
+            owner,
+            files,
+            stamps,
+            state: Arc::new(Mutex::new(state)),
+            warnings: Vec::new(),
+            failure: None,
+        }
+    }
+
+    async fn load(&mut self, admin: &Admin) {
+        match &self.owner {
+            // It reads its files when it starts, and a reload would discard its bearer token.
+            Owner::Uplink(mirror @ Uplink::Mirror(_)) => self.record(admin, mirror.check()),
+            // The files of a listener were read when it was bound, which may be long ago.
+            Owner::Listener(_) | Owner::Uplink(_) => self.reload(admin).await,
+        }
+    }
+
+    async fn check(&mut self, admin: &Admin) {
+        if self.failure.is_some() || self.stamps != self.files.stamps() {
+            self.reload(admin).await;
+            if self.failure.is_none() {
+                info!(owner = self.files.owner, "reloaded the files");
+            }
+        }
+        self.log_expiries();
+    }
+
+    async fn reload(&mut self, admin: &Admin) {
+        self.stamps = self.files.stamps();
+        let result = match &self.owner {
+            Owner::Listener(listener) => reload_listener(&admin.control, listener).await,
+            Owner::Uplink(uplink) => reload_uplink(&admin.control, &admin.bridges, uplink).await,
+        };
+        self.record(admin, result);
+    }
+
+    fn record(&mut self, admin: &Admin, result: Result<(), String>) {
+        if let Err(reason) = result {
+            return self.record_failure(admin, reason);
+        }
+        self.failure = None;
+        lock(&admin.file_warnings).remove(&self.files.owner);
+        *lock(&self.state) = State {
+            expiries: self.files.expiries(),
+            has_failed: false,
+            has_contents: match &self.owner {
+                Owner::Listener(_) => true,
+                Owner::Uplink(uplink) => uplink.keeps_contents(),
+            },
+        };
+    }
+
+    fn record_failure(&mut self, admin: &Admin, reason: String) {
+        let is_recent = |(logged, at): &(String, Instant)| {
+            *logged == reason && at.elapsed() < FILE_WARNING_INTERVAL
+        };
+        if self.failure.as_ref().is_some_and(is_recent) {
+            return;
+        }
+        lock(&self.state).has_failed = true;
+        if matches!(self.owner, Owner::Listener(_)) {
+            warn!(
+                reason,
+                "failed to reload TLS files; keeping the previous ones"
+            );
+        } else {
+            let effect = match lock(&self.state).has_contents {
+                true => "uses the previous contents of a file",
+                false => "is waiting for a usable file",
+            };
+            let warning = format!("{} {effect}: {reason}", self.files.owner);
+            warn!("{warning}");
+            lock(&admin.file_warnings).insert(self.files.owner.clone(), warning);
+        }
+        self.failure = Some((reason, Instant::now()));
+    }
+
+    /// Logs each problem when its text changes, which is once a day.
+    fn log_expiries(&mut self) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now_seconds = now.unwrap_or_default().as_secs();
+        let expiries = lock(&self.state).expiries.clone();
+        let problems = Vec::from_iter(expiries.iter().filter_map(|one| one.problem(now_seconds)));
+        for problem in problems.iter().filter(|one| !self.warnings.contains(one)) {
+            warn!("{problem}; renew it");
+        }
+        self.warnings = problems;
+    }
+}
+
+impl State {
+    fn collect(&self, owner: &str, collector: &mut Collector) {
+        for expiry in &self.expiries {
+            let labels = [("owner", owner), ("key", expiry.key.as_str())];
+            collector.number(&EXPIRY, &labels, expiry.at_seconds);
+        }
+        let labels = [("owner", owner)];
+        collector.number(
+            &RELOAD_FAILED,
+            &labels,
+            u64::from(self.has_failed && self.has_contents),
+        );
+        collector.number(&UNUSABLE, &labels, u64::from(self.has_failed));
+    }
+}
+
+static EXPIRY: Family = Family {
+    name: "sluice_certificate_expiry_time_seconds",
+    help: "When the certificates in force from one file expire, in seconds since 1970.",
+    kind: Kind::Gauge,
+};
+static RELOAD_FAILED: Family = Family {
+    name: "sluice_tls_reload_failed",
+    help: "1 while the changed files of a listener, mirror or bridge cannot be loaded.",
+    kind: Kind::Gauge,
+};
+static UNUSABLE: Family = Family {
+    name: "sluice_files_unusable",
+    help: "1 while a password, key or certificate file of a listener or uplink cannot be used.",
+    kind: Kind::Gauge,
+};
