@@ -18,6 +18,12 @@ pub(crate) enum Bug {
     OnlyLastRingFileFlushed,
     /// A start believes a checkpoint about an active segment whose records are all deleted.
     DeletedSegmentReopened,
+    /// The record clock follows the wall clock ahead.
+    RecordClockJumpsAhead,
+    /// A clock that is a little ahead at boot is believed.
+    LongestDowntimeCounts,
+    /// Records expire only by their timestamps.
+    ArrivalIgnored,
     /// A checkpoint of a later release counts as corrupt.
     NewerFormatIsCorrupt,
     /// Compaction removes a marker although batches of its transaction remain.

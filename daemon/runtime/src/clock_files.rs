@@ -1,7 +1,7 @@
 //! Reads and writes the two copies of a single node's clock history. All calls block.
 //!
-//! The copies are overwritten in place, one after the other. A power cut so leaves one intact, and a
-//! full disk does not prevent a save.
+//! The copies are overwritten in place, one after the other. So a power cut leaves one intact, and
+//! a full disk does not prevent a save.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};

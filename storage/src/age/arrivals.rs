@@ -58,8 +58,8 @@ impl Arrivals {
         last.map_or(0, |mark| mark.end_offset)
     }
 
-    /// Replaces each largest timestamp by `now_ms` minus the segment's age: that of the timestamp on
-    /// the record clock, or the time since its arrival if that is longer.
+    /// Replaces each largest timestamp by `now_ms` minus the segment's age: that of the timestamp
+    /// on the record clock, or the time since its arrival if that is longer.
     ///
     /// Timestamps of an unset clock stay, because retention has its own rule for them.
     pub fn date_segments(
@@ -76,6 +76,7 @@ impl Arrivals {
         for (timestamp, end_offset) in files.chain([buffer]) {
             if let Some(stamped_ms @ CLOCK_SET_MS..) = *timestamp {
                 let age_ms = self.age_ms(history, end_offset);
+                let age_ms = age_ms.filter(|_| !planted!(ArrivalIgnored));
                 let arrived_ms = age_ms.map_or(i64::MAX, |age_ms| now_ms - age_ms);
                 *timestamp = Some(stamped_ms.saturating_add(lag_ms).min(arrived_ms));
             }

@@ -29,6 +29,9 @@ impl Downtime {
 
     /// The downtime if any one was a wrong clock.
     pub(super) fn certain_ms(self) -> i64 {
+        if planted!(LongestDowntimeCounts) {
+            return self.likely_ms();
+        }
         (self.likely_ms() - self.longest_ms).max(0)
     }
 

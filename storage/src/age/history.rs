@@ -151,7 +151,9 @@ impl ClockHistory {
         self.current.add_to(&mut self.earlier);
         self.current = Readings::starting(wall_ms, self.running_ms());
         self.downtimes.handle_jump(jump_ms, self.run.is_booting);
-        self.lag_ms = (self.lag_ms + jump_ms).max(0);
+        if !planted!(RecordClockJumpsAhead) {
+            self.lag_ms = (self.lag_ms + jump_ms).max(0);
+        }
         self.error_ms = self.error_ms.map(|error_ms| error_ms + jump_ms);
     }
 

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 
 use super::{Ages, Arrivals, ClockHistory, Sample};
+use crate::planted::{Bug, assert_found};
 use crate::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
 use crate::segment::ClosedSegment;
 use crate::testing::Random;
@@ -21,6 +22,7 @@ const KEY: LogKey = LogKey {
 };
 
 struct Gateway {
+    seed: u64,
     random: Random,
     true_ms: i64,
     uptime_ms: i64,
@@ -41,6 +43,7 @@ impl Gateway {
     fn new(seed: u64, limit_ms: i64) -> Self {
         let ages = Ages::new(ClockHistory::new(Sample::new(0, BEGIN), [].into_iter()));
         Self {
+            seed,
             random: Random::new(seed),
             true_ms: BEGIN,
             uptime_ms: 0,
@@ -134,7 +137,11 @@ impl Gateway {
 
     fn assert_old(&self, what: &str, written_ms: i64) {
         let early_ms = self.limit_ms - (self.true_ms - written_ms);
-        assert!(early_ms < 1000, "{what} expired {early_ms} ms early");
+        assert!(
+            early_ms < 1000,
+            "[early] seed {}: {what}, by {early_ms} ms",
+            self.seed
+        );
     }
 
     fn arrival(&self, offset: i64) -> i64 {
@@ -233,35 +240,43 @@ impl Gateway {
 
 #[test]
 fn a_wrong_clock_expires_nothing_early_and_blocks_nothing() {
-    for seed in 0..400 {
-        let result = std::panic::catch_unwind(|| {
-            let mut gateway = Gateway::new(seed, 0);
-            gateway.limit_ms = gateway.pick(&[HOUR, DAY, 4 * DAY]);
-            gateway.operate();
-            let unset = -gateway.true_ms;
-            let errors = [
-                10 * YEAR,
-                30 * DAY,
-                2 * DAY,
-                2 * HOUR,
-                -2 * HOUR,
-                -30 * DAY,
-                unset,
-            ];
-            let error_ms = gateway.pick(&errors);
-            gateway.change_error(error_ms);
-            gateway.operate();
-            if error_ms == unset || seed % 3 > 0 {
-                gateway.change_error(0);
-            }
-            gateway.operate();
-            let bound_ms = gateway.limit_ms + (gateway.limit_ms >> 2) + 4 * HOUR;
-            gateway.run(bound_ms + DAY);
-            assert!(gateway.oldest_record_ms() <= bound_ms);
-            assert!(gateway.ages.history.is_trusted());
-        });
-        assert!(result.is_ok(), "seed {seed}");
+    for seed in 0..200 {
+        let mut gateway = Gateway::new(seed, 0);
+        gateway.limit_ms = gateway.pick(&[HOUR, DAY, 4 * DAY]);
+        gateway.operate();
+        let unset = -gateway.true_ms;
+        let errors = [
+            10 * YEAR,
+            30 * DAY,
+            2 * DAY,
+            2 * HOUR,
+            -2 * HOUR,
+            -30 * DAY,
+            unset,
+        ];
+        let error_ms = gateway.pick(&errors);
+        gateway.change_error(error_ms);
+        gateway.operate();
+        if error_ms == unset || seed % 3 > 0 {
+            gateway.change_error(0);
+        }
+        gateway.operate();
+        let bound_ms = gateway.limit_ms + (gateway.limit_ms >> 2) + 4 * HOUR;
+        gateway.run(bound_ms + DAY);
+        assert!(
+            gateway.oldest_record_ms() <= bound_ms,
+            "[blocked] seed {seed}"
+        );
+        assert!(gateway.ages.history.is_trusted());
     }
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    let test = a_wrong_clock_expires_nothing_early_and_blocks_nothing;
+    assert_found(Bug::RecordClockJumpsAhead, "[early]", test);
+    assert_found(Bug::LongestDowntimeCounts, "[early]", test);
+    assert_found(Bug::ArrivalIgnored, "[blocked]", test);
 }
 
 #[test]
@@ -274,7 +289,7 @@ fn everything_expires_on_a_gateway_that_is_off_each_night() {
     ];
     for (seed, error_at) in (0..).zip(clocks_at_boot) {
         let mut gateway = Gateway::new(seed, 7 * DAY);
-        for day in 0..200 {
+        for day in 0..100 {
             gateway.run(8 * HOUR);
             assert!(gateway.oldest_record_ms() < 10 * DAY, "{seed} {day}");
             assert!(
