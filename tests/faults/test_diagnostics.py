@@ -335,8 +335,8 @@ def test_a_support_bundle_holds_no_secret_and_no_record(tmp_path):
     assert "the configuration is invalid" in broken["doctor.json"]
 
     broker.tables = tables.replace(str(password), "CANARY-instead-of-a-file")
-    assert broker.try_start() == 2
-    mistyped = bundle(broker, tmp_path / "third", "cannot read CANARY-instead-of-a-file\n")
+    with broker:
+        mistyped = bundle(broker, tmp_path / "third", "cannot read CANARY-instead-of-a-file\n")
     assert "cannot read [redacted]" in mistyped["log.txt"]
 
     canaries = ["CANARY", key.read_text().splitlines()[1], users.read_text().strip()[-30:]]

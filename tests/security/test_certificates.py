@@ -12,6 +12,7 @@ import time
 import pytest
 
 from support import Broker, free_port, run_sluice, wait_until
+from support.s3 import Bucket
 from support.secure import PASSWORD, SecureConnection, SecureMqtt, Site, table
 
 SHORT_TIMEOUTS = {"SLUICE_TEST_TIMEOUT_DIVISOR": "5"}
@@ -323,3 +324,23 @@ def test_a_revocation_closes_connections_and_no_session_is_resumed(tmp_path):
         ):
             context.wrap_socket(plain, server_hostname="localhost", session=session)
         assert other.subscribe(1, ("a", 0)) == [0]
+
+
+def test_an_expired_certificate_of_a_bucket_is_reported_until_it_is_renewed(tmp_path):
+    authority = Authority(tmp_path / "authority")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.file)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_cert_chain(*authority.sign("store", SERVER))
+    certificate, key = authority.sign("gateway", CLIENT, days=-1)
+    files = {"ca": authority.file, "certificate": certificate, "key": key}
+    settings = {f"tier.ssl.{name}.location": str(file) for name, file in files.items()}
+    with (
+        Bucket(tmp_path, tls=context) as bucket,
+        running(Broker(tmp_path, bucket.settings | settings)) as gateway,
+    ):
+        gateway.cli("produce", "readings", stdin="21.5\n")
+        assert "of tiered storage has expired" in finding(gateway, "certificates")["detail"]
+        assert not bucket.objects
+        authority.sign("gateway", CLIENT)
+        wait_until(lambda: bucket.objects, "the claim")
+        wait_until(lambda: "has expired" not in gateway.status_text(), "the verdict")
