@@ -73,9 +73,10 @@ pub use journal::JournalStats;
 pub use log_key::LogKey;
 pub use options::{CommitInterval, LogConfig, OnCorruption, Options};
 pub use partition::{
-    AppendedEntry, CompactionRequest, Entry, Install, LogRead, Manifest, ManifestError,
-    PackOutcome, PartitionLog, SegmentFacts, join_parts,
+    AppendedEntry, CompactionRequest, Entry, Gap, Install, IntactCache, LogRead, Manifest,
+    ManifestError, PackOutcome, PartitionLog, Patch, SegmentFacts, join_parts,
 };
+pub use segment::Holding;
 pub use shared_disk::SharedDisk;
 pub use side_table::{SideEntry, SideKind, SideTable};
 pub use transfer_buffers::{free_kept_buffers, limit_kept_buffers};

@@ -32,6 +32,7 @@ pub use round::{CompactionFigures, CompactionJob, compact_log};
 pub(crate) use stream::BatchStream;
 pub use swap::{SegmentSwitch, recover_interrupted};
 pub(crate) use swap::{remove_unfinished, replace_sources};
+pub(crate) use writer::CleanedWriter;
 
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@
 //! Source            Raft §7; docs/formats/checkpoint.md "Installing a copy".
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use crate::partition::segments::SegmentList;
 use crate::partition::state::LogState;
 use crate::partition::{Manifest, PartitionLog};
 use crate::segment::{ClosedSegment, Durability, Segment, SegmentOptions};
+use crate::side_table::SideTable;
 
 /// A copy that is being received. Dropping it leaves the staging directory to
 /// [`PartitionLog::remove_abandoned_install`], the next install or the next start.
@@ -82,7 +84,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
     }
 
-    fn check_replaceable(&self) -> Result<(), ChangeError> {
+    pub(super) fn check_replaceable(&self) -> Result<(), ChangeError> {
         let is_usable = matches!(self.failure(), None | Some(AppendError::Halted(_)));
         match is_usable && self.shared.check_open().is_ok() && !self.shared.options.store_nothing {
             true => Ok(()),
@@ -126,7 +128,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     }
 
     /// Makes `new` the log's state, durably; returns the old segments.
-    async fn switch_to(&self, mut new: LogState<D>) -> Result<SegmentList<D>, ChangeError> {
+    pub(super) async fn switch_to(
+        &self,
+        mut new: LogState<D>,
+    ) -> Result<SegmentList<D>, ChangeError> {
         let (shared, log) = (&self.shared, &self.log);
         let _no_checkpoint = shared.write_back_gate.enter().await;
         let _turn = log.gate.enter().await;
@@ -405,10 +410,34 @@ impl<D: Disk, C: Clock> Install<D, C> {
             shared.disk.raise_format().await?;
         }
         let (end, last_index) = (manifest.end_offset(), manifest.last_index());
-        let mut state = LogState {
-            side: manifest.side_table().clone(),
-            log_start_offset: manifest.log_start_offset(),
-            durable_start_offset: manifest.log_start_offset(),
+        let (side, start) = (manifest.side_table().clone(), manifest.log_start_offset());
+        Ok(LogState {
+            producers,
+            replica: ReplicaState {
+                commit_index: last_index,
+                dense_mark: last_index + 1,
+                generation: self.log.generation() + 1,
+                installed_commit: 0,
+                installed_end_offset: end,
+                has_other_directories: true,
+            },
+            ..LogState::of_closed(closed, side, start..end)
+        })
+    }
+}
+
+impl<D: Disk> LogState<D> {
+    /// A log whose `offsets` are all durable, in `closed` segments.
+    pub(super) fn of_closed(
+        closed: Vec<ClosedSegment>,
+        side: SideTable,
+        offsets: Range<i64>,
+    ) -> Self {
+        let Range { start, end } = offsets;
+        let mut state = Self {
+            side,
+            log_start_offset: start,
+            durable_start_offset: start,
             log_end_offset: end,
             segments_end_offset: end,
             written_end_offset: end,
@@ -419,20 +448,12 @@ impl<D: Disk, C: Clock> Install<D, C> {
                 closed,
                 active: None,
             },
-            producers,
             producers_kept_to: end,
-            replica: ReplicaState {
-                commit_index: last_index,
-                dense_mark: last_index + 1,
-                generation: self.log.generation() + 1,
-                installed_commit: 0,
-                installed_end_offset: end,
-                has_other_directories: true,
-            },
-            ..LogState::default()
+            ..Self::default()
         };
+        let last_index = state.next_index() - 1;
         state.durable.set_released(last_index);
-        Ok(state)
+        state
     }
 }
 

@@ -156,12 +156,17 @@ impl<D: Disk> Segment<D> {
         let _turn = self.writing.acquire().await;
         self.store.forget(&self.directory, self.base_offset());
         remove_log_files(self.store.disk(), &self.directory, self.base_offset()).await?;
+        self.release();
+        Ok(())
+    }
+
+    /// Returns the memory and the budget of a segment whose file is removed or replaced.
+    pub(crate) fn release(&self) {
         let mut state = self.state.borrow_mut();
         state.closed = true;
         state.release_memory();
         self.store.budget().give_back(state.reserved_bytes);
         state.reserved_bytes = 0;
-        Ok(())
     }
 
     fn forget_behind(&self, position: u32, next_offset: i64) {
