@@ -76,6 +76,12 @@ pub enum Bug {
     ControllerReplaysUncommitted,
     /// A repair copy ends at the commit index, below entries that the receiver has acknowledged.
     RepairEndsAtCommit,
+    /// A rebuilt node deletes its old segments before it has verified a copy.
+    SpareDeletedUnverified,
+    /// A replica gives damaged records up without waiting for a node that is briefly away.
+    PatchIgnoresAbsentHolder,
+    /// A replica never asks a node that returns for the records that it has lost.
+    LossesNotCompared,
     /// A replica votes although recovery found that it has lost entries.
     VotesWithLostEntries,
     /// A replica votes although recovery has discarded something that may have been acknowledged.

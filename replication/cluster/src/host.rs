@@ -7,7 +7,9 @@ use kafka_lite::catalog::Topic;
 use kafka_lite::producer::ProducerFault;
 use replication::NodeId;
 use storage::disk::{Clock, Disk};
-use storage::{AppendError, LogConfig};
+use storage::{AppendError, Holding, LogConfig};
+
+use crate::replica::{BatchRequest, NoResponse};
 
 /// The runtime of one shard: the broker's, or the simulator's.
 pub trait Host: 'static {
@@ -79,6 +81,20 @@ pub trait Observer {
     fn may_return_to(&self, _node: NodeId) -> bool {
         true
     }
+
+    /// Whether the log is compacted.
+    fn is_compacted(&self) -> bool {
+        false
+    }
+
+    /// Calls [`crate::Replica::handle_batch_request`] of the same partition on `node`.
+    fn request_batches(
+        &self,
+        _node: NodeId,
+        _request: BatchRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<Holding, NoResponse>>>> {
+        Box::pin(std::future::ready(Err(NoResponse::Unavailable)))
+    }
 }
 
 /// What a replica reports. Gained and lost leaderships alternate.
@@ -96,6 +112,8 @@ pub enum Event {
     Installed,
     /// A copy from the leader has replaced a log that had failed, and the replica works again.
     Repaired,
+    /// The damaged segments of a failed log were written again, and the replica works again.
+    Patched,
     /// The log accepts nothing more.
     Failed(AppendError),
     /// The replica has another [`crate::SuspectStatus`], or none any more.

@@ -25,8 +25,9 @@ pub use host::{
 };
 pub use message::{GroupFrame, GroupHeader};
 pub use replica::{
-    Admission, CommittedMarker, CompactionPermit, Conditions, CopyProgress, DeleteError,
-    GrantTicket, MarkerAppend, OpenError, Replica, SuspectStatus, tiered_note, voters_version,
+    Admission, BatchRequest, CommittedMarker, CompactionPermit, Conditions, CopyProgress,
+    DeleteError, GrantTicket, MarkerAppend, NoResponse, OpenError, Replica, SpareLogs,
+    SuspectStatus, tiered_note, voters_version,
 };
 pub use state::{
     AppendCallback, GroupCoordinator, GroupHost, OnCorruption, StateError, StateLog, StateRecord,

@@ -83,7 +83,10 @@ async fn compare_read(world: &World, hosted: &Hosted, from: i64, is_stable: bool
     let model = world.models[hosted.partition].borrow();
     if !world.scenario.partitions[hosted.partition].is_compacted {
         let mut expected = (start..end).filter(|offset| !is_stable || is_visible(offset));
-        let missing = expected.find(|offset| found.binary_search(offset).is_err());
+        let missing = expected.find(|offset| {
+            found.binary_search(offset).is_err()
+                && !world.corruption.is_destroyed(hosted.partition, *offset)
+        });
         if log.log_start_offset() <= start {
             assert!(missing.is_none(), "[loss] {name} lacks {missing:?}");
         }

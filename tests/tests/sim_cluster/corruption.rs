@@ -1,7 +1,7 @@
 //! Bits flip and files are cut short or become unreadable under running nodes, among all the other
 //! faults.
 //!
-//! At most one replica of a partition is corrupt at a time, as the cluster promises no more. The
+//! At most one replica of a partition is corrupt at a time, unlike in `mutual_repair`. The
 //! model checks a repaired replica like any other: it must have all that it had flushed, and no
 //! reader may ever get a wrong record.
 
@@ -47,6 +47,10 @@ pub(crate) struct Corruption {
     latest: RefCell<BTreeMap<usize, (usize, u32)>>,
     /// A flip in a journal or a checkpoint that no scrub has dealt with yet.
     journal: RefCell<Option<JournalFlip>>,
+    /// A partition, and its offsets that no reachable node has intact.
+    pub(crate) destroyed: RefCell<(usize, Range<i64>)>,
+    /// By node: what a rebuild has set aside.
+    pub(crate) spares: RefCell<BTreeMap<usize, cluster::SpareLogs>>,
 }
 
 struct JournalFlip {
@@ -64,6 +68,11 @@ pub(crate) fn is_enabled() -> bool {
 impl Corruption {
     pub(crate) fn was_hit(&self, partition: usize, node: usize) -> bool {
         self.hit.borrow().contains(&(partition, node))
+    }
+
+    pub(crate) fn is_destroyed(&self, partition: usize, offset: i64) -> bool {
+        let destroyed = self.destroyed.borrow();
+        destroyed.0 == partition && destroyed.1.contains(&offset)
     }
 
     pub(crate) fn note_hit(&self, partition: usize, node: usize) {
@@ -244,7 +253,7 @@ pub(crate) fn choose_position(world: &World, mut rest: &[u8], first: usize) -> u
 }
 
 /// Scrubs a replica until a whole pass finds nothing, or the group has dropped the replica.
-async fn scrub_until_clean(world: &Rc<World>, partition: usize, number: usize) {
+pub(crate) async fn scrub_until_clean(world: &Rc<World>, partition: usize, number: usize) {
     let (node, is_clean) = (&world.nodes[number], Rc::new(Cell::new(false)));
     let is_dropped = || {
         let is_wanted = world.placements[partition]

@@ -204,6 +204,15 @@ async fn start(world: Rc<World>, number: usize) {
         ..world.scenario.cluster_settings(number, id)
     };
     let groups = Groups::new(host, executor.clone(), settings);
+    groups.set_spare_logs(
+        world
+            .corruption
+            .spares
+            .borrow()
+            .get(&number)
+            .cloned()
+            .unwrap_or_default(),
+    );
     let events = Rc::new(StorageEvents {
         world: Rc::downgrade(&world),
         node: number,
@@ -578,6 +587,28 @@ impl Observer for Listener {
         hosted.map_or(Some(0), |hosted| mirroring::hold_from(&world, &hosted))
     }
 
+    fn is_compacted(&self) -> bool {
+        let world = self.world.upgrade();
+        world.is_some_and(|world| world.scenario.partitions[self.partition].is_compacted)
+    }
+
+    fn request_batches(
+        &self,
+        node: replication::NodeId,
+        request: cluster::BatchRequest,
+    ) -> std::pin::Pin<Box<dyn Future<Output = Result<storage::Holding, cluster::NoResponse>>>>
+    {
+        let (world, key) = (self.world.upgrade().unwrap(), log_key(self.partition));
+        let route = (self.node, node.0 as usize);
+        Box::pin(async move {
+            let serve = async move |process: Rc<Process>| {
+                process.groups.get(key)?.handle_batch_request(request).await
+            };
+            let response = crate::calls::call(&world, route, serve).await;
+            response.flatten().ok_or(cluster::NoResponse::Unavailable)
+        })
+    }
+
     fn handle_event(&self, event: Event) {
         let Some(world) = self.world.upgrade() else {
             return;
@@ -614,6 +645,10 @@ impl Observer for Listener {
                 );
                 world.report("copies", (self.partition, self.node));
                 world.handle_moment(Moment::Copy, self.node);
+            }
+            Event::Patched => {
+                self.handle_replaced(&world);
+                world.report("patches", (self.partition, self.node));
             }
             Event::Repaired => {
                 self.handle_replaced(&world);

@@ -37,6 +37,7 @@ pub(crate) struct Scenario {
     /// Keys seldom repeat, so compaction thins batches but leaves no holes between them.
     pub(crate) has_many_keys: bool,
     pub(crate) producers_maximum: usize,
+    pub(crate) on_corruption: storage::OnCorruption,
     commits_in_flight: usize,
     append_buffer_bytes: usize,
     floor_timeout_ms: usize,
@@ -104,6 +105,7 @@ impl Scenario {
             moves_replicas: one_of(&[0, 1]) == 1,
             has_many_keys: one_of(&[0, 0, 1]) == 1,
             producers_maximum: storage::limits::PRODUCERS_GATEWAY,
+            on_corruption: storage::OnCorruption::Halt,
             commits_in_flight: one_of(&[1, 2]),
             append_buffer_bytes: one_of(&[16 * 1024, 64 * 1024]),
             floor_timeout_ms: one_of(&[200, 200, 1000, FLOOR_HOLDS_MS]),
@@ -136,6 +138,7 @@ impl Scenario {
             producers_maximum: self.producers_maximum,
             is_cluster_member: true,
             keeps_head: true,
+            on_corruption: self.on_corruption,
             ..Options::gateway(0)
         }
     }

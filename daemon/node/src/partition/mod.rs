@@ -96,6 +96,24 @@ impl Observer for Partition {
         })
     }
 
+    fn is_compacted(&self) -> bool {
+        self.config().cleanup_policy.is_compact
+    }
+
+    fn request_batches(
+        &self,
+        node: replication::NodeId,
+        request: cluster::BatchRequest,
+    ) -> std::pin::Pin<Box<dyn Future<Output = Result<storage::Holding, cluster::NoResponse>>>>
+    {
+        let (shard, key) = (self.shard.clone(), self.log().key());
+        Box::pin(repair::request_batches(
+            shard,
+            node.0.cast_signed(),
+            (key, request),
+        ))
+    }
+
     fn handle_event(&self, event: Event) {
         match event {
             Event::Readable => {}
@@ -110,9 +128,9 @@ impl Observer for Partition {
                     repair::handle_failed(&shard, self);
                 }
             }
-            Event::Repaired => {
+            Event::Repaired | Event::Patched => {
                 if let Some(shard) = self.shard.upgrade() {
-                    repair::handle_repaired(&shard, self);
+                    repair::handle_repaired(&shard, self, event == Event::Repaired);
                 }
             }
             Event::SuspicionChanged => {

@@ -213,7 +213,7 @@ impl Inbound<'_> {
 }
 
 /// The shard that has this node's replica of a group, as far as this shard knows.
-fn owner(shard: &Shard, group: LogKey) -> Option<ShardId> {
+pub(crate) fn owner(shard: &Shard, group: LogKey) -> Option<ShardId> {
     if shard.shard_count() == 1 || shard.state().groups().get(group).is_some() {
         return Some(shard.id());
     }

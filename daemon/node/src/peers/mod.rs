@@ -54,6 +54,7 @@ pub use self::fence::{FencedWriter, Sequence, current_fence};
 use self::forward::Forwards;
 pub use self::forward::{append_fenced, append_to_leader};
 use self::inbound::ReceiveBudget;
+pub(crate) use self::inbound::owner;
 use self::leaders::{Claims, LeaderCache};
 pub(crate) use self::leaders::{announce, leader_of};
 use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};

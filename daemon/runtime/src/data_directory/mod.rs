@@ -28,7 +28,7 @@ pub use self::inspect::{inspect, stored_topics};
 pub use self::marker_copy::require_intact_marker;
 pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
-pub use self::set_aside::{CorruptDirectory, SetAside, set_aside_directories};
+pub use self::set_aside::{CorruptDirectory, SetAside, Spares, set_aside_directories};
 pub use self::unused::{OwnData, complete_discard, discard_if_unused, is_unused};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};

@@ -3,12 +3,14 @@
 //!
 //! Invariants        1. the marker is renamed first, so no start ever uses what is left, and it is
 //!                      moved last, so an interrupted attempt is repeated.
-//!                   2. only files of the log engine are deleted; all others are moved.
+//!                   2. no segment is deleted here: the node does that once it has a verified copy.
 //! Layout            docs/formats/data-directory.md
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+
+use storage::disk_budget::DeviceSpace;
 
 use super::identity::corruption;
 use super::member::is_first_start;
@@ -18,13 +20,16 @@ use super::{
     PROGRESS, Progress, failed, is_present, is_unreadable, read_marker, read_small_file,
     refuse_other_kinds, take_lock,
 };
-use crate::io::blocking::sync_directory;
+use crate::io::blocking::{space, sync_directory};
 
 /// The marker while the directory is being emptied.
 const MARKER_CORRUPT: &str = "sluice.meta.corrupt";
 
 /// The file that says why a directory was set aside.
 const REASON: &str = "reason";
+
+/// Holds what the node deletes after a verified rebuild. A diverged directory has none.
+const SPARE: &str = "spare";
 
 /// The locked data directory of a member that cannot start.
 #[derive(Debug)]
@@ -109,8 +114,8 @@ impl CorruptDirectory {
         self.is_marker_unreadable && read_marker(&self.path).is_ok()
     }
 
-    /// Deletes the logs of all topics but `kept_topics`, and moves the rest to a new directory
-    /// under `corrupt/`. `None` keeps all logs.
+    /// Moves everything to a new directory under `corrupt/`. The logs of `kept_topics`, or all for
+    /// `None`, stay there for good.
     ///
     /// # Errors
     /// What the system says; the next start continues.
@@ -128,8 +133,11 @@ impl CorruptDirectory {
         sync_directory(root)?;
         // Deleting comes first, because the disk may be full.
         ignore_missing(fs::remove_file(root.join(JOINING)))?;
-        if let Some(kept_topics) = kept_topics {
-            remove_logs(root, kept_topics)?;
+        let journals = root.join(JOURNALS);
+        if kept_topics.is_some_and(<[String]>::is_empty)
+            && !has_space(root, size_of_tree(&journals))
+        {
+            ignore_missing(fs::remove_dir_all(journals))?;
         }
         let parent = root.join(CORRUPT);
         let mut targets = (1..=u32::MAX).map(|number| parent.join(number.to_string()));
@@ -138,6 +146,9 @@ impl CorruptDirectory {
         fs::create_dir_all(&target)?;
         fs::write(target.join(REASON), format!("{}\n", self.reason))?;
         sync_directory(&parent)?;
+        if let Some(kept_topics) = kept_topics {
+            move_spares(root, &target.join(SPARE), kept_topics)?;
+        }
         for entry in fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()? {
             let name = entry.file_name();
             let stays = [LOCK, CORRUPT, MARKER_CORRUPT, "lost+found"];
@@ -173,8 +184,9 @@ fn inconsistency(root: &Path, identity: &Identity, progress: Option<Progress>) -
     outdated.map(|reason| reason.trim_end().to_owned())
 }
 
-/// Deletes the logs of the other topics, and the journals unless they may have records to keep.
-fn remove_logs(root: &Path, kept_topics: &[String]) -> io::Result<()> {
+/// Moves the logs of the other topics, and the journals unless they may have records to keep.
+fn move_spares(root: &Path, spare: &Path, kept_topics: &[String]) -> io::Result<()> {
+    fs::create_dir_all(spare)?;
     let logs = root.join(LOGS);
     let entries = fs::read_dir(&logs).into_iter().flatten();
     for entry in entries.collect::<io::Result<Vec<_>>>()? {
@@ -187,15 +199,75 @@ fn remove_logs(root: &Path, kept_topics: &[String]) -> io::Result<()> {
         let is_cut = name.len() == usize::from(u8::MAX);
         let is_kept = |kept: &String| kept == topic || is_cut && kept.starts_with(topic);
         if entry.file_type()?.is_dir() && !kept_topics.iter().any(is_kept) {
-            fs::remove_dir_all(entry.path())?;
+            fs::rename(entry.path(), spare.join(&name))?;
         }
     }
     if kept_topics.is_empty() {
-        ignore_missing(fs::remove_dir_all(root.join(JOURNALS)))?;
+        ignore_missing(fs::rename(root.join(JOURNALS), spare.join(JOURNALS)))?;
         // It stays if it holds anything unknown.
         drop(fs::remove_dir(logs));
     }
-    Ok(())
+    sync_directory(spare)
+}
+
+fn size_of_tree(path: &Path) -> u64 {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(found) if found.is_dir() => size_of_tree(&entry.path()),
+        found => found.map_or(0, |found| found.len()),
+    });
+    sizes.sum()
+}
+
+/// Whether `bytes` more fit above the reserve, with as much again for what arrives meanwhile.
+fn has_space(root: &Path, bytes: u64) -> bool {
+    space(root).is_ok_and(|(free_bytes, total_bytes)| {
+        let reserve_bytes = DeviceSpace {
+            free_bytes,
+            total_bytes,
+            reserve: None,
+        }
+        .reserve_bytes();
+        free_bytes.saturating_sub(reserve_bytes) >= bytes.saturating_mul(2)
+    })
+}
+
+/// What unfinished rebuilds have set aside. Paths are relative to the data directory.
+#[derive(Debug, Default)]
+pub struct Spares {
+    /// The directories to delete in the end.
+    pub directories: Vec<String>,
+    /// The logs in them.
+    pub temporary: Vec<String>,
+    /// The logs beside them, which stay.
+    pub kept: Vec<String>,
+    /// The disk cannot hold the temporary ones twice.
+    pub is_space_short: bool,
+}
+
+impl Spares {
+    /// Lists those of the data directory at `root`.
+    pub fn find(root: &Path) -> Self {
+        let children = |directory: String| {
+            let entries = fs::read_dir(root.join(&directory))
+                .into_iter()
+                .flatten()
+                .flatten();
+            entries.map(move |entry| format!("{directory}/{}", entry.file_name().display()))
+        };
+        let (mut found, mut bytes) = (Self::default(), 0);
+        for SetAside { directory, .. } in set_aside_directories(root) {
+            let spare = format!("{directory}/{SPARE}");
+            if is_present(&root.join(&spare)) {
+                bytes += size_of_tree(&root.join(&spare));
+                found.temporary.extend(children(spare.clone()));
+                found.kept.extend(children(format!("{directory}/{LOGS}")));
+                found.directories.push(spare);
+            }
+        }
+        found.is_space_short = bytes > 0 && !has_space(root, bytes);
+        found
+    }
 }
 
 pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {

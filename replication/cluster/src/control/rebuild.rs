@@ -1,7 +1,8 @@
 //! When a node with a corrupt journal, checkpoint or marker may start again as an empty node.
 //!
 //! These files hold the node's terms and votes, so it must never return under its identity. Giving
-//! up the directory is safe only while the other nodes serve everything without it.
+//! up the directory is safe only while the other nodes have a majority without it. Its logs stay
+//! until they have a verified copy: see `replica::spare`.
 
 use kafka_lite::catalog::{CatalogSnapshot, Replica, Topic};
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,7 @@ pub struct RebuildRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuild {
     /// Topics with a partition that is moving or has no majority in sync without the node, whose
-    /// files must be kept. `None` if they are too many to list: all files are kept then.
+    /// files are kept for good. `None` if they are too many to list: all files are kept then.
     pub kept_topics: Option<Vec<String>>,
 }
 
@@ -54,7 +55,7 @@ pub fn plan_rebuild(
                 .to_owned(),
         );
     };
-    if version_without(catalog, visitor, offered) < MOVES_VERSION {
+    if version_without(catalog, visitor, &offered) < MOVES_VERSION {
         return Err(format!(
             "a rebuild needs protocol version {MOVES_VERSION}; all other nodes must be up, \
              upgraded and not held back by cluster.protocol.version"
@@ -76,14 +77,26 @@ pub fn plan_rebuild(
             };
             let can_do_without =
                 has_majority(voters, &|_| true) && has_majority(&assignment.replicas, &|_| true);
-            let healthy = in_sync(topic, index);
+            let mut healthy = in_sync(topic, index);
             if can_do_without && healthy.iter().all(is_visitor) {
-                return Err(format!("{}-{index} has no leader", topic.name));
+                // A majority that is up and elects nobody may need the visitor's segments.
+                let is_up = |id| offered(id).is_some();
+                if !has_majority(voters, &is_up) || !has_majority(&assignment.replicas, &is_up) {
+                    return Err(format!("{}-{index} has no leader", topic.name));
+                }
+                healthy = voters
+                    .iter()
+                    .map(|one| one.node_id)
+                    .filter(|id| is_up(*id))
+                    .collect();
             }
+            let has_copy = healthy
+                .iter()
+                .any(|id| !is_visitor(id) && !catalog.is_witness(*id));
             // Waiting for a majority might never end: new replicas count as in sync only when they
             // vote, and they get their votes together, the visitor included.
             let is_safe = can_do_without && has_majority(voters, &|id| healthy.contains(&id));
-            is_kept |= !is_safe || moving.is_some();
+            is_kept |= !is_safe || !has_copy || moving.is_some();
         }
         if is_kept {
             kept.push(topic.name.to_string());

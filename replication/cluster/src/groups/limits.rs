@@ -69,6 +69,17 @@ pub(crate) const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a copy that failed, so that a full disk or a corrupt batch is not retried in a loop.
 pub(crate) const COPY_FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
+/// How long a halted replica waits for a copy before it fetches single batches. An election and the
+/// first part of a copy fit into it.
+pub(crate) const PATCH_DELAY: Duration = Duration::from_secs(3);
+
+/// Time between its requests while no replica has a batch.
+pub(crate) const PATCH_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long it waits for a node that is down before it gives damaged records up. The partition
+/// takes no writes meanwhile, so this covers a restart and no more.
+pub(crate) const ABSENT_HOLDER_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Shortest time between warnings of one shard about replication.
 pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 

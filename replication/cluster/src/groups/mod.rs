@@ -24,7 +24,7 @@ use self::limits::{IDLE_TICK, MESSAGES_PER_PULL_MAX, TICK};
 use self::shared::Shared;
 use crate::host::{GroupOptions, Host, Observer, Settings};
 use crate::message::{GroupFrame, GroupHeader};
-use crate::replica::{OpenError, Replica};
+use crate::replica::{OpenError, Replica, SpareLogs};
 
 /// The replicas of one shard.
 pub struct Groups<H: Host> {
@@ -245,6 +245,16 @@ impl<H: Host> Groups<H> {
                 replica.maintain();
             }
         }
+    }
+
+    /// Names the logs that rebuilds have set aside, before any replica is opened.
+    pub fn set_spare_logs(&self, spares: SpareLogs) {
+        self.shared.spares.replace(spares);
+    }
+
+    /// Whether any of those still waits for its verified copy.
+    pub fn has_spares(&self) -> bool {
+        self.by_key.borrow().values().any(|one| one.has_spare())
     }
 
     /// Limits what all copies and the backlogs of new replicas send together.

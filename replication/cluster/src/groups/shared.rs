@@ -14,7 +14,7 @@ use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING
 use super::throttle::Throttle;
 use crate::host::{Host, Roles, Settings};
 use crate::message::GroupHeader;
-use crate::replica::Replica;
+use crate::replica::{Replica, SpareLogs};
 
 /// State of a shard that its replicas use.
 pub(crate) struct Shared<H: Host> {
@@ -40,6 +40,7 @@ pub(crate) struct Shared<H: Host> {
     /// Until when the disk of a node, which may be this one, counts as failing.
     pub(super) failing_disks: RefCell<BTreeMap<NodeId, Duration>>,
     pub(crate) roles: RefCell<Roles>,
+    pub(crate) spares: RefCell<SpareLogs>,
     pub(super) overflow_count: Cell<u64>,
     pub(crate) copies_started: Cell<u64>,
     pub(crate) copies_running: Cell<usize>,
@@ -82,6 +83,7 @@ impl<H: Host> Shared<H> {
             catalog_version: Cell::new(0),
             failing_disks: RefCell::default(),
             roles: RefCell::default(),
+            spares: RefCell::default(),
             overflow_count: Cell::new(0),
             copies_started: Cell::new(0),
             copies_running: Cell::new(0),

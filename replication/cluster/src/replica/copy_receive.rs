@@ -22,6 +22,8 @@ pub(super) type Staging<H> = Install<<H as Host>::Disk, <H as Host>::Clock>;
 /// The copy that is arriving.
 pub(super) struct Receiving<H: Host> {
     id: CopyId,
+    /// The sender, from when a part is accepted until its own log fails.
+    from: Option<NodeId>,
     /// Number of the next part.
     sequence: u64,
     /// `None` while a task works on it; parts that arrive then are repeated later.
@@ -63,6 +65,7 @@ impl<H: Host> Replica<H> {
         };
         *receiving = Some(Box::new(Receiving {
             id,
+            from: None,
             sequence,
             staging: None,
             stored_at: self.shared.now(),
@@ -72,7 +75,15 @@ impl<H: Host> Replica<H> {
             if let Some(earlier) = earlier {
                 earlier.discard().await;
             }
-            let stored = this.store_part(from, staging, install, payload).await;
+            let stored = if staging.is_none() && this.is_patched_instead(from).await {
+                Err("it does not fit; repairing only the damaged segments".to_owned())
+            } else {
+                this.receiving
+                    .borrow_mut()
+                    .iter_mut()
+                    .for_each(|copy| copy.from = Some(from));
+                this.store_part(from, staging, install, payload).await
+            };
             if let Err(reason) = &stored
                 && this.shared.may_warn()
             {
@@ -85,6 +96,7 @@ impl<H: Host> Replica<H> {
             this.receiving.replace(stored.ok().flatten().map(|staging| {
                 Box::new(Receiving {
                     id,
+                    from: Some(from),
                     sequence: sequence + 1,
                     staging: Some(staging),
                     stored_at: this.shared.now(),
@@ -118,7 +130,7 @@ impl<H: Host> Replica<H> {
             }
         };
         let reason = match install {
-            None => match self.stage(&mut staging, payload).await {
+            None => match self.stage(from, &mut staging, payload).await {
                 Ok(()) => return Ok(Some(staging)),
                 Err(error) => error.to_string(),
             },
@@ -211,6 +223,18 @@ impl<H: Host> Replica<H> {
         self.drop_queued_writes();
         self.follow_members();
         Ok(())
+    }
+
+    /// Whether a copy has begun that its sender can still complete.
+    pub(super) fn is_copy_arriving(&self) -> bool {
+        let sender = self.receiving.borrow().as_ref().and_then(|copy| copy.from);
+        sender.is_some_and(|node| self.shared.is_up(node))
+    }
+
+    pub(super) fn handle_sender_failed(&self, node: NodeId) {
+        if let Some(copy) = self.receiving.borrow_mut().as_mut() {
+            copy.from.take_if(|from| *from == node);
+        }
     }
 
     /// Removes a copy whose sender has given up.

@@ -130,6 +130,11 @@ impl<H: Host> Replica<H> {
         if !self.is_complete() {
             return Err(failed(INCOMPLETE));
         }
+        if !self.compare_losses(to).await {
+            return Err(failed(
+                "the follower may have records that this log has lost",
+            ));
+        }
         let last_index = match self.with_copy(to, id, |copy| copy.is_repair) {
             Some(true) => self.repair_end(to, || self.is_copy_needed(to, id)).await,
             Some(false) | None => Some(self.applied_index.get()),

@@ -8,19 +8,24 @@
 //! 5. No `RefCell` is borrowed while the host or the observer is called.
 //!
 //! Reading order: this file, `propose`, `send`, `receive`, `write`, `lead`, `moving`, `trim`,
-//! `copy_send`, `copy_receive`, `repair`, `suspect`, `transactions`.
+//! `copy_send`, `copy_receive`, `repair`, `patch`, `exchange`, `refill`, `spare`,
+//! `suspect`, `transactions`.
 
 mod confirm;
 mod copy_receive;
 mod copy_send;
+mod exchange;
 mod invariants;
 mod lead;
 mod moving;
+mod patch;
 mod propose;
 mod receive;
 mod recover;
+mod refill;
 mod repair;
 mod send;
+mod spare;
 mod standby;
 mod suspect;
 mod tiered;
@@ -41,6 +46,7 @@ use storage::notify::Changes;
 use storage::{AppendError, Engine, Entry, LogConfig, PartitionLog, SideKind};
 
 use self::copy_receive::{Receiving, Staged};
+pub use self::exchange::{BatchRequest, NoResponse};
 use self::lead::Leading;
 pub use self::moving::{CopyProgress, voters_version};
 use self::propose::Waiting;
@@ -48,6 +54,7 @@ pub use self::propose::{Admission, Conditions};
 pub use self::recover::OpenError;
 use self::recover::stored_term;
 use self::repair::Repair;
+pub use self::spare::SpareLogs;
 use self::suspect::Suspect;
 pub use self::suspect::SuspectStatus;
 pub use self::tiered::tiered_note;
@@ -110,7 +117,7 @@ pub struct Replica<H: Host> {
     /// It is in the list of replicas that get ticks.
     is_listed: Cell<bool>,
     failure: RefCell<Option<Box<AppendError>>>,
-    repair: Repair,
+    repair: Repair<H>,
     /// Only while the log may lack something that it had acknowledged.
     suspect: RefCell<Option<Box<Suspect>>>,
     is_closed: Cell<bool>,
@@ -199,6 +206,8 @@ impl<H: Host> Replica<H> {
         }
         self.drive();
         self.set_observer(observer);
+        self.start_spare();
+        self.start_patch();
     }
 
     /// Replaces the observer, for one that is built around the replica.
@@ -444,6 +453,7 @@ impl<H: Host> Replica<H> {
         self.failure.replace(Some(Box::new(error.clone())));
         self.fail_waiters(&self.refusal());
         self.emit(Event::Failed(error.clone()));
+        self.start_patch();
         if self.has_peers.get() {
             self.leading.replace(None);
             self.raft.borrow_mut().handle_resign(self.shared.now());

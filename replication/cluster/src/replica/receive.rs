@@ -19,7 +19,8 @@ impl<H: Host> Replica<H> {
         if self.is_stopped() && !(is_copy && self.awaits_repair()) {
             return self.handle_while_stopped(from, message);
         }
-        if self.is_from_before_move(&message) {
+        let takes_space = is_copy || matches!(message, GroupMessage::Append { .. });
+        if self.is_from_before_move(&message) || takes_space && self.waits_for_spare() {
             return;
         }
         match message {

@@ -2,41 +2,60 @@
 //!
 //! The failed replica resigns and tells the other members. It stores no entries and never stands
 //! for election, but it still votes, so that a healthy replica can lead even if it is the only one.
-//! The old log stays until the whole copy is on the disk.
+//! The old log stays until the whole copy is on the disk. If none comes or fits, see `patch`.
 //!
 //! Invariants
 //! 1. The copy covers every entry that the failed replica has acknowledged.
 //! 2. The copy's last entry is committed, at the latest by the install itself.
 //! 3. The replica votes only for a candidate that has every committed entry it has acknowledged.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use bytes::Bytes;
 use replication::quorum::{VoteResult, vote_result};
 use replication::{EntryId, InstallRequest, LogIndex, Message, NodeId, planted};
-use storage::{ChangeError, DiskError};
+use storage::{ChangeError, DiskError, IntactCache};
 
 use super::Replica;
 use super::copy_receive::{Staged, Staging};
+use super::exchange::NoResponse;
 use super::recover::{recovered, voters_version};
 use crate::groups::limits::COPY_TIMEOUT;
 use crate::host::{Event, Host};
 use crate::message::GroupMessage;
 
 /// The state of a replica whose log has failed.
-#[derive(Debug)]
-pub(super) struct Repair {
+pub(super) struct Repair<H: Host> {
     /// Recovery found the corruption, so the log may have been longer than it is now.
     is_end_unknown: Cell<bool>,
     /// The copy is replacing the log. The term must not change meanwhile.
-    is_installing: Cell<bool>,
+    pub(super) is_installing: Cell<bool>,
+    pub(super) is_patching: Cell<bool>,
+    pub(super) is_comparing: Cell<bool>,
+    pub(super) has_spare: Cell<bool>,
+    /// A copy has filled the disk, so the next one is refused.
+    pub(super) has_copy_overflowed: Cell<bool>,
+    /// `None` while a request for batches is served.
+    pub(super) intact: RefCell<Option<IntactCache<H::Disk>>>,
+    /// The nodes that an earlier patch has waited for in vain, while they stay down.
+    pub(super) absent: RefCell<Vec<NodeId>>,
+    /// The nodes that have none of the lost records, and since when they were up.
+    pub(super) compared: RefCell<Vec<(NodeId, Option<Duration>)>>,
 }
 
-impl Repair {
+impl<H: Host> Repair<H> {
     pub(super) fn new(is_end_unknown: bool) -> Self {
         Self {
             is_end_unknown: Cell::new(is_end_unknown),
             is_installing: Cell::new(false),
+            is_patching: Cell::new(false),
+            is_comparing: Cell::new(false),
+            has_spare: Cell::new(false),
+            has_copy_overflowed: Cell::new(false),
+            intact: RefCell::new(Some(IntactCache::default())),
+            absent: RefCell::default(),
+            compared: RefCell::default(),
         }
     }
 }
@@ -47,7 +66,7 @@ impl<H: Host> Replica<H> {
         self.is_stopped() && !self.is_closed.get()
     }
 
-    /// Only a voter's log is sure to be complete, so a learner cannot repair a sole voter. But
+    /// Only a voter's log is sure to be complete, so a learner only patches a sole voter. But
     /// a suspect founder may have lost the entry that gave the others their votes.
     pub(super) fn update_repairable(&self) {
         let raft = self.raft.borrow();
@@ -55,14 +74,24 @@ impl<H: Host> Replica<H> {
         let wanted = self.wanted.borrow();
         let may_have_voters =
             raft.is_suspect() && wanted.voters.iter().any(|node| *node != raft.node());
-        self.log
-            .set_repairable(!is_sole_voter || raft.is_abstaining() || may_have_voters);
+        // A running controller works from memory, and must not halt for a standby that is down.
+        let can_wait = !self.is_kept_whole
+            || self.leadership.get().is_none()
+            || raft.peers().any(|peer| self.shared.is_up(peer.node));
+        let is_patched = self.has_peers.get() && self.log.may_lose_records() && can_wait;
+        self.log.set_repairable(
+            !is_sole_voter || raft.is_abstaining() || may_have_voters || is_patched,
+        );
+        if self.shared.settings.is_clustered {
+            self.log
+                .set_steps_over_damage(!self.has_peers.get() && self.may_lose_records());
+        }
     }
 
     /// Responds to anything but a part of a copy.
     pub(super) fn handle_while_stopped(&self, from: NodeId, message: GroupMessage) {
         if message == GroupMessage::Failed {
-            return;
+            return self.handle_sender_failed(from);
         }
         if let GroupMessage::Raft { message, .. } = message
             && self.awaits_repair()
@@ -165,18 +194,36 @@ impl<H: Host> Replica<H> {
             && log.term_at(entry.index) == Some(entry.term)
     }
 
-    /// Adds batches to a copy. If both versions do not fit, a corrupt log gives up the segments
-    /// that the copy has reached.
+    pub(super) fn has_space_for_copy(&self) -> bool {
+        let fits = self.log.size_bytes() <= self.engine.disk_budget().available_bytes();
+        self.is_witness() || fits && !self.repair.has_copy_overflowed.get()
+    }
+
+    /// Whether a copy from `leader` is refused, because it does not fit beside the halted log.
+    pub(super) async fn is_patched_instead(&self, leader: NodeId) -> bool {
+        self.log.is_patchable()
+            && !self.has_space_for_copy()
+            && self.request_batches(leader, 0..0, None).await != Err(NoResponse::Unsupported)
+    }
+
+    /// Adds batches to a copy. If both versions do not fit and the leader's release serves no
+    /// single batches, a corrupt log gives up the segments that the copy has reached.
     pub(super) async fn stage(
         &self,
+        leader: NodeId,
         staging: &mut Staging<H>,
         batches: Bytes,
     ) -> Result<(), ChangeError> {
         loop {
             let staged = staging.append(batches.clone()).await;
-            let is_full = matches!(staged, Err(ChangeError::Disk(DiskError::Full { .. })));
+            if !matches!(staged, Err(ChangeError::Disk(DiskError::Full { .. }))) {
+                return staged.inspect(|()| self.record_received_losses(&batches));
+            }
+            self.repair.has_copy_overflowed.set(self.log.is_patchable());
             let reached = staging.next_offset().max(self.log.log_start_offset());
-            if !is_full || !self.log.remove_halted_segment(reached).await? {
+            if self.is_patched_instead(leader).await
+                || !self.log.remove_halted_segment(reached).await?
+            {
                 return staged;
             }
         }
@@ -225,6 +272,15 @@ impl<H: Host> Replica<H> {
 
     /// Gives Raft the installed log, and acknowledges it.
     fn resume(&self, from: NodeId, request: InstallRequest) -> Result<(), String> {
+        self.adopt_repaired_log()?;
+        self.emit(Event::Repaired);
+        self.step(from, Message::InstallRequest(request));
+        self.drive();
+        Ok(())
+    }
+
+    /// Restarts Raft on the repaired log, as a follower.
+    pub(super) fn adopt_repaired_log(&self) -> Result<(), String> {
         // Until Raft knows the new log, it would vote by the old one.
         self.repair.is_end_unknown.set(true);
         if self.is_closed.get() || self.log.failure().is_some() {
@@ -240,10 +296,10 @@ impl<H: Host> Replica<H> {
         let version = self.log.with_side_table(voters_version);
         self.voters_version
             .set(self.voters_version.get().max(version));
+        self.repair.has_copy_overflowed.set(false);
+        self.repair.compared.take();
+        self.close_intact_file();
         self.follow_members();
-        self.emit(Event::Repaired);
-        self.step(from, Message::InstallRequest(request));
-        self.drive();
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 //! entries, so no data is sent before the logs are known to match.
 
 use bytes::Bytes;
-use kafka_lite::record_batch::BatchView;
+use kafka_lite::record_batch::{BatchHeader, BatchView};
 use replication::{AppendRequest, LogIndex, Message, NodeId};
 use storage::{ReadError, join_parts};
 
@@ -273,7 +273,18 @@ impl<H: Host> Replica<H> {
         if start >= end {
             return Ok(Some(Batches::default()));
         }
-        let pieces = join_parts(self.log.read(start, end, bytes_max, true).await?);
+        let mut pieces = join_parts(self.log.read(start, end, bytes_max, true).await?);
+        let first = pieces
+            .first()
+            .and_then(|piece| BatchHeader::decode(piece).ok());
+        if let Some(first) = first.filter(|one| one.is_placeholder() && one.base_offset < start) {
+            // It may stand for several batches, of which the follower has the first.
+            let term = first.partition_leader_epoch.cast_unsigned();
+            pieces = vec![storage::lost::placeholder(
+                start..first.next_offset().min(end),
+                term,
+            )];
+        }
         if start < self.log.log_start_offset() {
             return Err(ReadError::OutOfRange {
                 offset: start,

@@ -122,6 +122,8 @@ impl<H: Host> Replica<H> {
     pub(super) fn screen(&self, from: NodeId, message: GroupMessage) -> Option<GroupMessage> {
         match message {
             _ if self.is_closed.get() => return Some(message),
+            // The patched log may have entries that the suspect one has lost.
+            GroupMessage::ReportRequest if self.log.is_patchable() && self.may_lose_records() => {}
             GroupMessage::ReportRequest => self.send_report(from),
             GroupMessage::Report(mut report) => {
                 if let Some(suspect) = self.suspect.borrow_mut().as_mut() {

@@ -66,6 +66,7 @@ impl<H: Host> Replica<H> {
     /// The duties that are rare, and also concern groups that sleep.
     pub(crate) fn sweep(&self) {
         self.expire_copy();
+        self.sweep_repair();
         if self.is_stopped() {
             return self.announce_failure();
         }

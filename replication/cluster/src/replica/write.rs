@@ -129,7 +129,12 @@ impl<H: Host> Replica<H> {
             }
         };
         match appended {
-            Ok(()) => true,
+            Ok(()) => {
+                if let Entry::Batch { bytes, .. } = entry {
+                    self.record_received_losses(bytes);
+                }
+                true
+            }
             Err(AppendError::NoRoom | AppendError::DiskFull) => false,
             Err(error) => {
                 self.fail(&error);

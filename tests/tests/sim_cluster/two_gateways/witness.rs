@@ -102,7 +102,7 @@ async fn run(world: Rc<World>) {
     .await;
 }
 
-fn set_cut_off(world: &World, node: usize, is_cut_off: bool) {
+pub(crate) fn set_cut_off(world: &World, node: usize, is_cut_off: bool) {
     for other in (0..world.nodes.len()).filter(|other| *other != node) {
         world.link(node, other).set_blocked(is_cut_off);
         world.link(other, node).set_blocked(is_cut_off);

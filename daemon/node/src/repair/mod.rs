@@ -3,6 +3,9 @@
 //! What it is not    the repair: a replica does that for its log (`cluster::Replica`), the engine
 //!                   for the journal, and the start for a whole data directory.
 
+mod batches;
+mod spares;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
@@ -14,7 +17,7 @@ use cluster::control::{RebuildRequest, VisitResponse, plan_rebuild};
 use cluster::disk_health::DiskHealth;
 use kafka_lite::catalog::Topic;
 use replication::NodeId;
-use runtime::data_directory::{SetAside, set_aside_directories};
+use runtime::data_directory::{SetAside, Spares, set_aside_directories};
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use serde::{Deserialize, Serialize};
@@ -22,6 +25,7 @@ use storage::disk::Clock;
 use storage::{AppendError, ChangeError, LogKey};
 use tracing::{error, info, warn};
 
+pub(crate) use self::batches::request_batches;
 use crate::controller::{self, CONTROLLER_SHARD};
 use crate::partition::Partition;
 use crate::peers::{self, Call};
@@ -42,6 +46,7 @@ const LISTED_MAX: usize = 20;
 #[derive(Debug)]
 pub struct Repairs {
     set_aside: Vec<SetAside>,
+    spares: Spares,
     state: Mutex<State>,
     pub(crate) suspects: Suspects,
 }
@@ -106,6 +111,7 @@ impl Repairs {
     pub fn new(root: &Path) -> Self {
         Self {
             set_aside: set_aside_directories(root),
+            spares: Spares::find(root),
             state: Mutex::default(),
             suspects: Suspects::default(),
         }
@@ -173,18 +179,21 @@ pub(crate) fn handle_failed(shard: &Rc<Shard>, partition: &Partition) {
     if earlier.is_none() {
         warn!(
             ?partition, %damage,
-            "replica is corrupt; it does not lead until a copy from a healthy replica repairs it"
+            "replica is corrupt; it does not lead until it is repaired from the other replicas"
         );
         handle_fault(shard);
     }
 }
 
-/// Records that a copy has replaced a failed log.
-pub(crate) fn handle_repaired(shard: &Shard, partition: &Partition) {
+/// Records that a failed log works again.
+pub(crate) fn handle_repaired(shard: &Shard, partition: &Partition, is_copy: bool) {
     state(shard).corrupt.remove(&partition.log().key());
     state(shard).logs += 1;
     let bytes = partition.log().size_bytes();
-    info!(?partition, bytes, "repaired the replica from its leader");
+    match is_copy {
+        true => info!(?partition, bytes, "repaired the replica from its leader"),
+        false => info!(?partition, "repaired the damaged segments of the replica"),
+    }
 }
 
 /// Records indexes that the scrub has rebuilt.
@@ -297,6 +306,8 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     if !shard.is_clustered() {
         return;
     }
+    batches::serve(shard);
+    spares::start(shard);
     let handler = |shard: Rc<Shard>, from: i32, _: FailingDisk, _: Bytes| async move {
         handle_failing_disk(&shard, from);
         ((), Bytes::new())
