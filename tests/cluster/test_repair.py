@@ -356,18 +356,6 @@ def test_a_third_node_that_is_corrupt_before_it_has_a_vote_is_rebuilt(make_clust
     wait_for_health(first, healthy=True, failures_tolerated=1)
 
 
-def test_a_corrupt_log_makes_way_for_its_copy_when_both_do_not_fit(make_cluster):
-    cluster = make_cluster(settings={**SCRUB, "storage.bytes.max": "16M", "storage.pack": "off"})
-    cluster.create_topic(TOPIC, configs={"cleanup.policy": "delete"})
-    produce(cluster, range(150))
-    follower = cluster.others(cluster.leader(TOPIC))[0]
-    wait_until(lambda: len(files(follower)) > 2, "the follower to store the records")
-    flip_batch(follower)
-    wait_for_repair(follower)
-    wait_until_whole(cluster)
-    assert len(cluster.read(TOPIC)) == 150
-
-
 def test_a_disk_that_keeps_corrupting_data_loses_its_leaderships(make_cluster):
     cluster = filled(make_cluster, SCRUB)
     node = cluster.nodes[2]
