@@ -248,3 +248,27 @@ fn a_response_from_before_the_call_confirms_no_deposed_leader() {
     group.deliver();
     assert_eq!(group.replicas[0].role(), Role::Follower);
 }
+
+#[test]
+fn followers_commit_without_the_leader_unless_its_own_flush_is_required() {
+    for is_required in [false, true] {
+        let mut group = Group::led();
+        let (now, leader) = (group.now, &mut group.replicas[0]);
+        let proposed = leader.handle_propose(NonZeroU32::MIN).unwrap();
+        let (match_index, term) = (proposed.first_index, proposed.term);
+        while leader.poll_output().is_some() {}
+        if is_required {
+            leader.require_own_flush(match_index);
+        }
+        for follower in [1, 2] {
+            let result = crate::AppendResult::Accepted { match_index };
+            let response = Message::AppendResponse { term, result };
+            leader
+                .handle_message(now, node(follower), response)
+                .unwrap();
+        }
+        assert_eq!(leader.commit_index() < match_index, is_required);
+        leader.handle_persisted(now, match_index, term);
+        assert_eq!(leader.commit_index(), match_index);
+    }
+}

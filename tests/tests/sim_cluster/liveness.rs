@@ -28,7 +28,7 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
     witness::arrange(&mut scenario);
     let (has_five, has_witness) = (seed.is_multiple_of(3), seed % 3 == 1);
     if has_five {
-        scenario.nodes = 5;
+        (scenario.nodes, scenario.moves_replicas) = (5, true);
         scenario.partitions[0].founders = (0..5).collect();
     }
     let mut world = World::of(scenario, is_traced);

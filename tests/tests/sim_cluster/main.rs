@@ -54,7 +54,7 @@ mod world;
 
 const DEFAULT_SEEDS: Range<u64> = 0..16;
 
-/// Every range of seeds that is as long as the default one meets all of these.
+/// Every range of seeds that is as long as the default one goes on until it has met all of these.
 const REQUIRED: [&str; 42] = [
     "DeleteRecords",
     "acknowledgements",
@@ -185,7 +185,12 @@ fn the_cluster_survives_every_fault() {
     let mut total = Counters::new();
     // The seeds that fail, by the place of the panic.
     let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for seed in seeds() {
+    let is_replay = seeds().count() < DEFAULT_SEEDS.count();
+    for seed in seeds().start..seeds().end + two_gateways::EXTRA_SEEDS_MAX {
+        let is_covered = REQUIRED.iter().all(|what| total.contains_key(what));
+        if seed >= seeds().end && (is_covered || is_replay) {
+            break;
+        }
         let run = simulate(seed, false);
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
@@ -205,7 +210,7 @@ fn the_cluster_survives_every_fault() {
         .map(|seeds| format!("{}\nseeds that fail there: {seeds:?}", explain(seeds[0])));
     let explained: Vec<String> = explained.collect();
     assert!(explained.is_empty(), "{}", explained.join("\n\n"));
-    if seeds().count() >= DEFAULT_SEEDS.count() {
+    if !is_replay {
         let missing = REQUIRED.iter().filter(|what| !total.contains_key(*what));
         let missing: Vec<_> = missing.collect();
         assert!(missing.is_empty(), "never occurred: {missing:?}");

@@ -4,7 +4,7 @@ use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, turn_ring};
 use crate::planted::{Bug, assert_found};
 use crate::testing::{MemoryDisk, block_on};
-use crate::{AppendError, OpenError, Options, Suspicion, prepare_shards};
+use crate::{AppendError, Exposure, NodeSet, OpenError, Options, Suspicion, prepare_shards};
 
 const RING: &str = "journal/shard-000/ring-0000.journal";
 const CHECKPOINT: &str = "journal/shard-000/checkpoint";
@@ -178,6 +178,87 @@ fn what_may_be_a_torn_write_stays_suspect_until_it_is_cleared_and_no_longer() {
         harness.settle();
         assert_eq!(reopened(&disk, member()).1.suspicion(), None, "{cause}");
     }
+}
+
+fn only(nodes: &[u32]) -> NodeSet {
+    NodeSet::Only(nodes.iter().copied().collect())
+}
+
+fn store_contacts(harness: &mut Harness, nodes: &[u32]) {
+    let engine = harness.engine.clone();
+    assert!(harness.run(engine.store_contacts(&only(nodes))));
+}
+
+/// Appends a batch of zeros while `contacts` are stored, and then loses the head's last write.
+fn cut_power_after(disk: &MemoryDisk, contacts: &[u32], size: usize) {
+    let (mut harness, log) = reopened(disk, member());
+    store_contacts(&mut harness, contacts);
+    let head = disk.content(HEAD).unwrap();
+    append(&log, batch(1, size, 0));
+    harness.settle();
+    disk.set_content(HEAD, &head);
+}
+
+#[test]
+fn an_unfinished_write_has_no_dependents_and_a_flipped_bit_among_zeros_has() {
+    for (path, size) in [(RING, 3000), (SEGMENT, LARGE_BYTES)] {
+        for change in ["gap", "content", "length"] {
+            let (disk, _) = killed(&[]);
+            cut_power_after(&disk, &[2], size);
+            edit(&disk, path, |bytes| {
+                let (mut start, end) = (0, used_bytes(bytes));
+                let length_at =
+                    |at: usize| u32::from_be_bytes(bytes[at + 8..at + 12].try_into().unwrap());
+                match path {
+                    RING => start = bytes.windows(4).rposition(|one| one == b"SLJ1").unwrap(),
+                    _ => (0..3).for_each(|_| start += 12 + length_at(start) as usize),
+                }
+                match change {
+                    "gap" => bytes[start + 57..end].fill(0),
+                    "content" => bytes[start + 1000] ^= 4,
+                    _ => bytes[start + 9] ^= 0x10,
+                }
+            });
+            let expected = Exposure {
+                contacts: only(&[2]),
+                dependents: only(if change == "gap" { &[] } else { &[2] }),
+            };
+            assert_eq!(
+                reopened(&disk, member()).1.exposure(),
+                expected,
+                "{path} {change}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_second_loss_widens_a_mark_and_so_does_a_run_that_keeps_no_contacts() {
+    let (disk, _) = killed(&[]);
+    for (contact, expected) in [(2, &[2][..]), (3, &[2, 3])] {
+        cut_power_after(&disk, &[contact], 10);
+        edit(&disk, RING, |bytes| flip_last_byte(bytes));
+        assert_eq!(
+            reopened(&disk, member()).1.exposure().dependents,
+            only(expected)
+        );
+    }
+    drop(reopened(&disk, single()));
+    let (harness, log) = reopened(&disk, member());
+    assert_eq!(harness.engine.contacts(), NodeSet::All);
+    assert_eq!(log.exposure(), Exposure::default());
+}
+
+#[test]
+fn a_large_batch_from_before_the_removal_of_a_contact_never_counts_as_torn() {
+    let (disk, _) = killed(&[]);
+    let (mut harness, log) = reopened(&disk, member());
+    write(&mut harness, &log, &[LARGE_BYTES]);
+    store_contacts(&mut harness, &[2]);
+    disk.lose_power();
+    edit(&disk, SEGMENT, |bytes| flip_last_byte(bytes));
+    let failure = reopened(&disk, member()).1.failure();
+    assert!(matches!(failure, Some(AppendError::Halted(_))));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::scenario::node_id;
 use crate::world::{Counters, World};
 
 pub(crate) const DEFAULT_SEEDS: Range<u64> = 0..2;
-const EXTRA_SEEDS_MAX: u64 = 60;
+pub(crate) const EXTRA_SEEDS_MAX: u64 = 60;
 
 /// The roles of the nodes. Other runs have none.
 #[derive(Default)]

@@ -1,0 +1,154 @@
+"""A minority is dead for good. The others serve after torn writes, or say what would help."""
+
+import re
+import shutil
+
+import pytest
+
+from support.damage import damage
+from support.kafka import Record, batch
+from support.old_releases import old_binary
+from support.rebuilds import wait_until_whole
+from support.torn_writes import RING, tear, wait_for_contacts
+from support.waiting import wait_until
+
+
+class Site:
+    """A topic on all nodes, of which the last are the minority."""
+
+    def __init__(self, cluster, replicas=None):
+        self.cluster, self.values = cluster, []
+        count = len(cluster.nodes)
+        self.living, self.dead = cluster.nodes[: count // 2 + 1], cluster.nodes[count // 2 + 1 :]
+        cluster.create_topic("t", replicas=replicas or [node.node_id for node in cluster.nodes])
+        wait_until_whole(cluster)
+        self.assert_serves()
+
+    def assert_serves(self):
+        self.values.append(b"%d" % len(self.values))
+        self.cluster.produce("t", 0, batch([Record(None, self.values[-1], -1)]))
+        assert [one.value for one in self.cluster.read("t")] == self.values
+
+
+def kill(*nodes):
+    """No node sees another one go down."""
+    for node in nodes:
+        node.pause()
+    for node in nodes:
+        node.kill()
+
+
+def advised_command(node, dead):
+    ids = " ".join(str(one.node_id) for one in dead)
+
+    def find():
+        status = node.cli("status", check=False)
+        text = " ".join((status.stdout + status.stderr).split())
+        return re.search(f"`sluice (cluster abandon {ids} --force)`", text)
+
+    return wait_until(find, "the status to name a command")[1].split()
+
+
+@pytest.mark.parametrize("count", [pytest.param(3, marks=pytest.mark.default), 5])
+def test_the_power_fails_again_and_again_on_all_survivors(make_cluster, count):
+    site = Site(make_cluster(count))
+    kill(*site.dead)
+    wait_for_contacts(site.living)
+    for _ in range(2):
+        kill(*site.living)
+        for node in site.living:
+            tear(node)
+        site.cluster.start(*site.living)
+        site.assert_serves()
+    site.cluster.create_topic("later", replicas=[1, 2])
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_minority_dies_in_the_power_cut_that_interrupts_the_others(make_cluster, count):
+    site = Site(make_cluster(count))
+    kill(*site.cluster.nodes)
+    for node in site.living:
+        tear(node, has_gap=True)
+    site.cluster.start(*site.living)
+    site.assert_serves()
+
+
+def test_three_intact_nodes_of_five_make_up_for_any_loss(make_cluster):
+    site = Site(make_cluster(5))
+    suspect, dead = site.dead
+    kill(suspect, dead)
+    (suspect.data_dir / "sluice.progress").unlink()
+    site.cluster.start(suspect)
+    wait_until(lambda: not suspect.admin_json("/cluster")["repair"]["suspect"], "it to vote")
+    kill(site.living[0])
+    site.assert_serves()
+
+
+@pytest.mark.parametrize("count", [3, 5])
+@pytest.mark.parametrize("fault", ["commit", "progress"])
+@pytest.mark.parametrize("remedy", ["return", "replace", "corrupt", "abandon", "recover"])
+def test_every_remedy_ends_the_wait(make_cluster, count, fault, remedy):
+    site = Site(make_cluster(count))
+    intact, suspect = site.living[:2]
+    kill(suspect, *site.dead)
+    if fault == "commit":
+        tear(suspect)
+    else:
+        (suspect.data_dir / "sluice.progress").unlink()
+    suspect.spawn()
+    command = advised_command(suspect, site.dead)
+    if remedy == "abandon":
+        assert "is up" in intact.cli("cluster", "abandon", 1, "--force", check=False).stderr
+        assert "not a member" in intact.cli("cluster", "abandon", 9, check=False).stderr
+        assert "nothing was changed" in intact.cli(*command[:-1], check=False).stderr
+        (suspect if fault == "commit" else intact).cli(*command)
+    elif remedy == "recover":
+        kill(*site.living[1:])
+        wait_until(lambda: intact.admin("GET", "/cluster/recovery")[0] == 200, "it to be alone")
+        intact.cli("cluster", "recover", "--force")
+    else:
+        for node in site.dead:
+            if remedy == "replace":
+                site.cluster.wipe(node)
+            elif remedy == "corrupt":
+                damage(node.data_dir / RING, "empty")
+            node.spawn()
+        wait_until_whole(site.cluster)
+    site.assert_serves()
+
+
+def test_the_removal_of_a_dead_node_ends_the_wait(make_cluster):
+    site = Site(make_cluster(5), replicas=[1, 4, 5])
+    suspect, dead = site.dead
+    kill(suspect, dead)
+    shutil.rmtree(suspect.data_dir / "heads")
+    suspect.spawn()
+    advised_command(suspect, [dead])
+    site.living[0].cli("cluster", "remove", dead.node_id)
+    site.assert_serves()
+
+
+def test_a_mixed_cluster_recovers_and_a_rollback_outdates_the_contacts(make_cluster):
+    cluster = make_cluster(start=False)
+    old, new, third = cluster.nodes
+    old.program = old_binary("42fb9c4d")
+    cluster.start()
+    site = Site(cluster)
+    for node in (old, new):
+        kill(node)
+        tear(node)
+        cluster.start(node)
+        wait_until_whole(cluster)
+    kill(third)
+    site.assert_serves()
+    kill(old, new)
+    old.program, new.program = None, old.program
+    cluster.start(old, new)
+    site.assert_serves()
+    cluster.start(third)
+    wait_until_whole(cluster)
+    kill(new, third)
+    tear(new)
+    new.program = None
+    new.spawn()
+    advised_command(new, [third])
