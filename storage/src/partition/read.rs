@@ -264,10 +264,12 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let Some(reader) = self.reader(readable).await? else {
             return Ok(Segmented::Replaced);
         };
+        // There may be a gap before the segment.
+        let first = offset.max(readable.base_offset());
         if let Some(hole) = reader
             .holes()
             .iter()
-            .find(|hole| hole.offsets.contains(&offset))
+            .find(|hole| hole.offsets.contains(&first) && first < end_offset)
         {
             let (bytes, after) = self.placeholder_of(hole, offset..end_offset);
             return Ok(Segmented::Found(bytes, after));
