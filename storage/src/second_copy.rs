@@ -15,9 +15,6 @@ use crate::error::Corrupt;
 use crate::segment::remove_if_there;
 use crate::{OnCorruption, Options};
 
-/// The bytes of a framed file that hold its version, which no checksum covers.
-const VERSION: std::ops::Range<usize> = 8..12;
-
 /// A framed file that is stored twice, unless corruption is to halt the engine.
 pub(crate) struct FilePair<'a, D: Disk> {
     disk: &'a D,
@@ -93,12 +90,10 @@ impl<'a, D: Disk> FilePair<'a, D> {
         let (copy_bytes, second) = self.load::<T>(&copy_path).await;
         let is_usable = match &first {
             Ok(value) => value.is_some() && is_current(value.as_ref()),
-            Err(CheckpointError::Newer { .. }) if !is_equal_but_version(&bytes, &copy_bytes) => {
-                return Ok((first?, None));
-            }
             Err(CheckpointError::Disk(error)) if error.damage().is_none() => {
                 return Ok((first?, None));
             }
+            // That includes a later version: its release would have replaced the copy first.
             Err(_) => false,
         };
         match second {
@@ -170,12 +165,6 @@ async fn replace<D: Disk>(disk: &D, path: &str, buffer: AlignedBuffer) -> Result
         return Err(error);
     }
     disk.rename(&staged, path).await
-}
-
-/// A later release that had written the file would have written or removed its copy too.
-fn is_equal_but_version(one: &[u8], other: &[u8]) -> bool {
-    one.get(..VERSION.start) == other.get(..VERSION.start)
-        && one.get(VERSION.end..) == other.get(VERSION.end..)
 }
 
 fn describe(path: &str, error: CheckpointError) -> Corrupt {

@@ -121,8 +121,8 @@ impl SideTable {
         }
     }
 
-    /// Takes an entry of a journal with lost commits, in the order of terms and offsets, and numbers
-    /// it and all later ones anew. Only for a log whose indices no other node knows.
+    /// Takes an entry of a journal with lost commits, in the order of terms and offsets, and
+    /// numbers it and all later ones anew. Only for a log whose indices no other node knows.
     pub(crate) fn restore(&mut self, entry: SideEntry) {
         let (term, offset) = (entry.term, entry.offset);
         let is_pruned = self

@@ -67,7 +67,7 @@ static JOURNAL_FAILED: Family = Family {
 };
 static JOURNAL_INCOMPLETE: Family = Family {
     name: "sluice_journal_incomplete",
-    help: "1 if this start found that the journal had lost its end, with acknowledged records.",
+    help: "1 if this start found that the journal had lost commits, with acknowledged records.",
     kind: Kind::Gauge,
 };
 static STOPPED: Family = Family {

@@ -23,8 +23,8 @@ pub(super) struct LogFiles {
 }
 
 impl LogFiles {
-    /// Lists `directory`. Only packed files of segments that are not `known` are opened. If recovery
-    /// `salvages`, damage in a packed file or in its source is no error.
+    /// Lists `directory`. Only packed files of segments that are not `known` are opened. If
+    /// recovery `salvages`, damage in a packed file or in its source is no error.
     pub(super) async fn list<D: Disk>(
         store: &SegmentStore<D>,
         directory: &Rc<str>,
@@ -58,7 +58,8 @@ impl LogFiles {
             if let Some(log_bytes) = lengths.get(&base) {
                 match remove_duplicate(store, directory, base, *log_bytes).await {
                     Ok(()) => continue,
-                    // The packed file was verified, so the log file is the one whose length is wrong.
+                    // The packed file was verified, so the log file is the one whose length is
+                    // wrong.
                     Err(SegmentError::Corrupt(damage)) if salvages => {
                         store.disk().remove(&damage.file).await?
                     }

@@ -59,18 +59,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     options: Options,
     events: Rc<dyn LogEvents>,
 ) -> Result<Recovered<D, C>, OpenError> {
-    let mut read = read_journal(&disk, &options).await;
-    let mut salvaged = None;
-    let is_doubtful = match &read {
-        Ok(read) => read.lost.is_some() || read.scanned.has_remnants,
-        Err(OpenError::Disk(error)) => error.damage().is_some(),
-        Err(error) => error.is_corruption(),
-    };
-    if is_doubtful && options.salvages() {
-        let lost = read.ok().and_then(|read| read.lost);
-        salvaged = Box::pin(salvage((&disk, &clock), &options, lost)).await?;
-        read = read_journal(&disk, &options).await;
-    }
+    let (read, salvaged) = read_or_salvage((&disk, &clock), &options).await?;
     let ReadJournal {
         head,
         checkpoint,
@@ -79,10 +68,18 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
         mut replay,
         scanned,
         lost,
-    } = read?;
+    } = read;
     let mut repairs = Vec::from_iter(restore_layout(&disk, &options).await?);
     if let Some(restore) = restore {
         repairs.extend(restore.apply(&disk).await?);
+    }
+    if options.salvages() && matches!(head, FoundHead::Corrupt) {
+        repairs.push(Corrupt {
+            file: head_path(options.shard),
+            position: 0,
+            expected: "a journal head".to_owned(),
+            got: "corrupt or unreadable data".to_owned(),
+        });
     }
     let has_remnants = scanned.has_remnants && lost.is_none();
     let tail = has_remnants.then_some(Loss::of_tail(scanned.may_be_corrupt));
@@ -94,7 +91,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     shared.head.set_checkpoint(checkpoint.0, checkpoint.1);
     match salvaged {
         Some(Salvaged::Lost(damage)) => {
-            tracing::error!(%damage, "the journal has lost commits; continuing with the others");
+            tracing::error!(%damage, "the journal has lost its end or other commits; continuing");
             shared.lost_commits.get_or_init(|| damage);
         }
         Some(Salvaged::Repaired(damage)) => repairs.push(damage),
@@ -118,10 +115,30 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     let recovered = build_logs(shared, replay).await?;
     recovered.shared.complete_suspicions();
     if was_stopped && recovered.shared.options.salvages() {
-        // The old head says that no commit follows the checkpoint. The head writer reports a failure.
+        // The old head says that no commit follows the checkpoint. The head writer reports a
+        // failure.
         drop(recovered.shared.write_head(false).await);
     }
     Ok(recovered)
+}
+
+/// Reads the journal. A single node first salvages one that has anything invalid.
+async fn read_or_salvage<D: Disk, C: Clock>(
+    (disk, clock): (&D, &C),
+    options: &Options,
+) -> Result<(ReadJournal<D::File>, Option<Salvaged>), OpenError> {
+    let read = read_journal(disk, options).await;
+    let is_doubtful = match &read {
+        Ok(read) => read.lost.is_some() || read.scanned.has_remnants,
+        Err(OpenError::Disk(error)) => error.damage().is_some(),
+        Err(error) => error.is_corruption(),
+    };
+    if !is_doubtful || !options.salvages() {
+        return Ok((read?, None));
+    }
+    let lost = read.ok().and_then(|read| read.lost);
+    let salvaged = Box::pin(salvage((disk, clock), options, lost)).await?;
+    Ok((read_journal(disk, options).await?, salvaged))
 }
 
 /// The head and the checkpoint of a shard.

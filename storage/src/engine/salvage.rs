@@ -36,11 +36,11 @@ pub(super) enum Salvaged {
 }
 
 /// Salvages the journal; `None` if it has nothing worse than a torn write, or if its checkpoint is
-/// lost. `short_file` is the damage that the head has shown.
+/// lost. `lost_end` is damage that only the head has shown.
 pub(super) async fn salvage<D: Disk, C: Clock>(
     (disk, clock): (&D, &C),
     options: &Options,
-    short_file: Option<Corrupt>,
+    lost_end: Option<Corrupt>,
 ) -> Result<Option<Salvaged>, OpenError> {
     let Stored {
         head, checkpoint, ..
@@ -80,11 +80,18 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
         corrected: None,
     };
     walk.run(found, has_stopped).await?;
+    // Without a summary, a lost end puts every log in doubt, the catalog too. The release that
+    // wrote such a head kept no copy of that, and started without the end. So does this first
+    // start.
+    let has_old_head = head.is_some_and(|head| head.summary.is_none());
+    if has_old_head && !has_stopped && lost_end.is_some() && walk.replay.lost_commits.is_some() {
+        return Ok(None);
+    }
     if let Some(head) = head {
         evidence::raise_marks(head, &start, &mut walk.replay);
     }
     let repaired = walk.corrected.or_else(|| walk.ring.unreadable());
-    let outcome = match (walk.replay.lost_commits.clone(), repaired.or(short_file)) {
+    let outcome = match (walk.replay.lost_commits.clone(), repaired.or(lost_end)) {
         (Some(damage), _) => Salvaged::Lost(damage),
         (None, Some(damage)) => Salvaged::Repaired(damage),
         (None, None) => return Ok(None),
@@ -97,7 +104,8 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
     Ok(Some(outcome))
 }
 
-/// Whether the ring goes on from a checkpoint of which no copy is left. Nothing else names the logs.
+/// Whether the ring goes on from a checkpoint of which no copy is left. Nothing else names the
+/// logs.
 fn is_checkpoint_lost(
     checkpoint: Option<&Checkpoint>,
     head: Option<&Head>,

@@ -1,16 +1,18 @@
-//! What recovery needs of a surveyed segment: its valid batches, and what the other bytes look like.
+//! What recovery needs of a surveyed segment: its valid batches, and what the other bytes look
+//! like.
 
 use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::record_batch::BatchHeader;
+use kafka_lite::record_batch::{BatchHeader, field};
 
 use crate::disk::Disk;
 use crate::limits::{BATCH_BYTES_MIN, SCAN_WINDOW_BYTES};
 use crate::segment::source::after;
 use crate::segment::survey::blocks;
 use crate::segment::{Extent, SegmentError, SegmentStore, Survey};
+use crate::unfinished::is_one_bit_off;
 
 /// The unit that a device writes whole or not at all.
 const SECTOR_BYTES: u32 = 512;
@@ -88,7 +90,26 @@ impl<D: Disk> Survey<D> {
                 is_torn |= is_zero && length > 1 && position - start > LEADING_ZEROS;
             }
         }
-        is_torn
+        match header {
+            Some(header) if is_torn => !self.is_complete(positions, &header).await,
+            Some(_) | None => is_torn,
+        }
+    }
+
+    /// Whether the CRC shows a whole batch with a wrong length or one flipped bit. Its zeros are
+    /// then those of its records.
+    async fn is_complete(&self, positions: Range<u32>, header: &BatchHeader) -> bool {
+        let start = positions.start + u32::try_from(field::CRC_START).unwrap_or(0);
+        let (end, mut crc) = (after(positions.start, header), 0);
+        for block in blocks(start..end.min(positions.end)) {
+            for byte in self.read(block).await.unwrap_or_default() {
+                crc = crc32c::crc32c_append(crc, &[byte]);
+                if crc == header.crc {
+                    return true;
+                }
+            }
+        }
+        end <= positions.end && is_one_bit_off(header.crc, crc, header.size_bytes)
     }
 
     /// How many offsets the damaged bytes at the end of a file may have held: what the header says

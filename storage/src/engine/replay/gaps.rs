@@ -40,8 +40,8 @@ impl Replay {
         }
     }
 
-    /// Nothing says what the last `bytes` of the journal held. Each counts as a record of every log,
-    /// until a later entry shows where that log ended.
+    /// Nothing says what the last `bytes` of the journal held. Each counts as a record of every
+    /// log, until a later entry shows where that log ended.
     pub(crate) fn add_uncertainty(&mut self, bytes: u64) {
         for log in self.logs.values_mut() {
             log.add_uncertainty(i64::try_from(bytes).unwrap_or(i64::MAX));

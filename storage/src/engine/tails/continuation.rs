@@ -77,11 +77,18 @@ impl<'a> Continuation<'a> {
         Some(self.position?..end).filter(|positions| !positions.is_empty())
     }
 
+    /// The offset of the damaged segment's first valid batch after the gap.
+    pub(super) fn next_stored(&self) -> Option<i64> {
+        self.runs.front().map(|run| run.offsets.start)
+    }
+
     /// The offset of the first batch after the gap.
     pub(super) fn gap_end(&self) -> Option<i64> {
         let journaled = self.next_candidate().map(|one| one.header.base_offset);
-        let stored = self.runs.front().map(|run| run.offsets.start);
-        [journaled, stored, self.limit].into_iter().flatten().min()
+        [journaled, self.next_stored(), self.limit]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn is_complete(&self) -> bool {

@@ -200,7 +200,7 @@ impl<'a, D: Disk> Tails<'a, D> {
 
     /// Steps over each gap up to the first one that a crash can explain.
     async fn plan_gaps(&self, plan: &mut Continuation<'a>, file: Option<(&Survey<D>, u32)>) {
-        let required = plan.limit.unwrap_or_else(|| self.required_end());
+        let mut required = plan.limit.unwrap_or_else(|| self.required_end());
         // Otherwise the journal has every batch that was acknowledged.
         let file = file.filter(|_| self.replayed.may_have_large_batches);
         while !plan.is_complete() {
@@ -214,11 +214,14 @@ impl<'a, D: Disk> Tails<'a, D> {
                     .await
                     .clamp(1, UNCERTAIN_OFFSETS_MAX);
             }
-            let end = required.max(next + damaged_offsets);
-            if end <= next {
+            if damaged_offsets > 0 {
+                // The journal may fill a part of the gap, after which the damage goes on.
+                required = required.max(plan.next_stored().unwrap_or(next + damaged_offsets));
+            }
+            if required <= next {
                 return;
             }
-            plan.skip_to(plan.gap_end().unwrap_or(end));
+            plan.skip_to(plan.gap_end().unwrap_or(required));
         }
     }
 

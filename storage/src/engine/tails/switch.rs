@@ -73,26 +73,27 @@ async fn end_output<D: Disk>(
     Ok(end)
 }
 
-/// The offset above the last of the checkpoint's segments whose file has changed.
+/// The offset above the last of the checkpoint's segments that a compaction has changed. Its output
+/// has the name of its first source, so a missing file alone is damage.
 fn changed_end(replayed: &ReplayedLog, logs: &[(i64, u64)]) -> Option<i64> {
     let checkpoint = &replayed.checkpoint;
-    let length = |base_offset: i64| {
-        let found = logs.binary_search_by_key(&base_offset, |(base, _)| *base);
-        found
-            .ok()
-            .and_then(|at| logs.get(at))
-            .map_or(0, |(_, length)| *length)
-    };
-    let start = checkpoint.log_start_offset;
-    let active = checkpoint.active.filter(|(base, bytes, _)| {
-        checkpoint.segments_end_offset > start && length(*base) < u64::from(*bytes)
+    let closed = checkpoint.closed.iter().map(|one| {
+        let size = u64::from(one.size_bytes);
+        (one.base_offset, size..=size, one.next_offset)
     });
-    let mut closed = checkpoint
-        .closed
-        .iter()
-        .filter(|one| one.next_offset > start);
-    let closed = closed.rfind(|one| length(one.base_offset) != u64::from(one.size_bytes));
-    active
-        .map(|(base, ..)| base + 1)
-        .max(closed.map(|one| one.next_offset))
+    let active = checkpoint
+        .active
+        .map(|(base, bytes, _)| (base, u64::from(bytes)..=u64::MAX, base + 1));
+    let mut changed_end = None;
+    for (base_offset, lengths, end) in closed.chain(active) {
+        let found = logs.binary_search_by_key(&base_offset, |(base, _)| *base);
+        let is_changed = match found.ok().and_then(|at| logs.get(at)) {
+            Some((_, length)) => !lengths.contains(length),
+            None => changed_end == Some(base_offset),
+        };
+        if is_changed {
+            changed_end = Some(end);
+        }
+    }
+    changed_end
 }

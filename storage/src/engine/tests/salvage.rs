@@ -332,6 +332,7 @@ fn a_torn_write_is_no_loss_and_a_flipped_bit_in_the_last_write_is_no_torn_write(
         (RING, batch(1, 2_000, 7), false, 2, vec![]),
         (SEGMENT, large(), true, 1, vec![]),
         (SEGMENT, large(), false, 2, vec![1]),
+        (SEGMENT, batch(2, 40_000, 0), false, 3, vec![1, 2]),
     ] {
         let mut node = Node::new();
         node.write([large()]);

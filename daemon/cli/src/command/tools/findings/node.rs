@@ -68,7 +68,8 @@ pub(in super::super) fn storage(broker: &Snapshot) -> Check {
     }
     match metric("sluice_partitions_stopped") {
         0 if metric("sluice_journal_incomplete") > 0 => {
-            let detail = "the journal had lost its end at this start; the newest records are gone";
+            let detail =
+                "this start found the journal damaged; some of the newest records are gone";
             Check::warning("storage", detail).advise("the broker's log names the file")
         }
         // Lost offsets stay in the log, and are reported as damage.
