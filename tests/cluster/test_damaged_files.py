@@ -249,6 +249,7 @@ def test_a_newer_checkpoint_is_refused_and_starts_no_rebuild(make_cluster):
     newer = bytearray(checkpoint.read_bytes())
     newer[8] = 3
     checkpoint.write_bytes(newer)
+    checkpoint.with_suffix(".tmp").write_bytes(newer)
     assert node.try_start() == 2
     assert "format version 3, which this release cannot read" in node.log().splitlines()[-1]
     assert checkpoint.read_bytes() == newer

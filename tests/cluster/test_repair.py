@@ -289,7 +289,9 @@ def corrupt_directory(node, what):
     if what == "no journal":
         shutil.rmtree(node.data_dir / "journal")
     else:
-        flip(node.data_dir / what, 20)
+        # A checkpoint or layout is lost only together with its second copy.
+        for path in [node.data_dir / what, *node.data_dir.glob(f"{what}.tmp")]:
+            flip(path, 20)
 
 
 DIRECTORY_FAULTS = [

@@ -27,7 +27,8 @@ OUTCOMES = {
     "sluice.clean": (TRUSTED, TRUSTED),
     "sluice.lock": (TRUSTED, TRUSTED),
     "sluice.joining": (TRUSTED, TRUSTED),
-    "journal/layout": (TRUSTED, REBUILT),
+    "journal/layout": (TRUSTED, TRUSTED),
+    "journal/shard-000/checkpoint": (TRUSTED, TRUSTED),
     MANIFEST: (TRUSTED, REBUILT),
 }
 # For the files that are empty or absent in a stopped member's directory.
@@ -90,7 +91,11 @@ def test_an_unreadable_file(faulty_disk, make_cluster, name):
     node.stop()
     if not path.exists():
         path.write_bytes(LEFTOVER)
-    faulty_disk.tell(f"fail read always {name}")
+    if path.with_suffix(".tmp").exists():
+        # A part of a path would match the second copy too.
+        faulty_disk.tell(f"lose 0 {faulty_disk.backing / 'data' / name}")
+    else:
+        faulty_disk.tell(f"fail read always {name}")
 
     def heal_when_replaced():
         if OUTCOMES[name][1] == REBUILT:
@@ -162,7 +167,7 @@ def test_a_manifest_that_was_carried_out(make_cluster):
     node, path = site.node, site.node.data_dir / MANIFEST
     node.stop()
     # The new layout cannot be written, so the start fails with the manifest in place.
-    obstacle = node.data_dir / "journal/layout.tmp"
+    obstacle = node.data_dir / "journal/layout.new"
     (obstacle / "entry").mkdir(parents=True)
     node.settings["shards"] = 2
     assert node.try_start() is not None

@@ -10,6 +10,7 @@ from support.kafka import Connection, Record, batch
 
 RING = "journal/shard-000/ring-0000.journal"
 HEAD = "heads/shard-000"
+HALT = {"storage.on.corruption": "halt"}
 
 
 def write(broker, value):
@@ -21,8 +22,9 @@ def write(broker, value):
 
 
 @pytest.mark.parametrize("kind", ["cut", pytest.param("zeroed", marks=pytest.mark.default)])
-def test_lost_commits_are_reported(tmp_path, kind):
-    with Broker(tmp_path) as broker:
+@pytest.mark.parametrize("mode", ["continue", "halt"])
+def test_lost_commits_are_reported(tmp_path, kind, mode):
+    with Broker(tmp_path, {"storage.on.corruption": mode}) as broker:
         broker.cli("topic", "create", "t")
         for value in (b"early", b"late", b"later", b"last"):
             write(broker, value)
@@ -35,13 +37,16 @@ def test_lost_commits_are_reported(tmp_path, kind):
         with Connection(broker.bootstrap) as connection:
             assert [record.value for record in connection.read("t")] == [b"early"]
         write(broker, b"again")
+        with Connection(broker.bootstrap) as connection:
+            offset = connection.read("t")[-1].offset
+        assert offset == 1 if mode == "halt" else offset >= 4
         broker.stop()
         broker.start()
         assert broker.metrics().total("sluice_journal_incomplete") == 0
 
 
 def test_a_log_that_has_lost_large_batches_halts_and_names_their_offsets(tmp_path):
-    with Broker(tmp_path) as broker:
+    with Broker(tmp_path, HALT) as broker:
         broker.cli("topic", "create", "t")
         for value in (b"early", b"late", b"later", b"last"):
             write(broker, value + b"x" * 70_000)

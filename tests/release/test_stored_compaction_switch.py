@@ -47,7 +47,8 @@ def test_the_record_of_a_switch_is_read(tmp_path, is_lost):
     lost = segments(tmp_path / "data")[1]
     if is_lost:
         lost.unlink()
-    with Broker(tmp_path, stored.KEEP_FOREVER) as broker, Connection(broker.bootstrap) as reader:
+    settings = {**stored.KEEP_FOREVER, "storage.on.corruption": "halt"}
+    with Broker(tmp_path, settings) as broker, Connection(broker.bootstrap) as reader:
         assert broker.metrics().total("sluice_partitions_stopped") == is_lost
         if not is_lost:
             assert [one.key for one in reader.read("t") if one.value == VALUE] == KEYS

@@ -20,8 +20,6 @@ from .waiting import wait_until
 DAY_SECONDS = 86_400
 # A replacement copies everything that a node held.
 HEALING_SECONDS = 300
-# A higher number there makes a checkpoint one of a newer release, which is refused.
-VERSION_FIELD = range(8, 12)
 SEGMENTS = (".log", ".pack")
 
 
@@ -193,8 +191,6 @@ class Punisher:
             path = self._chance.choice(paths)
             if length := len(path.read_bytes().rstrip(b"\0")):
                 position, bit = self._chance.randrange(length), self._chance.randrange(8)
-                if not path.suffix and position in VERSION_FIELD:
-                    continue
                 print(f"  bit {bit} of byte {position} of {path.relative_to(node.data_dir)}")
                 _flip_bit(path, position, bit)
                 self.counts["bits flipped in other files"] += 1

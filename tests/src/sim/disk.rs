@@ -161,6 +161,7 @@ impl SimDisk {
         state.names = world.names.clone();
         state.inode_next = world.inode_next;
         state.unreadable = world.unreadable.clone();
+        state.bad_blocks = world.bad_blocks.clone();
         state.is_format_raised = world.is_format_raised;
         for number in world.names.values() {
             if let Some(inode) = world.inodes.get(number) {
@@ -186,6 +187,7 @@ impl SimDisk {
         state.names = world.names.clone();
         state.inode_next = world.inode_next;
         state.unreadable = world.unreadable.clone();
+        state.bad_blocks = world.bad_blocks.clone();
         state.is_format_raised = world.is_format_raised;
         state.change_next = world.change_next;
         for (&number, inode) in &world.inodes {
@@ -226,6 +228,14 @@ impl SimDisk {
         if let Some(&number) = world.names.get(path) {
             world.unreadable.retain(|other| *other != number);
             world.unreadable.extend(is_unreadable.then_some(number));
+        }
+    }
+
+    /// Makes the reads fail that touch the block at `position`, until it is written again.
+    pub fn set_block_unreadable(&self, path: &str, position: usize) {
+        let mut world = self.world.borrow_mut();
+        if let Some(&number) = world.names.get(path) {
+            world.bad_blocks.insert((number, position >> 12));
         }
     }
 
@@ -336,6 +346,11 @@ fn strikes(armed: &mut Option<u64>) -> bool {
     }
 }
 
+/// The keys of the blocks that hold the bytes `from..to`.
+fn blocks(file: &SimFile, from: usize, to: usize) -> std::ops::Range<(u64, usize)> {
+    (file.inode, from >> 12)..(file.inode, to.div_ceil(4096))
+}
+
 fn memory_length(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }
@@ -434,6 +449,15 @@ impl Disk for SimDisk {
         };
         let from = memory_length(position).min(inode.seen.len());
         let to = (from + memory_length(u64::from(length_bytes))).min(inode.seen.len());
+        if from < to
+            && world
+                .bad_blocks
+                .range(blocks(file, from, to))
+                .next()
+                .is_some()
+        {
+            return (Err(failed("read", &file.path)), buffer);
+        }
         buffer.extend_from_slice(inode.seen.get(from..to).unwrap_or_default());
         let count = u32::try_from(to - from).unwrap_or(u32::MAX);
         (Ok(count), buffer)
@@ -480,6 +504,8 @@ impl Disk for SimDisk {
             return (Err(failed("write", &file.path)), buffer);
         }
         let mut world = self.world.borrow_mut();
+        let written = blocks(file, position, position + buffer.len());
+        world.bad_blocks.retain(|block| !written.contains(block));
         world.counts.bytes_written += buffer.len() as u64;
         world.counts.flushes += u64::from(file.mode.durable);
         if let Some(inode) = world.inodes.get_mut(&file.inode) {

@@ -24,6 +24,8 @@ pub(super) struct World {
     pub(super) is_slow: bool,
     /// Inodes whose reads fail.
     pub(super) unreadable: BTreeSet<u64>,
+    /// Inode and number of the blocks of 4 KiB that fail each read until they are written.
+    pub(super) bad_blocks: BTreeSet<(u64, usize)>,
     pub(super) is_format_raised: bool,
     pub(super) read_faults: Vec<ReadFault>,
     pub(super) model: Option<DiskModel>,
@@ -75,6 +77,7 @@ impl World {
             faults: Faults::default(),
             is_slow: false,
             unreadable: BTreeSet::new(),
+            bad_blocks: BTreeSet::new(),
             is_format_raised: false,
             read_faults: Vec::new(),
             model: None,
