@@ -82,7 +82,14 @@ async fn compare_read(world: &World, hosted: &Hosted, from: i64, is_stable: bool
     }
     let model = world.models[hosted.partition].borrow();
     if !world.scenario.partitions[hosted.partition].is_compacted {
-        let mut expected = (start..end).filter(|offset| !is_stable || is_visible(offset));
+        // A patch does not restore deleted records, and the follower's log start moves after it.
+        let may_be_patched =
+            world.counted("patches") > 0 && world.corruption.was_hit(hosted.partition, hosted.node);
+        let first = match may_be_patched && replica.leadership().is_none() {
+            true => start.max(model.start_allowed),
+            false => start,
+        };
+        let mut expected = (first..end).filter(|offset| !is_stable || is_visible(offset));
         let missing = expected.find(|offset| {
             found.binary_search(offset).is_err()
                 && !world.corruption.is_destroyed(hosted.partition, *offset)

@@ -128,6 +128,11 @@ impl<H: Host> Replica<H> {
                 };
                 match response {
                     Ok(Holding::Missing(next)) => end = end.min(next),
+                    Ok(Holding::Deleted(next)) => {
+                        // No leader serves before its log starts there.
+                        self.trimming.raise_start(next);
+                        return Some(Holding::Deleted(next));
+                    }
                     Ok(found) => return Some(found),
                     Err(reason) => silent.push((node, reason)),
                 }
