@@ -4,6 +4,7 @@ import os
 import shutil
 
 import pytest
+from test_cluster_mirror import mirror_table, single_centre
 from test_packed_replicas import packed_cluster
 from test_repair import (
     CONTROLLER,
@@ -221,3 +222,17 @@ def test_a_log_is_repaired_when_a_copy_does_not_fit_beside_it(make_cluster, lead
     assert (files(follower) == before) == (leader_release == "this")
     assert offsets(cluster) == list(range(150))
     cluster.assert_replicas_identical(TOPIC)
+
+
+def test_a_mirror_forwards_all_but_the_batch_that_no_replica_has(make_cluster):
+    centre = single_centre(make_cluster)
+    centre.create_topic(TOPIC)
+    site = filled(make_cluster, NO_SCRUB, kind=WitnessedCluster)
+    for node in stopped(site):
+        flip_batch(node)
+        node.tables = mirror_table(centre)
+    spawn(site.nodes)
+    wait_until(lambda: centre.end_offset(TOPIC) >= RECORDS - 1, "the backlog", 90)
+    produce(site, [RECORDS])
+    wait_until(lambda: centre.end_offset(TOPIC) >= RECORDS, "the new record")
+    assert [int(one.value.split()[0]) for one in centre.read(TOPIC)] == WITHOUT_SECOND
