@@ -1,8 +1,8 @@
 """One flipped bit or unreadable block, in any file of a single gateway, stops no service."""
 
 import pytest
-from busy_gateway import BusyGateway, copy
 
+from busy_gateway import BusyGateway, copy
 from support.damage import damage, used_bytes
 
 TOPICS = [

@@ -142,3 +142,12 @@ def test_a_lost_schema_is_restored_and_a_deleted_one_is_not(tmp_path):
             assert schemas.ask("GET", "/subjects/kept/versions/1")["id"] == kept
             gateway.stop()
             shutil.rmtree(gateway.data_dir / "copies", ignore_errors=True)
+
+
+@pytest.mark.parametrize("name", ["sluice.meta", "sluice.identity", COPY, "__cluster_metadata"])
+def test_a_copy_that_stays_unreadable_stops_no_start(gateway, fault_disk, name):
+    disk = fault_disk()
+    gateway.settings["data.dir"] = str(shutil.copytree(gateway.data_dir, disk.mount / "data"))
+    disk.tell(f"fail read always {name}")
+    for _ in range(2):
+        assert_whole(gateway)

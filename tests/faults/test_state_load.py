@@ -6,10 +6,13 @@ import pytest
 
 from mqtt_client import PUBACK, Client
 from support import Broker, wait_until
+from support.consumer_group import Member
+from support.damage import damage
 from support.kafka import Connection
 from support.transforms import deploy, produce, read, read_until, texts
 
 COORDINATOR_NOT_AVAILABLE = 15
+UNKNOWN_MEMBER_ID = 25
 UNAVAILABLE = "sluice_state_partitions_unavailable"
 
 
@@ -164,3 +167,21 @@ def test_groups_are_not_listed_in_part(gateway):
     wait_until(lambda: gateway.metrics().total(UNAVAILABLE) == 1, "the metric")
     with Connection(gateway.bootstrap) as kafka:
         assert kafka.ask("ListGroups", 0).error_code == COORDINATOR_NOT_AVAILABLE
+
+
+def test_only_a_member_whose_subscription_may_be_lost_joins_again(gateway):
+    gateway.start()
+    gateway.cli("topic", "create", "events", "--partitions", 2)
+    with Connection(gateway.bootstrap) as kafka:
+        kafka.ask("FindCoordinator", 1, key="readers", key_type=0)
+        first, second = (Member(kafka, "readers", topics=["events"]) for _ in range(2))
+        wait_until(lambda: first.send() == 0, "the coordinator")
+        assert [one.send() for one in (second, first, first, second)] == [0] * 4
+    gateway.stop()
+    damage(segment_of(gateway, "__consumer_offsets"), "flipped", 70)
+    gateway.start()
+    with Connection(gateway.bootstrap) as kafka:
+        first.connection = second.connection = kafka
+        wait_until(lambda: second.send(topics=None) == 0, "the load")
+        assert first.send(topics=None) == UNKNOWN_MEMBER_ID
+        assert len(second.assigned) == 2

@@ -331,3 +331,16 @@ def test_a_cluster_whose_disks_are_all_full_recovers_when_the_bucket_is_back(tmp
         produce_all(lambda: cluster.leader("t"), number, number + 6000)
         found = tiered.consume(cluster.bootstrap, "t")
         assert found == list(enumerate(tiered.values(range(number + 6000))))
+
+
+def test_an_upload_continues_after_damaged_records(broker):
+    tiered.create(broker, "t", remote_storage_enable="false")
+    tiered.fill(broker, "t", range(1000))
+    broker.stop()
+    segment = min(broker.data_dir.glob("logs/t-0~*/*.log"))
+    segment.write_bytes(segment.read_bytes().replace(tiered.value(30), tiered.value(31)))
+    broker.start()
+    broker.cli("topic", "alter", "t", "-c", "remote.storage.enable=true")
+    tiered.wait_until_evicted(broker, "t")
+    kept = [*range(20), *range(40, 1000)]
+    assert tiered.consume(broker.bootstrap, "t") == [(one, tiered.value(one)) for one in kept]

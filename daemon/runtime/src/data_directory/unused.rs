@@ -114,16 +114,18 @@ pub fn is_unused(root: &Path, own: OwnData) -> bool {
     is_single(root)
         && all_entries(root, |name, path| {
             match name {
-            LOGS => all_entries(path, |name, log| is_unused_log(name, log, own)),
-            JOURNALS => all_entries(path, |name, journal| {
-                name.starts_with("layout") || is_unused_journal(journal, own)
-            }),
-            HEADS => all_entries(path, |name, _| name.starts_with("shard-")),
-            CATALOG_COPY => content(path).is_some_and(|all| {
-// The first batch is the title.
-matches!(BatchView::split_first(&all), Ok(Some((_, changes))) if are_own(METADATA_TOPIC, changes, own)) }),
-_ => is_known(name),
-        }
+                LOGS => all_entries(path, |name, log| is_unused_log(name, log, own)),
+                JOURNALS => all_entries(path, |name, journal| {
+                    name.starts_with("layout") || is_unused_journal(journal, own)
+                }),
+                HEADS => all_entries(path, |name, _| name.starts_with("shard-")),
+                CATALOG_COPY => content(path).is_some_and(|all| {
+                    // The first batch is the title.
+                    let split = BatchView::split_first(&all).ok().flatten();
+                    split.is_some_and(|(_, changes)| are_own(METADATA_TOPIC, changes, own))
+                }),
+                _ => is_known(name),
+            }
         })
 }
 
