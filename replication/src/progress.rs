@@ -33,6 +33,8 @@ pub(crate) struct Progress {
     pub(crate) node: NodeId,
     /// Highest index known to be persisted there and equal to ours, inclusive.
     pub(crate) match_index: LogIndex,
+    /// Up to here, its acknowledgements count only once the leader has persisted the entries too.
+    pub(crate) leader_flush_index: LogIndex,
     /// Next index to send.
     pub(crate) next_index: LogIndex,
     pub(crate) state: ProgressState,
@@ -62,6 +64,7 @@ impl Progress {
         Self {
             node,
             match_index: LogIndex::ZERO,
+            leader_flush_index: LogIndex::ZERO,
             next_index,
             state: ProgressState::Probe { paused: false },
             in_flight: VecDeque::new(),

@@ -53,10 +53,9 @@ impl Raft {
                 return persisted_index;
             }
             let peer = leading.peers.iter().find(|peer| peer.node == member);
-            peer.map_or(LogIndex::ZERO, |peer| peer.match_index)
+            peer.map_or(LogIndex::ZERO, |peer| self.countable_index(peer))
         };
         let index = committed_index(self.voter_set(), match_index);
-        let index = self.limit_to_own_flush(index, leading.own_flush_index);
         if index > self.commit_index && self.log.term_at(index) == Some(self.hard_state.term) {
             self.raise_commit(index);
             self.handle_voters_committed(now);

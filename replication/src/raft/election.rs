@@ -359,7 +359,6 @@ impl Raft {
             heartbeat_deadline: NEVER,
             quorum_deadline: NEVER,
             term_start: next,
-            own_flush_index: LogIndex::ZERO,
             transfer: None,
             rounds: None,
         };

@@ -154,8 +154,6 @@ struct Leading {
     quorum_deadline: u64,
     /// Index of the term start of this leadership.
     term_start: LogIndex,
-    /// Up to here, entries commit only after this node has persisted them; see `suspect`.
-    own_flush_index: LogIndex,
     transfer: Option<Transfer>,
     /// Only once somebody has asked for a confirmation.
     rounds: Option<Box<confirm::Rounds>>,

@@ -258,7 +258,7 @@ fn followers_commit_without_the_leader_unless_its_own_flush_is_required() {
         let (match_index, term) = (proposed.first_index, proposed.term);
         while leader.poll_output().is_some() {}
         if is_required {
-            leader.require_own_flush(match_index);
+            leader.require_own_flush(node(1), match_index);
         }
         for follower in [1, 2] {
             let result = crate::AppendResult::Accepted { match_index };

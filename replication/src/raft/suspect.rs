@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use super::{Raft, State, micros};
-use crate::{EntryId, LogIndex, Term};
+use crate::progress::Progress;
+use crate::{EntryId, LogIndex, NodeId, Term};
 
 impl Raft {
     /// While `entry` is set, the replica does not stand for election, and votes only for a
@@ -22,16 +23,19 @@ impl Raft {
         self.required_entry.is_some()
     }
 
-    /// Makes a leader commit the entries up to `index` only after it has persisted them itself. The
-    /// follower that acknowledges them would not ask all other voters if it lost them.
-    pub fn require_own_flush(&mut self, index: LogIndex) {
-        if let State::Leader(leading) = &mut self.state {
-            leading.own_flush_index = leading.own_flush_index.max(index);
+    /// Makes a leader count a follower's entries up to `index` only after it has persisted them
+    /// itself. That follower would not ask all other voters if it lost them.
+    pub fn require_own_flush(&mut self, follower: NodeId, index: LogIndex) {
+        if let State::Leader(leading) = &mut self.state
+            && let Some(peer) = leading.peers.iter_mut().find(|one| one.node == follower)
+        {
+            peer.leader_flush_index = peer.leader_flush_index.max(index);
         }
     }
 
-    /// How much of what a majority has, up to `index`, the leader may commit.
-    pub(super) fn limit_to_own_flush(&self, index: LogIndex, required: LogIndex) -> LogIndex {
+    /// The last entry of a peer that counts towards a majority.
+    pub(super) fn countable_index(&self, peer: &Progress) -> LogIndex {
+        let (index, required) = (peer.match_index, peer.leader_flush_index);
         let (voters, mut held) = (self.voters.current(), self.log.persisted_index());
         if held > voters.index && required > voters.index && !voters.set.is_voter(self.node) {
             // A follower that has the entry which removes this leader would not ask it.

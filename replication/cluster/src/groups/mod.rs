@@ -173,7 +173,7 @@ impl<H: Host> Groups<H> {
     pub fn handle_frame(&self, from: NodeId, header: GroupHeader, payload: Bytes) {
         if let Some(replica) = self.get(header.group) {
             if header.needs_leader_flush {
-                replica.require_own_flush(&header.message);
+                replica.require_own_flush(from, &header.message);
             }
             replica.handle_message(from, header.message, payload);
         }

@@ -208,9 +208,9 @@ impl<H: Host> Replica<H> {
     }
 
     /// On the leader, before it handles such a message.
-    pub(crate) fn require_own_flush(&self, message: &GroupMessage) {
+    pub(crate) fn require_own_flush(&self, from: NodeId, message: &GroupMessage) {
         if let Some(index) = acknowledged_index(message) {
-            self.raft.borrow_mut().require_own_flush(index);
+            self.raft.borrow_mut().require_own_flush(from, index);
         }
     }
 
