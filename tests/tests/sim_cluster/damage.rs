@@ -438,13 +438,13 @@ fn a_minority_that_returns_with_less_loses_nothing() {
 #[test]
 fn planted_bugs_of_suspect_replicas_are_found() {
     let bugs = [
-        (Bug::JournalHeadIgnored, "[unnoticed loss]", 57),
-        (Bug::PinnedNodeNotAsked, "[loss]", 2),
-        (Bug::OlderCopyTrusted, "[unnoticed loss]", 1),
-        (Bug::SuspectReplicaVotes, "[loss]", 34),
-        (Bug::SurveyOfMajority, "[loss]", 7),
-        (Bug::ContactNotStored, "[loss]", 0),
-        (Bug::SuspicionEndsEarly, "[loss]", 1),
+        (Bug::JournalHeadIgnored, "[unnoticed loss]", 71),
+        (Bug::PinnedNodeNotAsked, "[loss]", 7),
+        (Bug::OlderCopyTrusted, "[unnoticed loss]", 7),
+        (Bug::SuspectReplicaVotes, "[loss]", 38),
+        (Bug::SurveyOfMajority, "[loss]", 25),
+        (Bug::ContactNotStored, "[contact]", 0),
+        (Bug::SuspicionEndsEarly, "[loss]", 7),
     ];
     assert_found(&bugs, 0..0, |seed| simulate(seed, false));
 }

@@ -139,6 +139,14 @@ impl Peer {
         } else {
             return;
         };
+        assert!(
+            self.process
+                .engine
+                .contacts()
+                .contains(node_id(self.node).0),
+            "[contact] n{own} sends a vote to n{}, which it has not stored",
+            self.node
+        );
         let model = &world.models[usize::try_from(header.group.partition).unwrap()];
         let term = u32::try_from(message.term().0).unwrap();
         model.borrow_mut().handle_vote(own, term, candidate);
