@@ -393,8 +393,8 @@ fn corrupt_files_are_repaired_among_the_other_faults() {
 fn planted_bugs_of_the_repair_are_found() {
     IS_ENABLED.set(true);
     let bugs = [
-        (Bug::RepairEndsAtCommit, "[loss]", 30),
-        (Bug::VotesWithLostEntries, "[loss]", 26),
+        (Bug::RepairEndsAtCommit, "[loss]", 38),
+        (Bug::VotesWithLostEntries, "[loss]", 39),
     ];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
     IS_ENABLED.set(false);

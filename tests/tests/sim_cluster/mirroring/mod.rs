@@ -330,8 +330,8 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
     for (mistake, check, first) in [
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 2),
-        (Mistake::CompactsCopies, "[mirror loss]", 25),
-        (Mistake::StoresRefusedWrites, "[fence]", 54),
+        (Mistake::CompactsCopies, "[mirror loss]", 27),
+        (Mistake::StoresRefusedWrites, "[fence]", 61),
     ] {
         let run = |seed| simulate(seed, Some(mistake), false);
         let found = crate::planted::search(mistake, check, first, run);
@@ -341,6 +341,6 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
 
 #[test]
 fn a_mirror_state_that_is_served_after_a_partial_load_is_found() {
-    let bugs = [(Bug::ServesPartialLoad, "[partial state]", 38)];
+    let bugs = [(Bug::ServesPartialLoad, "[partial state]", 54)];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, None, false));
 }

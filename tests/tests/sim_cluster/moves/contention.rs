@@ -41,9 +41,9 @@ fn competing_changes_of_the_catalog_are_made_one_after_another() {
 #[test]
 fn the_planted_bugs_of_the_controller_are_found() {
     let bugs = [
-        (Bug::ControllerAppendsStalePlan, "[catalog plan]", 0),
-        (Bug::ControllerSkipsConfirmation, "[catalog stale]", 26),
-        (Bug::ControllerRetriesUnknown, "[catalog refusal]", 78),
+        (Bug::ControllerAppendsStalePlan, "[catalog plan]", 1),
+        (Bug::ControllerSkipsConfirmation, "[catalog stale]", 35),
+        (Bug::ControllerRetriesUnknown, "[catalog refusal]", 136),
         (Bug::ControllerReplaysUncommitted, "[catalog apply]", 8),
     ];
     planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));

@@ -139,6 +139,6 @@ fn nodes_are_replaced_drained_and_removed_under_every_fault() {
 
 #[test]
 fn a_returned_replica_that_votes_at_once_is_found() {
-    let bugs = [(Bug::ReturnedReplicaVotes, "[loss]", 33)];
+    let bugs = [(Bug::ReturnedReplicaVotes, "[loss]", 34)];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }

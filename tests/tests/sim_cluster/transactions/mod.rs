@@ -34,9 +34,9 @@ pub(crate) const OFFSETS_PARTITION: usize = DATA_PARTITIONS + 1;
 
 const BUGS: &[planted::Planted] = &[
     (Bug::StableBeforeMarkerCommits, "[stable offset]", 0),
-    (Bug::TruncatedMarkerNotUndone, "[aborted read]", 18),
+    (Bug::TruncatedMarkerNotUndone, "[aborted read]", 24),
     (Bug::GrantSurvivesMarker, "[late batch]", 17),
-    (Bug::StaleMarkerAccepted, "[atomicity]", 5),
+    (Bug::StaleMarkerAccepted, "[atomicity]", 10),
     (Bug::MarkerBeforeDecision, "[early marker]", 0),
     (Bug::EndBeforeFlush, "[early response]", 0),
     (

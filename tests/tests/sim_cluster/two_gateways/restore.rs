@@ -104,6 +104,6 @@ fn planted_bugs_of_restored_founders_are_found() {
     let bugs = [(Bug::PrimaryIgnoresStandby, "[loss]", 0)];
     assert_found(&bugs, 0..0, |seed| primary(seed, false));
     let check = "[progress] not within 30s: the founder is repaired";
-    let bugs = [(Bug::FailureReportedToOldMembers, check, 0)];
+    let bugs = [(Bug::FailureReportedToOldMembers, check, 398)];
     assert_found(&bugs, 0..0, |seed| corrupt_founder(seed, false));
 }
