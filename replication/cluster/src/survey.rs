@@ -90,9 +90,7 @@ impl Survey {
                 Some(ReporterState::Leader | ReporterState::Intact)
             )
         };
-        let has_leader = self.reports.iter().any(|(node, report)| {
-            state(*node) == Some(&ReporterState::Leader) && report.term == self.term()
-        });
+        let has_leader = self.leader().is_some_and(is_intact);
         // Otherwise it could still win an election with a vote that this replica has forgotten.
         let is_cut_off =
             |node: &NodeId| !reporters.values().any(|one| one.nodes_up.contains(node.0));
@@ -101,6 +99,14 @@ impl Survey {
             .iter()
             .filter(|node| !self.reports.contains_key(node));
         has_leader && !group.is_quorum_with(|node| !is_intact(node)) && silent.all(is_cut_off)
+    }
+
+    /// The node that has reported that it leads the highest term.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.reports.iter().find_map(|(node, report)| {
+            let leads = report.reporter.as_ref()?.state == ReporterState::Leader;
+            (leads && report.term == self.term()).then_some(*node)
+        })
     }
 
     /// The last entry that a node has reported.

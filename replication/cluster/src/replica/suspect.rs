@@ -111,6 +111,7 @@ impl<H: Host> Replica<H> {
             this.emit(Event::SuspicionChanged);
             while is_current() {
                 this.request_reports();
+                this.wake_leader();
                 this.shared.clock.sleep(SURVEY_INTERVAL).await;
                 this.evaluate_survey();
             }
@@ -245,6 +246,20 @@ impl<H: Host> Replica<H> {
             if node != raft.node() && self.shared.reports_logs(node) {
                 self.send_control(node, GroupMessage::ReportRequest);
             }
+        }
+    }
+
+    /// A leader sleeps while it takes this log for halted, and a suspect replica starts no election
+    /// that would wake it.
+    fn wake_leader(&self) {
+        let suspect = self.suspect.borrow();
+        let ready = suspect.as_ref().filter(|one| one.required.is_some());
+        if let Some(leader) = ready.and_then(|one| one.survey.leader())
+            && self.leader().is_none()
+            && !self.is_stopped()
+        {
+            let term = self.raft.borrow().term();
+            self.send(leader, Message::HeartbeatResponse { term });
         }
     }
 

@@ -44,7 +44,7 @@ const BUGS: &[planted::Planted] = &[
         "[early acknowledgement]",
         0,
     ),
-    (Bug::MarkersNotResent, "[atomicity]", 5),
+    (Bug::MarkersNotResent, "[atomicity]", 10),
     (Bug::GrantWithoutMarker, "[atomicity]", 0),
 ];
 

@@ -15,6 +15,8 @@ use crate::world::World;
 use crate::{Run, damage, play};
 
 const FOUNDER: usize = 0;
+/// Ends before a compacted log that gets no copy would patch itself.
+const COPY_PATIENCE: Duration = ms(15_000);
 
 fn founded(seed: u64, is_traced: bool) -> Rc<World> {
     let mut scenario = Scenario::new(seed);
@@ -83,7 +85,7 @@ fn corrupt_founder(seed: u64, is_traced: bool) -> Run {
             hosted.is_some_and(|hosted| hosted.replica.failure().is_none())
         };
         let are_whole = || (0..there.models.len()).all(is_whole);
-        wait_until(&there, PATIENCE, "the founder is repaired", are_whole).await;
+        wait_until(&there, COPY_PATIENCE, "the founder is repaired", are_whole).await;
         produce_more(&there, PATIENCE, 1, |_| true).await;
         converge(&there).await;
     })
@@ -103,7 +105,7 @@ fn a_restored_founder_is_repaired_by_voters_that_its_log_lacks() {
 fn planted_bugs_of_restored_founders_are_found() {
     let bugs = [(Bug::PrimaryIgnoresStandby, "[loss]", 0)];
     assert_found(&bugs, 0..0, |seed| primary(seed, false));
-    let check = "[progress] not within 30s: the founder is repaired";
-    let bugs = [(Bug::FailureReportedToOldMembers, check, 398)];
+    let check = "[progress] not within 15s: the founder is repaired";
+    let bugs = [(Bug::FailureReportedToOldMembers, check, 0)];
     assert_found(&bugs, 0..0, |seed| corrupt_founder(seed, false));
 }
