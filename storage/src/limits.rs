@@ -216,6 +216,9 @@ pub const HOLES_PER_OPEN_FILE: u64 = 512;
 /// Damaged segments that one operation surveys. Then it fails, and a retry continues from there.
 pub const SURVEYS_PER_READ_MAX: u8 = 32;
 
+/// How long readers skip a hole without trying its bytes again, which costs another survey.
+pub const SURVEY_AGE_MAX: Duration = Duration::from_secs(30);
+
 /// Pauses between the surveys that must all meet a read error before it counts as damage.
 pub const SURVEY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 

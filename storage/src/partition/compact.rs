@@ -62,10 +62,21 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     ///
     /// # Errors
     /// [`ChangeError::Disk`]: what was switched stays, the rest is for a later round;
-    /// [`ChangeError::Corrupt`] halts the log.
+    /// [`ChangeError::Corrupt`] halts the log, unless it steps over damage.
     pub async fn compact(
         &self,
         request: CompactionRequest<'_>,
+        pace: &mut Pace<C>,
+    ) -> Result<CompactionFigures, ChangeError> {
+        // A round deletes what it steps over, so it relies on no earlier survey.
+        self.shared.store.forget_surveys(&self.log.directory());
+        let round = async || self.try_compact(&request, pace).await;
+        self.stepping_over(ChangeError::damage, round).await
+    }
+
+    async fn try_compact(
+        &self,
+        request: &CompactionRequest<'_>,
         pace: &mut Pace<C>,
     ) -> Result<CompactionFigures, ChangeError> {
         let (generation, directory) = (self.log.generation(), self.log.directory());
@@ -96,7 +107,6 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             generation,
         };
         let store = &self.shared.store;
-        let mut attempts = self.first_attempt();
         let result = compact_log(store, &directory, &job, pace, &turns).await;
         if is_replaced() {
             // The round may have created the directory again after the install removed it.
@@ -116,10 +126,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             Err(error) => error,
         };
         let is_halfway = self.log.state.borrow().switch_end.is_some();
-        if !is_halfway && self.step_over(error.damage(), &mut attempts).await {
-            // The next round steps over it.
-            return Ok(stopped);
-        } else if let SegmentError::Corrupt(damage) = &error {
+        if let SegmentError::Corrupt(damage) = &error
+            && (is_halfway || !self.steps_over_damage())
+        {
             self.shared.halt_log(&self.log, damage.clone());
         } else if is_halfway {
             self.shared.fail_log(&self.log, halfway(&error));

@@ -19,8 +19,8 @@ use crate::engine::EngineState;
 use crate::error::Corrupt;
 use crate::errors::AppendError;
 use crate::limits::{
-    KEPT_FILE_BYTES_MAX, LARGE_UNREADABLE_BYTES, LARGE_UNREADABLE_WAIT, SURVEY_PAUSES,
-    SURVEYS_PER_READ_MAX,
+    KEPT_FILE_BYTES_MAX, LARGE_UNREADABLE_BYTES, LARGE_UNREADABLE_WAIT, SURVEY_AGE_MAX,
+    SURVEY_PAUSES, SURVEYS_PER_READ_MAX,
 };
 use crate::lost::{is_placeholder, keep_aside, placeholder};
 use crate::options::OnCorruption;
@@ -36,6 +36,7 @@ pub(crate) struct DamageState {
     turn: Permits,
     /// Surveys that readers have been given.
     applied: Cell<u64>,
+    applied_at: Cell<Duration>,
     /// Since when large parts of segments have been unreadable, by slot and base offset.
     unreadable_since: RefCell<BTreeMap<(u32, i64), Duration>>,
     /// Damaged files that have cost no record.
@@ -47,6 +48,7 @@ impl Default for DamageState {
         Self {
             turn: Permits::new(1),
             applied: Cell::new(0),
+            applied_at: Cell::default(),
             unreadable_since: RefCell::default(),
             repairs: Cell::new(0),
         }
@@ -101,7 +103,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let mut attempts = self.first_attempt();
         loop {
             match operation().await {
-                Err(error) if self.step_over(damage_of(&error), &mut attempts).await => {}
+                Err(error)
+                    if self.failure().is_none()
+                        && self.step_over(damage_of(&error), &mut attempts).await => {}
                 result => return result,
             }
         }
@@ -157,7 +161,18 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         is_current().then(|| store.apply_survey(&survey))?;
         self.shared.read_points.borrow_mut().forget(self.log.slot);
         self.shared.damage.applied.update(|count| count + 1);
+        self.shared.damage.applied_at.set(self.shared.clock.now());
         Some(())
+    }
+
+    /// Forgets the holes of a segment unless a survey has just ended, and returns whether it did.
+    /// Their blocks may be readable again.
+    pub(super) fn expire_survey(&self, base_offset: i64) -> bool {
+        let age = self.shared.clock.now() - self.shared.damage.applied_at.get();
+        if age > SURVEY_AGE_MAX {
+            self.shared.store.forget(&self.log.directory(), base_offset);
+        }
+        age > SURVEY_AGE_MAX
     }
 
     /// The batches of a segment that the log still needs.

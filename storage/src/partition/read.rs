@@ -34,7 +34,7 @@ enum Segmented {
     Nothing,
     /// The first batch is larger than what was asked for.
     TooLarge,
-    /// Compaction has put another segment in its place.
+    /// Compaction has put another segment in its place, or its survey has expired.
     Replaced,
 }
 
@@ -271,6 +271,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             .iter()
             .find(|hole| hole.offsets.contains(&first) && first < end_offset)
         {
+            if self.expire_survey(readable.base_offset()) {
+                return Ok(Segmented::Replaced);
+            }
             let (bytes, after) = self.placeholder_of(hole, offset..end_offset);
             return Ok(Segmented::Found(bytes, after));
         }

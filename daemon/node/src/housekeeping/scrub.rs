@@ -134,7 +134,10 @@ impl Scrub {
             );
         } else if bytes > 0 && now >= self.silent_until {
             self.silent_until = now.saturating_add(self.interval);
-            info!(bytes, "scrub complete: no corruption found");
+            match self.shard.state().engine().losses().len() {
+                0 => info!(bytes, "scrub complete: no corruption found"),
+                logs => info!(bytes, logs, "scrub complete: some logs have lost records"),
+            }
         }
     }
 
@@ -153,7 +156,12 @@ impl Scrub {
     async fn read(&self, partition: &Rc<Partition>, mut offsets: Range<i64>) -> Option<u64> {
         let mut bytes = 0;
         while !offsets.is_empty() && !self.shard.is_stopping() && is_sound(partition) {
-            let Some(step) = examine(&self.shard, partition, offsets.start).await.ok()? else {
+            let mut step = examine(&self.shard, partition, offsets.start).await;
+            if step.is_err() && !partition.is_deleted() && partition.log().steps_over_damage() {
+                monoio::time::sleep(storage::limits::LARGE_UNREADABLE_WAIT).await;
+                step = examine(&self.shard, partition, offsets.start).await;
+            }
+            let Some(step) = step.ok()? else {
                 break;
             };
             bytes += u64::from(step.bytes);

@@ -12,7 +12,7 @@ use crate::engine::tests::compaction::{compact, keyed};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::transactions::{marker, transactional};
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all};
-use crate::limits::LARGE_UNREADABLE_WAIT;
+use crate::limits::{LARGE_UNREADABLE_WAIT, SURVEY_AGE_MAX};
 use crate::testing::batches::headers;
 use crate::testing::{MemoryDisk, block_on};
 use crate::{OnCorruption, Options, PackOutcome, ReadError, join_parts};
@@ -315,7 +315,6 @@ fn compaction_replaces_damage_with_a_placeholder() {
     flip(&disk, SEGMENT, (headers(&stored.1)[1].0 as usize + 80) * 8);
     let (mut harness, log) = open(&disk);
     compact(&mut harness, &log).unwrap();
-    compact(&mut harness, &log).unwrap();
     let left = headers(&disk.content(SEGMENT).unwrap());
     let left = left
         .iter()
@@ -348,5 +347,22 @@ fn a_lost_abort_marker_shows_no_aborted_record_and_hides_no_later_one() {
             let counts = visible.iter().map(|(_, header)| header.records_count);
             assert_eq!(counts.collect::<Vec<_>>(), expected);
         }
+    }
+}
+
+#[test]
+fn records_that_are_readable_again_are_served_and_survive_compaction() {
+    let stored = Stored::new(Shape::Closed, [0, 2, 4].map(|key| keyed(key, 1, 3000)));
+    for compacts in [false, true] {
+        let disk = stored.copy();
+        disk.set_unreadable(SEGMENT, 0..4096);
+        let mut opened = open(&disk);
+        assert_eq!(stored.read(&mut opened, 0, 1), [0, 1].into());
+        disk.set_unreadable(SEGMENT, 0..0);
+        match compacts {
+            true => assert_eq!(compact(&mut opened.0, &opened.1), Ok(0)),
+            false => opened.0.clock.now.update(|now| now + SURVEY_AGE_MAX * 2),
+        }
+        assert_eq!(stored.read(&mut opened, 0, 1), BTreeSet::new());
     }
 }
