@@ -14,7 +14,8 @@ SEGMENT_BYTES = 64 * 1024
 RECORDS = 300
 CORRUPT_MESSAGE = 2
 SOUND = "scrub complete: no corruption found"
-FLAGS = ["--shards", "1", "--log-segment-bytes", str(SEGMENT_BYTES),
+HALT = ["--storage-on-corruption", "halt"]
+FLAGS = [*HALT, "--shards", "1", "--log-segment-bytes", str(SEGMENT_BYTES),
          "--storage-scrub-interval-ms", "1000"]
 
 
@@ -109,7 +110,7 @@ def test_damage_in_an_active_segment_is_found_and_known_to_each_start(start_brok
 
     def stopped_after_restart(scrub_interval="604800000"):
         broker.kill()
-        broker.flags = ["--shards", "1", "--storage-scrub-interval-ms", scrub_interval]
+        broker.flags = [*HALT, "--shards", "1", "--storage-scrub-interval-ms", scrub_interval]
         broker.start()
         return broker.metric("sluice_partitions_stopped")
 
