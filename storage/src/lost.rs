@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
-use kafka_lite::record_batch::{BatchHeader, field};
+use kafka_lite::record_batch::field;
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, OpenMode};
@@ -37,11 +37,6 @@ pub fn placeholder(offsets: Range<i64>, term: u32) -> Bytes {
     bytes.put_u32(crc32c::crc32c(&checked));
     bytes.extend(checked);
     bytes.into()
-}
-
-/// [`BatchHeader::is_placeholder`].
-pub fn is_placeholder(header: &BatchHeader) -> bool {
-    header.is_placeholder()
 }
 
 /// Copies the damaged `bytes` from `position` of the file `source_path` to [`DAMAGED_DIRECTORY`].

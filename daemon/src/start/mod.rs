@@ -345,7 +345,12 @@ fn reason_to_wait(process: &Process) -> Option<String> {
         .repairs
         .has_corrupt_replica()
         .then(|| reason.to_owned());
-    corrupt.or_else(|| process.doubt.as_ref().and(node::startup_obstacle(process)))
+    corrupt.or_else(|| {
+        process
+            .doubt
+            .as_ref()
+            .and_then(|_| node::startup_obstacle(process))
+    })
 }
 
 /// Waits for the next shard that is open, or for the signal to stop: the disk may be slow or stuck.

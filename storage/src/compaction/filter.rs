@@ -17,7 +17,6 @@ use kafka_lite::record_batch::{
 };
 
 use super::key_map::KeyMap;
-use crate::lost::is_placeholder;
 use crate::retention::WallClock;
 
 /// What becomes of a batch.
@@ -61,7 +60,7 @@ impl Filter<'_> {
     /// Decides about one batch.
     pub(crate) fn apply(&mut self, batch: &BatchView<'_>) -> Outcome {
         let header = *batch.header();
-        if header.next_offset() > self.end_offset || is_placeholder(&header) {
+        if header.next_offset() > self.end_offset || header.is_placeholder() {
             return Outcome::Verbatim;
         }
         if header.is_control() {

@@ -222,7 +222,7 @@ impl<'a, D: Disk> Walk<'a, D> {
             .await;
         let location = (commit.location.0, commit.location.1 + (bit >> 3) as u64);
         let expected = format!("commit {}", commit.header.number);
-        self.corrected.get_or_insert(Corrupt {
+        self.corrected.get_or_insert_with(|| Corrupt {
             got: "one with a flipped bit".to_owned(),
             ..self.ring.damage(location, expected)
         });

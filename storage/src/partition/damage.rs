@@ -22,7 +22,7 @@ use crate::limits::{
     KEPT_FILE_BYTES_MAX, LARGE_UNREADABLE_BYTES, LARGE_UNREADABLE_WAIT, SURVEY_AGE_MAX,
     SURVEY_PAUSES, SURVEYS_PER_READ_MAX,
 };
-use crate::lost::{is_placeholder, keep_aside, placeholder};
+use crate::lost::{keep_aside, placeholder};
 use crate::options::OnCorruption;
 use crate::partition::segments::Readable;
 use crate::partition::state::Log;
@@ -311,7 +311,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let mut bytes = 0;
         let has_placeholder = batch_headers(&found.pieces).any(|header| {
             bytes += header.size_bytes;
-            is_placeholder(&header)
+            header.is_placeholder()
         });
         match has_placeholder {
             true => found.take_front(bytes, true),

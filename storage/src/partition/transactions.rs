@@ -20,7 +20,6 @@ use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
 use crate::errors::ReadError;
 use crate::limits::{ABORT_SEARCH_READ_BYTES, TRANSACTION_OUTCOMES_CACHED};
-use crate::lost::is_placeholder;
 use crate::partition::state::LogState;
 use crate::partition::{PartitionLog, join_parts};
 
@@ -217,7 +216,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// Lost records that the table no longer covers may have been abort markers. So the
     /// transactions that were open there count as aborted, and their records as lost.
     fn abort_at_placeholder(&self, search: &mut AbortSearch, header: &BatchHeader) {
-        if !is_placeholder(header) {
+        if !header.is_placeholder() {
             return;
         }
         let is_covered = header.base_offset >= self.resolve_from_memory(search);

@@ -204,15 +204,8 @@ async fn start(world: Rc<World>, number: usize) {
         ..world.scenario.cluster_settings(number, id)
     };
     let groups = Groups::new(host, executor.clone(), settings);
-    groups.set_spare_logs(
-        world
-            .corruption
-            .spares
-            .borrow()
-            .get(&number)
-            .cloned()
-            .unwrap_or_default(),
-    );
+    let spares = world.corruption.spares.borrow().get(&number).cloned();
+    groups.set_spare_logs(spares.unwrap_or_default());
     let events = Rc::new(StorageEvents {
         world: Rc::downgrade(&world),
         node: number,

@@ -155,8 +155,7 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> Facts {
     let disk = measure_disk(admin, lag_bytes, &samples, &tier).await;
     let config = &admin.process.config;
     let mut of_node = watch::findings(config, &samples, disk.as_ref());
-    of_node.extend(clock(admin).await);
-    of_node.extend(unusable_files(admin));
+    of_node.extend(clock(admin).await.into_iter().chain(unusable_files(admin)));
     let of_tier = |(detail, advice)| Finding::warning("tier", detail, advice);
     of_node.extend(tier.warnings().into_iter().map(of_tier));
     let conditions = json!({

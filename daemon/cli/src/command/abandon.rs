@@ -42,7 +42,7 @@ impl AbandonArguments {
         }
         for node in &self.nodes {
             self.admin.ask("POST", &path(node))?;
-            super::show(&format!(
+            super::show(format!(
                 "Abandoned node {node}. Empty its data directory before it runs again.\n"
             ));
         }

@@ -135,6 +135,9 @@ impl<D: Disk> CatalogCopy<D> {
 
     /// Adds the change that the log has just committed at `offset`. A failure does not fail the
     /// change, which may be the deletion that a full disk needs.
+    ///
+    /// # Panics
+    /// If `batch` is shorter than a header.
     pub async fn append(&self, offset: i64, batch: &[u8]) {
         let Some(length) = self.length.take() else {
             return;

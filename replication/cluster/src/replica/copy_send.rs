@@ -131,9 +131,7 @@ impl<H: Host> Replica<H> {
             return Err(failed(INCOMPLETE));
         }
         if !self.compare_losses(to).await {
-            return Err(failed(
-                "the follower may have records that this log has lost",
-            ));
+            return Err(failed("the follower may have records lost here"));
         }
         let last_index = match self.with_copy(to, id, |copy| copy.is_repair) {
             Some(true) => self.repair_end(to, || self.is_copy_needed(to, id)).await,

@@ -127,7 +127,7 @@ impl<'a, D: Disk> Tails<'a, D> {
         if must_close || !is_torn || plan.has_placeholders() {
             self.keep_holes(&survey).await;
             let damage = unreadable.unwrap_or_else(|| missing(survey.path(), offset));
-            self.found.survived.get_or_insert(Corrupt {
+            self.found.survived.get_or_insert_with(|| Corrupt {
                 position: position.into(),
                 ..damage
             });
