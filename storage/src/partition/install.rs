@@ -148,8 +148,14 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             Ok(true) => {}
             Ok(false) => return Err(ChangeError::Closed),
             Err(error) => {
+                // These come before the rename, so a damaged checkpoint need not confirm them.
+                let is_unchanged = matches!(
+                    &error,
+                    DiskError::Full { operation: "open" | "write", path, .. }
+                        if path.ends_with(".new") || path.ends_with(".tmp")
+                );
                 let error = ChangeError::Disk(error);
-                if !self.is_stored_generation().await {
+                if !is_unchanged && !self.is_stored_generation().await {
                     // Either log may be the one that the next start finds.
                     let failure = stopped_by(&error);
                     shared.fail_log(log, failure.clone());
