@@ -117,6 +117,30 @@ def test_every_remedy_ends_the_wait(make_cluster, count, fault, remedy):
     site.assert_serves()
 
 
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_rebuild_without_a_majority_names_a_command_that_works(make_cluster, count):
+    site = Site(make_cluster(count))
+    intact, corrupt = site.living[:2]
+    wait_until_whole(site.cluster)
+    kill(*site.dead)
+    site.assert_serves()
+    kill(corrupt)
+    damage(corrupt.data_dir / RING, "empty")
+    corrupt.spawn()
+
+    def is_named():
+        status = corrupt.cli("status", "--output", "json", check=False)
+        return "`sluice cluster recover --force`" in status.stdout
+
+    wait_until(is_named, "the status to name a command")
+    kill(*site.living[1:])
+    wait_until(lambda: intact.admin("GET", "/cluster/recovery")[0] == 200, "it to be alone")
+    intact.cli("cluster", "recover", "--force")
+    site.cluster.wipe(corrupt)
+    site.cluster.start(corrupt)
+    site.assert_serves()
+
+
 def test_the_removal_of_a_dead_node_ends_the_wait(make_cluster):
     site = Site(make_cluster(5), replicas=[1, 4, 5])
     suspect, dead = site.dead

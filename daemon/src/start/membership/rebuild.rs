@@ -26,6 +26,11 @@ const FAILURE_VARIABLE: &str = "_SLUICE_RECOVERY_FAILURE";
 const PAIR_ADVICE: &str = ". If this is the first of two gateways, stop it and promote the standby \
                            with `sluice cluster promote`; then start this one on an empty directory";
 
+/// This node has lost its votes, so it cannot help the others to a majority.
+const MAJORITY_ADVICE: &str = ". If the other nodes will never have a majority again, stop all but \
+                               one intact data node and run `sluice cluster recover --force` \
+                               there; then start this one on an empty directory";
+
 /// After recovery has failed on corruption: a member starts again with the same process id, which
 /// is the only way to close the files and rings of its shards. Returns on a single node.
 pub(in crate::start) fn restart_for_rebuild(identity: &Identity, reason: &str) {
@@ -142,7 +147,7 @@ impl Visitor<'_> {
                 if self.contacts().len() == 2 {
                     PAIR_ADVICE
                 } else {
-                    ""
+                    MAJORITY_ADVICE
                 }
             ));
         }
