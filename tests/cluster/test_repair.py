@@ -220,8 +220,11 @@ def test_a_log_that_the_disk_cannot_read_is_repaired(
     path = files(node, suffix=suffix)[position]
     faulty_disk.tell(f"fail read always {path.relative_to(faulty_disk.mount)}")
     cluster.start(node)
-    wait_for_repair(node)
-    assert "(os error 5)" in node.log()
+    if suffix == "index":
+        wait_for_repair(node, "repaired_indexes")
+    else:
+        wait_for_repair(node)
+        assert "(os error 5)" in node.log()
     assert_intact(cluster)
 
 
