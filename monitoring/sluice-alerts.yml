@@ -78,7 +78,7 @@ groups:
           summary: "{{ $labels.instance }} has stopped partitions"
           description: "Corruption or a disk failure. The log names the files."
       - alert: SluiceRecordsLostToDamage
-        expr: sum without (shard) (delta(sluice_storage_lost_offsets[1d])) > 0
+        expr: sum without (shard, topic, partition, offsets) (sluice_storage_recent_loss_offsets) > 0
         labels:
           severity: warning
         annotations:
