@@ -104,6 +104,22 @@ def test_a_path_that_stays_unreadable(tmp_path, fault_disk, name, ending):
         assert name.endswith(".log") or values[:3] == LARGE_VALUES
 
 
+@pytest.mark.parametrize("part", ["ring-", "logs/t-0"])
+def test_read_errors_that_pass_during_a_start_cost_nothing(tmp_path, fault_disk, part):
+    disk = fault_disk()
+    with Broker(tmp_path / "broker", {"data.dir": str(disk.mount / "data")}) as broker:
+        fill(broker, LARGE_VALUES + VALUES)
+        broker.kill()
+        disk.tell(f"fail read always {part}")
+        broker.spawn()
+        signs = ("(os error 5)", "records are lost")
+        wait_until(lambda: any(sign in broker.log() for sign in signs), "a failed read")
+        disk.tell("heal")
+        assert broker.wait_until_serving() is None
+        assert read(broker) == LARGE_VALUES + VALUES
+        assert broker.metrics().total("sluice_storage_lost_offsets") == 0
+
+
 @pytest.mark.parametrize("name", [RING, CHECKPOINT, f"{CHECKPOINT}.tmp", LAYOUT])
 def test_the_scrub_repairs_a_file_before_a_start_needs_it(tmp_path, name):
     with Broker(tmp_path, {"storage.scrub.interval.ms": 1000}) as broker:

@@ -53,3 +53,10 @@ const _: () = assert!(MAIL_RING_SLOTS.is_power_of_two());
 
 /// Stack of a shard thread in bytes, virtual; only touched pages count.
 pub const SHARD_STACK_BYTES: usize = 2 * 1024 * 1024;
+
+/// How long recovery repeats failed reads, which covers the reset of a card or a USB device. Then
+/// they count as damage. The node takes no records meanwhile.
+pub const READ_RETRY_TIME: Duration = Duration::from_secs(10);
+
+/// Pause before such a read is repeated.
+pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -105,6 +105,8 @@ impl ShardState {
     /// When called a second time.
     pub async fn open(shard: &Rc<Shard>) -> Result<(), NotOpened> {
         let state = shard.state();
+        let continues = shard.config().storage_on_corruption == storage::OnCorruption::Continue;
+        shard.disk().set_retries_reads(continues);
         state.lay_out(shard).await?;
         let events = Rc::clone(&state.partitions) as Rc<dyn storage::LogEvents>;
         let opened = Engine::open(
@@ -115,6 +117,7 @@ impl ShardState {
         )
         .await
         .map_err(|error| not_opened(shard, &error))?;
+        shard.disk().set_retries_reads(false);
         for worker in opened.workers {
             drop(monoio::spawn(worker));
         }

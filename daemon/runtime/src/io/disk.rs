@@ -30,6 +30,7 @@ use super::disk_thread::ThreadFile;
 use super::helper_thread::Helper;
 use super::probe::Abilities;
 use crate::data_directory::{Identity, Progress, raise_format};
+use crate::limits::{READ_RETRY_INTERVAL, READ_RETRY_TIME};
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
 use crate::sys::memory::prefer_huge_pages;
@@ -67,6 +68,8 @@ struct Inner {
     helper: Helper,
     counters: DiskCounters,
     is_format_raised: Cell<bool>,
+    retries_reads: Cell<bool>,
+    first_read_error_at: Cell<Option<Instant>>,
 }
 
 /// An open file; clones share it, the last one closes it.
@@ -117,6 +120,8 @@ impl FileDisk {
                 helper,
                 counters: DiskCounters::default(),
                 is_format_raised: Cell::new(false),
+                retries_reads: Cell::new(false),
+                first_read_error_at: Cell::new(None),
             }),
         }
     }
@@ -131,6 +136,31 @@ impl FileDisk {
     /// How the data of files is read and written.
     pub fn driver(&self) -> FileDriver {
         self.inner.driver
+    }
+
+    /// Whether a failed read or open is repeated, until [`READ_RETRY_TIME`] after the first
+    /// failure. Recovery discards what it cannot read, so it has to outlast a reset of the device.
+    pub fn set_retries_reads(&self, retries: bool) {
+        self.inner.retries_reads.set(retries);
+    }
+
+    /// Waits for the next attempt after `error`; returns whether there is one.
+    async fn wait_for_retry(&self, error: &DiskError) -> bool {
+        let is_unreadable = matches!(error, DiskError::Io { .. }) && error.damage().is_some();
+        if !is_unreadable || !self.inner.retries_reads.get() {
+            return false;
+        }
+        let since = self.inner.first_read_error_at.get().unwrap_or_else(|| {
+            tracing::warn!(%error, wait = ?READ_RETRY_TIME, "recovery failed to read; retrying");
+            Instant::now()
+        });
+        self.inner.first_read_error_at.set(Some(since));
+        let retries = since.elapsed() < READ_RETRY_TIME;
+        if retries {
+            // Boxed, so that it does not enlarge the future of every read.
+            Box::pin(monoio::time::sleep(READ_RETRY_INTERVAL)).await;
+        }
+        retries
     }
 
     /// What the file system can do.
@@ -291,8 +321,16 @@ impl Disk for FileDisk {
         let file = if mode.create {
             self.change_names("open", path, open).await?
         } else {
-            self.call("open", path, move |root| open(root, &mut Vec::new()))
-                .await?
+            loop {
+                let open = open.clone();
+                match self
+                    .call("open", path, move |root| open(root, &mut Vec::new()))
+                    .await
+                {
+                    Err(error) if self.wait_for_retry(&error).await => {}
+                    result => break result?,
+                }
+            }
         };
         let data = match self.inner.driver {
             FileDriver::Ring => FileData::Ring(
@@ -317,22 +355,28 @@ impl Disk for FileDisk {
         &self,
         file: &DiskFile,
         position: u64,
-        buffer: AlignedBuffer,
+        mut buffer: AlignedBuffer,
         length_bytes: u32,
     ) -> Returned<u32> {
         let file = &file.inner;
         let length = usize::try_from(length_bytes)
             .unwrap_or(usize::MAX)
             .min(buffer.capacity());
-        let (result, buffer) = match &file.data {
-            FileData::Ring(data) => data.read(position, buffer, length, file.alignment).await,
-            FileData::Thread(data) => {
-                let helper = &self.inner.helper;
-                data.read(helper, position, buffer, length, file.alignment)
-                    .await
+        let result = loop {
+            let (result, returned) = match &file.data {
+                FileData::Ring(data) => data.read(position, buffer, length, file.alignment).await,
+                FileData::Thread(data) => {
+                    let helper = &self.inner.helper;
+                    data.read(helper, position, buffer, length, file.alignment)
+                        .await
+                }
+            };
+            buffer = returned;
+            match result.map_err(|error| disk_error("read", &file.path, &error)) {
+                Err(error) if self.wait_for_retry(&error).await => {}
+                result => break result,
             }
         };
-        let result = result.map_err(|error| disk_error("read", &file.path, &error));
         if let Ok(count) = result {
             self.inner.counters.count_read(count);
         }
