@@ -161,6 +161,11 @@ impl Options {
             && !self.store_nothing
     }
 
+    /// Whether this is a cluster member that continues after damage.
+    pub(crate) fn repairs_as_member(&self) -> bool {
+        self.is_cluster_member && self.on_corruption == OnCorruption::Continue
+    }
+
     /// Bounds of one log's producers.
     pub(crate) fn producer_options(&self) -> ProducerTableOptions {
         ProducerTableOptions {

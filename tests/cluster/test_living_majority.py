@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import time
 
 import pytest
 
@@ -69,6 +70,22 @@ def test_a_minority_dies_in_the_power_cut_that_interrupts_the_others(make_cluste
     kill(*site.cluster.nodes)
     for node in site.living:
         tear(node, has_gap=True)
+    site.cluster.start(*site.living)
+    site.assert_serves()
+
+
+@pytest.mark.parametrize(("pattern", "size"), [(RING, 10), ("logs/t-0*/*.log", 70_000)])
+def test_a_bare_majority_survives_a_flipped_bit_in_its_newest_record(make_cluster, pattern, size):
+    site = Site(make_cluster(3))
+    kill(*site.dead)
+    wait_for_contacts(site.living)
+    site.values.append(b"newest".ljust(size, b"."))
+    site.cluster.produce("t", 0, batch([Record(None, site.values[-1], -1)]))
+    # The head follows within 10 ms, and nothing outside the broker shows when it has.
+    time.sleep(1)
+    kill(*site.living)
+    (path,) = site.living[0].data_dir.glob(pattern)
+    damage(path, "flipped", path.read_bytes().index(b"newest"))
     site.cluster.start(*site.living)
     site.assert_serves()
 

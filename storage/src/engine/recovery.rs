@@ -19,7 +19,7 @@ use crate::checkpoint::{Checkpoint, LogCheckpoint, checkpoint_path};
 use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::redistribute::restore_layout;
 use crate::engine::replay::{Candidate, Replay, ReplayedLog};
-use crate::engine::salvage::{Salvaged, salvage};
+use crate::engine::salvage::{Salvaged, correct_bits, salvage};
 use crate::engine::suspicion::Loss;
 use crate::engine::tails::{FoundSegments, recover_segments};
 use crate::engine::{EngineState, RecoveredLog, Suspicion, evidence};
@@ -128,6 +128,10 @@ async fn read_or_salvage<D: Disk, C: Clock>(
     options: &Options,
 ) -> Result<(ReadJournal<D::File>, Option<Salvaged>), OpenError> {
     let read = read_journal(disk, options).await;
+    if options.repairs_as_member() && matches!(read, Err(OpenError::Damaged(_))) {
+        let corrected = Box::pin(correct_bits(disk, options)).await?;
+        return Ok((read_journal(disk, options).await?, corrected));
+    }
     let is_doubtful = match &read {
         Ok(read) => read.lost.is_some() || read.scanned.has_remnants,
         Err(OpenError::Disk(error)) => error.damage().is_some(),
@@ -609,6 +613,7 @@ fn report_end<D: Disk, C: Clock>(
     is_cut: bool,
 ) {
     let (topic, partition) = (&*log.name, log.key.partition);
+    shared.note_halt(log);
     if let Some(AppendError::Halted(damage)) = &log.state.borrow().failure {
         tracing::error!(%topic, partition, %damage, "log is corrupt; partition halted");
         return;

@@ -104,6 +104,20 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
     Ok(Some(outcome))
 }
 
+/// Corrects flipped bits in the journal of a cluster member, which must not step over a commit.
+pub(super) async fn correct_bits<D: Disk>(
+    disk: &D,
+    options: &Options,
+) -> Result<Option<Salvaged>, OpenError> {
+    let checkpoint = Stored::read(disk, options).await?.checkpoint;
+    let start = checkpoint.as_ref().map(replay_start).unwrap_or_default();
+    let mut ring = DamagedRing::open(disk, options.journal_directory()).await?;
+    Ok(ring
+        .correct_in_place(disk, start.number)
+        .await?
+        .map(Salvaged::Repaired))
+}
+
 /// Whether the ring goes on from a checkpoint of which no copy is left. Nothing else names the
 /// logs.
 fn is_checkpoint_lost(

@@ -23,6 +23,9 @@ use crate::partition::state::Log;
 /// The name of the shard's mark, and the start of the name of each log's.
 pub(super) const PREFIX: &[u8] = b"suspect/";
 
+/// The start of the name of the mark that a halted log gets if its end turns out to be damaged.
+const HALTED_PREFIX: &[u8] = b"halted/";
+
 /// Why a log is suspect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suspicion {
@@ -93,6 +96,10 @@ pub struct Exposure {
 
 fn name_of(key: LogKey) -> Vec<u8> {
     [PREFIX, &key.topic_id, &key.partition.to_be_bytes()].concat()
+}
+
+fn halted_name_of(key: LogKey) -> Vec<u8> {
+    [HALTED_PREFIX, &key.topic_id, &key.partition.to_be_bytes()].concat()
 }
 
 impl<D: Disk, C: Clock> EngineState<D, C> {
@@ -185,6 +192,33 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         self.mark_log(log, cause, self.exposure_to(loss));
     }
 
+    /// After recovery: keeps the contacts of a halted log's last writes. Those of the shard may
+    /// shrink before a patch finds out whether these writes are intact.
+    pub(super) fn note_halt(&self, log: &Log<D>) {
+        let name = halted_name_of(log.key);
+        if log.state.borrow().failure.is_none() {
+            self.remove_mark(&name);
+        } else if self.options.repairs_as_member() {
+            self.mark(
+                &name,
+                Suspicion::SegmentTail,
+                self.exposure_to(Loss::LastWrites),
+            );
+        }
+    }
+
+    /// Marks a log that recovery has halted, and whose end is damaged.
+    pub(crate) fn suspect_halted_end(&self, log: &Log<D>) {
+        let exposure = self.exposure_named(&halted_name_of(log.key));
+        self.mark_log(log, Suspicion::SegmentTail, exposure);
+    }
+
+    fn remove_mark(&self, name: &[u8]) {
+        if self.suspicion_named(name).is_some() {
+            self.queue_cursor(name, &[]);
+        }
+    }
+
     fn mark_log(&self, log: &Log<D>, cause: Suspicion, exposure: Exposure) {
         if let Some(commit) = self.mark(&name_of(log.key), cause, exposure) {
             // The next write to the segment cuts what recovery has stopped at.
@@ -194,9 +228,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 
     pub(super) fn clear_suspicion(&self, key: LogKey) {
-        if self.suspicion_of(key).is_some() {
-            self.queue_cursor(&name_of(key), &[]);
-        }
+        self.remove_mark(&name_of(key));
+        self.remove_mark(&halted_name_of(key));
     }
 
     pub(super) fn suspicion_of(&self, key: LogKey) -> Option<Suspicion> {

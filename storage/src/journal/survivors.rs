@@ -1,18 +1,20 @@
 //! The commits that have survived in a damaged ring, and the gaps between them.
 //!
-//! What it is        a search of every block of every file, for a single node whose ordinary scan
+//! What it is        a search of every block of every file, for a node whose ordinary scan
 //!                   (`scan.rs`) has met something invalid.
-//! What it is not    a writer, nor a reader of entries.
+//! What it is not    a reader of entries.
 //! Source            docs/formats/journal.md "Salvage".
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError};
 use crate::error::Corrupt;
 use crate::flipped_bit::flip;
 use crate::journal::correct::{correct_bit, has_near_magic};
 use crate::journal::format::{CommitHeader, FoundCommit, NotCommit, decode_commit};
+use crate::journal::ring_keeper::RING_MODE;
 use crate::journal::ring_path;
 use crate::journal::salvage_reader::{SECTOR_BYTES, SalvageReader};
 use crate::journal::scan::{ReplayStart, ScanError, ring_index};
@@ -98,6 +100,43 @@ impl<D: Disk> DamagedRing<D> {
                 format!("commit {} as it was just read", survivor.header.number),
             ))),
         }
+    }
+
+    /// Rewrites the block of each commit from number `first` on that has a flipped bit. Returns
+    /// the damage of the last one. The ring then holds what was written, so Raft loses nothing.
+    pub(crate) async fn correct_in_place(
+        &mut self,
+        disk: &D,
+        first: u64,
+    ) -> Result<Option<Corrupt>, ScanError> {
+        let (block_bytes, mut corrected) = (disk.alignment_bytes(), None);
+        for commit in self.search(first).await? {
+            let Some(bit) = commit.flipped_bit else {
+                continue;
+            };
+            self.keep_aside(commit.location, commit.padded_bytes).await;
+            let (index, position) = (commit.location.0, commit.location.1 + (bit >> 3) as u64);
+            let start = position - position % u64::from(block_bytes);
+            let file = disk
+                .open(&ring_path(&self.directory, index), RING_MODE)
+                .await?;
+            let block = AlignedBuffer::with_capacity(block_bytes as usize);
+            let (read, mut block) = disk.read(&file, start, block, block_bytes).await;
+            if read? < block_bytes {
+                continue;
+            }
+            let byte = usize::try_from(position - start).unwrap_or(0);
+            flip(block.as_mut_slice(), byte * 8 + (bit & 7));
+            disk.write(&file, start, block).await.0?;
+            corrected = Some(Corrupt {
+                got: "one with a flipped bit".to_owned(),
+                ..self.damage(
+                    (index, position),
+                    format!("commit {}", commit.header.number),
+                )
+            });
+        }
+        Ok(corrected)
     }
 
     /// The bytes that are unreadable or missing where commits after `end` would be. `lengths` are

@@ -13,7 +13,6 @@ use std::ops::Range;
 
 use self::rewrite::Rewrite;
 use crate::disk::{Clock, Disk};
-use crate::engine::Suspicion;
 use crate::error::Corrupt;
 use crate::errors::{AppendError, ChangeError};
 use crate::notify::GateGuard;
@@ -192,7 +191,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let (end, is_certain) = self.follow_tail(known_end).await?;
         let was_stopped_cleanly = self.log.state.borrow().settled_end_offset == Some(end);
         if !is_certain && !was_stopped_cleanly {
-            self.suspect(Suspicion::SegmentTail);
+            self.shared.suspect_halted_end(&self.log);
         }
         Ok(end)
     }
