@@ -90,6 +90,15 @@ def test_a_bare_majority_survives_a_flipped_bit_in_its_newest_record(make_cluste
     site.assert_serves()
 
 
+def test_a_bare_majority_survives_a_flipped_bit_in_its_small_files(make_cluster):
+    site = Site(make_cluster(3))
+    kill(*site.cluster.nodes)
+    for node, name in zip(site.living, ["sluice.meta", "sluice.progress"], strict=True):
+        damage(node.data_dir / name, "flipped", 40)
+    site.cluster.start(*site.living)
+    site.assert_serves()
+
+
 def test_three_intact_nodes_of_five_make_up_for_any_loss(make_cluster):
     site = Site(make_cluster(5))
     suspect, dead = site.dead

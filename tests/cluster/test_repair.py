@@ -294,7 +294,7 @@ def corrupt_directory(node, what):
     else:
         # A checkpoint or layout is lost only together with its second copy.
         for path in [node.data_dir / what, *node.data_dir.glob(f"{what}.tmp")]:
-            # One bit of a journal would be corrected.
+            # One bit would be corrected.
             flip(path, 20)
             flip(path, 21)
 

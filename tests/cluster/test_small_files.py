@@ -18,7 +18,7 @@ CONTENTS = {
     "empty": lambda sound: b"",
     "cut short": lambda sound: sound[: len(sound) // 2],
     "zeroed": lambda sound: bytes(len(sound)),
-    "bit flipped": lambda sound: sound[:-3] + bytes([sound[-3] ^ 1]) + sound[-2:],
+    "bits flipped": lambda sound: sound[:-3] + bytes([sound[-3] ^ 3]) + sound[-2:],
 }
 # The outcomes when the file is missing, and when it is corrupt or unreadable.
 OUTCOMES = {

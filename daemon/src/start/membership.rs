@@ -47,6 +47,8 @@ pub(super) fn open_directory(
 ) -> Result<DataDirectory, NotStarted> {
     if config.storage_on_corruption == storage::OnCorruption::Halt {
         require_intact_marker(&config.data_dir).map_err(unusable)?;
+    } else if config.cluster.is_some() {
+        runtime::data_directory::correct_flipped_bits(&config.data_dir);
     }
     discard_unused(config).map_err(unusable)?;
     let (Some(cluster), Some(endpoint)) = (&config.cluster, endpoint) else {

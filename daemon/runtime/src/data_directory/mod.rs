@@ -12,6 +12,7 @@
 
 mod addresses;
 mod barrier;
+mod bit_flips;
 mod file_identity;
 mod identity;
 mod inspect;
@@ -23,6 +24,7 @@ mod unused;
 
 pub use self::addresses::{read_addresses, write_addresses};
 pub(crate) use self::barrier::raise_format;
+pub use self::bit_flips::correct_flipped_bits;
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
 pub use self::marker_copy::require_intact_marker;
