@@ -22,6 +22,12 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
     ("shard_messages_waiting", "the messages are only delayed"),
     ("cluster_repairs_total", "the repair has restored the data"),
+    ("storage_repairs_total", "the repair has restored the data"),
+    (
+        "storage_lost_offsets",
+        "a total over years; each loss warns as storage_recent_loss_offsets",
+    ),
+    ("storage_logs_with_losses", "as storage_lost_offsets"),
     (
         "cluster_time_agreed",
         "0 is the fault; the check of the cluster reports it",

@@ -8,9 +8,11 @@ const NAMED_MAX: usize = 5;
 
 /// Only a node that has met damage has this check. A loss is a warning while it is recent.
 pub(in super::super) fn examine(broker: &Snapshot) -> Option<Check> {
-    let lost = broker.metric("sluice_storage_lost_offsets")?;
+    let metric = |name| broker.metric(name).unwrap_or(0);
+    let recently_lost = metric("sluice_storage_recent_loss_offsets");
+    let lost = metric("sluice_storage_lost_offsets").max(recently_lost);
     if lost == 0 {
-        let repairs = broker.metric("sluice_storage_repairs_total")?;
+        let repairs = metric("sluice_storage_repairs_total");
         let detail = format!(
             "recovered from {} without loss",
             count(repairs, "damaged file")
@@ -20,13 +22,10 @@ pub(in super::super) fn examine(broker: &Snapshot) -> Option<Check> {
     let detail = format!(
         "up to {} of {} lost to corrupt or unreadable files",
         count(lost, "record"),
-        count(
-            broker.metric("sluice_storage_logs_with_losses")?,
-            "partition"
-        ),
+        count(metric("sluice_storage_logs_with_losses"), "partition"),
     );
     let mut recent: Vec<String> = broker.metrics.lines().filter_map(describe_loss).collect();
-    if recent.is_empty() {
+    if recently_lost == 0 {
         return Some(Check::ok(
             "damage",
             format!("{detail}, more than 7 days ago"),
