@@ -179,6 +179,7 @@ impl TopicConfig {
             validation: None,
             max_message_bytes: config.max_message_bytes.max(INTERNAL_BATCH_BYTES_MAX),
             message_timestamp_after_max_ms: i64::MAX,
+            is_timestamp_after_max_set: true,
             message_timestamp_before_max_ms: i64::MAX,
             min_compaction_lag_ms: 0,
             min_cleanable_dirty_ratio: config.min_cleanable_dirty_ratio.min(0.5),
