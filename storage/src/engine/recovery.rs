@@ -141,8 +141,17 @@ async fn read_or_salvage<D: Disk, C: Clock>(
         return Ok((read?, None));
     }
     let lost = read.ok().and_then(|read| read.lost);
-    let salvaged = Box::pin(salvage((disk, clock), options, lost)).await?;
-    Ok((read_journal(disk, options).await?, salvaged))
+    let error = match Box::pin(salvage((disk, clock), options, lost)).await {
+        Ok(salvaged) => return Ok((read_journal(disk, options).await?, salvaged)),
+        Err(error @ (OpenError::Salvage { .. } | OpenError::Disk(DiskError::Full { .. }))) => error,
+        Err(error) => return Err(error),
+    };
+    // Flipped bits are corrected without any free space.
+    let corrected = Box::pin(correct_bits(disk, options)).await?;
+    match read_journal(disk, options).await {
+        Ok(read) if corrected.is_some() && read.lost.is_none() => Ok((read, corrected)),
+        Ok(_) | Err(_) => Err(error),
+    }
 }
 
 /// The head and the checkpoint of a shard.

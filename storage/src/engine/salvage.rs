@@ -104,7 +104,8 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
     Ok(Some(outcome))
 }
 
-/// Corrects flipped bits in the journal of a cluster member, which must not step over a commit.
+/// Corrects flipped bits in place: for a cluster member, which must not step over a commit, and on
+/// a disk that is too full for a salvage.
 pub(super) async fn correct_bits<D: Disk>(
     disk: &D,
     options: &Options,

@@ -173,7 +173,27 @@ impl<'a> Continuation<'a> {
             return Ok(None);
         }
         let path = |kind| file_path(directory, self.base_offset, kind);
-        let mut output = Output::create(disk, &path(FileKind::NewLog)).await?;
+        let written = self
+            .write_pieces(disk, &path(FileKind::NewLog), damaged)
+            .await;
+        if written.is_err() {
+            // It may have taken all free space.
+            remove_if_there(disk, &path(FileKind::NewLog)).await?;
+        }
+        let length_bytes = written?;
+        remove_index_files(disk, directory, self.base_offset).await?;
+        disk.rename(&path(FileKind::NewLog), &path(FileKind::Log))
+            .await?;
+        Ok(Some(length_bytes))
+    }
+
+    async fn write_pieces<D: Disk>(
+        &self,
+        disk: &D,
+        path: &str,
+        damaged: Option<&Survey<D>>,
+    ) -> Result<u64, SegmentError> {
+        let mut output = Output::create(disk, path).await?;
         for (piece, _) in &self.pieces {
             match (piece, damaged) {
                 (Piece::Journaled(bytes) | Piece::Placeholder(bytes), _) => {
@@ -189,10 +209,7 @@ impl<'a> Continuation<'a> {
             }
         }
         disk.sync(&output.file).await?;
-        remove_index_files(disk, directory, self.base_offset).await?;
-        disk.rename(&path(FileKind::NewLog), &path(FileKind::Log))
-            .await?;
-        Ok(Some(output.length_bytes))
+        Ok(output.length_bytes)
     }
 }
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use super::continuation::Continuation;
 use super::{Tails, accept_term};
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskError};
 use crate::engine::recovery::first_end;
 use crate::error::Corrupt;
 use crate::limits::{KEPT_FILE_BYTES_MAX, UNCERTAIN_OFFSETS_MAX};
@@ -116,6 +116,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             .survey(&self.directory, segment.base_offset(), extent.clone());
         let survey = survey.await?;
         let runs = self.valid_runs(&survey, extent, limit).await?;
+        let intact_end = runs.last().map(|run| run.positions.end);
         let mut plan = self.plan((offset, Some(position)), limit, runs);
         let first_end = survey
             .holes()
@@ -138,7 +139,13 @@ impl<'a, D: Disk> Tails<'a, D> {
         }
         let written = plan
             .write((self.store.disk(), &self.directory), Some(&survey))
-            .await?;
+            .await;
+        if let (Err(SegmentError::Disk(DiskError::Full { .. })), Some(end)) = (&written, intact_end)
+            && self.close_with_holes(segment, &survey, limit, end).await?
+        {
+            return Ok(true);
+        }
+        let written = written?;
         if written.is_none() && !must_close {
             return Ok(false);
         }
@@ -150,6 +157,28 @@ impl<'a, D: Disk> Tails<'a, D> {
             _ => self.push_closed(segment.roll_damaged().await?),
         }
         self.take_continuation(&plan, written).await.map(|()| true)
+    }
+
+    /// Without space for a continuation: closes the segment at `intact_end`, with its holes, which
+    /// readers step over. Returns whether the scan has come that far.
+    async fn close_with_holes(
+        &mut self,
+        segment: &Segment<D>,
+        survey: &Survey<D>,
+        limit: Option<i64>,
+        intact_end: u32,
+    ) -> Result<bool, SegmentError> {
+        self.store.apply_survey(survey);
+        let tail = super::unknown_tail(segment.base_offset(), intact_end.into());
+        let scanned = self.take_tail(segment, tail, limit).await;
+        self.store.forget(&self.directory, segment.base_offset());
+        scanned?;
+        if segment.end_position() < intact_end {
+            return Ok(false);
+        }
+        self.found.has_remnants = false;
+        self.push_closed(segment.roll_damaged().await?);
+        Ok(true)
     }
 
     /// The valid batches of `extent` that can belong to this log.

@@ -442,3 +442,30 @@ fn an_interrupted_redistribution_survives_a_damaged_or_missing_manifest() {
         assert_eq!(second.recovered[0].log_end_offset, 1, "{stop}");
     }
 }
+
+#[test]
+fn a_flipped_bit_needs_no_free_space() {
+    for (path, value_bytes, visible) in [
+        (SEGMENT, 70_000, &[0, 2, 3][..]),
+        (RING, 100, &[0, 1, 2, 3]),
+    ] {
+        let mut node = Node::new();
+        node.write((1..5).map(|seed| batch(1, value_bytes, seed)));
+        let content = node.disk.content(path).unwrap();
+        node.flip(
+            path,
+            content.windows(50).position(|one| one == [2; 50]).unwrap() + 9,
+        );
+        let lengths = node
+            .disk
+            .paths()
+            .into_iter()
+            .map(|one| node.disk.content(&one).unwrap().len() as u64);
+        node.disk.set_capacity(lengths.sum());
+        for _start in 0..2 {
+            node.start(options());
+            assert_eq!(node.visible(), visible);
+            assert_eq!(node.lost().len(), 4 - visible.len());
+        }
+    }
+}
