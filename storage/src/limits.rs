@@ -222,6 +222,10 @@ pub const SURVEY_AGE_MAX: Duration = Duration::from_secs(30);
 /// Pauses between the surveys that must all meet a read error before it counts as damage.
 pub const SURVEY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 
+/// A further pause if all blocks of a segment fail, as during a reset of the device. Clients wait
+/// longer for a response.
+pub const WHOLE_FILE_PAUSE: Duration = Duration::from_millis(7500);
+
 /// Unreadable bytes of a segment above which the whole device may be at fault, not some blocks.
 pub const LARGE_UNREADABLE_BYTES: usize = 1024 * 1024;
 

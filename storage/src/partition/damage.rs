@@ -19,8 +19,8 @@ use crate::engine::EngineState;
 use crate::error::Corrupt;
 use crate::errors::AppendError;
 use crate::limits::{
-    KEPT_FILE_BYTES_MAX, LARGE_UNREADABLE_BYTES, LARGE_UNREADABLE_WAIT, SURVEY_AGE_MAX,
-    SURVEY_PAUSES, SURVEYS_PER_READ_MAX,
+    KEPT_FILE_BYTES_MAX, LARGE_UNREADABLE_BYTES, LARGE_UNREADABLE_WAIT, SEGMENT_BLOCK_BYTES,
+    SURVEY_AGE_MAX, SURVEY_PAUSES, SURVEYS_PER_READ_MAX, WHOLE_FILE_PAUSE,
 };
 use crate::lost::{keep_aside, placeholder};
 use crate::options::OnCorruption;
@@ -205,7 +205,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         if waited.is_some_and(|waited| waited < LARGE_UNREADABLE_WAIT) {
             return None;
         }
-        let mut pauses = SURVEY_PAUSES.into_iter();
+        let (mut pauses, mut last_pause) = (SURVEY_PAUSES.into_iter(), Some(WHOLE_FILE_PAUSE));
         loop {
             let survey = shared
                 .store
@@ -227,7 +227,12 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 shared.damage.unreadable_since.borrow_mut().insert(key, now);
                 return None;
             }
-            match pauses.next() {
+            let is_whole_file =
+                new_bytes == extent.positions.len() && extent.positions.end > SEGMENT_BLOCK_BYTES;
+            match pauses
+                .next()
+                .or_else(|| last_pause.take_if(|_| is_whole_file))
+            {
                 Some(pause) => shared.clock.sleep(pause).await,
                 None => return Some(survey),
             }
