@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from confluent_kafka import KafkaException, Producer
 
 from support import Broker, wait_until
 from support.damage import damage
@@ -156,3 +157,22 @@ def test_a_log_that_release_0_2_left_halted_comes_back_and_a_rollback_reads_it(t
             broker.stop()
             # That release leaves no stale copy.
             assert (broker.data_dir / f"{CHECKPOINT}.tmp").exists() == (program is None)
+
+
+def test_a_transaction_that_spans_a_lost_commit_cannot_commit(tmp_path):
+    with Broker(tmp_path, {"shards": 2, "memory": "256M"}) as broker:
+        fill(broker, [])
+        producer = Producer({"bootstrap.servers": broker.bootstrap, "transactional.id": "x"})
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        for value in VALUES:
+            producer.produce("t", b"in the transaction")
+            assert producer.flush(60) == 0
+            produce(broker, value)
+        wait_for_head()
+        broker.kill()
+        for ring in broker.data_dir.glob("journal/*/ring-0000.journal"):
+            ring.write_bytes(ring.read_bytes().replace(b"middle", b"------"))
+        broker.start()
+        with pytest.raises(KafkaException, match="fenced"):
+            producer.commit_transaction(60)

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use runtime::metrics::{Collector, Family, Kind};
 use storage::disk::Shortage;
 
+use crate::limits::UNHANDLED_LOSS_AGE_MAX;
 use crate::peers;
 use crate::shard::Shard;
 
@@ -35,6 +36,21 @@ pub fn trouble(shard: &Shard) -> Option<String> {
 pub fn journal_progress(shard: &Shard) -> (u64, bool) {
     let engine = shard.state().engine();
     (engine.stats().journal.commits, engine.has_due_commits())
+}
+
+/// Whether any shard has lost records in this recovery, or shortly before it.
+pub async fn has_recent_losses(shard: &Rc<Shard>) -> bool {
+    for target in 0..shard.shard_count() {
+        let has_losses = shard.call_async(target, |there| async move {
+            there.state().wait_until_open().await;
+            let losses = there.state().engine().losses();
+            losses.iter().any(|one| one.age < UNHANDLED_LOSS_AGE_MAX)
+        });
+        if has_losses.await {
+            return true;
+        }
+    }
+    false
 }
 
 /// Shows the shard's troubles in `/metrics`; called once, when the engine is open.

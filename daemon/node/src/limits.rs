@@ -84,6 +84,10 @@ pub const SCRUB_STEP_BYTES: u32 = 256 * 1024;
 /// Uptime for which a loss is a warning: long enough for a weekly check of a fleet to see it.
 pub(crate) const RECENT_LOSS_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
+/// Uptime after a loss in which a start aborts the open transactions. It covers a slow recovery,
+/// and a crash before the aborts are stored.
+pub(crate) const UNHANDLED_LOSS_AGE_MAX: Duration = Duration::from_secs(15 * 60);
+
 /// Partitions with recent losses that a shard names in its metrics. The others are only counted.
 pub(crate) const RECENT_LOSSES_MAX: usize = 32;
 

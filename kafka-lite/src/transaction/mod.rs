@@ -105,7 +105,26 @@ impl Coordinator {
     /// transaction, or the wrong one, or give an epoch out twice. So those ids need a new producer
     /// id, and the partitions abort what they have open, which no coordinator claims any more.
     pub fn load_lost_record(&mut self, offset: i64) {
-        let outdated = self.entries.values().filter(|entry| entry.offset < offset);
+        self.invalidate(|entry| entry.offset < offset);
+    }
+
+    /// Aborts all open transactions and fences their producers, because partitions may have lost or
+    /// aborted a part of them. Call it after [`Self::finish_loading`].
+    pub fn abort_ongoing(&mut self, now: Now) {
+        let is_ongoing = |entry: &Entry| entry.stored.status == Status::Ongoing;
+        // An id has one decision at a time.
+        self.invalidate(|entry| is_ongoing(entry) && entry.stored.decision.is_some());
+        let ongoing = self.entries.values().filter(|entry| is_ongoing(entry));
+        let ongoing: Vec<_> = ongoing.map(|entry| Arc::clone(&entry.id)).collect();
+        for id in ongoing {
+            self.update(now, &id, |entry, context| {
+                entry.decide(context, Event::Aborted, true)
+            });
+        }
+    }
+
+    fn invalidate(&mut self, is_outdated: impl Fn(&Entry) -> bool) {
+        let outdated = self.entries.values().filter(|entry| is_outdated(entry));
         let outdated: Vec<_> = outdated
             .map(|one| (Arc::clone(&one.id), one.stored.decision.clone()))
             .collect();

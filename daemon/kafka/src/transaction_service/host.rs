@@ -40,6 +40,14 @@ impl TransactionHost for Host {
         }
     }
 
+    /// Only the recovery of a single node aborts transactions in a partition.
+    fn has_recent_losses(&self) -> HostTask<bool> {
+        let shard = Rc::clone(&self.0);
+        Box::pin(
+            async move { !shard.is_clustered() && node::health::has_recent_losses(&shard).await },
+        )
+    }
+
     fn allocate_producer_id(&self) -> HostTask<Option<i64>> {
         let shard = Rc::clone(&self.0);
         Box::pin(async move { controller::next_producer_id(&shard).await.ok() })

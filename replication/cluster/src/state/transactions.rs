@@ -48,6 +48,11 @@ pub trait TransactionHost {
     /// The clock by which idle ids expire; `None` while none may.
     fn expiry_clock(&self) -> Option<Box<dyn ExpiryClock + '_>>;
 
+    /// Whether damage may have cost records of transactions that are still open.
+    fn has_recent_losses(&self) -> HostTask<bool> {
+        Box::pin(std::future::ready(false))
+    }
+
     /// An id that no producer ever had; `None` without a controller.
     fn allocate_producer_id(&self) -> HostTask<Option<i64>>;
 
@@ -117,6 +122,7 @@ impl<H: Host> TransactionCoordinator<H> {
 
     /// Loads the state, then runs timers and appends until [`Self::stop`].
     pub async fn run(self: Rc<Self>) {
+        let has_losses = self.host.has_recent_losses().await;
         let loaded = self.log.load(OnCorruption::Fail, |record| {
             let (mut core, key) = (self.core.borrow_mut(), record.key.unwrap_or_default());
             let applied = core.load_record(record.offset, key, record.value);
@@ -129,6 +135,9 @@ impl<H: Host> TransactionCoordinator<H> {
             self.core.borrow_mut().load_lost_record(offset);
         }
         self.input(Coordinator::finish_loading);
+        if has_losses {
+            self.input(Coordinator::abort_ongoing);
+        }
         while !self.is_stopped.get() {
             // In a task of its own, so that the requests that arrive together share a record.
             while let Some(append) = self.poll_append() {
