@@ -4,9 +4,8 @@
 //!                   header and builds one batch for the centre.
 //! What it is not    a choice of when: the lane says which range.
 //! Invariants        1. with a fixed end the result depends on the source and the [`Batching`]
-//!                   alone: a resend has the same records. 2. timestamps are neither in the future
-//!                   nor of before the clock was set, or are left out where the centre takes none
-//!                   of them; the original one is kept in a header.
+//!                   alone: a resend has the same records. 2. a timestamp changes only as
+//!                   [`Timestamps`] says, and the original one is kept in a header.
 
 use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchReadError, BatchView, BuildError,
@@ -15,7 +14,7 @@ use kafka_lite::record_batch::{
 use kafka_lite::wall_clock::CLOCK_SET_MS;
 use thiserror::Error;
 
-use crate::limits::FUTURE_MAX_MS;
+use crate::limits::{CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
 use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER};
 use crate::output::SourceKey;
 use crate::progress::{Intent, Producer};
@@ -74,6 +73,8 @@ pub enum Timestamps {
     /// Those of a clock that was never set are corrected, those ahead of this wall clock, ms, are
     /// set to it.
     Clamp(i64),
+    /// Like `Clamp`, but this wall clock may be slow: those ahead of it stay if they are plausible.
+    KeepAhead(i64),
     /// They are left out, Kafka's -1: the centre refuses what this clock says.
     Omit,
 }
@@ -85,7 +86,8 @@ impl Timestamps {
         match built_ms {
             0.. => Self::Clamp(built_ms),
             OMITTED_MS => Self::Omit,
-            _ => Self::Keep,
+            -1 => Self::Keep,
+            _ => Self::KeepAhead(built_ms.saturating_neg()),
         }
     }
 
@@ -95,8 +97,20 @@ impl Timestamps {
         match self {
             Self::Keep => -1,
             Self::Clamp(built_ms) => built_ms,
+            Self::KeepAhead(built_ms) => built_ms.saturating_neg(),
             Self::Omit => OMITTED_MS,
         }
+    }
+
+    /// The rule to store for `built`: `Clamp` if that builds the same batch, because every release
+    /// knows it.
+    pub(crate) const fn applied_to(self, built: &Built) -> Self {
+        if let Self::KeepAhead(built_ms) = self
+            && built.max_timestamp <= built_ms.saturating_add(FUTURE_MAX_MS)
+        {
+            return Self::Clamp(built_ms);
+        }
+        self
     }
 }
 
@@ -331,10 +345,15 @@ impl<'a> Building<'a> {
     }
 
     fn timestamp(&self, timestamp: i64) -> i64 {
-        let built_ms = match self.batching.timestamps {
+        let (built_ms, ahead_max_ms) = match self.batching.timestamps {
             Timestamps::Keep => return timestamp,
             Timestamps::Omit => return -1,
-            Timestamps::Clamp(built_ms) => built_ms,
+            Timestamps::KeepAhead(built_ms) if timestamp >= CLOCK_SET_MS => {
+                (built_ms, CLOCK_SLOW_MAX_MS)
+            }
+            Timestamps::Clamp(built_ms) | Timestamps::KeepAhead(built_ms) => {
+                (built_ms, FUTURE_MAX_MS)
+            }
         };
         let corrected = match timestamp {
             // None at all, or a clock that was set.
@@ -342,7 +361,7 @@ impl<'a> Building<'a> {
             _ if self.batching.shift_ms == 0 => built_ms,
             _ => timestamp.saturating_add(self.batching.shift_ms),
         };
-        if corrected > built_ms.saturating_add(FUTURE_MAX_MS) {
+        if corrected > built_ms.saturating_add(ahead_max_ms) {
             return built_ms;
         }
         corrected

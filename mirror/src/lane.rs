@@ -142,6 +142,8 @@ pub(crate) struct Lane {
     pub(crate) narrow: Option<(i64, usize)>,
     /// Bytes of records for each byte of a batch, as the last one was compressed.
     pub(crate) density: usize,
+    /// Until then future timestamps are set to the present: the centre has refused some.
+    timestamps_clamped_until: Option<Duration>,
     /// Until then batches carry no timestamps: the centre refuses those of this clock.
     pub(crate) timestamps_omitted_until: Option<Duration>,
     /// The codec that replaces the configured one, which the centre refuses, and until when.
@@ -220,6 +222,7 @@ impl Lane {
             is_proven: false,
             narrow: None,
             density: 1,
+            timestamps_clamped_until: None,
             timestamps_omitted_until: None,
             fallback: None,
             losses: 0,

@@ -153,11 +153,15 @@ pub const PRODUCER_SAFE_MS: i64 = 12 * 3600 * 1000;
 /// below Kafka's 24 hours.
 pub const PROVEN_TIME: Duration = Duration::from_secs(3600);
 
-/// Timestamps further than this in the future, ms, are set to the present: Kafka 4 refuses one
-/// hour.
+/// Timestamps further than this in the future, ms, are set to the present once the centre has
+/// refused some. Kafka 4 refuses one hour.
 pub const FUTURE_MAX_MS: i64 = 5 * 60 * 1000;
 
-/// Time in which batches go without timestamps after the centre has refused some: each attempt
+/// How slow a clock that is set may be, ms. Timestamps further ahead of it are always set to the
+/// present, because they would block the retention of a centre that accepts them.
+pub const CLOCK_SLOW_MAX_MS: i64 = 5 * 365 * 24 * 3600 * 1000;
+
+/// Time in which timestamps are clamped or omitted after the centre has refused some: each attempt
 /// costs a batch on the link, and a wrong clock stays wrong for a while.
 pub const TIMESTAMPS_OMITTED_TIME: Duration = Duration::from_secs(60);
 

@@ -10,6 +10,7 @@ use kafka_lite::partitioner::murmur2;
 
 use super::sending::is_old;
 use super::{Batch, BatchState, Lane, Phase};
+use crate::batching::Timestamps;
 use crate::limits::{
     CURSOR_DELAY, FIRST_EPOCHS, REPLICATION_TIME, TAIL_CHECKS_MAX, TIMESTAMPS_OMITTED_TIME,
     WRITE_PAUSE,
@@ -123,9 +124,17 @@ impl Lane {
         self.write_soon(now);
     }
 
-    /// The centre refuses the timestamps of this clock: they are left out for a while.
-    pub(crate) fn omit_timestamps(&mut self, now: &Now) {
-        self.timestamps_omitted_until = Some(now.monotonic + TIMESTAMPS_OMITTED_TIME);
+    /// The centre refuses the first batch's timestamps. For a while, future ones are set to the
+    /// present. If it had none, or the clock is not trusted, all are omitted instead.
+    pub(crate) fn handle_invalid_timestamp(&mut self, now: &Now) {
+        let until = Some(now.monotonic + TIMESTAMPS_OMITTED_TIME);
+        let first = self.progress.in_flight.front();
+        let refused = first.map(|intent| Timestamps::from_built_ms(intent.built_ms));
+        if matches!(refused, Some(Timestamps::KeepAhead(_))) && !now.is_disputed {
+            self.timestamps_clamped_until = until;
+        } else {
+            self.timestamps_omitted_until = until;
+        }
     }
 
     /// The refused batch is cut in halves, or its only record is to be put aside: returns the last

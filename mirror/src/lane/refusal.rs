@@ -30,7 +30,7 @@ pub(crate) enum Verdict {
     Overtaken,
     /// The same records with another codec.
     Codec,
-    /// The same records without timestamps.
+    /// The same records with clamped timestamps, or without any.
     Untimely,
     /// Smaller batches, then the dead-letter topic.
     Narrow,

@@ -65,12 +65,11 @@ impl Lane {
 
     /// What becomes of the timestamps of a new batch.
     pub(crate) fn timestamps(&self, now: &Now) -> Timestamps {
-        let omits = self
-            .timestamps_omitted_until
-            .is_some_and(|until| until > now.monotonic);
+        let applies = |until: Option<Duration>| until.is_some_and(|until| until > now.monotonic);
         match now.is_synchronised {
-            _ if omits => Timestamps::Omit,
-            true => Timestamps::Clamp(now.wall_ms),
+            _ if applies(self.timestamps_omitted_until) => Timestamps::Omit,
+            true if applies(self.timestamps_clamped_until) => Timestamps::Clamp(now.wall_ms),
+            true => Timestamps::KeepAhead(now.wall_ms),
             false => Timestamps::Keep,
         }
     }

@@ -190,7 +190,7 @@ impl Mirror {
             // copy of the one that it refuses now.
             Verdict::Untimely | Verdict::Narrow if lane.is_in_doubt() => lane.recut_after_check(),
             Verdict::Untimely => {
-                lane.omit_timestamps(now);
+                lane.handle_invalid_timestamp(now);
                 self.counters.retries += 1;
                 lane.recut(now);
             }
@@ -379,7 +379,7 @@ impl Mirror {
             end_offset: built.end_offset,
             records: built.records,
             first_sequence: lane.progress.next_sequence,
-            built_ms: batching.timestamps.built_ms(),
+            built_ms: batching.timestamps.applied_to(built).built_ms(),
             shift_ms: batching.shift_ms,
             gap_start,
             max_timestamp: built.max_timestamp,
