@@ -20,6 +20,7 @@ use crate::output::SourceKey;
 use crate::progress::{Intent, Producer};
 use crate::schemas::{Translation, Unknown, with_id};
 use crate::selection::{Selected, SourceKind, select};
+use crate::slow_clock::SlowPeriod;
 
 /// Stands for the wall clock in the intent of a batch without timestamps.
 const OMITTED_MS: i64 = -2;
@@ -75,6 +76,8 @@ pub enum Timestamps {
     Clamp(i64),
     /// Like `Clamp`, but this wall clock may be slow: those ahead of it stay if they are plausible.
     KeepAhead(i64),
+    /// Those in this period are shifted. For the others it is `KeepAhead` at the shifted end.
+    Shift(SlowPeriod),
     /// They are left out, Kafka's -1: the centre refuses what this clock says.
     Omit,
 }
@@ -87,6 +90,7 @@ impl Timestamps {
             0.. => Self::Clamp(built_ms),
             OMITTED_MS => Self::Omit,
             -1 => Self::Keep,
+            _ if built_ms < SlowPeriod::ENCODED_END => Self::Shift(SlowPeriod::decode(built_ms)),
             _ => Self::KeepAhead(built_ms.saturating_neg()),
         }
     }
@@ -98,6 +102,7 @@ impl Timestamps {
             Self::Keep => -1,
             Self::Clamp(built_ms) => built_ms,
             Self::KeepAhead(built_ms) => built_ms.saturating_neg(),
+            Self::Shift(period) => period.encode(),
             Self::Omit => OMITTED_MS,
         }
     }
@@ -345,21 +350,26 @@ impl<'a> Building<'a> {
     }
 
     fn timestamp(&self, timestamp: i64) -> i64 {
-        let (built_ms, ahead_max_ms) = match self.batching.timestamps {
+        let shift_ms = self.batching.shift_ms;
+        let (built_ms, unset_shift_ms, kept_ms) = match self.batching.timestamps {
             Timestamps::Keep => return timestamp,
             Timestamps::Omit => return -1,
-            Timestamps::KeepAhead(built_ms) if timestamp >= CLOCK_SET_MS => {
-                (built_ms, CLOCK_SLOW_MAX_MS)
+            Timestamps::Clamp(built_ms) => (built_ms, shift_ms, FUTURE_MAX_MS),
+            Timestamps::KeepAhead(built_ms) => (built_ms, shift_ms, CLOCK_SLOW_MAX_MS),
+            Timestamps::Shift(period) if period.contains(timestamp) => {
+                return timestamp.saturating_add(shift_ms);
             }
-            Timestamps::Clamp(built_ms) | Timestamps::KeepAhead(built_ms) => {
-                (built_ms, FUTURE_MAX_MS)
-            }
+            Timestamps::Shift(period) => (
+                period.end_ms().saturating_add(shift_ms),
+                0,
+                CLOCK_SLOW_MAX_MS,
+            ),
         };
-        let corrected = match timestamp {
+        let (corrected, ahead_max_ms) = match timestamp {
             // None at all, or a clock that was set.
-            -1 | CLOCK_SET_MS.. => timestamp,
-            _ if self.batching.shift_ms == 0 => built_ms,
-            _ => timestamp.saturating_add(self.batching.shift_ms),
+            -1 | CLOCK_SET_MS.. => (timestamp, kept_ms),
+            _ if unset_shift_ms == 0 => return built_ms,
+            _ => (timestamp.saturating_add(unset_shift_ms), FUTURE_MAX_MS),
         };
         if corrected > built_ms.saturating_add(ahead_max_ms) {
             return built_ms;

@@ -53,6 +53,7 @@ mod schedule;
 pub mod schemas;
 mod selection;
 mod sequence;
+mod slow_clock;
 mod status;
 mod tail;
 pub mod time;
@@ -75,6 +76,7 @@ pub use progress::{
 };
 pub use schedule::{Share, Usage};
 pub use selection::SourceKind;
+pub use slow_clock::SlowPeriod;
 pub use status::{Counters, LaneStatus, LinkState, MirrorStatus, ReplayStatus};
 pub use time::Now;
 pub use warnings::Limit;

@@ -22,6 +22,7 @@ use crate::pace::Pace;
 use crate::progress::{LaneKey, Progress, StateKey};
 use crate::random::Random;
 use crate::schedule::{Gate, Schedule, Share, Usage};
+use crate::slow_clock::SlowClock;
 use crate::status::Counters;
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
@@ -91,6 +92,7 @@ pub struct Mirror {
     last_sent: Option<LaneKey>,
     /// What was added to the wall clock when it was set, ms.
     clock_shift_ms: i64,
+    slow_clock: SlowClock,
     /// Something was to be sent or found out at the last input.
     was_wanted: bool,
     /// When the link moved last, or began to be wanted.
@@ -136,6 +138,7 @@ impl Mirror {
             turns: 0,
             last_sent: None,
             clock_shift_ms: 0,
+            slow_clock: SlowClock::default(),
             was_wanted: false,
             progressed_at: now.monotonic,
             last_now: *now,

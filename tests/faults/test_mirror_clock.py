@@ -3,8 +3,9 @@
 import time
 
 import pytest
+from confluent_kafka import Producer
 
-from mirror import (judge_mirror, partitions, read_timestamps, status, wait_for,
+from mirror import (create_topic, judge_mirror, partitions, read_timestamps, status, wait_for,
                     wait_until_mirrored)
 from wall_clock import WallClock
 from workload import Workload
@@ -55,6 +56,47 @@ def test_a_clock_at_1970_that_is_set_and_runs_ahead_loses_nothing(mirrored, kind
         assert max(stamps) < (time.time() + 3600) * 1000, "Kafka took a future that it refuses"
         assert -1 in stamps, "no timestamp was left out: the clock ahead was not tried"
     assert status(gateway)["lag_records"] == 0
+
+
+def produce(gateway, *timestamps):
+    producer = Producer({"bootstrap.servers": gateway.bootstrap})
+    for timestamp in timestamps:
+        producer.produce("events", b"reading", partition=0, timestamp=timestamp)
+    assert producer.flush(20) == 0
+
+
+def test_a_slow_clock_makes_no_record_look_old(mirrored, tmp_path):
+    clock = WallClock(tmp_path)
+    pair = mirrored("sluice", relay=True, environment=clock.environment,
+                    centre_settings=["--log-retention-ms", "-1"])
+    gateway, correct = pair.gateway, clock.now_ms()
+    create_topic(gateway, "events", {"retention.ms": "-1"})
+    gateway.stop()
+    clock.set(-30 * DAY)
+    gateway.start()
+    produce(gateway, correct)
+    wait_until_mirrored(gateway)
+    pair.relay.cut()
+    gateway.stop()
+    gateway.start()
+    slow, old = clock.now_ms(), correct - 40 * DAY * 1000
+    produce(gateway, slow, correct, old)
+    clock.set(0)
+    pair.relay.mend()
+    wait_until_mirrored(gateway)
+    shifted = pytest.approx(slow + 30 * DAY * 1000, abs=5000)
+    assert read_timestamps(pair.centre.bootstrap, "events") == [correct, shifted, correct, old]
+
+
+def test_a_future_timestamp_that_the_centre_refuses_is_set_to_the_present(mirrored):
+    pair = mirrored("sluice")
+    create_topic(pair.centre, "events", {"message.timestamp.after.max.ms": "3600000"})
+    create_topic(pair.gateway, "events", {})
+    correct = int(time.time() * 1000)
+    produce(pair.gateway, correct, correct + DAY * 1000)
+    wait_until_mirrored(pair.gateway)
+    kept, clamped = read_timestamps(pair.centre.bootstrap, "events")
+    assert correct == kept <= clamped <= time.time() * 1000
 
 
 def is_mirrored(gateway, place):

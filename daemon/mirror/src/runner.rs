@@ -214,8 +214,10 @@ impl Runner {
         self.timer_changed.notify();
     }
 
-    /// Tells the mirror when the wall clock is set for the first time, and by how much.
+    /// Tells the mirror when the wall clock is set or corrected, and by how much.
     fn follow_clock(&self, now: &Now) {
+        let error_ms = self.shard.distrusted_jump_ms();
+        self.mirror.borrow_mut().handle_clock_sample(now, error_ms);
         let monotonic_ms = i64::try_from(now.monotonic.as_millis()).unwrap_or(i64::MAX);
         let offset_ms = now.wall_ms.saturating_sub(monotonic_ms);
         let before = self.clock.replace(Some((now.is_synchronised, offset_ms)));

@@ -369,7 +369,7 @@ impl Mirror {
         if !is_expected || !lane.may_read_new(now) {
             return;
         }
-        let batching = self.batching(lane, None, now);
+        let batching = self.new_batching(lane, pieces, now);
         let (gap_start, first_offset) = (batching.gap_start, batching.first_offset);
         let intent_of = |built: &Built| Intent {
             first_offset: match gap_start {

@@ -3,6 +3,9 @@
 //! Invariants        1. a batch that has an intent is built as the intent says, whatever is
 //!                   configured or known now. Only its codec may change.
 
+use bytes::Bytes;
+use kafka_lite::producer::batch_headers;
+
 use super::Mirror;
 use crate::batching::{Batching, Timestamps};
 use crate::lane::Lane;
@@ -17,6 +20,31 @@ impl Mirror {
         let passing = on_link.saturating_mul(lane.density);
         let of_month = self.schedule.batch_bytes_max();
         self.options.batch_bytes.min(passing).min(of_month)
+    }
+
+    /// The clocks before an input; the monotonic one must count from the start of the process.
+    /// `error_ms` is how far the wall clock is ahead of the last trusted one, or 0.
+    pub fn handle_clock_sample(&mut self, now: &Now, error_ms: i64) {
+        self.slow_clock.handle_sample(now, error_ms);
+    }
+
+    /// How a new batch is built from `pieces`, which a slow clock may have stamped.
+    pub(super) fn new_batching(&self, lane: &Lane, pieces: &[Bytes], now: &Now) -> Batching<'_> {
+        let mut batching = self.batching(lane, None, now);
+        if let Some((period, shift_ms)) = self.slow_clock.correction
+            && batching.timestamps != Timestamps::Omit
+            && batch_headers(pieces).any(|header| {
+                period.contains(header.base_timestamp) || period.contains(header.max_timestamp)
+            })
+        {
+            if batching.first_offset < lane.own_offset {
+                batching.end_offset = batching.end_offset.min(lane.own_offset);
+            } else {
+                batching.timestamps = Timestamps::Shift(period);
+                batching.shift_ms = shift_ms;
+            }
+        }
+        batching
     }
 
     /// How a range of this lane is read and built.

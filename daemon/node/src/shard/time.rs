@@ -69,7 +69,8 @@ impl Shard {
         self.cluster_time()?.agreed_ms(self.local_time())
     }
 
-    fn distrusted_jump_ms(&self) -> i64 {
+    /// How far a single node's clock has jumped while it is not trusted; else 0.
+    pub fn distrusted_jump_ms(&self) -> i64 {
         // Only a reading reveals a jump.
         self.wall_clock_ms();
         self.process.clock.distrusted_jump_ms()
