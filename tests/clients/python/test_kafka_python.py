@@ -274,6 +274,8 @@ def join(bootstrap):
             "heartbeat_interval_ms": 200,
         } | config
         consumer = KafkaConsumer(topic, bootstrap_servers=bootstrap, group_id=group, **config)
+        # Otherwise the client may assign partitions before it has metadata (as in KAFKA-3949).
+        assert consumer.partitions_for_topic(topic)
         members.append(Member(consumer))
         return members[-1]
 
