@@ -77,13 +77,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped partitions"
           description: "Corruption or a disk failure. The log names the files."
-      - alert: SluiceRecordsLostToDamage
-        expr: sum without (shard, topic, partition, offsets) (sluice_storage_recent_loss_offsets) > 0
+      - alert: SluiceLossRecorded
+        expr: sum without (shard) (sluice_recent_losses) > 0
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has lost records to a damaged file"
-          description: "sluice status names the offsets. If this repeats, replace the disk."
+          summary: "{{ $labels.instance }} reports lost records"
+          description: "sluice losses names the offsets, the readers and the causes."
       - alert: SluiceStateUnavailable
         expr: sum without (shard) (sluice_state_partitions_unavailable) > 0
         for: 5m
@@ -186,6 +186,14 @@ groups:
         annotations:
           summary: "Mirror {{ $labels.mirror }} of {{ $labels.instance }} does not reach the centre"
           description: "`sluice mirror status` shows the last failure."
+      - alert: SluiceReaderOrphaned
+        expr: max without (shard) (sluice_reader_orphaned_topics) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps records for {{ $labels.kind }} {{ $labels.reader }}, whose settings are gone"
+          description: "Restore the settings, or run the command that `sluice status` gives."
       - alert: SluiceMirrorBehind
         expr: max without (shard) (sluice_mirror_oldest_unmirrored_age_seconds) > 3600
         for: 15m
@@ -208,6 +216,30 @@ groups:
         annotations:
           summary: "Mirror {{ $labels.mirror }} of {{ $labels.instance }} has new dead letters"
           description: "Remove the cause at the centre, then run `sluice mirror retry`."
+      - alert: SluiceTierUploadsLate
+        expr: max without (shard) (sluice_tier_upload_late_seconds) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is late with its uploads to the bucket"
+          description: "A restore would lack those records. See `sluice tier status`."
+      - alert: SluiceTierFenced
+        expr: max without (shard) (sluice_tier_fenced) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not own its site in the bucket"
+          description: "It uploads and evicts nothing. `sluice status` says what to do."
+      - alert: SluiceTierWarning
+        expr: max without (shard) (sluice_tier_warnings) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a lasting problem with its bucket"
+          description: "See `sluice status`."
       - alert: SluiceTransformStalled
         expr: max without (shard) (sluice_transform_stalled) == 1
         for: 10m

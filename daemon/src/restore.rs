@@ -13,7 +13,9 @@ use cluster::controller::encode_change;
 use config::Config;
 use kafka_lite::catalog::METADATA_TOPIC;
 use node::route::CONTROLLER_KEY;
-use runtime::data_directory::{Identity, LockedDirectory, clear_refused, mark_refused};
+use runtime::data_directory::{
+    Identity, LockedDirectory, clear_refused, is_marked_read_only, mark_read_only, mark_refused,
+};
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
 use storage::{AppendError, Engine, Entry, LogConfig, LogEvents, Options, PartitionLog, SideKind};
@@ -38,6 +40,9 @@ pub fn write(config: &Config, empty: LockedDirectory, restored: &Restored) -> Re
             ..Identity::new(config.node_id)
         })?;
         mark_refused(data.root(), INCOMPLETE)?;
+        if config.tier.is_read_only {
+            mark_read_only(data.root())?;
+        }
         with_disk(data.root(), config.storage_direct_io, async |disk| {
             write_logs(disk.with_format_of(data.identity()), restored).await
         })?;
@@ -74,6 +79,7 @@ async fn write_logs(disk: FileDisk, restored: &Restored) -> Result<(), Failure> 
         home: 0,
         tier: None,
         max_timestamp: None,
+        consumed_end: None,
         batches: batches.map_err(|code| format!("failed to encode the catalog: {code:?}"))?,
     };
     let engine = opened.engine;
@@ -120,6 +126,17 @@ async fn fill(
         log.write_back().await?;
     }
     Ok(())
+}
+
+/// A rehearsal runs with the site's configuration beside the site. Its mirrors would send records a
+/// second time, and its bridges would take the sessions of the real ones.
+pub(crate) fn apply_read_only(config: &mut Config) {
+    if is_marked_read_only(&config.data_dir) {
+        tracing::warn!("this is a read-only restore: no uploads, mirrors or bridges");
+        (config.tier.is_read_only, config.tier.link) = (true, None);
+        config.mirrors.clear();
+        config.mqtt_bridges.clear();
+    }
 }
 
 /// Gives what root has restored to the owner of the directory, such as the service's user.

@@ -134,8 +134,6 @@ pub struct Built {
     pub holes: i64,
     /// Largest timestamp, ms; -1 for none.
     pub max_timestamp: i64,
-    /// Timestamp of the first record, ms.
-    pub first_timestamp: Option<i64>,
     /// Bytes of records before compression.
     pub record_bytes: usize,
     /// The limit ended it: there is more to read.
@@ -332,7 +330,6 @@ impl<'a> Building<'a> {
         self.builder.append(timestamp, key, value, &headers)?;
         self.built.records += 1;
         self.built.max_timestamp = self.built.max_timestamp.max(timestamp);
-        self.built.first_timestamp.get_or_insert(timestamp);
         Ok(())
     }
 

@@ -96,7 +96,7 @@ pub struct Chunk {
     /// Messages that were skipped because their expiry had passed.
     pub expired: u64,
     /// Offsets whose records were lost to damage.
-    pub lost: u64,
+    pub lost: Vec<std::ops::Range<i64>>,
 }
 
 /// Messages of one partition for its dead-letter topic.
@@ -132,10 +132,6 @@ pub struct ForwardCounts {
 pub struct ForwardStatus {
     /// Counters.
     pub counts: ForwardCounts,
-    /// Records above the cursors, whether they match a filter or not.
-    pub lag_records: u64,
-    /// Age of the oldest message that was read and waits; 0 if the clock cannot tell.
-    pub lag_seconds: u64,
     /// Messages without a PUBACK.
     pub in_flight: usize,
     /// What keeps messages from leaving, beside the connection.
@@ -216,12 +212,12 @@ impl Forwarder {
 
     /// A partition has grown or lost its beginning.
     pub fn handle_source_moved(&mut self, key: SourceKey, bounds: LogBounds) {
-        self.counts.missing_records += self.cursors.handle_moved(key, bounds);
+        self.cursors.handle_moved(key, bounds);
     }
 
     /// The topic of a partition was deleted. What was read of it is still sent.
     pub fn handle_source_deleted(&mut self, key: SourceKey) {
-        self.counts.missing_records += self.cursors.remove(key);
+        self.cursors.remove(key);
     }
 
     /// The partition and offset to read next, one read at a time.
@@ -241,7 +237,9 @@ impl Forwarder {
         let Ok(chunk) = read else { return };
         self.handle_source_moved(key, chunk.bounds);
         (self.cursors).advance_read(key, chunk.end_offset, chunk.messages.len());
-        self.counts.missing_records += chunk.lost;
+        for offsets in chunk.lost {
+            self.cursors.skip(key, offsets);
+        }
         self.counts.loops += chunk.loops;
         self.counts.expired += chunk.expired;
         for (message, refusal) in chunk.messages {
@@ -300,6 +298,22 @@ impl Forwarder {
         self.cursors.poll_saves(now, is_sweep)
     }
 
+    /// The offsets skipped since the last call, and those that stored cursors have passed.
+    pub fn poll_outcomes(&mut self) -> crate::Outcomes {
+        std::mem::take(&mut self.cursors.outcomes)
+    }
+
+    /// Whether [`Forwarder::poll_outcomes`] would return any.
+    #[must_use]
+    pub fn has_outcomes(&self) -> bool {
+        !self.cursors.outcomes.is_empty()
+    }
+
+    /// Takes the bridge's total in the loss list, for the status.
+    pub fn set_missing_records(&mut self, records: u64) {
+        self.counts.missing_records = records;
+    }
+
     /// These cursors are durable.
     pub fn handle_saved(&mut self, saves: &[Save]) {
         self.cursors.handle_saved(saves);
@@ -318,17 +332,9 @@ impl Forwarder {
 
     /// Everything that an operator may want to know.
     #[must_use]
-    pub fn status(&self, now: &Now) -> ForwardStatus {
-        let waiting = self.queue.iter().filter(|one| one.state != State::Done);
-        let ages = waiting.filter_map(|one| {
-            let timestamp_ms = one.message.timestamp_ms;
-            let is_plausible = timestamp_ms >= kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-            now.age_ms(timestamp_ms).filter(|_| is_plausible)
-        });
+    pub fn status(&self) -> ForwardStatus {
         ForwardStatus {
             counts: self.counts,
-            lag_records: self.cursors.lag_records(),
-            lag_seconds: ages.max().unwrap_or(0).unsigned_abs().div_euclid(1000),
             in_flight: self.window.in_flight(),
             fault: self.suspicion().or_else(|| self.cursors.fault()),
         }

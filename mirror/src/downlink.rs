@@ -113,6 +113,13 @@ pub enum DownlinkOutput {
         /// One batch with the refused record.
         batch: Bytes,
     },
+    /// Record that offsets of the centre will never be copied.
+    Missed {
+        /// Which partition.
+        lane: SourceKey,
+        /// Deleted offsets; or, if empty, where the centre may have lost unread records.
+        offsets: std::ops::Range<i64>,
+    },
     /// Make a state record durable; then `handle_written`.
     Write {
         /// Which partition.

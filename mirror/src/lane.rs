@@ -22,7 +22,8 @@ use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::Compression;
 
 use crate::backoff::Backoff;
-use crate::progress::{Intent, LaneKey, Marks, Progress};
+use crate::outcomes::Outcome;
+use crate::progress::{Intent, LaneKey, Marks, Progress, Receipts};
 use crate::selection::SourceKind;
 use crate::tail::Tail;
 use crate::time::Now;
@@ -30,6 +31,7 @@ use crate::time::Now;
 mod due;
 mod inheritance;
 mod oversize;
+mod receipts;
 mod recovery;
 mod refusal;
 mod replacement;
@@ -119,8 +121,12 @@ pub(crate) struct Lane {
     pub(crate) has_reported_loops: bool,
     pub(crate) progress: Progress,
     pub(crate) marks: Marks,
+    pub(crate) receipts: Receipts,
+    pub(crate) receipt_state: receipts::ReceiptState,
     pub(crate) phase: Phase,
     pub(crate) log_start_offset: i64,
+    /// What the mirror has not passed on to the loss list yet.
+    pub(crate) outcomes: Vec<(Outcome, Range<i64>)>,
     /// The latest offsets that a read has found lost to damage. They are a gap like deleted ones.
     lost: Range<i64>,
     /// Records from here on were appended by this process: its clock corrects them.
@@ -176,11 +182,8 @@ pub(crate) struct Lane {
     /// When the cursor is written down if nothing else is.
     cursor_write_at: Option<Duration>,
     pub(crate) last_fault: Option<String>,
-    /// Wall clock since when something waits, ms.
-    pub(crate) lagging_since_ms: Option<i64>,
     pub(crate) acknowledged_at: Option<Duration>,
     pub(crate) last_success_ms: Option<i64>,
-    pub(crate) first_timestamp: Option<i64>,
 }
 
 impl Lane {
@@ -207,8 +210,11 @@ impl Lane {
             is_transformed: false,
             has_reported_loops: false,
             marks: Marks::default(),
+            receipts: Receipts::default(),
+            receipt_state: receipts::ReceiptState::default(),
             phase: Phase::Placing,
             log_start_offset: 0,
+            outcomes: Vec::new(),
             lost: 0..0,
             own_offset: 0,
             high_watermark: 0,
@@ -244,10 +250,8 @@ impl Lane {
             persisted_cursor: progress.cursor,
             cursor_write_at: None,
             last_fault: None,
-            lagging_since_ms: None,
             acknowledged_at: None,
             last_success_ms: None,
-            first_timestamp: None,
             progress,
         }
     }
@@ -261,9 +265,6 @@ impl Lane {
         self.settle_start(now);
         if self.has_unread() && self.linger_until.is_none() {
             self.linger_until = Some(now.monotonic + linger);
-        }
-        if self.is_lagging() {
-            self.lagging_since_ms.get_or_insert(now.wall_ms);
         }
     }
 
@@ -286,7 +287,7 @@ impl Lane {
         for header in batch_headers(pieces).filter(|header| header.is_placeholder()) {
             if (header.base_offset..header.next_offset()).contains(&self.first_unread()) {
                 self.lost = self.read_offset..header.next_offset();
-                self.settle_lag();
+                self.outcomes.push((Outcome::Skipped, self.lost.clone()));
             }
         }
     }
@@ -332,12 +333,6 @@ impl Lane {
     pub(super) fn has_failed(&self) -> bool {
         let mut states = self.batches.iter().map(|batch| &batch.state);
         states.any(|state| matches!(state, BatchState::Failed(..)))
-    }
-
-    pub(super) fn settle_lag(&mut self) {
-        if !self.is_lagging() {
-            self.lagging_since_ms = None;
-        }
     }
 
     /// Bytes of the batches that are kept.

@@ -33,6 +33,7 @@ pub mod batching;
 pub mod bridge;
 mod dead_letter;
 pub mod downlink;
+mod fetched;
 pub mod handover;
 mod lane;
 pub mod limits;
@@ -42,13 +43,15 @@ pub mod mirror;
 mod naming;
 pub mod options;
 pub mod origin;
-pub mod output;
+pub mod outcomes;
+mod output;
 mod pace;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 pub mod progress;
 mod random;
 mod rate;
+mod receipt_check;
 mod schedule;
 pub mod schemas;
 mod selection;
@@ -57,6 +60,7 @@ mod slow_clock;
 mod status;
 mod tail;
 pub mod time;
+pub mod verify;
 mod warnings;
 
 pub use batching::{Batching, BuildFault, Built, Timestamps};
@@ -68,15 +72,16 @@ pub use mirror::{CLOCK_HEADER, Mirror, STATUS_TOPIC, SourceStart, StatusRecord};
 pub use naming::{SiteSpelling, near_miss};
 pub use options::{Login, Options, PartitionMapping, TargetName};
 pub use origin::{Origin, Site, incarnation_of};
+pub use outcomes::{Outcome, Outcomes};
 pub use output::{Address, ConnectionId, Output, SourceKey, WriteId};
 pub use progress::{
     Admitted, Claimed, Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress,
-    ProgressError, ProgressTable, Replay, Sender, StateKeeper, StateKey, StateRecord, StateRequest,
-    StateResponse, Target, WriterId,
+    ProgressError, ProgressTable, Receipt, Receipts, Replay, Sender, StateKeeper, StateKey,
+    StateRecord, StateRequest, StateResponse, Target, WriterId,
 };
 pub use schedule::{Share, Usage};
 pub use selection::SourceKind;
 pub use slow_clock::SlowPeriod;
-pub use status::{Counters, LaneStatus, LinkState, MirrorStatus, ReplayStatus};
+pub use status::{Counters, LaneStatus, LinkState, MirrorStatus, ReplayStatus, resend_command};
 pub use time::Now;
 pub use warnings::Limit;

@@ -59,7 +59,60 @@ pub const TAIL_FETCH_BYTES: i32 = 256 << 10;
 /// bound the backlog is sent, and duplicates are not counted: others may have written gigabytes.
 pub const BACKLOG_SEARCH_BYTES: i32 = 64 << 10;
 
-/// Bytes of a partition that the downlink fetches to check records that it has copied before.
+/// Receipts of a lane. At the bound: the older ones get sparser.
+pub const RECEIPTS_MAX: usize = 16;
+
+/// Time after which a lane that is sending stores its receipts again. A restart forgets those in
+/// between, except the newest, which makes a search longer.
+pub const RECEIPTS_WRITE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Ranges of a lane that the centre has lost. At the bound: the closest two are joined.
+pub const CENTRE_LOST_RANGES_MAX: usize = 8;
+
+/// Bytes of a target that are scanned for a lane's last remaining record. At the bound: the loss
+/// counts from the last confirmed receipt.
+pub const LOSS_SEARCH_BYTES: usize = 1 << 20;
+
+/// Failed fetches of one receipt check. At the bound: it ends with a warning, and the lane sends.
+pub const RECEIPT_FETCHES_FAILED_MAX: u32 = 8;
+
+/// Time for which the centre must deny that a target exists before its records count as lost.
+pub const TARGET_ABSENCE_TIME: Duration = Duration::from_secs(10);
+
+/// First and longest interval at which idle lanes check their receipts.
+pub const IDLE_CHECK_INTERVAL: (Duration, Duration) =
+    (Duration::from_secs(30), Duration::from_secs(3600));
+
+/// Bytes that a shard spends on those checks in a month. At the bound: they become rarer.
+pub const IDLE_CHECK_MONTH_BYTES: u64 = 2_000_000;
+
+/// They get at most one in this many bytes of a monthly cap, and one more for this many forwarded.
+pub const IDLE_CHECK_SHARE: u64 = 100;
+
+/// How far ahead the checks after a closed connection may spend that budget, and the longest time
+/// for which an expensive round delays the next.
+pub const IDLE_CHECK_DEBT: (Duration, Duration) = (
+    Duration::from_secs(24 * 3600),
+    Duration::from_secs(7 * 24 * 3600),
+);
+
+/// Time without a response after which a round of those checks needs budget again.
+pub const IDLE_CHECK_PATIENCE: Duration = Duration::from_secs(120);
+
+/// Queries of `sluice mirror verify` that a mirror keeps. At the bound: further ones wait.
+pub const VERIFY_QUERIES_MAX: usize = 4;
+
+/// Time after which a query that nobody polls is dropped: the command was interrupted.
+pub const VERIFY_QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Runs of offsets in one response to `sluice mirror verify`. At the bound: the response ends.
+pub const VERIFY_RUNS_MAX: usize = 8192;
+
+/// Source offsets that `sluice mirror verify` compares at once, two bits each. At the bound: it
+/// reads the target again for the rest.
+pub const VERIFY_PASS_OFFSETS: i64 = 1 << 26;
+
+/// Bytes of a partition of the centre that are fetched to check records that were copied before.
 pub const VERIFY_FETCH_BYTES: i32 = 16 << 10;
 
 /// Newest local offsets whose records the downlink compares with a centre that was restored or

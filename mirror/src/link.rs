@@ -4,8 +4,7 @@
 //!                   metadata and creation of topics.
 //! What it is not    a decision what to send: lanes ask for the leader of their target partition.
 //! Invariants        1. answers of a connection come in the order of its requests. 2. one
-//!                   connection per address. 3. nothing is asked while nobody wants anything: an
-//!                   idle mirror sends no byte.
+//!                   connection per address. 3. nothing is asked while nobody wants anything.
 //! Source            KIP-35, KIP-511 (ApiVersions); Metadata 1–12; CreateTopics 2–7.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -68,6 +67,10 @@ pub(crate) enum Purpose {
     Describe(LaneKey),
     ListOffsets(LaneKey),
     TailFetch(LaneKey),
+    /// A step of a receipt check.
+    Receipt(LaneKey),
+    /// A request of `sluice mirror verify`, by its id.
+    Verify(u64),
     Downlink(Question),
 }
 
@@ -324,6 +327,8 @@ impl Link {
             | Purpose::Describe(_)
             | Purpose::ListOffsets(_)
             | Purpose::TailFetch(_)
+            | Purpose::Receipt(_)
+            | Purpose::Verify(_)
             | Purpose::Downlink(_) => return Ok(Some(answer)),
         }
         Ok(None)
@@ -482,6 +487,12 @@ impl Link {
             address: address.clone(),
         });
         None
+    }
+
+    /// The ready connection to an address, without dialling.
+    pub(crate) fn ready_connection(&self, address: &Address) -> Option<ConnectionId> {
+        let id = self.dials.get(address)?.connection?;
+        self.connections.get(&id)?.is_ready.then_some(id)
     }
 
     /// Why an address cannot be reached, if it cannot.

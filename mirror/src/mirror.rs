@@ -31,9 +31,12 @@ mod answers;
 mod deleted;
 mod drive;
 mod heartbeat;
+mod idle_checks;
+mod inventory;
 mod place;
 mod range;
 mod reach;
+mod receipts;
 mod replay;
 mod report;
 mod send;
@@ -41,6 +44,7 @@ mod start;
 mod survey;
 mod translate;
 mod unplaced;
+mod verification;
 
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
@@ -78,10 +82,13 @@ pub struct Mirror {
     /// Bytes sent and received that the month has.
     counted_bytes: u64,
     counters: Counters,
-    /// Records that the centre had acknowledged and does not have any more.
-    lost_records: u64,
+    idle_checks: idle_checks::IdleChecks,
+    /// Lanes that may have offsets for [`Mirror::unrecoverable`].
+    unrecoverable: BTreeSet<LaneKey>,
+    queries: verification::Queries,
     /// Missing records of topics that were deleted.
     deleted_records: u64,
+    outcomes: crate::Outcomes,
     next_write: u64,
     is_paused: bool,
     /// A source partition goes on as an earlier setting said.
@@ -121,6 +128,9 @@ impl Mirror {
             schemas: translate::Schemas::default(),
             was_month_spent: false,
             counted_bytes: 0,
+            idle_checks: idle_checks::IdleChecks::new(now, options.month_bytes_max),
+            unrecoverable: BTreeSet::new(),
+            queries: verification::Queries::default(),
             options,
             lanes: BTreeMap::new(),
             unplaced: BTreeMap::new(),
@@ -130,8 +140,8 @@ impl Mirror {
             crowded: BTreeSet::new(),
             outputs: VecDeque::new(),
             counters: Counters::default(),
-            lost_records: 0,
             deleted_records: 0,
+            outcomes: crate::Outcomes::default(),
             next_write: 0,
             is_paused: false,
             keeps_mappings: false,
@@ -240,6 +250,10 @@ impl Mirror {
             let known = start.progress.get(&number).cloned();
             let is_written = known.as_ref().is_some_and(|one| one.lanes == lanes);
             let mut progress = known.unwrap_or_else(|| Progress::starting_at(start.begin()));
+            let receipts = start.receipts.get(&number).cloned();
+            let is_current = receipts
+                .as_ref()
+                .is_some_and(|one| one.leader_epoch >= progress.leader_epoch);
             progress.lanes = lanes;
             progress.leader_epoch = start.leader_epoch;
             let shared_end = progress.shared_epoch.map(|epoch| start.end_of(epoch));
@@ -259,6 +273,7 @@ impl Mirror {
                 start.high_watermark,
                 self.options.linger,
             );
+            lane.resume_receipts(receipts, is_current && !start.may_be_outdated);
             if start.may_be_outdated {
                 lane.count_backlog(now, lane.waits_from());
             }
@@ -308,6 +323,7 @@ impl Mirror {
             self.lanes.remove(&lane);
             self.due.remove(&lane);
             self.crowded.remove(&lane);
+            self.unrecoverable.remove(&lane);
             self.ready.retain(|(_, ready)| *ready != lane);
         }
         self.drive(now);
@@ -330,6 +346,11 @@ impl Mirror {
 
     /// Bytes went over the link beyond those of frames: TLS's own.
     pub fn handle_overhead(&mut self, now: &Now, sent: u64, received: u64) {
+        self.idle_checks.charge(now, sent.saturating_add(received));
+        self.count_bytes(now, sent, received);
+    }
+
+    fn count_bytes(&mut self, now: &Now, sent: u64, received: u64) {
         self.link.sent_bytes = self.link.sent_bytes.saturating_add(sent);
         self.link.received_bytes = self.link.received_bytes.saturating_add(received);
         self.drive(now);
@@ -338,7 +359,7 @@ impl Mirror {
     /// Bytes went over the connections of the downlink: they count for the month and the rate.
     pub fn handle_downlink(&mut self, now: &Now, sent: u64, received: u64) {
         self.schedule.spend(now, sent.saturating_add(received));
-        self.handle_overhead(now, sent, received);
+        self.count_bytes(now, sent, received);
     }
 
     /// Until when the link may not be used, if it may not: rate, month and windows.
@@ -359,13 +380,15 @@ impl Mirror {
 
     /// A frame came, without its length prefix.
     pub fn handle_frame(&mut self, now: &Now, connection: ConnectionId, frame: Vec<u8>) {
-        let was_up = self.link.is_up();
+        let (was_up, bytes) = (self.link.is_up(), frame.len() as u64);
         let answer = self
             .link
             .handle_frame(now, &mut self.random, connection, frame);
         let handled = match answer {
             Ok(Some(answer)) => self.handle_answer(now, &answer),
             Ok(None) => {
+                // A login or metadata, whose request is about as large.
+                self.idle_checks.charge(now, 2 * bytes);
                 self.due.extend(self.lanes.keys().copied());
                 Ok(())
             }
@@ -518,6 +541,7 @@ impl Mirror {
         let usage = self.schedule.poll_timeout();
         let all = [lanes, link, gate, watchdog, usage, self.heartbeat.retry_at];
         all.into_iter()
+            .chain([self.idle_checks_timeout(), self.queries.poll_timeout()])
             .flatten()
             .filter(|at| *at > self.last_timeout)
             .min()
@@ -559,15 +583,10 @@ impl Mirror {
     }
 
     /// First offset of a source partition that is there and that the centre does not have; `None`
-    /// if it has everything, or the partition is not forwarded.
+    /// if it is not forwarded.
     #[must_use]
-    pub fn waits_from(&self, key: SourceKey) -> Option<i64> {
-        if let Some(unplaced) = self.unplaced.get(&key) {
-            return Some(unplaced.start.log_start_offset);
-        }
-        let lanes = self.lanes.range(lanes_of(key)).map(|(_, lane)| lane);
-        let behind = lanes.filter(|lane| lane.waits_from() < lane.high_watermark);
-        behind.map(Lane::waits_from).min()
+    pub fn next_offset(&self, key: SourceKey) -> Option<i64> {
+        self.first_held(key, Lane::waits_from)
     }
 
     /// Whether the operator has stopped it.
@@ -583,13 +602,6 @@ impl Mirror {
         self.keeps_mappings
     }
 
-    /// Records that the centre had acknowledged and was found in this process not to have any more.
-    /// They count as missing.
-    #[must_use]
-    pub fn lost_records(&self) -> u64 {
-        self.lost_records
-    }
-
     /// Bytes of batches that are kept until they are acknowledged.
     #[must_use]
     pub fn kept_bytes(&self) -> usize {
@@ -602,6 +614,8 @@ impl Mirror {
         !self.is_paused
             && (self.lanes.values().any(Lane::wants_link)
                 || self.heartbeat.wants_link()
+                || self.idle_checks.is_open()
+                || self.queries.wants_link()
                 || self.unplaced.values().any(Unplaced::has_records))
     }
 
@@ -643,6 +657,13 @@ impl Mirror {
                             lane.handle_lost(first_offset);
                         }
                         self.counters.retries += 1;
+                    }
+                }
+                Purpose::Verify(id) => self.queries.handle_lost(id),
+                Purpose::Receipt(key) => {
+                    let lane = self.lanes.get_mut(&key);
+                    if let Some(check) = lane.and_then(|lane| lane.receipt_state.check.as_mut()) {
+                        check.handle_failed();
                     }
                 }
                 Purpose::Status => self.heartbeat.handle_lost(),

@@ -24,12 +24,14 @@ pub enum Bug {
     SharesProducerAcrossGap,
     /// A backlog goes under a new producer id without a search for another copy of it.
     SkipsBacklogSearch,
-    /// The backlog of a deleted topic is not counted.
-    DeletedBacklogNotCounted,
     /// A replay builds batches without marking its request as rewound.
     RewindIsNotMarked,
     /// A replay keeps the offset at the target from before the centre lost its records.
     ReplayKeepsTargetOffset,
+    /// A lane sends over a new connection without checking its newest receipt.
+    SkipsReceiptCheck,
+    /// A target that ends above the newest receipt counts as intact, whoever has filled it.
+    TrustsTargetEnd,
     /// The centre's id of a schema is used before the mapping to it is durable.
     IntentBeforeMapping,
     /// A wildcard matches the topic of a schema registry.

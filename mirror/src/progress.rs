@@ -21,6 +21,8 @@ mod found;
 mod keeper;
 mod key;
 mod marks;
+mod positions;
+mod receipts;
 mod replay;
 mod usage;
 
@@ -32,6 +34,8 @@ pub use keeper::{
 use key::{KIND_DOWNLINK, KIND_LANE, KIND_MARKS};
 pub use key::{LaneKey, StateKey};
 pub use marks::Marks;
+pub(crate) use receipts::merge_ranges;
+pub use receipts::{Receipt, Receipts};
 pub use replay::Replay;
 
 /// Version of keys and values.

@@ -1,6 +1,7 @@
 //! What a mirror says of itself.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::progress::LaneKey;
 use crate::warnings::Limit;
@@ -81,10 +82,6 @@ pub struct LaneStatus {
     pub waits_from: i64,
     /// Committed end of the source.
     pub high_watermark: i64,
-    /// Wall clock since when something waits, ms.
-    pub lagging_since_ms: Option<i64>,
-    /// Timestamp of the first record that waits, as far as it was read, ms.
-    pub oldest_timestamp_ms: Option<i64>,
     /// Wall clock of the last acknowledgement in this process, ms.
     pub last_success_ms: Option<i64>,
     /// Records acknowledged in all.
@@ -102,6 +99,18 @@ pub struct LaneStatus {
     pub fault: Option<String>,
     /// A replay that is not complete.
     pub replay: Option<ReplayStatus>,
+    /// Offsets that the centre has acknowledged and lost, and that [`resend_command`] sends again.
+    pub centre_lost: Option<Range<i64>>,
+}
+
+/// The command that sends again what the centre has lost of a topic, or of its retried dead
+/// letters.
+#[must_use]
+pub fn resend_command(mirror: &str, topic: &str, is_retry: bool) -> String {
+    match is_retry {
+        true => format!("sluice mirror retry {mirror} --topic {topic}"),
+        false => format!("sluice mirror replay {mirror} --topic {topic} --from lost"),
+    }
 }
 
 /// How far the replay of a lane is.
@@ -136,8 +145,9 @@ pub struct MirrorStatus {
     pub limits_reached: BTreeMap<Limit, u64>,
     /// Counters.
     pub counters: Counters,
-    /// Missing records of topics that were deleted.
-    pub deleted_records: u64,
+    /// Records that will never reach the centre. The mirror itself knows only those of topics that
+    /// an older release has deleted; the daemon adds the loss list.
+    pub missing_records: u64,
     /// Bytes of the present month.
     pub month_bytes: u64,
     /// In a cluster with a monthly cap: what all other shards have stored of theirs, those of nodes
@@ -145,13 +155,4 @@ pub struct MirrorStatus {
     pub others_month_bytes: u64,
     /// Its lanes.
     pub lanes: Vec<LaneStatus>,
-}
-
-impl MirrorStatus {
-    /// Records that will never reach the centre, or that it has lost.
-    #[must_use]
-    pub fn missing_records(&self) -> u64 {
-        let of_lanes = self.lanes.iter().map(|lane| lane.missing_records);
-        of_lanes.fold(self.deleted_records, u64::saturating_add)
-    }
 }

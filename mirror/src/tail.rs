@@ -24,7 +24,7 @@ use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
 use crate::batching::lane_of;
 use crate::limits::{BACKLOG_SEARCH_BYTES, TAIL_FETCH_BYTES};
 use crate::origin::Site;
-use crate::progress::{LaneKey, Progress};
+use crate::progress::{LaneKey, Progress, Receipt};
 use crate::sequence;
 
 /// What was found out.
@@ -95,6 +95,8 @@ pub(crate) struct Tail {
     foreign_sequence: Option<i32>,
     /// Source offset after the last own record that the scan saw.
     next_offset: Option<i64>,
+    /// The last record of a batch in flight that the scan saw.
+    pub(crate) receipt: Option<Receipt>,
 }
 
 impl Tail {
@@ -117,6 +119,7 @@ impl Tail {
             landed: BTreeSet::new(),
             foreign_sequence: None,
             next_offset: None,
+            receipt: None,
         }
     }
 
@@ -359,6 +362,9 @@ impl Tail {
                     continue;
                 }
                 if let Some(offset) = site.own_offset(&lane.source, record.headers) {
+                    if is_own && offset < progress.next_offset() {
+                        self.receipt = Some(Receipt::new(offset + 1, record.offset));
+                    }
                     self.take_record(progress, is_own.then_some(view.header()), offset);
                 }
             }
@@ -444,7 +450,8 @@ pub(crate) fn is_forbidden(code: ErrorCode) -> bool {
     )
 }
 
-fn is_elsewhere(code: ErrorCode) -> bool {
+/// Whether a request may succeed later, or at another broker.
+pub(crate) fn is_elsewhere(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotLeaderOrFollower

@@ -41,6 +41,7 @@ pub mod journal;
 pub mod limits;
 mod log_key;
 mod loss_list;
+pub mod losses;
 pub mod lost;
 mod lru;
 pub mod notify;
@@ -50,6 +51,7 @@ mod permits;
 #[cfg(test)]
 mod planted;
 mod read_points;
+pub mod readers;
 pub mod retention;
 pub mod room;
 pub mod scrub;

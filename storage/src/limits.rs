@@ -22,6 +22,12 @@ pub const SEGMENT_BLOCK_BYTES: u32 = 4096;
 /// partitions filled a disk once.
 pub const PREALLOCATION_BYTES_MIN: u32 = 256 * 1024;
 
+/// How long a backlog lasts before the timestamp of its first record is read.
+pub(crate) const BACKLOG_READ_DELAY: Duration = Duration::from_secs(1);
+
+/// Time between such reads while a reader catches up; the reported age is stale by that much.
+pub(crate) const BACKLOG_READ_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Largest single preallocation in bytes: a reservation of 32 MiB and more was measured to take
 /// half a second on some file systems.
 pub const PREALLOCATION_BYTES_MAX: u32 = 16 * 1024 * 1024;
@@ -199,6 +205,25 @@ pub const SIDE_PAYLOAD_BYTES_MAXIMUM: usize = 4 * 1024;
 
 /// Longest key or value of a cursor in bytes.
 pub const CURSOR_BYTES_MAXIMUM: usize = 4 * 1024;
+
+/// Entries in one node's loss list. Beyond that, the nearest ranges are merged, or else the oldest
+/// entry goes into a summary.
+pub(crate) const LOSS_ENTRIES_MAX: usize = 1024;
+
+/// The same for MQTT sessions. They have their own limit, so that they displace no other reader.
+pub(crate) const LOSS_SESSION_ENTRIES_MAX: usize = 256;
+
+/// Summaries that name their reader. Further ones name only its kind.
+pub(crate) const LOSS_SUMMARIES_MAX: usize = 64;
+
+/// Loss lists of present and former nodes. Beyond that, the one with the oldest losses is dropped.
+pub(crate) const LOSS_LISTS_MAX: usize = 32;
+
+/// Bytes of a name in the loss list. A longer client id is cut.
+pub(crate) const LOSS_NAME_BYTES_MAX: usize = 255;
+
+/// Uptime for which a loss is a warning: long enough for a weekly check of a fleet to see it.
+pub(crate) const LOSS_WARNING_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 /// Ranges of lost offsets for each log, which fit a cursor. Beyond that, the nearest are merged.
 pub const LOST_RANGES_MAX: usize = 250;

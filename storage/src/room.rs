@@ -38,6 +38,8 @@ pub struct BudgetLog<'a> {
     pub delete: bool,
     /// What becomes of its records from `facts.hold_from` on.
     pub unmirrored: Unmirrored,
+    /// First offset of the [holds that yield](crate::readers::Holds): they have the last priority.
+    pub yielding_from: Option<i64>,
     /// Its records below `facts.hold_from` are in a bucket, so they go before all others.
     pub is_tiered: bool,
 }
@@ -117,7 +119,11 @@ fn plan_budget(logs: &[BudgetLog<'_>], bytes: u64) -> BudgetPlan {
             ..BudgetPlan::default()
         },
     };
-    let priorities: BTreeSet<u8> = logs.iter().filter_map(held_priority).collect();
+    let priorities: BTreeSet<u8> = logs
+        .iter()
+        .filter_map(held_priority)
+        .chain([u8::MAX])
+        .collect();
     let held = priorities.into_iter().rev().map(Some);
     let classes = std::iter::once(None).chain(held).map(|held| (held, false));
     for (held, is_lossless) in std::iter::once((None, true)).chain(classes) {
@@ -166,8 +172,14 @@ impl Planning<'_> {
         let log = self.logs.get(number)?;
         let count = *self.taken.get(number)?;
         let hold_from = match turn.held {
-            None => log.facts.hold_from,
+            None => log
+                .facts
+                .hold_from
+                .into_iter()
+                .chain(log.yielding_from)
+                .min(),
             Some(priority) if held_priority(log) == Some(priority) => None,
+            Some(u8::MAX) => log.facts.hold_from,
             Some(_) => return None,
         };
         if !log.delete || turn.is_lossless && !log.is_tiered {
@@ -248,6 +260,7 @@ mod tests {
         };
         BudgetLog {
             slot,
+            yielding_from: None,
             facts: LogFacts {
                 closed,
                 active_base_offset: base_offset,
@@ -262,6 +275,20 @@ mod tests {
             unmirrored: Unmirrored::Stays,
             is_tiered: false,
         }
+    }
+
+    #[test]
+    fn a_yielding_hold_goes_after_free_records_and_before_firm_holds() {
+        let (old, middle, young) = (closed(&[1]), closed(&[2, 3]), closed(&[4]));
+        let logs = [
+            held(log(0, &old), 0, Unmirrored::Goes { priority: 9 }),
+            BudgetLog {
+                yielding_from: Some(0),
+                ..held(log(1, &middle), 10, Unmirrored::Stays)
+            },
+            log(2, &young),
+        ];
+        assert_eq!(plan_budget(&logs, 1000).remove, [(2, 0), (1, 0), (0, 0)]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ from support import wait_until
 from support.history_workload import HistoryWorkload
 from support.kafka import Record, batch
 from support.two_gateways import roles
+from support.verification import advised_commands, follow_advice, verify
 
 PARTITIONS = 3
 
@@ -97,6 +98,25 @@ def test_the_centre_has_every_record_once_when_each_node_is_killed(make_cluster,
             site.heal()
         workload.judge(tmp_path)
     assert_once_and_in_order(site, centre)
+
+
+def test_a_loss_at_the_centre_is_still_known_after_a_failover(make_cluster):
+    centre = single_centre(make_cluster)
+    site = make_site(make_cluster, centre)
+    fill(site, "events", 10)
+    wait_until_mirrored(site)
+    assert verify(site.nodes[1]) == {"present": 30}
+    centre.cli("topic", "delete", "events")
+    fill(site, "events", 1)
+    wait_until_mirrored(site)
+    site.leader("events", 0).kill()
+    wait_until_mirrored(site)
+    lost = [lane["centre_lost"] for lane in status(site)["lanes"]]
+    assert [(one["first_offset"], one["end_offset"]) for one in lost] == [(0, 10)] * PARTITIONS
+    wait_until(lambda: all(map(advised_commands, site.live())), "the warning on every node")
+    assert verify(site.live()[0]) == {"present": 3, "missing": 30}
+    follow_advice(site.live()[1])
+    assert verify(site.live()[0]) == {"present": 33, "duplicated": 3}
 
 
 def test_a_pause_and_unmirrored_records_outlast_their_node(make_cluster):

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from broker import Broker
-from mirror import (create_topic, delete_topic, judge_mirror, partitions, read_centre, status,
+from mirror import (create_topic, delete_topic, judge_mirror, mirror_command, partitions, read_centre, status,
                     wait_for, wait_until_mirrored)
 from workload import Workload
 
@@ -103,6 +103,8 @@ def test_a_target_topic_that_is_deleted_and_made_again_gets_what_was_not_acknowl
     wait_until_mirrored(pair.gateway)
     counts = judge_mirror(pair.gateway, pair.centre, workload, missing)
     assert counts["missing"] > 0
+    mirror_command(pair.gateway, "replay", "hq", "--topic=events", "--from=lost", "--wait")
+    mirror_command(pair.gateway, "verify", "hq")
 
 
 @pytest.mark.parametrize("kind", ["kafka", "sluice"])

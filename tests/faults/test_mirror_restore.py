@@ -154,7 +154,7 @@ def test_the_backlog_of_a_deleted_topic_is_counted_logged_and_shown(mirrored):
     pair.relay.mend()
     assert arrived(pair.centre, new[0]) == first + new
     assert status(gateway)["missing_records"] == 40
-    assert "topic events was deleted while 40 records of partition 0" in gateway.log()
+    assert 'records=40 reader=mirror hq cause="topic_deleted"' in gateway.log()
     variables = {
         "SLUICE_BROKERS": gateway.bootstrap,
         "SLUICE_ADMIN": f"127.0.0.1:{gateway.admin_port}",

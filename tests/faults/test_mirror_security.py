@@ -1,5 +1,6 @@
 """The mirror to a centre with TLS and SASL: what gets in, and what it says when it does not."""
 
+import json
 import subprocess
 import time
 
@@ -7,7 +8,7 @@ import pytest
 
 import downlink
 from broker import Broker, sluice_binary
-from mirror import judge_mirror, status, wait_until_mirrored, write_config
+from mirror import judge_mirror, mirror_command, status, wait_until_mirrored, write_config
 from secure_centre import MECHANISMS, PASSWORD, SecureCentre
 from workload import PARTITIONS, Workload
 
@@ -71,6 +72,8 @@ def test_everything_arrives_once_through_tls_and_sasl(centre, start_gateway, mec
     assert counts["records"] >= len(workload.acknowledged) > 50 and counts["missing"] == 0
     assert mirrored["retries"] == 0 and mirrored["link_fault"] is None
     assert 1 <= connects(gateway) <= 2
+    report = json.loads(mirror_command(gateway, "verify", "hq", "--output=json"))
+    assert sum(row["present"] for row in report["partitions"]) == counts["records"]
 
 
 def connects(gateway, name="connects_total"):

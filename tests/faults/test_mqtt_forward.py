@@ -217,8 +217,9 @@ def test_records_that_are_deleted_before_they_are_read_are_counted(tmp_path):
         gateway.cli("topic", "trim", "mqtt", "--offset", 90)
         cloud.is_up = True
         wait_for_counts(gateway, lag_records=0)
-        found = forwarding(gateway)
-        assert found["missing_records"] == 100 - found["messages"] > 0
+        missing = 100 - forwarding(gateway)["messages"]
+        assert missing > 0
+        wait_for_counts(gateway, missing_records=missing)
         wait_until(lambda: "that it had not forwarded" in gateway.status_text(), "the warning")
         gateway.cli("topic", "delete", "mqtt")
         publish(gateway.mqtt_port, [("plant/a", b"new")])

@@ -1,4 +1,7 @@
-"""Fatal faults for one node at a time of a cluster with namespaces and disks, and their healing."""
+"""Fatal faults for one node at a time of a cluster, and their healing.
+
+`partition` needs a cluster with namespaces; `full-disk` and `power-cut` need one with disks.
+"""
 
 import collections
 import contextlib
@@ -41,7 +44,7 @@ class PunishedNode(Node):
         self.node_id = known
 
 
-def _flip_bit(path: Path, position: int, bit: int) -> Callable[[], bool]:
+def flip_bit(path: Path, position: int, bit: int) -> Callable[[], bool]:
     """Returns a check of whether the file still has the wrong bit."""
     with path.open("r+b") as file:
         wrong = bytes([os.pread(file.fileno(), 1, position)[0] ^ (1 << bit)])
@@ -62,17 +65,24 @@ def _has_bytes(path: Path, stored: bytes) -> bool:
     return False
 
 
-def _batch_bytes(segment: Path) -> int:
-    """The length of the batches in a segment, without its last, which may be incomplete."""
-    if segment.suffix == ".pack":
-        return segment.stat().st_size
-    stored, position, last = segment.read_bytes(), 0, 0
+def batch_spans(segment: Path) -> list[range]:
+    """The positions of each batch in a segment that is not packed."""
+    stored, position, spans = segment.read_bytes(), 0, []
     while position + BATCH_PREFIX.size <= len(stored):
         _, length = BATCH_PREFIX.unpack_from(stored, position)
         if length <= 0:
             break
-        last, position = position, position + BATCH_PREFIX.size + length
-    return last
+        spans.append(range(position, position + BATCH_PREFIX.size + length))
+        position = spans[-1].stop
+    return spans
+
+
+def _batch_bytes(segment: Path) -> int:
+    """The length of the batches in a segment, without its last, which may be incomplete."""
+    if segment.suffix == ".pack":
+        return segment.stat().st_size
+    spans = batch_spans(segment)
+    return spans[-1].start if spans else 0
 
 
 class Punisher:
@@ -108,11 +118,12 @@ class Punisher:
 
     def heal(self) -> None:
         """Does only what a site does by itself: nobody runs a command."""
-        assert self._cluster.network
-        self._cluster.network.heal()
+        if self._cluster.network:
+            self._cluster.network.heal()
         for node in self._cluster.nodes:
             node.clock.set(0)
-            self._ballast(node).unlink(missing_ok=True)
+            if self._cluster.disks:
+                self._ballast(node).unlink(missing_ok=True)
             if node.is_running() and node.is_paused:
                 node.resume()
         problems: list[str] = []
@@ -175,7 +186,7 @@ class Punisher:
             path = self._chance.choice(list(lengths))
             position, bit = self._chance.randrange(lengths[path]), self._chance.randrange(8)
             print(f"  bit {bit} of byte {position} of {path.relative_to(node.data_dir)}")
-            self._is_corrupt = _flip_bit(path, position, bit)
+            self._is_corrupt = flip_bit(path, position, bit)
             self.counts["bits flipped in segments"] += 1
         if not is_killed:
             node.resume()
@@ -192,7 +203,7 @@ class Punisher:
             if length := len(path.read_bytes().rstrip(b"\0")):
                 position, bit = self._chance.randrange(length), self._chance.randrange(8)
                 print(f"  bit {bit} of byte {position} of {path.relative_to(node.data_dir)}")
-                _flip_bit(path, position, bit)
+                flip_bit(path, position, bit)
                 self.counts["bits flipped in other files"] += 1
                 return
 

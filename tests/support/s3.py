@@ -108,8 +108,12 @@ class Bucket:
         self.requests: Counter[str] = Counter()
         self.faults: Counter[str] = Counter()
         self.body_bytes = 0
+        # Each listing begins with so many pages without keys, as delete markers cause them.
+        self.empty_pages = 0
+        self.now: Callable[[], float] = time.time
         self._upstream, self._lock = upstream, threading.Lock()
         self._overwritten: list[str] = []
+        self._first_hashes: dict[str, int] = {}
         self._server = _Server((host, 0), _Handler)
         self._server.bucket = self
         if tls:
@@ -164,13 +168,17 @@ class Bucket:
         if self._upstream:
             response = _forward(self._upstream, method, target, headers, body)
         else:
-            response = _refusal(method, url.path, query, headers, body)
+            response = _refusal(method, url.path, query, headers, body, self.now())
         with self._lock:
             response = response or self._read(method, key, query, headers)
             self.body_bytes += len(body) + len(response.body)
             if method == "PUT" and response.status == 200:
-                if self.objects.setdefault(key, body) != body:
+                # Only the original bytes may replace an object, which a test may have damaged.
+                present = self.objects.get(key, body)
+                first = self._first_hashes.setdefault(key, hash(present))
+                if present != body and first != hash(body):
                     self._overwritten.append(key)
+                self.objects[key] = body
             elif method == "DELETE" and response.status == 204:
                 self.objects.pop(key, None)
         return response
@@ -189,15 +197,18 @@ class Bucket:
         return Response(206, part) if part else error(416, "InvalidRange")
 
     def _list(self, query: dict[str, str]) -> Response:
-        prefix, after = query.get("prefix", ""), query.get("start-after", "")
+        token = query.get("continuation-token", "0+" + query.get("start-after", ""))
+        prefix, (pages, after) = query.get("prefix", ""), token.split("+", 1)
         keys = sorted(key for key in self.objects if key.startswith(prefix) and key > after)
         page = keys[: min(int(query.get("max-keys", LISTING_KEYS_MAX)), LISTING_KEYS_MAX)]
+        page = page if int(pages) >= self.empty_pages else []
         text = "".join(
             f"<Contents><Key>{key}</Key><Size>{len(self.objects[key])}</Size></Contents>"
             for key in page
         )
         if page != keys:
-            text += "<NextContinuationToken>next</NextContinuationToken>"
+            token = f"{int(pages) + 1}+{page[-1] if page else after}"
+            text += f"<NextContinuationToken>{token}</NextContinuationToken>"
         text += f"<IsTruncated>{str(page != keys).lower()}</IsTruncated>"
         namespace = "http://s3.amazonaws.com/doc/2006-03-01/"
         document = f'<ListBucketResult xmlns="{namespace}">{text}</ListBucketResult>'
@@ -205,10 +216,10 @@ class Bucket:
 
 
 def _refusal(
-    method: str, path: str, query: dict[str, str], headers: dict[str, str], body: bytes
+    method: str, path: str, query: dict[str, str], headers: dict[str, str], body: bytes, now: float
 ) -> Response | None:
     given = query.pop("X-Amz-Signature")
-    age = time.time() - calendar.timegm(time.strptime(query["X-Amz-Date"], DATE_FORMAT))
+    age = now - calendar.timegm(time.strptime(query["X-Amz-Date"], DATE_FORMAT))
     digest = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
     for is_wrong, status, code in [
         (given != signature(method, path, query, headers), 403, "SignatureDoesNotMatch"),
@@ -257,8 +268,19 @@ class _Handler(BaseHTTPRequestHandler):
 
     do_GET = do_PUT = do_DELETE = respond
 
+    def date_time_string(self, _timestamp: float | None = None) -> str:
+        return super().date_time_string(self.server.bucket.now())
+
     def log_message(self, *_: object) -> None:
         """Requests are counted instead."""
+
+
+def installed(store: str, name: str) -> Path | None:
+    """The program of a store, which is installed on first use; None without micromamba."""
+    program = Path(os.environ.get(name.upper(), TESTS / ".cache" / store / "bin" / name))
+    if not program.exists() and shutil.which("micromamba"):
+        subprocess.run([TESTS / "install", f"--{store}"], check=True)
+    return program if program.exists() else None
 
 
 class SeaweedFS:
@@ -272,10 +294,7 @@ class SeaweedFS:
     @staticmethod
     def program() -> Path | None:
         """Installs it if that is possible."""
-        weed = Path(os.environ.get("WEED", TESTS / ".cache/seaweedfs/bin/weed"))
-        if not weed.exists() and shutil.which("micromamba"):
-            subprocess.run([TESTS / "install", "--seaweedfs"], check=True)
-        return weed if weed.exists() else None
+        return installed("seaweedfs", "weed")
 
     def __enter__(self) -> Self:
         self._directory.mkdir(parents=True, exist_ok=True)

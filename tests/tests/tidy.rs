@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 27] = [
+const ARROWS: [(&str, &[&str]); 28] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -25,7 +25,8 @@ const ARROWS: [(&str, &[&str]); 27] = [
     ("security", &["kafka-lite", "mqtt"]),
     ("sparkplug", &["kafka-lite"]),
     ("http-api", &["kafka-lite"]),
-    ("web", &["kafka-lite", "sparkplug"]),
+    ("health", &["storage"]),
+    ("web", &["health", "kafka-lite", "sparkplug", "storage"]),
     ("schema", &[]),
     ("tier", &["kafka-lite", "storage"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
@@ -33,6 +34,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
         "daemon-config",
         &[
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "mirror",
             "mqtt",
@@ -47,6 +49,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
         &[
             "daemon-config",
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "mirror",
             "mqtt",
@@ -63,6 +66,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "cluster",
             "daemon-config",
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "replication",
             "security",
@@ -103,6 +107,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "mirror",
             "mqtt",
@@ -118,6 +123,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "daemon-node",
             "daemon-runtime",
             "daemon-schema",
+            "health",
             "kafka-lite",
             "mirror",
             "schema",
@@ -143,6 +149,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "mirror",
             "storage",
@@ -157,6 +164,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "schema",
             "security",
@@ -173,6 +181,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "daemon-runtime",
             "daemon-schema",
             "http-api",
+            "health",
             "kafka-lite",
             "schema",
             "security",
@@ -185,7 +194,6 @@ const ARROWS: [(&str, &[&str]); 27] = [
         &[
             "cluster",
             "daemon-access",
-            "daemon-cli",
             "daemon-config",
             "daemon-http",
             "daemon-kafka",
@@ -196,6 +204,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "daemon-schema",
             "daemon-tier",
             "daemon-transform",
+            "health",
             "kafka-lite",
             "mirror",
             "mqtt",
@@ -222,6 +231,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "daemon-schema",
             "daemon-tier",
             "daemon-transform",
+            "health",
             "kafka-lite",
             "schema",
             "storage",
@@ -231,7 +241,8 @@ const ARROWS: [(&str, &[&str]); 27] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 13] = [
+const CORES: [&str; 14] = [
+    "daemon/health",
     "sparkplug",
     "http-api",
     "schema",
@@ -595,6 +606,30 @@ fn commands_print_through_the_escaping_writer() {
     faults.retain(|path| path.starts_with("daemon/cli/") && read(path).lines().any(prints));
     faults.retain(|path| !exempt.iter().any(|name| path.ends_with(name)));
     check("commands print through `command::terminal`", &faults);
+}
+
+#[test]
+fn front_ends_read_the_whole_log() {
+    let local = [
+        ".log_start_offset()",
+        ".offset_for_timestamp(",
+        ".read_on(",
+        ".read_parts(",
+    ];
+    // Fetch reads ahead only after it has chosen the tier.
+    let exempt = [
+        "daemon/node/",
+        "daemon/tier/",
+        "daemon/kafka/src/handlers/fetch/read_ahead.rs",
+    ];
+    let mut faults = rust_files();
+    faults.retain(|path| path.starts_with("daemon/") && is_product(path));
+    faults.retain(|path| !exempt.iter().any(|name| path.starts_with(name)));
+    faults.retain(|path| local.iter().any(|call| read(path).contains(call)));
+    check(
+        "the local log lacks evicted records; use `Partition::{first_offset, read, search_time}`",
+        &faults,
+    );
 }
 
 #[test]

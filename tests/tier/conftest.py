@@ -2,7 +2,7 @@
 
 import pytest
 
-from support import Broker
+from support import Broker, garage
 from support.s3 import Bucket, SeaweedFS
 
 
@@ -18,6 +18,23 @@ def seaweed_bucket(tmp_path):
     if SeaweedFS.program() is None:
         pytest.skip("installing SeaweedFS needs micromamba")
     with SeaweedFS(tmp_path / "weed") as store, Bucket(tmp_path, store.port) as bucket:
+        yield bucket
+
+
+@pytest.fixture
+def garage_store(tmp_path):
+    if garage.Garage.program() is None:
+        pytest.skip("installing Garage needs micromamba")
+    with garage.Garage(tmp_path / "garage") as store:
+        yield store
+
+
+@pytest.fixture
+def garage_bucket(tmp_path, garage_store):
+    """The same relay in front of Garage."""
+    with Bucket(tmp_path, garage_store.port) as bucket:
+        bucket.credentials_file.write_text(garage.CREDENTIALS)
+        bucket.settings["tier.region"] = garage.REGION
         yield bucket
 
 

@@ -61,7 +61,7 @@ def topic_ids(broker):
     return {one.name: one.topic_id for one in topics if not one.name.startswith("__")}
 
 
-@pytest.mark.parametrize("store", ["bucket", "seaweed_bucket"])
+@pytest.mark.parametrize("store", ["bucket", "seaweed_bucket", "garage_bucket"])
 def test_a_destroyed_gateway_returns_with_its_topics_users_and_offsets(tmp_path, request, store):
     bucket = request.getfixturevalue(store)
     with Broker(tmp_path / "old", bucket.settings) as old:
@@ -283,7 +283,7 @@ def test_only_changed_parts_of_the_state_are_uploaded_and_old_ones_deleted(broke
     assert " tier " in broker.status_text()
 
 
-def test_an_empty_gateway_that_claims_the_site_leaves_the_old_state(tmp_path, broker, bucket):
+def test_an_empty_gateway_claims_only_a_site_without_records(tmp_path, broker, bucket):
     tiered.create(broker, "t")
     tiered.fill(broker, "t", range(400))
     tiered.wait_until_evicted(broker, "t")
@@ -291,12 +291,17 @@ def test_an_empty_gateway_that_claims_the_site_leaves_the_old_state(tmp_path, br
     broker.kill()
     with Broker(tmp_path / "new", bucket.settings) as new:
         tiered.wait_for_status(new, "another broker has claimed")
+        assert "--site site.2" in new.cli("tier", "claim", check=False).stderr
+        hidden = {key: bucket.objects.pop(key) for key in bucket.log_keys()}
         new.cli("tier", "claim")
         wait_until_saved(new)
+        bucket.objects |= hidden
+        assert "are orphaned" in report(new, "check", check=False)["problems"][0]["problem"]
     shutil.rmtree(new.data_dir)
     (older,) = report(new, "restore", "--dry-run")["other_states"]
     tier(new, "restore", "--state", older)
     with new:
+        new.cli("tier", "flush")
         tiered.assert_whole(new, "t", 400)
 
 
@@ -325,6 +330,8 @@ def test_check_names_missing_corrupt_and_orphaned_objects(broker, bucket):
     bucket.objects[keys[-2]] = b"x" + sound[keys[-2]][1:]
     assert (problems(), len(problems("--download"))) == ([], 1)
     bucket.objects[keys[-2]] = sound[keys[-2]]
+    # Otherwise the broker could upload the records again before the check.
+    bucket.fault = lambda method, _key: "503" if method == "PUT" else None
     del bucket.objects[keys[0]]
     (problem,) = problems()
     assert problem.endswith("to 5599 are missing")

@@ -11,6 +11,7 @@ from support import Broker, run_sluice, tiered, wait_until
 from support.kafka import EARLIEST, Connection, Record, batch
 from support.s3 import Bucket
 from support.tiered import BEGAN_MS, EARLIEST_LOCAL, LATEST_TIERED, MAX_TIMESTAMP
+from support.verification import verify
 
 OFFSET_OUT_OF_RANGE = 1
 # Of an MQTT 3 CONNACK.
@@ -87,6 +88,8 @@ def test_a_seek_takes_few_requests_and_writes_nothing(broker, bucket):
     broker.stop()
     # No eviction may write meanwhile.
     broker.settings["log.retention.check.interval.ms"] = 600_000
+    # Nor may an audit read.
+    broker.settings["tier.upload.interval"] = "1h"
     broker.start()
     wait_until(lambda: broker.metrics().total("sluice_tier_remote_bytes"), "the adoption")
 
@@ -132,6 +135,7 @@ def test_aborted_transactions_stay_hidden_in_the_bucket_and_from_a_mirror(tmp_pa
         broker.tables = mirror_table(centre)
         broker.start()
         assert mirrored(centre, len(committed)) == committed
+        assert verify(broker) == {"present": len(committed)}
 
 
 def mirror_table(centre, more=""):

@@ -9,6 +9,7 @@ import pytest
 from relay import Relay
 from support import PATIENCE_SECONDS, Broker, wait_until
 from support.transforms import deploy, produce, read, read_until, texts
+from support.verification import verify
 
 ON_MIRROR = "-i raw --on mirror --mirror hq"
 
@@ -55,6 +56,9 @@ def test_each_record_arrives_once_though_the_module_is_replaced_under_way(tmp_pa
         assert {value[-1] for value in set(sent) - set(originals)} <= set("123")
         assert not any(value.endswith("1") for value in originals)
         assert texts(read(gateway, "raw")) == sent
+        counts = {"present": len(arrived), "filtered": len(sent) - len(arrived)}
+        wait_until(lambda: "waiting" not in verify(gateway, "--topic=raw"), "the acknowledgement")
+        assert verify(gateway, "--topic=raw") == counts
 
 
 def deliver(centre, request):

@@ -5,6 +5,8 @@
 //!
 //! Invariants        1. a manifest is written after its parts, and older keys are deleted after it.
 //!                   2. no key of a later generation or of another cluster is deleted.
+//!                   3. a state counts as saved only if all its keys are listed with their sizes,
+//!                      and those whose turn it was have been read back.
 //! Layout            docs/formats/tier-state.md.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,8 +27,9 @@ use storage::LogKey;
 use storage::block::{self, BLOCK_BYTES, BlockEntry, BlockWriter};
 
 use crate::key::Site;
-use crate::limits::{DOCUMENT_BYTES_MAX, LISTING_KEYS_MAX, UNPACKED_BYTES_MAX};
+use crate::limits::{DOCUMENT_BYTES_MAX, LISTING_KEYS_MAX, STATE_AUDIT_BYTES, UNPACKED_BYTES_MAX};
 use crate::store::{Request, Store, TierError};
+use crate::sweep::Sweep;
 
 /// The topics whose live records are saved. MQTT sessions and transactions cannot continue on a
 /// restored site, so theirs are not.
@@ -118,8 +121,25 @@ pub struct SiteState {
 pub struct Backup {
     /// Rises with each attempt, so that no key is written twice.
     number: u32,
-    /// The key and the parts of the last manifest.
-    last: Option<(String, Vec<Part>)>,
+    /// The last manifest and its key.
+    last: Option<(String, Manifest)>,
+    /// The first part that the next save reads back.
+    audit_from: usize,
+    sweep: Sweep,
+}
+
+/// What a save has noticed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Saved {
+    /// Keys that were damaged, and are uploaded again.
+    pub repaired_count: usize,
+    /// Why keys of older states remain.
+    pub deletion_error: Option<TierError>,
+}
+
+/// What stands for a cluster id in keys.
+pub(crate) fn cluster_number(cluster_id: &str) -> u32 {
+    crc32c::crc32c(cluster_id.as_bytes())
 }
 
 fn local(error: impl ToString) -> TierError {
@@ -131,7 +151,7 @@ fn directory(site: &Site) -> String {
 }
 
 /// The generation and the cluster in a key below [`directory`], and the rest of its name.
-fn parse_key(key: &str) -> Option<(u32, u32, &str)> {
+pub(crate) fn parse_key(key: &str) -> Option<(u32, u32, &str)> {
     let mut fields = key.rsplit('/').next()?.splitn(3, '-');
     let mut number = || u32::from_str_radix(fields.next()?, 16).ok();
     Some((!number()?, number()?, fields.next()?))
@@ -143,7 +163,7 @@ fn is_manifest(key: &str) -> bool {
 
 impl Writer<'_> {
     fn cluster(&self) -> u32 {
-        crc32c::crc32c(self.cluster_id.as_bytes())
+        cluster_number(self.cluster_id)
     }
 
     fn prefix(&self) -> String {
@@ -237,12 +257,54 @@ fn new_batch() -> BatchBuilder {
 struct Upload<'a, S> {
     store: &'a S,
     prefix: String,
-    /// The keys that the bucket had before.
-    listed: BTreeSet<String>,
+    /// The keys that the bucket had before, with their sizes.
+    listed: BTreeMap<String, u64>,
     manifest: Manifest,
+    /// The next part to read back, and how many bytes may still be read.
+    audit: (usize, usize),
+    repaired_count: usize,
+    /// Why a key cannot be read back although it was just written.
+    unreadable: Option<TierError>,
 }
 
 impl<S: Store> Upload<'_, S> {
+    async fn read_back(&self, key: &str, bytes: &Bytes) -> Result<(), TierError> {
+        let read = self
+            .store
+            .send(Request::Get(key.to_owned(), 0..bytes.len() as u64));
+        match read.await?.body == *bytes {
+            true => Ok(()),
+            false => Err(TierError::Corrupt {
+                key: key.to_owned(),
+                reason: "it differs from what was uploaded".to_owned(),
+            }),
+        }
+    }
+
+    /// Uploads a key unless the bucket has it.
+    async fn ensure(
+        &mut self,
+        key: String,
+        bytes: Bytes,
+        reads_back: bool,
+    ) -> Result<(), TierError> {
+        if let Some(size) = self.listed.get(&key) {
+            if *size == bytes.len() as u64
+                && (!reads_back || self.read_back(&key, &bytes).await.is_ok())
+            {
+                return Ok(());
+            }
+            self.repaired_count += 1;
+        }
+        self.store
+            .send(Request::Put(key.clone(), bytes.clone()))
+            .await?;
+        if reads_back && let Err(error) = self.read_back(&key, &bytes).await {
+            self.unreadable = Some(error);
+        }
+        Ok(())
+    }
+
     async fn add(&mut self, log: LogKey, batch: BatchBuilder) -> Result<(), TierError> {
         let mut frame = Vec::new();
         let entry = {
@@ -257,10 +319,13 @@ impl<S: Store> Upload<'_, S> {
             unpacked_bytes: entry.unpacked_bytes,
             crc: entry.crc,
         };
-        let key = part.key(&self.prefix);
-        if !self.listed.contains(&key) {
-            self.store.send(Request::Put(key, frame.into())).await?;
+        let (next, left_bytes) = self.audit;
+        let reads_back = next == self.manifest.parts.len() && left_bytes > 0;
+        if reads_back {
+            self.audit = (next + 1, left_bytes.saturating_sub(frame.len()));
         }
+        self.ensure(part.key(&self.prefix), frame.into(), reads_back)
+            .await?;
         self.manifest.parts.push(part);
         Ok(())
     }
@@ -343,7 +408,7 @@ async fn read_on(
 
 impl Backup {
     /// Uploads the state unless the bucket has it already, and deletes older ones. `verify` checks
-    /// the claim before that. Returns whether it wrote a manifest.
+    /// the claim before that. With `reads_all`, every part is read back.
     ///
     /// # Errors
     /// The store's, or `Local` if a log cannot be read. The last state then stays.
@@ -351,14 +416,21 @@ impl Backup {
         &mut self,
         (store, writer): (&impl Store, Writer<'_>),
         (catalog, logs): (&CatalogSnapshot, &impl Logs),
-        now_ms: i64,
-        verify: impl AsyncFnOnce() -> Result<(), TierError>,
-    ) -> Result<bool, TierError> {
+        (now_ms, reads_all): (i64, bool),
+        verify: impl AsyncFn() -> Result<(), TierError>,
+    ) -> Result<Saved, TierError> {
         let listed = list_all(store, &directory(writer.site)).await?;
         let mut upload = Upload {
             store,
             prefix: writer.prefix(),
-            listed: listed.into_iter().map(|(key, _)| key).collect(),
+            listed: listed.into_iter().collect(),
+            audit: if reads_all {
+                (0, usize::MAX)
+            } else {
+                (self.audit_from, STATE_AUDIT_BYTES)
+            },
+            repaired_count: 0,
+            unreadable: None,
             manifest: Manifest::default(),
         };
         upload.add_catalog(catalog).await?;
@@ -376,43 +448,64 @@ impl Backup {
                     .await?;
             }
         }
-        let Upload {
-            prefix,
-            mut listed,
-            mut manifest,
-            ..
-        } = upload;
-        let is_current = |(key, parts): &(String, Vec<Part>)| {
-            key.starts_with(&prefix) && listed.contains(key) && *parts == manifest.parts
+        let key = self.save_manifest(&mut upload, now_ms).await?;
+        upload.unreadable.map_or(Ok(()), Err)?;
+        let (parts, prefix) = (&upload.manifest.parts, &upload.prefix);
+        self.audit_from = if upload.audit.0 < parts.len() {
+            upload.audit.0
+        } else {
+            0
         };
-        let (key, is_new) = match self.last.take().filter(is_current) {
-            Some((key, _)) => (key, false),
-            None => {
-                self.number += 1;
-                manifest.written_at_ms = now_ms;
-                let key = format!("{prefix}{:08x}", !self.number);
-                store
-                    .send(Request::Put(key.clone(), manifest.encode()?))
-                    .await?;
-                (key, true)
-            }
+        let live: BTreeSet<String> = parts
+            .iter()
+            .map(|part| part.key(prefix))
+            .chain([key])
+            .collect();
+        let is_dead = |key: &str| writer.may_delete(key) && !live.contains(key);
+        let mut saved = Saved {
+            repaired_count: upload.repaired_count,
+            deletion_error: None,
         };
-        listed.retain(|other| writer.may_delete(other) && *other != key);
-        for part in &manifest.parts {
-            listed.remove(&part.key(&prefix));
+        if upload.listed.keys().any(|key| is_dead(key)) {
+            let directory = directory(writer.site);
+            saved.deletion_error = self
+                .sweep
+                .run((store, &directory), is_dead, verify)
+                .await
+                .err();
         }
-        self.last = Some((key, manifest.parts));
-        if !listed.is_empty() {
-            verify().await?;
-        }
-        for key in listed {
-            store.send(Request::Delete(key)).await?;
-        }
-        Ok(is_new)
+        Ok(saved)
+    }
+
+    /// Returns the key of the manifest, which stays the same while the parts do.
+    async fn save_manifest<S: Store>(
+        &mut self,
+        upload: &mut Upload<'_, S>,
+        now_ms: i64,
+    ) -> Result<String, TierError> {
+        let is_current = |(key, last): &(String, Manifest)| {
+            key.starts_with(&upload.prefix) && last.parts == upload.manifest.parts
+        };
+        let (key, manifest) = self.last.take().filter(is_current).unwrap_or_else(|| {
+            self.number += 1;
+            let manifest = Manifest {
+                written_at_ms: now_ms,
+                ..upload.manifest.clone()
+            };
+            (format!("{}{:08x}", upload.prefix, !self.number), manifest)
+        });
+        upload.ensure(key.clone(), manifest.encode()?, true).await?;
+        self.last = Some((key.clone(), manifest));
+        Ok(key)
     }
 }
 
 impl SiteState {
+    /// The generation of the claim under which it was written.
+    pub fn generation(&self) -> u32 {
+        parse_key(&self.key).map_or(0, |(generation, ..)| generation)
+    }
+
     /// The keys and sizes of the site's manifests, newest first.
     ///
     /// # Errors
@@ -427,7 +520,24 @@ impl SiteState {
     ///
     /// # Errors
     /// The store's, or `Corrupt`.
-    pub async fn read(store: &impl Store, (key, size): &(String, u64)) -> Result<Self, TierError> {
+    pub async fn read(store: &impl Store, manifest: &(String, u64)) -> Result<Self, TierError> {
+        Self::read_parts(store, manifest, |_| true).await
+    }
+
+    pub(crate) async fn read_catalog(
+        store: &impl Store,
+        manifest: &(String, u64),
+    ) -> Result<CatalogSnapshot, TierError> {
+        Ok(Self::read_parts(store, manifest, |log| log == CATALOG)
+            .await?
+            .catalog)
+    }
+
+    async fn read_parts(
+        store: &impl Store,
+        (key, size): &(String, u64),
+        is_wanted: fn(LogKey) -> bool,
+    ) -> Result<Self, TierError> {
         let corrupt = |key: &str, reason: &dyn ToString| TierError::Corrupt {
             key: key.to_owned(),
             reason: reason.to_string(),
@@ -439,7 +549,7 @@ impl SiteState {
         let manifest = Manifest::decode(&body).map_err(|reason| corrupt(key, &reason))?;
         let prefix = key.trim_end_matches(|one| one != '-');
         let mut batches: BTreeMap<LogKey, Vec<Bytes>> = BTreeMap::new();
-        for part in &manifest.parts {
+        for part in manifest.parts.iter().filter(|part| is_wanted(part.log)) {
             let entry = BlockEntry {
                 base_offset: 0,
                 next_offset: 0,

@@ -1,10 +1,15 @@
 //! Compares the objects of a log with what the newest one says about them.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use crate::State;
 use crate::backup::list_all;
-use crate::footer::ObjectRef;
+use crate::footer::{ObjectRef, Run};
+use crate::history::{Probe, is_prefix};
 use crate::key::{LogId, ObjectId, Site};
+use crate::locate::Located;
+use crate::loss::Unreadable;
 use crate::reader::{Footers, Reader};
 use crate::store::{Store, TierError};
 
@@ -21,8 +26,26 @@ pub struct LogReport {
     pub live_bytes: u64,
     /// Keys that it does not need. They are deleted as the log start passes them.
     pub orphan_count: usize,
-    /// Objects that are missing or corrupt.
+    /// Of the claim under which the newest object was written.
+    pub generation: u32,
+    /// Objects that are missing or corrupt, and orphans with records of their own.
     pub problems: Vec<TierError>,
+}
+
+impl LogReport {
+    /// The newest state does not have the log with this prefix.
+    pub fn orphan_all(&mut self, prefix: &str) {
+        self.orphan_count += std::mem::take(&mut self.live_count);
+        self.problems.clear();
+        if self.end_offset > self.log_start {
+            self.problems.push(TierError::Local(format!(
+                "offsets {} to {} below {prefix} are orphaned: the newest state lacks their \
+                 partition; an older one may have it, see `sluice tier restore --dry-run`",
+                self.log_start,
+                self.end_offset - 1
+            )));
+        }
+    }
 }
 
 /// The logs that have objects, in the order of their keys.
@@ -71,7 +94,7 @@ pub async fn check_log(
     let objects = keys
         .iter()
         .filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size)));
-    let footers = &Footers::new(0);
+    let footers = &Footers::new(crate::limits::VERIFIER_FOOTERS_BYTES);
     let mut check = Check {
         reader: Reader {
             store,
@@ -95,6 +118,7 @@ pub async fn check_log(
     if let Some((head, footer)) = newest {
         check.report.log_start = footer.log_start;
         check.report.end_offset = head.id.end_offset.max(footer.log_start);
+        check.report.generation = head.id.generation;
         check.walk(head).await?;
     }
     check.report.orphan_count = keys.len().saturating_sub(check.report.live_count);
@@ -121,46 +145,88 @@ impl<S: Store> Check<'_, S> {
     }
 
     async fn walk(&mut self, head: ObjectRef) -> Result<(), TierError> {
-        // Each object with the offset above which its own index is needed; `None` for a single one.
-        let mut waiting = vec![(head, Some(self.report.log_start))];
-        while let Some((object, from)) = waiting.pop() {
-            let listed = self.check_listed(object);
-            if self.note(listed)?.is_none() || from.is_none() && !self.downloads {
-                continue;
-            }
-            let footer = self.reader.footer(object).await;
-            let Some(footer) = self.note(footer)? else {
-                continue;
+        let (mut from, mut seen) = (self.report.log_start, BTreeMap::from([(head.id, head)]));
+        loop {
+            // A single object that is listed with its size needs no request.
+            let passed = RefCell::new(&mut seen);
+            let is_wanted = |run: &Run| {
+                let is_listed = self.is_listed(run.last);
+                passed.borrow_mut().insert(run.last.id, run.last);
+                self.downloads || run.level > 0 || !is_listed
             };
-            if let Some(mut from) = from {
-                for run in footer.index.iter().filter(|run| run.last.id < object.id) {
-                    if run.last.id.end_offset > from {
-                        waiting.push((run.last, (run.level > 0).then_some(from)));
-                        from = run.last.id.end_offset;
-                    }
-                }
+            let Some(located) = self.reader.locate(head, from..i64::MAX, is_wanted).await else {
+                break;
+            };
+            let read = self.read(&located).await;
+            self.note(read)?;
+            from = located.offsets.end;
+        }
+        seen.retain(|id, _| self.listed.contains_key(id));
+        self.report.live_count = seen.len();
+        self.report.live_bytes = seen.keys().filter_map(|id| self.listed.get(id)).sum();
+        self.listed
+            .retain(|id, _| !seen.contains_key(id) && id.end_offset > self.report.log_start);
+        self.check_orphans(head).await
+    }
+
+    /// Reports the remaining objects whose records are not in the chain of `head`.
+    async fn check_orphans(&mut self, head: ObjectRef) -> Result<(), TierError> {
+        let state = State {
+            series: 0,
+            log_start: self.report.log_start,
+            head: Some(head),
+        };
+        let probe = Probe {
+            state,
+            end_offset: head.id.end_offset,
+            batch: None,
+        };
+        let (mut count, mut first, mut end, mut newest) = (0, i64::MAX, 0, None);
+        for (id, size_bytes) in &self.listed {
+            let object = match self.reader.open(*id, *size_bytes).await {
+                Err(error) if error.may_be_one_object() => continue,
+                other => other?,
+            };
+            if let Some(block) = object.1.blocks.first()
+                && is_prefix(&self.reader, &object, &probe).await == Some(false)
+            {
+                (first, end) = (first.min(block.base_offset), id.end_offset.max(end));
+                (count, newest) = (count + 1, Some(self.reader.key(*id)));
             }
-            let downloads = self.downloads;
-            for block in footer.blocks.iter().filter(|_| downloads) {
-                let offsets = block.base_offset..block.end_offset;
-                let extent = self.reader.extent(object, offsets.start, 0).await;
-                let read = extent.and_then(|extent| extent.read(offsets, usize::MAX, true));
-                if self.note(read)?.is_none() {
-                    break;
-                }
-            }
+        }
+        self.report.problems.extend(newest.map(|key| {
+            TierError::Local(format!(
+                "orphaned objects ({count}, up to {key}) have records at offsets {first} to {} \
+                 that a restore would not return",
+                end - 1
+            ))
+        }));
+        Ok(())
+    }
+
+    fn is_listed(&self, object: ObjectRef) -> bool {
+        self.listed.get(&object.id) == Some(&object.size_bytes.into())
+    }
+
+    async fn read(&self, located: &Located) -> Result<(), TierError> {
+        self.check_listed(located.run.last)?;
+        located.footer.as_ref().map_err(Unreadable::error)?;
+        let mut offsets = located.offsets.clone();
+        while self.downloads && !offsets.is_empty() {
+            let extent = self.reader.download(located, offsets.start, 0).await;
+            let extent = extent.map_err(|unreadable| unreadable.error())?;
+            extent.read(offsets.clone(), usize::MAX, true)?;
+            offsets.start = extent.offsets.end;
         }
         Ok(())
     }
 
-    fn check_listed(&mut self, object: ObjectRef) -> Result<(), TierError> {
+    fn check_listed(&self, object: ObjectRef) -> Result<(), TierError> {
         let key = self.reader.key(object.id);
         let size_bytes = *self
             .listed
             .get(&object.id)
             .ok_or_else(|| TierError::Missing(key.clone()))?;
-        self.report.live_count += 1;
-        self.report.live_bytes += size_bytes;
         if size_bytes == u64::from(object.size_bytes) {
             return Ok(());
         }

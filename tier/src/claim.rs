@@ -62,6 +62,42 @@ impl Ownership {
         }
     }
 
+    /// For a directory that is restored from a state of `generation`. It knows all that was written
+    /// so far, and is fenced until it claims by force.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn restored(
+        (store, site): (&impl Store, &Site),
+        name: String,
+        generation: u32,
+    ) -> Result<Self, TierError> {
+        let listed = list(store, site).await?;
+        let generation = listed
+            .iter()
+            .map(|one| one.generation)
+            .fold(generation, u32::max);
+        Ok(Self {
+            confirmed: Some(Claim {
+                generation,
+                token: 0,
+            }),
+            ..Self::new(name)
+        })
+    }
+
+    /// For an unused site, whose generations continue above those of the copied objects.
+    #[must_use]
+    pub fn branch(&self, name: String) -> Self {
+        let floor = self
+            .confirmed
+            .map_or(0, |claim| claim.generation.saturating_add(1));
+        Self {
+            floor,
+            ..Self::new(name)
+        }
+    }
+
     /// The value of the catalog entry.
     pub fn encode(&self) -> Vec<u8> {
         // Only allocation could fail.
@@ -98,7 +134,9 @@ impl Ownership {
         match self.confirmed.is_none() || listed.iter().any(is_own) {
             true => Ok(()),
             false => Err(TierError::Fenced(format!(
-                "this site's claim is missing from {root}; was the bucket or the prefix changed?"
+                "this site's claim is missing from {root}; if the bucket or prefix was changed, \
+                 change it back or copy the old objects there before claiming, because evicted \
+                 records are nowhere else"
             ))),
         }
     }

@@ -4,8 +4,9 @@ use kafka_lite::wall_clock::{CLOCK_SET_MS, WALL_CLOCK_PLAUSIBLE_MS};
 
 use crate::footer::{ObjectRef, Run};
 use crate::limits::EXPIRY_FRACTION;
+use crate::locate::Located;
 use crate::reader::Reader;
-use crate::store::{Store, TierError};
+use crate::store::Store;
 use crate::uploader::Facts;
 
 /// What objects must reach to be retained.
@@ -31,7 +32,7 @@ impl Cutoff {
             time_ms: retention_ms.map(|ms| facts.wall_ms.saturating_sub_unsigned(widened(ms))),
             offset: facts.retention_ms.map_or(0, |_| facts.aged_end),
             total_bytes: (facts.retention_bytes)
-                .map(|most| log_bytes.saturating_sub(widened(most))),
+                .and_then(|most| log_bytes.checked_sub(widened(most))),
         }
     }
 
@@ -45,64 +46,50 @@ impl Cutoff {
                 .is_some_and(|total| oldest.total_bytes <= total)
     }
 
-    /// The log start once the expired objects are gone.
+    /// The log start once the expired objects are gone. What cannot be read is judged by the index.
     pub(crate) async fn log_start<S: Store>(
         &self,
         reader: &Reader<'_, S>,
         head: ObjectRef,
         log_start: i64,
-    ) -> Result<i64, TierError> {
+    ) -> i64 {
         let mut start = log_start;
         if let Some(total) = self.total_bytes {
             let is_retained = |run: &Run| run.total_bytes > total;
-            let last = last_before(reader, head, start, is_retained).await?;
-            start = last.map_or(start, |last| last.id.end_offset);
+            let first = reader.locate(head, start..i64::MAX, is_retained).await;
+            start = start.max(first.map_or(head.id.end_offset, |first| first.offsets.start));
         }
         if self.offset > start {
             let is_retained = |run: &Run| run.last.id.end_offset > self.offset;
-            start = start_by_age(reader, head, start, is_retained).await?;
+            start = start_by_age(reader, head, start, is_retained).await;
         }
         if let Some(time_ms) = self.time_ms {
-            start = start_by_age(reader, head, start, |run| run.max_timestamp >= time_ms).await?;
+            start = start_by_age(reader, head, start, |run| run.max_timestamp >= time_ms).await;
         }
-        Ok(start)
+        start
     }
 }
 
-/// The log start once the objects before the first retained one are gone.
+/// The log start once the objects before the first retained one are gone. Records of unknown age go
+/// with later ones: those of before the clock was set, and those whose index is lost.
 async fn start_by_age<S: Store>(
     reader: &Reader<'_, S>,
     head: ObjectRef,
     start: i64,
     is_retained: impl Fn(&Run) -> bool,
-) -> Result<i64, TierError> {
-    if let Some(last) = last_before(reader, head, start, is_retained).await?
-        // Records of before the clock was set have no known age. They go with later ones.
-        && reader.footer(last).await?.max_timestamp() >= CLOCK_SET_MS
-    {
-        return Ok(last.id.end_offset);
-    }
-    Ok(start)
-}
-
-/// The last object with records above `start` that precedes the first retained one.
-async fn last_before<S: Store>(
-    reader: &Reader<'_, S>,
-    head: ObjectRef,
-    start: i64,
-    is_retained: impl Fn(&Run) -> bool,
-) -> Result<Option<ObjectRef>, TierError> {
-    if head.id.end_offset <= start {
-        return Ok(None);
-    }
-    let last = match reader.find(head, start, is_retained).await? {
-        Some((_, retained)) => retained.index.last().copied(),
-        None => {
-            let footer = reader.footer(head).await?;
-            footer.as_run(head).or_else(|| footer.index.last().copied())
+) -> i64 {
+    let (mut next, mut end) = (Some(start), start);
+    while let Some(from) = next {
+        let first = reader.locate(head, from..i64::MAX, &is_retained).await;
+        let retained_from = (first.as_ref()).map_or(head.id.end_offset, |one| one.offsets.start);
+        if retained_from > from {
+            end = retained_from;
         }
-    };
-    Ok(last
-        .map(|run| run.last)
-        .filter(|last| last.id.end_offset > start))
+        next = first
+            .filter(Located::has_unknown_age)
+            .map(|one| one.offsets.end);
+    }
+    let last = reader.locate(head, start.max(end - 1)..end, |_| true).await;
+    let has_age = |last: Located| last.is_settled() && last.run.max_timestamp >= CLOCK_SET_MS;
+    if last.is_none_or(has_age) { end } else { start }
 }

@@ -14,6 +14,8 @@ use crate::store::TierError;
 pub struct Extent {
     /// The offsets for which it has all records that exist.
     pub offsets: Range<i64>,
+    /// The offset of its object's first record. Those of `offsets` below it are a gap.
+    pub(crate) object_start: i64,
     key: String,
     blocks: Vec<Block>,
     bytes: Bytes,
@@ -32,35 +34,41 @@ pub struct Batches {
 }
 
 impl Extent {
-    pub(crate) fn empty(offsets: Range<i64>) -> Self {
+    /// Offsets without records, which readers skip.
+    pub fn empty(offsets: Range<i64>) -> Self {
         Self {
             offsets,
             ..Self::default()
         }
     }
 
-    /// Chooses blocks from `offset` on, and returns their range in the object.
+    /// Chooses the first blocks that hold `wanted`, and returns their range in the object.
     pub(crate) fn plan(
         key: String,
         footer: &Footer,
-        offset: i64,
+        wanted: Range<i64>,
         bytes_max: usize,
     ) -> (Range<u64>, Self) {
+        let offset = wanted.start;
         let (mut range, mut offsets, mut blocks) = (0..0, offset..footer.id.end_offset, Vec::new());
         for block in &footer.blocks {
             let end = range.end + u64::from(block.size_bytes);
             if block.end_offset <= offset {
                 (range, offsets.start) = (end..end, block.end_offset);
-            } else if blocks.is_empty() || end - range.start <= bytes_max as u64 {
+            } else if block.base_offset < wanted.end
+                && (blocks.is_empty() || end - range.start <= bytes_max as u64)
+            {
                 (range.end, offsets.end) = (end, block.end_offset);
                 blocks.push(*block);
             } else {
                 break;
             }
         }
+        offsets.end = offsets.end.min(wanted.end);
         let extent = Self {
             aborted: overlapping(&footer.aborted, &offsets),
             offsets,
+            object_start: footer.blocks.first().map_or(0, |block| block.base_offset),
             key,
             blocks,
             bytes: Bytes::new(),
@@ -68,8 +76,29 @@ impl Extent {
         (range, extent)
     }
 
-    pub(crate) fn with_bytes(self, bytes: Bytes) -> Self {
-        Self { bytes, ..self }
+    /// Takes the downloaded blocks, up to the first with a wrong checksum. If that is the first of
+    /// all, it is returned as the error.
+    pub(crate) fn with_bytes(mut self, bytes: Bytes) -> Result<Self, Block> {
+        let mut rest = bytes.as_ref();
+        let corrupt = self.blocks.iter().copied().enumerate().find(|(_, block)| {
+            let stored = rest.split_off(..block.size_bytes as usize);
+            stored.map(crc32c::crc32c) != Some(block.crc)
+        });
+        if let Some((index, block)) = corrupt {
+            self.blocks.truncate(index);
+            self.offsets.end = self.blocks.last().ok_or(block)?.end_offset;
+        }
+        Ok(Self { bytes, ..self })
+    }
+
+    /// The part of its offsets that its blocks cover.
+    pub fn held_offsets(&self) -> Range<i64> {
+        let first = self.blocks.first().map(|block| block.base_offset);
+        first.unwrap_or(self.offsets.end)..self.offsets.end
+    }
+
+    pub(crate) fn stored_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     /// About how much memory it takes.
@@ -92,6 +121,7 @@ impl Extent {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<Batches, TierError> {
+        let offsets = offsets.start..offsets.end.min(self.offsets.end);
         let (mut found, mut next_offset, mut position) = (Vec::new(), offsets.start, 0);
         'blocks: for block in &self.blocks {
             let range = position..position + block.size_bytes as usize;

@@ -2,13 +2,15 @@
 //!
 //! The index lists runs of objects, oldest first. A run of level 0 is one object; a run of level
 //! n + 1 replaces [`INDEX_FANOUT`] runs of level n. An entry names the last object of its run,
-//! whose footer lists the run in more detail.
+//! whose footer lists the run in more detail. An entry is responsible only for the offsets above
+//! the previous entry's end and below the footer's own blocks, which lets a repair replace a part.
 
 use bytes::BufMut;
 use serde::{Deserialize, Serialize};
 
 use crate::key::ObjectId;
-use crate::limits::{FOOTER_BYTES_MAX, INDEX_FANOUT};
+use crate::limits::{FOOTER_BYTES_MAX, FOOTER_GUESS_BYTES, INDEX_FANOUT};
+use crate::planted::{Bug, is_planted};
 
 /// The last bytes of every object.
 const MAGIC: [u8; 4] = *b"SLTO";
@@ -36,7 +38,7 @@ pub struct Run {
     pub last: ObjectRef,
     /// 0 for a single object.
     pub level: u8,
-    /// Its largest timestamp, or -1.
+    /// Its largest timestamp, or -1; `i64::MAX` if that was lost with a footer.
     pub max_timestamp: i64,
     /// Uncompressed bytes of the chain up to its end.
     pub total_bytes: u64,
@@ -93,7 +95,36 @@ pub struct Footer {
     pub index: Vec<Run>,
 }
 
+impl ObjectRef {
+    /// An object that a listing has named. The size of its footer is a guess.
+    pub(crate) fn listed(id: ObjectId, size_bytes: u64) -> Self {
+        Self {
+            id,
+            size_bytes: u32::try_from(size_bytes).unwrap_or(u32::MAX),
+            footer_bytes: FOOTER_GUESS_BYTES,
+        }
+    }
+}
+
+impl Run {
+    /// The whole chain up to an object whose footer has not been read.
+    pub(crate) const fn unknown(last: ObjectRef, total_bytes: u64) -> Self {
+        Self {
+            last,
+            level: 1,
+            max_timestamp: i64::MAX,
+            total_bytes,
+        }
+    }
+}
+
 impl Footer {
+    /// The offset of its own first record, or its end.
+    pub(crate) fn first_offset(&self) -> i64 {
+        let first = self.blocks.first();
+        first.map_or(self.id.end_offset, |block| block.base_offset)
+    }
+
     /// The largest timestamp of its own records, or -1.
     pub fn max_timestamp(&self) -> i64 {
         let timestamps = self.blocks.iter().map(|block| block.max_timestamp);
@@ -121,23 +152,46 @@ impl Footer {
 
     /// The index of the object that follows this one.
     pub(crate) fn next_index(&self, object: ObjectRef, log_start: i64) -> Vec<Run> {
-        let runs = self.index.iter().copied().chain(self.as_run(object));
-        let mut index: Vec<Run> = runs
-            .filter(|run| run.last.id.end_offset > log_start)
-            .collect();
-        while let Some(first) = index.len().checked_sub(INDEX_FANOUT)
-            && let Some(&last) = index.last()
-            && index.iter().skip(first).all(|run| run.level == last.level)
-        {
-            let timestamps = index.drain(first..).map(|run| run.max_timestamp);
-            let max_timestamp = timestamps.max().unwrap_or(-1);
-            index.push(Run {
-                level: last.level.saturating_add(1),
-                max_timestamp,
-                ..last
-            });
+        let is_live = |run: &Run| run.last.id.end_offset > log_start;
+        let mut index: Vec<Run> = self.index.iter().copied().filter(is_live).collect();
+        let Some(mut own) = self.as_run(object).filter(is_live) else {
+            return index;
+        };
+        // What a repair leaves of a run's beginning is found through the repair's footer.
+        while let Some(run) = index.pop_if(|run| run.last.id.end_offset > self.first_offset()) {
+            own.level = own.level.max(run.level).max(1);
+            own.max_timestamp = own.max_timestamp.max(run.max_timestamp);
         }
-        index
+        loop {
+            let higher = index.iter().rposition(|run| run.level > own.level);
+            let first = higher.map_or(0, |position| position + 1);
+            if index.len() - first + 1 < INDEX_FANOUT {
+                index.push(own);
+                return index;
+            }
+            let timestamps = index.drain(first..).map(|run| run.max_timestamp);
+            own.max_timestamp = timestamps.fold(own.max_timestamp, i64::max);
+            own.level = own.level.saturating_add(1);
+        }
+    }
+
+    /// Makes it the footer of a repair from `start` on: it keeps the runs with earlier offsets.
+    pub(crate) fn rewind(&mut self, start: i64) {
+        let mut previous_end = self.log_start;
+        let is_earlier =
+            |run: &Run| std::mem::replace(&mut previous_end, run.last.id.end_offset) < start;
+        self.index.retain(is_earlier);
+        self.id.end_offset = start;
+    }
+
+    /// Puts a repair into its index, in place of the offsets that the repair holds.
+    pub(crate) fn splice(&mut self, object: ObjectRef, repair: &Self) {
+        let mut index = repair.next_index(object, self.log_start);
+        if !is_planted(Bug::RepairDropsLaterObjects) {
+            let is_later = |run: &&Run| run.last.id.end_offset > object.id.end_offset;
+            index.extend(self.index.iter().filter(is_later));
+        }
+        self.index = index;
     }
 
     /// About how much memory it takes.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::PREFIX_BYTES_MAX;
 
 /// One partition during one period in which its topic is tiered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogId {
     /// The topic's id, which separates it from a recreated topic.
     pub topic_id: [u8; 16],

@@ -40,8 +40,84 @@ pub const EXPIRY_FRACTION: u64 = 16;
 /// Keys that one listing asks for, and so deletions between two uploads. S3 allows 1,000.
 pub const LISTING_KEYS_MAX: usize = 100;
 
-/// How long uploads rely on a verified claim. Commits and deletions always verify it.
-pub const CLAIM_VALIDITY: Duration = Duration::from_secs(60);
+/// Objects among which a search looks for the predecessor of a lost one, or for one that can be
+/// read. If so many in a row are corrupt, the store is at fault and readers wait.
+pub const NEIGHBOURS_MAX: usize = 32;
+
+/// Failed reads of such objects after which a refusal is taken for the whole store's.
+pub const NEIGHBOUR_FAILURES_MAX: usize = 4;
+
+/// How often, and how far apart, an object must be found corrupt before readers skip its records.
+pub const CORRUPT_CHECKS: (u32, Duration) = (3, Duration::from_secs(1));
+
+/// The same for a listed object that the store does not deliver: two hours, which outlast a mistake
+/// in a policy or the restart of a storage node.
+pub const UNREADABLE_CHECKS: (u32, Duration) = (9, Duration::from_secs(15 * 60));
+
+/// The pause of these checks while no object can be read.
+pub const SUSPECT_PAUSE: Duration = Duration::from_secs(30);
+
+/// Objects of a shard under such checks. Above it, the checks of the oldest begin again.
+pub const SUSPECTS_MAX: usize = 256;
+
+/// Reads in a row that must time out or get a server error before records are uploaded again.
+pub const REPAIR_CHECKS: usize = 3;
+
+/// Timeouts and server errors for the newest footer after which uploads go on without it.
+pub const FOOTER_ATTEMPTS: usize = 5;
+
+/// Longest pause before records are uploaded again whose last repair was unreadable too.
+pub const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
+
+/// First pause of a failed eviction, audit or deletion. It doubles up to `upload.interval`.
+pub const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// Longest pause of a failed eviction, for which appends may be waiting.
+pub const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// Refused deletions before a pause, so that a locked bucket costs few requests.
+pub const DELETE_FAILURES_MAX: usize = 8;
+
+/// Objects that one step of an eviction reads back, before other partitions have their turn.
+pub const EVICT_READS_MAX: usize = 16;
+
+/// Footers that one step of an eviction or an audit keeps: a path through the index.
+pub const VERIFIER_FOOTERS_BYTES: usize = 128 * 1024;
+
+/// On a metered link, an eviction reads every footer and this fraction of the blocks.
+pub const METERED_SAMPLE_FRACTION: u64 = 32;
+
+/// Upload intervals between two audits. One costs about 35 KB per hundred local objects.
+pub const AUDIT_INTERVALS: u32 = 8;
+
+/// The same on a metered link: a week by default.
+pub const AUDIT_INTERVALS_METERED: u32 = 168;
+
+/// How long uploads rely on a verified claim. Commits and deletions always verify it. An upload
+/// after another's claim leaves two histories, so this only spares a burst of uploads the listings.
+pub const CLAIM_VALIDITY: Duration = Duration::from_secs(1);
+
+/// Corrupt objects and foreign keys that a comparison skips in search of a log's newest object.
+pub const COMPARED_KEYS_MAX: usize = 32;
+
+/// Logs whose ends are stored while a claim fails; they fit one catalog entry. The others are
+/// compared by their records alone.
+pub const BOUNDS_MAX: usize = 1800;
+
+/// Values of `tier.site` that are remembered for the nodes of a cluster.
+pub const NAMES_MAX: usize = 64;
+
+/// The highest number in a suggested site name. Each one costs a listing.
+pub const BRANCH_NUMBER_MAX: u32 = 20;
+
+/// Bytes of the state that each save reads back, in turn, and at least one part.
+pub const STATE_AUDIT_BYTES: usize = 64 * 1024;
+
+/// An upload is late once it has been due for another `upload.interval`, within these bounds.
+pub const UPLOAD_GRACE: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(300));
+
+/// Deadlines of one log. Beyond it neighbours are merged, which understates the lateness a little.
+pub const DEADLINES_MAX: usize = 16;
 
 /// Claims of unknown outcome that are remembered although the bucket does not list them.
 pub const CLAIM_ATTEMPTS_MAX: usize = 8;
@@ -49,10 +125,23 @@ pub const CLAIM_ATTEMPTS_MAX: usize = 8;
 /// How long downloaded blocks wait for a reader that has not finished them, while others wait.
 pub const EXTENT_IDLE: Duration = Duration::from_secs(2);
 
-/// How long readers get the error of a failed download before it is tried again.
-pub const DOWNLOAD_RETRY: Duration = Duration::from_secs(1);
+/// How long downloaded blocks wait for their first read if nobody needs the memory.
+pub const EXTENT_UNREAD: Duration = Duration::from_secs(30);
 
-/// Downloads that wait on one shard. Further readers ask again with their next fetch.
+/// Readers get the error of a failed download for an eighth of the time for which it has been
+/// failing, within these bounds. Then it is tried again.
+pub const DOWNLOAD_RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// A download that has not failed again for this long counts as new.
+pub const DOWNLOAD_FAILURE_KEPT: Duration = Duration::from_secs(600);
+
+/// Downloads of one shard at a time. Those that have failed before get half of them.
+pub const DOWNLOADS: usize = 6;
+
+/// Downloads of one topic at a time, halved in the same way. Further readers take turns.
+pub const DOWNLOADS_PER_TOPIC: usize = 2;
+
+/// Downloads that wait on one shard, half of them for one topic. Further readers ask again.
 pub const DOWNLOADS_WAITING_MAX: usize = 256;
 
 /// Bytes of a listing or an error document. A listing of 1,000 keys of 1,024 bytes fits.

@@ -6,8 +6,20 @@ pub(crate) enum Bug {
     /// An upload counts as committed, so local records are evicted before the note.
     #[cfg(test)]
     EvictsBeforeCommit,
+    /// Records are evicted because the note says that the bucket has them.
+    EvictsUnverified,
+    /// A repair forgets the objects that follow it.
+    RepairDropsLaterObjects,
+    /// The objects that a lost one indexes count as lost too.
+    LostObjectHidesOlderOnes,
+    /// Readers skip whatever the store denies or does not find.
+    SkipsWithoutConfirmation,
+    /// A refused deletion is repeated before any other work.
+    RefusedDeleteStopsUploads,
     /// A foreign claim does not fence.
     IgnoresClaim,
+    /// A copy that has as many records as the bucket is taken to have the same ones.
+    ComparesOnlyEnds,
     /// Successive leaders write the same keys (Redpanda 3272).
     ReusesKeys,
     /// An upload waits for a segment that begins at the uploaded end (Redpanda 1784).

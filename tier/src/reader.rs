@@ -1,6 +1,6 @@
 //! Searches in the objects of one log, by offset, time or size.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
@@ -14,6 +14,8 @@ use crate::extent::Extent;
 use crate::footer::{Footer, ObjectRef, Run};
 use crate::key::ObjectId;
 use crate::limits::{FOOTER_GUESS_BYTES, LISTING_KEYS_MAX};
+use crate::locate::Located;
+use crate::loss::{Failure, Unreadable};
 use crate::planted::{Bug, is_planted};
 use crate::store::{Request, Store, TierError};
 
@@ -54,7 +56,12 @@ impl Footers {
         Some(footer)
     }
 
+    fn remove(&self, key: &str) {
+        self.recent.borrow_mut().retain(|(known, _)| known != key);
+    }
+
     pub(crate) fn insert(&self, key: String, footer: Rc<Footer>) {
+        self.remove(&key);
         let mut recent = self.recent.borrow_mut();
         recent.push_front((key, footer));
         let mut bytes = 0;
@@ -75,6 +82,15 @@ impl<S: Store> Reader<'_, S> {
     /// The key of an object.
     pub fn key(&self, id: ObjectId) -> String {
         format!("{}{}", self.prefix, id.name())
+    }
+
+    /// The same log through another cache.
+    pub(crate) fn with_footers<'a>(&'a self, footers: &'a Footers) -> Reader<'a, S> {
+        Reader {
+            store: self.store,
+            footers,
+            prefix: self.prefix.clone(),
+        }
     }
 
     fn corrupt(&self, id: ObjectId, reason: String) -> TierError {
@@ -130,55 +146,13 @@ impl<S: Store> Reader<'_, S> {
 
     /// Reads the footer of an object that a listing has named.
     pub async fn open(&self, id: ObjectId, size_bytes: u64) -> Result<Object, TierError> {
-        let mut object = ObjectRef {
-            id,
-            size_bytes: u32::try_from(size_bytes).unwrap_or(u32::MAX),
-            footer_bytes: FOOTER_GUESS_BYTES,
-        };
+        let mut object = ObjectRef::listed(id, size_bytes);
         let mut tail = self.tail(object).await?;
         object.footer_bytes = Footer::size_in(&tail).map_err(|why| self.corrupt(id, why))?;
         if object.footer_bytes > FOOTER_GUESS_BYTES {
             tail = self.tail(object).await?;
         }
         Ok((object, self.decode(&tail, object)?))
-    }
-
-    /// The first object with records that ends above `from` and is wanted. `is_wanted` must hold
-    /// for a run if it holds for one of the run's objects.
-    pub async fn find(
-        &self,
-        head: ObjectRef,
-        from: i64,
-        is_wanted: impl Fn(&Run) -> bool,
-    ) -> Result<Option<Object>, TierError> {
-        self.find_in(head, from..i64::MAX, is_wanted).await
-    }
-
-    /// As [`Self::find`], but it gives up as soon as the object is known to lie above `offsets`.
-    async fn find_in(
-        &self,
-        head: ObjectRef,
-        offsets: Range<i64>,
-        is_wanted: impl Fn(&Run) -> bool,
-    ) -> Result<Option<Object>, TierError> {
-        let (mut object, mut from) = (head, offsets.start);
-        loop {
-            let footer = self.footer(object).await?;
-            let matches = |run: &Run| run.last.id.end_offset > from && is_wanted(run);
-            let mut passed = footer.index.iter().take_while(|run| !matches(run));
-            if passed.any(|run| run.last.id.end_offset >= offsets.end) {
-                return Ok(None);
-            } else if let Some(run) = footer.index.iter().find(|run| matches(run)) {
-                object = run.last;
-            } else if footer.as_run(object).is_some_and(|run| matches(&run)) {
-                return Ok(Some((object, footer)));
-            } else if object == head {
-                return Ok(None);
-            } else {
-                // The run was wanted for one of its objects below `from`.
-                (from, object) = (object.id.end_offset, head);
-            }
-        }
     }
 
     /// Downloads the blocks from the one that holds `offset`, or the next record: about `bytes_max`
@@ -188,50 +162,115 @@ impl<S: Store> Reader<'_, S> {
         head: ObjectRef,
         offset: i64,
         bytes_max: usize,
-    ) -> Result<Extent, TierError> {
-        let Some((object, footer)) = self.find(head, offset, |_| true).await? else {
-            return Ok(Extent::empty(offset..head.id.end_offset));
-        };
-        self.download(object, &footer, offset, bytes_max).await
-    }
-
-    async fn download(
-        &self,
-        object: ObjectRef,
-        footer: &Footer,
-        offset: i64,
-        bytes_max: usize,
-    ) -> Result<Extent, TierError> {
-        let (range, extent) = Extent::plan(self.key(object.id), footer, offset, bytes_max);
-        match range.is_empty() {
-            true => Ok(extent),
-            false => Ok(extent.with_bytes(self.get(object.id, range).await?)),
+    ) -> Result<Extent, Unreadable> {
+        let mut is_first_attempt = true;
+        loop {
+            let located = match self.locate(head, offset..i64::MAX, |_| true).await {
+                Some(located) if located.offsets.start == offset => located,
+                Some(later) => return Ok(Extent::empty(offset..later.offsets.start)),
+                None => return Ok(Extent::empty(offset..head.id.end_offset)),
+            };
+            let read = self.download(&located, offset, bytes_max).await;
+            let has_failed = (read.as_ref()).is_err_and(|one| one.error().may_be_one_object());
+            if !has_failed || located.footer.is_err() || !std::mem::take(&mut is_first_attempt) {
+                return read;
+            }
+            // The footer may have outlived its object here, and another may have the records.
+            self.footers.remove(&self.key(located.run.last.id));
         }
     }
 
+    /// As [`Self::extent`], within a part that is already located.
+    pub(crate) async fn download(
+        &self,
+        located: &Located,
+        offset: i64,
+        bytes_max: usize,
+    ) -> Result<Extent, Unreadable> {
+        let (footer, offsets) = (located.footer.clone()?, offset..located.offsets.end);
+        let read = self.blocks(located.run.last, &footer, offsets, bytes_max);
+        read.await.map_err(|unreadable| Unreadable {
+            offsets: unreadable.offsets,
+            failures: [located.avoided.clone(), unreadable.failures].concat(),
+        })
+    }
+
+    /// Downloads the first blocks of an object that hold `offsets`, and verifies their checksums.
+    pub(crate) async fn blocks(
+        &self,
+        object: ObjectRef,
+        footer: &Footer,
+        offsets: Range<i64>,
+        bytes_max: usize,
+    ) -> Result<Extent, Unreadable> {
+        let (range, extent) = Extent::plan(self.key(object.id), footer, offsets.clone(), bytes_max);
+        if range.is_empty() {
+            return Ok(extent);
+        }
+        let unreadable = |end: i64, error| Unreadable {
+            offsets: offsets.start..end.min(offsets.end),
+            failures: vec![Failure {
+                object,
+                offset: Some(offsets.start),
+                error,
+            }],
+        };
+        let bytes = self.get(object.id, range).await;
+        let bytes = bytes.map_err(|error| unreadable(object.id.end_offset, error))?;
+        extent.with_bytes(bytes).map_err(|block| {
+            let reason = format!("at offset {} it has a wrong checksum", block.base_offset);
+            unreadable(block.end_offset, self.corrupt(object.id, reason))
+        })
+    }
+
     /// The first record from `offsets.start` on with at least this timestamp, and its leader epoch.
-    /// One at or above `offsets.end` need not be found.
+    /// One at or above `offsets.end` need not be found. Unreadable offsets are passed over if
+    /// `skip` succeeds for them.
     pub async fn offset_for_timestamp(
         &self,
         head: ObjectRef,
         offsets: Range<i64>,
         timestamp: i64,
+        skip: &impl AsyncFn(&Unreadable) -> Result<(), TierError>,
     ) -> Result<Option<(TimestampedOffset, i32)>, TierError> {
-        let mut from = offsets.start;
-        let is_wanted = |run: &Run| run.max_timestamp >= timestamp;
-        while let Some((object, footer)) = self.find_in(head, from..offsets.end, is_wanted).await? {
-            let mut blocks = footer.blocks.iter();
-            let block = blocks.find(|one| one.end_offset > from && one.max_timestamp >= timestamp);
-            let Some(block) = block else {
-                from = object.id.end_offset;
-                continue;
-            };
-            if block.base_offset >= offsets.end {
-                break;
+        let passed = Cell::new(-1);
+        self.search(head, offsets, (timestamp, &passed), skip).await
+    }
+
+    /// Raises `passed` to the largest timestamp of the runs and blocks that were too old.
+    async fn search(
+        &self,
+        head: ObjectRef,
+        offsets: Range<i64>,
+        (timestamp, passed): (i64, &Cell<i64>),
+        skip: &impl AsyncFn(&Unreadable) -> Result<(), TierError>,
+    ) -> Result<Option<(TimestampedOffset, i32)>, TierError> {
+        let reaches = |largest: i64| {
+            if largest < timestamp {
+                passed.set(passed.get().max(largest));
             }
-            let extent = self
-                .download(object, &footer, block.end_offset - 1, 0)
-                .await?;
+            largest >= timestamp
+        };
+        let (mut from, is_wanted) = (offsets.start, |run: &Run| reaches(run.max_timestamp));
+        while let Some(located) = self.locate(head, from..offsets.end, is_wanted).await {
+            from = located.offsets.start;
+            if let Ok(footer) = &located.footer {
+                let end = located.offsets.end.min(offsets.end);
+                let mut blocks = footer.blocks.iter().filter(|one| one.base_offset < end);
+                let block = blocks.find(|one| one.end_offset > from && reaches(one.max_timestamp));
+                let Some(block) = block else {
+                    from = located.offsets.end;
+                    continue;
+                };
+                from = from.max(block.base_offset);
+            }
+            let extent = match self.extent(head, from, 0).await {
+                Ok(extent) => extent,
+                Err(unreadable) => {
+                    skip(&unreadable).await?;
+                    Extent::empty(unreadable.offsets)
+                }
+            };
             let start = if is_planted(Bug::SearchesBelowStart) {
                 0
             } else {
@@ -241,7 +280,7 @@ impl<S: Store> Reader<'_, S> {
             if let Some(found) = search(&batches, timestamp, start) {
                 return Ok(Some(found));
             }
-            from = block.end_offset;
+            from = extent.offsets.end;
         }
         Ok(None)
     }
@@ -252,30 +291,13 @@ impl<S: Store> Reader<'_, S> {
         &self,
         head: ObjectRef,
         log_start: i64,
+        skip: &impl AsyncFn(&Unreadable) -> Result<(), TierError>,
     ) -> Result<Option<(TimestampedOffset, i32)>, TierError> {
-        // Only the runs on the path to the oldest object can include deleted records.
-        let (mut timestamps, mut next) = (Vec::new(), Some(head));
-        while let Some(object) = next {
-            let footer = self.footer(object).await?;
-            let mut runs = footer
-                .index
-                .iter()
-                .filter(|run| run.last.id.end_offset > log_start);
-            next = runs.next().map(|run| run.last);
-            timestamps.extend(runs.map(|run| run.max_timestamp).max());
-            let mut blocks = footer
-                .blocks
-                .iter()
-                .filter(|one| one.end_offset > log_start);
-            timestamps.extend(blocks.next().map(|block| block.max_timestamp));
-            timestamps.extend(blocks.map(|block| block.max_timestamp).max());
-        }
-        timestamps.sort_unstable();
-        for timestamp in timestamps.into_iter().rev().filter(|one| *one >= 0) {
-            if let Some(found) = self
-                .offset_for_timestamp(head, log_start..i64::MAX, timestamp)
-                .await?
-            {
+        // The index has only upper bounds. Each search that fails finds the next lower one.
+        let bound = Cell::new(i64::MAX);
+        while let timestamp @ 0.. = bound.replace(-1) {
+            let found = self.search(head, log_start..i64::MAX, (timestamp, &bound), skip);
+            if let Some(found) = found.await? {
                 return Ok(Some(found));
             }
         }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kafka_lite::catalog::{
-    Catalog, CatalogSnapshot, Command, OFFSETS_TOPIC, TIER_CLAIM_KEY, TIER_SPACE, TRANSFORMS_TOPIC,
+    Catalog, CatalogSnapshot, Command, OFFSETS_TOPIC, TIER_CLAIM_KEY, TIER_NAMES_KEY,
+    TIER_NEXT_KEY, TIER_SPACE, TRANSFORMS_TOPIC,
 };
 use kafka_lite::group::records::{RecordKey, decode_key, decode_offset_value, encode_offset_value};
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record};
@@ -17,6 +18,7 @@ use storage::LogKey;
 
 use crate::State;
 use crate::backup::{SiteState, copy_record, visit_records};
+use crate::branch::Names;
 use crate::claim::Ownership;
 use crate::key::{LogId, ObjectId, Site};
 use crate::limits::LISTING_KEYS_MAX;
@@ -54,6 +56,8 @@ pub struct RestoredLog {
     pub tier: Option<State>,
     /// The largest timestamp of its newest object with records.
     pub max_timestamp: Option<i64>,
+    /// The highest offset that a consumer group had committed.
+    pub consumed_end: Option<i64>,
     /// Batches to append.
     pub batches: Vec<Bytes>,
 }
@@ -62,6 +66,30 @@ impl RestoredLog {
     /// The offset at which the local log begins.
     pub fn local_start(&self) -> i64 {
         self.tier.map_or(0, |state| state.end_offset())
+    }
+
+    /// Replaces the values for which `replace` returns one, and returns how many.
+    ///
+    /// # Errors
+    /// `Local`, for a batch that cannot be read or built.
+    pub fn rewrite(
+        &mut self,
+        mut replace: impl FnMut(&Record<'_>) -> Option<Bytes>,
+    ) -> Result<usize, TierError> {
+        let mut count = 0;
+        for batch in &mut self.batches {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            visit_records(batch, |record| {
+                let value = replace(record);
+                count += usize::from(value.is_some());
+                copy_record(&mut builder, record, value.as_deref().or(record.value))
+            })?;
+            let rebuilt = builder.finish();
+            *batch = rebuilt
+                .map_err(|error| TierError::Local(error.to_string()))?
+                .into();
+        }
+        Ok(count)
     }
 }
 
@@ -73,7 +101,7 @@ impl Restored {
     /// The store's.
     pub async fn plan(
         (store, site): (&impl Store, &Site),
-        mut state: SiteState,
+        state: &mut SiteState,
         ownership: &Ownership,
         node_id: i32,
     ) -> Result<Self, TierError> {
@@ -84,11 +112,16 @@ impl Restored {
             clamped_count: 0,
             problems: Vec::new(),
         };
-        restored.commands.push(Command::SetEntry {
-            space: TIER_SPACE.to_owned(),
-            key: TIER_CLAIM_KEY.to_owned(),
-            value: Some(ownership.encode()),
-        });
+        for (key, value) in [
+            (TIER_CLAIM_KEY, Some(ownership.encode())),
+            (TIER_NAMES_KEY, Names::restored().encode()),
+            (TIER_NEXT_KEY, None),
+        ] {
+            let (space, key) = (TIER_SPACE.to_owned(), key.to_owned());
+            restored
+                .commands
+                .push(Command::SetEntry { space, key, value });
+        }
         let mut catalog = Catalog::new();
         for command in &restored.commands {
             drop(catalog.apply(command));
@@ -106,6 +139,7 @@ impl Restored {
                     home: assignment.replicas.first().map_or(0, |one| one.shard),
                     tier: None,
                     max_timestamp: None,
+                    consumed_end: None,
                     batches: state.batches.remove(&key).unwrap_or_default(),
                 };
                 if series % 2 == 1 {
@@ -145,7 +179,9 @@ impl Restored {
             let last = footer
                 .as_run(object)
                 .or_else(|| footer.index.last().copied());
-            log.max_timestamp = last.map(|run| run.max_timestamp).filter(|time| *time >= 0);
+            log.max_timestamp = last
+                .map(|run| run.max_timestamp)
+                .filter(|time| (0..i64::MAX).contains(time));
         }
         log.tier = Some(state);
         Ok(())
@@ -179,34 +215,30 @@ impl Restored {
     fn clamp_positions(&mut self, catalog: &CatalogSnapshot) -> Result<(), TierError> {
         let ends = self.logs.iter().map(|log| (log.key, log.local_start()));
         let ends: BTreeMap<LogKey, i64> = ends.collect();
+        let mut consumed = BTreeMap::new();
         for log in &mut self.logs {
-            let clamp = |record: &Record<'_>| match log.topic.as_str() {
-                OFFSETS_TOPIC => clamp_committed(record, catalog, &ends),
-                TRANSFORMS_TOPIC => clamp_checkpoint(record, &ends),
-                _ => None,
+            self.clamped_count += match log.topic.as_str() {
+                OFFSETS_TOPIC => {
+                    log.rewrite(|one| clamp_committed(one, catalog, &ends, &mut consumed))?
+                }
+                TRANSFORMS_TOPIC => log.rewrite(|one| clamp_checkpoint(one, &ends))?,
+                _ => 0,
             };
-            for batch in &mut log.batches {
-                let mut builder = BatchBuilder::new(BatchOptions::default());
-                visit_records(batch, |record| {
-                    let clamped = clamp(record);
-                    self.clamped_count += usize::from(clamped.is_some());
-                    copy_record(&mut builder, record, clamped.as_deref().or(record.value))
-                })?;
-                let rebuilt = builder.finish();
-                *batch = rebuilt
-                    .map_err(|error| TierError::Local(error.to_string()))?
-                    .into();
-            }
+        }
+        for log in &mut self.logs {
+            log.consumed_end = consumed.get(&log.key).copied();
         }
         Ok(())
     }
 }
 
-/// The new value of a committed offset that lies beyond the end of its log.
+/// The new value of a committed offset that lies beyond the end of its log. `consumed` collects the
+/// highest old one of each log.
 fn clamp_committed(
     record: &Record<'_>,
     catalog: &CatalogSnapshot,
     ends: &BTreeMap<LogKey, i64>,
+    consumed: &mut BTreeMap<LogKey, i64>,
 ) -> Option<Bytes> {
     let RecordKey::Offset {
         topic, partition, ..
@@ -215,11 +247,13 @@ fn clamp_committed(
         return None;
     };
     let topic_id = catalog.topic(&topic)?.topic_id;
-    let end = *ends.get(&LogKey {
+    let key = LogKey {
         topic_id,
         partition,
-    })?;
-    let mut committed = decode_offset_value(record.value?).ok()?;
+    };
+    let (end, mut committed) = (*ends.get(&key)?, decode_offset_value(record.value?).ok()?);
+    let highest = consumed.entry(key).or_default();
+    *highest = committed.offset.max(*highest);
     (committed.offset > end).then(|| {
         (committed.offset, committed.leader_epoch) = (end, None);
         encode_offset_value(&committed)
@@ -239,7 +273,7 @@ fn clamp_checkpoint(record: &Record<'_>, ends: &BTreeMap<LogKey, i64>) -> Option
         .then(|| [&[1], &end.to_be_bytes()[..], rest].concat().into())
 }
 
-/// The first names below `prefix`, which is empty or ends with `/`: the sites of a bucket.
+/// The first sites whose keys begin with `prefix`, each without that prefix.
 ///
 /// # Errors
 /// The store's.

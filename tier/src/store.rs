@@ -44,6 +44,15 @@ pub enum TierError {
     /// The store refuses until somebody changes the configuration.
     #[error("the bucket refuses requests: {0}")]
     Refused(String),
+    /// The store knows no bucket of this name. That says nothing about the objects.
+    #[error("the bucket refuses requests: {0}")]
+    NoBucket(String),
+    /// A policy or a lock forbids this request. Others may be allowed.
+    #[error("the bucket refuses requests: {0}")]
+    Denied(String),
+    /// The object with this key exists, in a storage class that cannot be read.
+    #[error("object {0} is archived (InvalidObjectState); restore it in the store")]
+    Archived(String),
     /// The object with this key does not exist.
     #[error("object {0} is missing from the bucket")]
     Missing(String),
@@ -68,6 +77,11 @@ impl TierError {
     pub const fn is_data_loss(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Corrupt { .. })
     }
+
+    /// Whether the store has responded, and requests for other objects may succeed.
+    pub const fn may_be_one_object(&self) -> bool {
+        self.is_data_loss() || matches!(self, Self::Archived(_) | Self::Denied(_))
+    }
 }
 
 /// A bucket with consistent listings.
@@ -76,7 +90,7 @@ pub trait Store {
     /// Performs one request.
     ///
     /// # Errors
-    /// `Unavailable`, `Refused`, `Missing`, or `Corrupt` for an object that is too short.
+    /// Any but `Fenced`. `Corrupt` stands for an object that is too short.
     async fn send(&self, request: Request) -> Result<Response, TierError>;
 
     /// One page of keys; it is empty only if no key follows.
@@ -102,20 +116,5 @@ pub trait Store {
             )),
             false => Ok(page),
         }
-    }
-
-    /// Deletes one page of the keys below a prefix; returns how many.
-    ///
-    /// # Errors
-    /// Those of [`Store::send`].
-    async fn delete_page(&self, prefix: &str) -> Result<usize, TierError> {
-        let page = self
-            .list(prefix, None, crate::limits::LISTING_KEYS_MAX)
-            .await?;
-        let count = page.keys.len();
-        for (key, _) in page.keys {
-            self.send(Request::Delete(key)).await?;
-        }
-        Ok(count)
     }
 }

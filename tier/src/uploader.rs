@@ -1,4 +1,4 @@
-//! The leader's work for one log: adoption, uploads, commits, expiry and deletion.
+//! The leader's work for one log: adoption, uploads, commits, eviction, repair and expiry.
 //!
 //! Uploads extend a chain whose newest object is the *tip*. Only some tips are committed as the
 //! [`State`]'s head; a later leader adopts the rest from the bucket. A deposed leader can still
@@ -12,15 +12,18 @@ use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
 
 use crate::claim::Ownership;
+use crate::deletion::Deletion;
 use crate::expiry::Cutoff;
 use crate::footer::{Aborted, Footer, ObjectRef, Run};
 use crate::key::{ObjectId, Site};
-use crate::limits::{COMMIT_FRACTION, EXPECTED_RATIO, LISTING_KEYS_MAX};
+use crate::limits::{COMMIT_FRACTION, EXPECTED_RATIO, FOOTER_ATTEMPTS};
+use crate::loss::Unreadable;
 use crate::object::ObjectWriter;
 use crate::planted::{Bug, is_planted};
 use crate::reader::Reader;
 use crate::state::State;
 use crate::store::{Request, Store, TierError};
+use crate::verifier::{Verifier, first_batch};
 
 /// What the uploader knows of its partition at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +34,8 @@ pub struct Facts {
     pub local_start: i64,
     /// Records below it are committed, flushed and not in an open transaction.
     pub stable_end: i64,
+    /// Local records below it are to be evicted.
+    pub evict_to: i64,
     /// The first offset that retention must keep, for a mirror.
     pub keep_from: Option<i64>,
     /// `retention.ms`
@@ -67,6 +72,9 @@ pub trait Log {
     /// The aborted transactions that have a batch in `pieces`.
     async fn aborted_in(&self, pieces: &[Bytes]) -> Result<Vec<Aborted>, String>;
 
+    /// Moves the local start to `offset`, if this leadership lasts.
+    async fn evict(&self, offset: i64) -> Result<(), String>;
+
     /// Commits [`State::advanced`] of the newest state, if this leadership lasts.
     async fn commit(&self, head: Option<ObjectRef>, log_start: i64) -> Result<(), String>;
 }
@@ -82,6 +90,8 @@ pub struct Settings {
     pub check_interval: Duration,
     /// Target size of an object.
     pub object_bytes: usize,
+    /// The link has limits, so only samples of the records are read back.
+    pub is_metered: bool,
 }
 
 /// One unit of work, with a bounded number of requests.
@@ -93,9 +103,15 @@ pub enum Step {
     Upload,
     /// Commits the tip, which permits eviction.
     Commit,
+    /// Reads records back from the bucket, and evicts them.
+    Evict,
+    /// Compares the index with one page of keys.
+    Audit,
+    /// Uploads one object with local records that the bucket has lost.
+    Repair,
     /// Raises the log start by the topic's retention.
     Expire,
-    /// Uploads an object without blocks that has the new log start.
+    /// Uploads an object without blocks, which has the log start and the index.
     Publish,
     /// Deletes one page of objects below the log start.
     Delete,
@@ -104,10 +120,12 @@ pub enum Step {
 /// What a step did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Why the oldest object could not be read afterwards.
-    pub warning: Option<TierError>,
+    /// Evicted offsets that an audit could not read.
+    pub unreadable: Vec<Unreadable>,
+    /// Offsets that were uploaded for the first time.
+    pub uploaded_offsets: Range<i64>,
     /// Offsets that left the local log without an object. Readers skip them.
-    pub skipped_offsets: u64,
+    pub skipped_offsets: Range<i64>,
     /// Offsets that another owner of the site has deleted from the bucket.
     pub deleted_offsets: u64,
 }
@@ -124,10 +142,16 @@ pub struct Uploader {
     total_bytes: u64,
     /// The oldest object with records that are not deleted, and the chain's bytes before it.
     oldest: Option<(Run, u64)>,
-    /// Objects below this log start have been deleted.
-    deleted_below: i64,
-    /// Where the listing for deletions continues.
-    delete_after: Option<String>,
+    /// The generation of the newest object that is known to exist.
+    written_generation: Option<u32>,
+    /// Footers in a row that a reachable store has failed to deliver.
+    failed_footer_count: usize,
+    deletion: Deletion,
+    verifier: Verifier,
+    /// Uploads take turns with verification, so that neither starves.
+    has_just_verified: bool,
+    /// The stable end at the last request for a flush.
+    flush_end: i64,
     upload_at: Duration,
     /// `None` before the first poll.
     expire_at: Option<Duration>,
@@ -149,8 +173,12 @@ impl Uploader {
             published_start: 0,
             total_bytes: 0,
             oldest: None,
-            deleted_below: 0,
-            delete_after: None,
+            written_generation: None,
+            failed_footer_count: 0,
+            deletion: Deletion::default(),
+            verifier: Verifier::default(),
+            has_just_verified: false,
+            flush_end: 0,
             upload_at: Duration::ZERO,
             expire_at: None,
         }
@@ -166,6 +194,45 @@ impl Uploader {
     pub fn remote_bytes(&self) -> u64 {
         self.oldest
             .map_or(0, |(_, before)| self.total_bytes.saturating_sub(before))
+    }
+
+    /// Why uploaded records cannot be evicted.
+    pub fn eviction_error(&self) -> Option<&TierError> {
+        self.verifier.eviction_error()
+    }
+
+    /// Why uploaded records cannot be verified, for an eviction or an audit.
+    pub fn verification_error(&self) -> Option<&TierError> {
+        self.eviction_error()
+            .or_else(|| self.verifier.audit_error())
+    }
+
+    /// Why expired objects are left in the bucket.
+    pub const fn deletion_error(&self) -> Option<&TierError> {
+        self.deletion.retry.error.as_ref()
+    }
+
+    /// The oldest offsets, if the last audit has found neither their records nor their index.
+    pub const fn unreadable(&self) -> Option<&Unreadable> {
+        self.verifier.unreadable.as_ref()
+    }
+
+    /// The local offsets that are known to need another upload.
+    pub fn repairs(&self) -> &[Range<i64>] {
+        &self.verifier.repairs
+    }
+
+    /// Uploads all stable records now, and whatever an audit finds missing.
+    pub fn request_flush(&mut self, facts: &Facts) {
+        self.flush_end = facts.stable_end;
+        self.verifier.request_audit();
+    }
+
+    /// Whether the last [`Self::request_flush`] is carried out.
+    pub fn is_flushed(&self, facts: &Facts) -> bool {
+        let has_objects = facts.state.head.or(self.tip).is_some();
+        self.uploaded_end(&facts.state).max(facts.local_start) >= self.flush_end
+            && (!has_objects || self.is_adopted && self.verifier.is_complete())
     }
 
     /// The step that is due, if any. It makes no request.
@@ -187,7 +254,14 @@ impl Uploader {
             self.expire_at = Some(now + settings.check_interval);
         }
         let start = facts.state.log_start;
-        let has_deleted = self.tip.is_some() && start > self.deleted_below;
+        let verification =
+            (self.tip).and_then(|tip| self.verifier.poll(now, &facts, tip.id.end_offset));
+        if verification.is_some() && !self.has_just_verified {
+            return verification;
+        }
+        let has_deleted = self.tip.is_some()
+            && start > self.deletion.done_below
+            && (self.published_start < start || self.deletion.retry.is_due(now));
         if has_deleted && self.published_start >= start && !facts.is_disk_full {
             return Some(Step::Delete);
         }
@@ -195,7 +269,7 @@ impl Uploader {
             (true, _) => Some(Step::Upload),
             (false, true) if self.published_start < start => Some(Step::Publish),
             (false, true) => Some(Step::Delete),
-            (false, false) => None,
+            (false, false) => verification,
         }
     }
 
@@ -214,6 +288,7 @@ impl Uploader {
             return log.segment_end_after(from - 1) == Some(from);
         }
         now >= self.upload_at
+            || from < self.flush_end
             || facts.is_disk_full
             || log
                 .segment_end_after(from)
@@ -245,7 +320,9 @@ impl Uploader {
     }
 
     fn is_expiry_due(&self, log: &impl Log, facts: &Facts) -> bool {
-        self.oldest.is_some_and(|(oldest, _)| {
+        let has_limit = facts.retention_ms.or(facts.retention_bytes).is_some();
+        let has_records = self.uploaded_end(&facts.state) > facts.state.log_start;
+        self.oldest.map_or(has_limit && has_records, |(oldest, _)| {
             facts
                 .keep_from
                 .is_none_or(|keep| keep >= oldest.last.id.end_offset)
@@ -266,12 +343,23 @@ impl Uploader {
         (ownership, site, settings): (&Ownership, &Site, &Settings),
     ) -> Result<Outcome, TierError> {
         self.is_adopted = false;
-        if matches!(step, Step::Commit | Step::Expire | Step::Delete) {
+        if step != Step::Adopt {
+            self.has_just_verified = matches!(step, Step::Evict | Step::Audit | Step::Repair);
+        }
+        if matches!(
+            step,
+            Step::Commit | Step::Evict | Step::Audit | Step::Expire | Step::Delete
+        ) {
             ownership.verify(reader.store, site).await?;
         }
         let mut outcome = Outcome::default();
+        let tip = (self.tip).ok_or_else(|| TierError::Local("nothing is uploaded".to_owned()));
         match step {
             Step::Adopt => {
+                if self.next.generation != settings.generation {
+                    // The claim may be in another bucket.
+                    self.verifier.request_audit();
+                }
                 self.next.generation = settings.generation;
                 outcome.deleted_offsets = self.adopt(log, reader).await?;
             }
@@ -280,27 +368,40 @@ impl Uploader {
                     state, stable_end, ..
                 } = log.facts();
                 outcome.skipped_offsets = self.upload(log, reader, settings.object_bytes).await?;
+                outcome.uploaded_offsets = outcome.skipped_offsets.end..self.uploaded_end(&state);
                 if self.uploaded_end(&state) >= stable_end {
                     self.upload_at = now + settings.upload_interval;
                 }
             }
-            Step::Commit => log.commit(self.tip, 0).await.map_err(TierError::Local)?,
+            Step::Commit => {
+                log.commit(self.tip, 0).await.map_err(TierError::Local)?;
+                self.verifier.needs_commit = false;
+            }
+            Step::Evict => {
+                self.verifier
+                    .evict((now, tip?), log, reader, settings)
+                    .await
+            }
+            Step::Audit => {
+                outcome.unreadable = self
+                    .verifier
+                    .audit((now, tip?), log, reader, settings)
+                    .await;
+            }
+            Step::Repair => self.repair(log, reader, settings.object_bytes).await?,
             Step::Expire => {
                 self.expire_at = Some(now + settings.check_interval);
                 self.expire(log, reader).await?;
             }
-            Step::Publish => {
-                let footer = self.next_footer(reader, &log.facts().state).await?;
-                self.put(reader, ObjectWriter::new(footer, 0)).await?;
+            Step::Publish => self.publish(log, reader).await?,
+            Step::Delete => {
+                let kept = self.oldest.map_or(tip?, |(run, _)| run.last).id;
+                let (time, start) = ((now, settings.upload_interval), self.published_start);
+                self.deletion.run(time, reader, (kept, start)).await?;
             }
-            Step::Delete => self.delete(reader).await?,
         }
-        outcome.warning = self
-            .find_oldest(reader, log.facts().state.log_start)
-            .await
-            .err();
-        // An old object that is lost stops expiry, but must not stop uploads.
-        self.is_adopted = outcome.warning.as_ref().is_none_or(TierError::is_data_loss);
+        self.find_oldest(reader, log.facts().state.log_start).await;
+        self.is_adopted = true;
         Ok(outcome)
     }
 
@@ -313,10 +414,16 @@ impl Uploader {
         let newest = match reader.newest_id().await? {
             Some((id, size_bytes)) => {
                 self.skip_numbers_of(id);
+                self.written_generation = Some(id.generation);
                 match reader.open(id, size_bytes).await {
                     Ok(newest) => Some(newest),
                     // If the committed state needs it, that shows below.
                     Err(error) if error.is_data_loss() => None,
+                    Err(error)
+                        if !may_hold_evicted(&log.facts(), id) && self.gives_up_footer(&error) =>
+                    {
+                        None
+                    }
                     Err(error) => return Err(error),
                 }
             }
@@ -328,6 +435,7 @@ impl Uploader {
         let mut tip = facts.state.head;
         if let Some((object, footer)) = newest
             && footer.base == tip.map(|head| head.id)
+            && tip.is_none_or(|head| head.id.end_offset <= object.id.end_offset)
             && footer.log_start <= facts.state.log_start
             && !skips_local_records(&facts, &footer)
             && (self.tip == Some(object) || has_same_history(log, &facts, &footer).await?)
@@ -340,12 +448,21 @@ impl Uploader {
             self.skip_numbers_of(tip.id);
             match reader.footer(tip).await {
                 Ok(footer) => self.follow(tip, &footer),
-                Err(error)
-                    if error.is_data_loss() && tip.id.end_offset <= facts.state.log_start => {}
+                Err(error) if self.gives_up_footer(&error) => {
+                    self.total_bytes = estimate_total_bytes(log, reader, tip).await;
+                    self.verifier.needs_publish = true;
+                }
                 Err(error) => return Err(error),
             }
         }
         Ok(deleted_offsets)
+    }
+
+    /// Whether to go on without a footer that could not be read. That loses nothing, since the
+    /// index keeps naming its object.
+    fn gives_up_footer(&mut self, error: &TierError) -> bool {
+        self.failed_footer_count = self.failed_footer_count.saturating_add(1);
+        error.may_be_one_object() || self.failed_footer_count > FOOTER_ATTEMPTS
     }
 
     fn skip_numbers_of(&mut self, id: ObjectId) {
@@ -353,34 +470,34 @@ impl Uploader {
     }
 
     fn follow(&mut self, tip: ObjectRef, footer: &Footer) {
-        self.tip = Some(tip);
+        (self.tip, self.failed_footer_count) = (Some(tip), 0);
         (self.published_start, self.total_bytes) = (footer.log_start, footer.total_bytes);
     }
 
     /// Keeps `oldest` up to date. Objects at or below `log_start` may be gone, and are never read.
-    async fn find_oldest<S: Store>(
-        &mut self,
-        reader: &Reader<'_, S>,
-        log_start: i64,
-    ) -> Result<(), TierError> {
+    async fn find_oldest<S: Store>(&mut self, reader: &Reader<'_, S>, log_start: i64) {
         self.oldest
             .take_if(|(run, _)| run.last.id.end_offset <= log_start);
-        let tip = self.tip.filter(|tip| tip.id.end_offset > log_start);
-        if let Some(tip) = tip.filter(|_| self.oldest.is_none())
-            && let Some((object, footer)) = reader.find(tip, log_start, |_| true).await?
+        let mut from = log_start;
+        while let Some(tip) = self.tip.filter(|_| self.oldest.is_none())
+            && let Some(first) = reader.locate(tip, from..i64::MAX, |_| true).await
+            && first.is_settled()
         {
-            let before = footer.total_bytes.saturating_sub(footer.unpacked_bytes());
-            self.oldest = footer.as_run(object).map(|run| (run, before));
+            if !first.has_unknown_age() {
+                let bytes = first.footer.map_or(0, |footer| footer.unpacked_bytes());
+                self.oldest = Some((first.run, first.run.total_bytes.saturating_sub(bytes)));
+            }
+            from = first.offsets.end;
         }
-        Ok(())
     }
 
     /// The footer of an object without blocks that follows the tip.
     async fn next_footer<S: Store>(
         &mut self,
+        log: &impl Log,
         reader: &Reader<'_, S>,
-        state: &State,
     ) -> Result<Footer, TierError> {
+        let state = log.facts().state;
         let end_offset = self.tip.map_or(0, |tip| tip.id.end_offset);
         let mut id = ObjectId {
             end_offset,
@@ -405,21 +522,90 @@ impl Uploader {
             index: Vec::new(),
         };
         if let Some(tip) = self.tip.filter(|_| end_offset > state.log_start) {
-            let parent = reader.footer(tip).await?;
-            footer.last_batch = parent.last_batch;
-            footer.index = parent.next_index(tip, state.log_start);
+            (footer.last_batch, footer.index) = match reader.footer(tip).await {
+                Ok(parent) => {
+                    // The adoption may have had to estimate it.
+                    footer.total_bytes = parent.total_bytes;
+                    (parent.last_batch, parent.next_index(tip, state.log_start))
+                }
+                Err(error) if self.gives_up_footer(&error) => {
+                    let last = first_batch(log, end_offset - 1..end_offset).await?;
+                    let last = last.map(|header| (header.crc, header.partition_leader_epoch));
+                    let index = vec![Run::unknown(tip, self.total_bytes)];
+                    (last.unwrap_or(footer.last_batch), index)
+                }
+                Err(error) => return Err(error),
+            };
         }
         Ok(footer)
     }
 
-    /// Uploads the next records; returns how many offsets before them are in neither tier.
+    async fn publish<S: Store>(
+        &mut self,
+        log: &impl Log,
+        reader: &Reader<'_, S>,
+    ) -> Result<(), TierError> {
+        let footer = self.next_footer(log, reader).await?;
+        self.put(reader, ObjectWriter::new(footer, 0)).await?;
+        self.verifier.needs_publish = false;
+        Ok(())
+    }
+
+    /// Gives the first records of a generation a predecessor in that generation. If their object is
+    /// lost, the search for older ones then never meets what a fenced writer has left.
+    async fn begin_generation<S: Store>(
+        &mut self,
+        log: &impl Log,
+        reader: &Reader<'_, S>,
+    ) -> Result<(), TierError> {
+        match self.written_generation {
+            Some(written) if written != self.next.generation => self.publish(log, reader).await,
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Uploads lost records again, and a new tip whose index has them in their place.
+    async fn repair<S: Store>(
+        &mut self,
+        log: &impl Log,
+        reader: &Reader<'_, S>,
+        object_bytes: usize,
+    ) -> Result<(), TierError> {
+        let Some(offsets) = self.repairs().first().cloned() else {
+            return Ok(());
+        };
+        self.begin_generation(log, reader).await?;
+        let mut footer = self.next_footer(log, reader).await?;
+        let mut tip = self.next_footer(log, reader).await?;
+        footer.rewind(offsets.start);
+        let mut writer = ObjectWriter::new(footer, object_bytes);
+        let filled = fill(&mut writer, log, offsets.end).await;
+        filled.map_err(TierError::Local)?;
+        let later_bytes = waiting_bytes(log, writer.footer.id.end_offset..tip.id.end_offset);
+        writer.footer.total_bytes = tip.total_bytes.saturating_sub(later_bytes);
+        let (object, footer, body) = writer.finish();
+        if !footer.blocks.is_empty() {
+            tip.splice(object, &footer);
+            // The tip goes first, so that the newest object always ends where the log does.
+            self.put(reader, ObjectWriter::new(tip, 0)).await?;
+            let key = reader.key(object.id);
+            reader.store.send(Request::Put(key, body)).await?;
+        }
+        self.oldest
+            .take_if(|(run, _)| run.last.id.end_offset > offsets.start);
+        self.verifier.handle_repaired(object.id);
+        Ok(())
+    }
+
+    /// Uploads the next records; returns the offsets before them that are in neither tier.
     async fn upload<S: Store>(
         &mut self,
         log: &impl Log,
         reader: &Reader<'_, S>,
         object_bytes: usize,
-    ) -> Result<u64, TierError> {
-        let mut footer = self.next_footer(reader, &log.facts().state).await?;
+    ) -> Result<Range<i64>, TierError> {
+        self.begin_generation(log, reader).await?;
+        let mut footer = self.next_footer(log, reader).await?;
         let facts = log.facts();
         let uploaded = self.uploaded_end(&facts.state);
         let from = uploaded.max(facts.local_start);
@@ -429,7 +615,7 @@ impl Uploader {
         filled.map_err(TierError::Local)?;
         self.put(reader, writer).await?;
         let expected = uploaded.max(facts.state.first_offset(facts.local_start));
-        Ok(from.abs_diff(expected.min(from)))
+        Ok(expected.min(from)..from)
     }
 
     async fn put<S: Store>(
@@ -441,6 +627,7 @@ impl Uploader {
         let key = reader.key(object.id);
         reader.store.send(Request::Put(key.clone(), body)).await?;
         self.follow(object, &footer);
+        self.written_generation = Some(object.id.generation);
         reader.footers.insert(key, Rc::new(footer));
         Ok(())
     }
@@ -454,51 +641,31 @@ impl Uploader {
             return Ok(());
         };
         let cutoff = Cutoff::new(&facts, self.log_bytes(log, &facts), false);
-        let start = cutoff.log_start(reader, tip, facts.state.log_start).await?;
+        let start = cutoff.log_start(reader, tip, facts.state.log_start).await;
         let start = start.min(log.facts().keep_from.unwrap_or(i64::MAX));
         match start > facts.state.log_start {
             true => log.commit(self.tip, start).await.map_err(TierError::Local),
             false => Ok(()),
         }
     }
+}
 
-    /// Deletes objects that are older than the oldest live one, orphans included.
-    async fn delete<S: Store>(&mut self, reader: &Reader<'_, S>) -> Result<(), TierError> {
-        let start = self.published_start;
-        let Some(kept) = self.oldest.map(|(run, _)| run.last).or(self.tip) else {
-            return Ok(());
-        };
-        if is_planted(Bug::DeletesLiveObject) {
-            reader
-                .store
-                .send(Request::Delete(reader.key(kept.id)))
-                .await?;
-        }
-        let after = self
-            .delete_after
-            .take()
-            .unwrap_or_else(|| reader.key(kept.id));
-        let page = reader
-            .store
-            .list(&reader.prefix, Some(after), LISTING_KEYS_MAX)
-            .await?;
-        let is_dead = |id: ObjectId| id < kept.id && id.end_offset <= start;
-        for (key, _) in &page.keys {
-            if ObjectId::parse(key).is_some_and(is_dead) {
-                reader.store.send(Request::Delete(key.clone())).await?;
-            }
-        }
-        match page
-            .keys
-            .into_iter()
-            .next_back()
-            .filter(|_| page.is_truncated)
-        {
-            Some((key, _)) => self.delete_after = Some(key),
-            None => self.deleted_below = start,
-        }
-        Ok(())
-    }
+/// The bytes of the chain up to a tip whose footer cannot be read, without those that are lost.
+async fn estimate_total_bytes<S: Store>(
+    log: &impl Log,
+    reader: &Reader<'_, S>,
+    tip: ObjectRef,
+) -> u64 {
+    let older = reader.enter(Run::unknown(tip, 0), 0, &mut Vec::new()).await;
+    let (end, bytes) = older.map_or((0, 0), |(_, older)| {
+        (older.id.end_offset, older.total_bytes)
+    });
+    bytes + waiting_bytes(log, end..tip.id.end_offset)
+}
+
+/// Whether an object may be the only way to records that have left the disk without a commit.
+fn may_hold_evicted(facts: &Facts, id: ObjectId) -> bool {
+    facts.local_start.min(id.end_offset) > facts.state.end_offset()
 }
 
 fn waiting_bytes(log: &impl Log, offsets: Range<i64>) -> u64 {

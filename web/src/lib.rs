@@ -1,24 +1,21 @@
 //! The web page of the admin listener: its rules and its HTML. No I/O, no clock.
 //!
 //! The daemon gathers facts and passes them to [`pages`]. [`guard`] decides which requests are
-//! served, [`history`] keeps what the plots show, [`incidents`] and [`outlook`] find warnings in
-//! the past of the metrics, [`verdict`] words the result, and [`search`] finds records in batches.
+//! served, [`history`] keeps what the plots show, and [`search`] finds records in batches.
 
 #![forbid(unsafe_code)]
 
 mod display;
 pub mod guard;
 pub mod history;
-pub mod incidents;
 pub mod limits;
-pub mod outlook;
 pub mod pages;
 mod plot;
 pub mod query;
 pub mod search;
 mod sparkplug;
 mod units;
-pub mod verdict;
+mod verdict;
 
 /// The files that every page loads: path, content type and content.
 pub const ASSETS: [(&str, &str, &str); 3] = [

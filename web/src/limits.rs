@@ -61,24 +61,3 @@ pub const COMMITS_MAX: usize = 20_000;
 
 /// Size of the form of a test record.
 pub const FORM_BYTES_MAX: usize = 256 * 1024;
-
-/// Time without a further refusal after which its warning ends.
-pub const REFUSAL_WARNING_TIME: Duration = Duration::from_secs(300);
-
-/// Time without a further loss after which its warning ends.
-pub const LOSS_WARNING_TIME: Duration = Duration::from_secs(86_400);
-
-/// Refusals of a kind that any stranger can cause, from which on they are a warning.
-pub const REPEATED_REFUSALS_MIN: u64 = 3;
-
-/// Age of the oldest unmirrored record that is a warning, unless windows hold it back.
-pub const LAG_WARNING_SECONDS: u64 = 3600;
-
-/// Seconds for which a quantity must have grown before that is extrapolated.
-pub const TREND_SECONDS_MIN: f64 = 120.0;
-
-/// What runs out within this time at the rate of the last day is a warning.
-pub const OUTLOOK_SECONDS: f64 = 3.0 * 86_400.0;
-
-/// What runs out within this time at the rate of the last hour is a warning.
-pub const SURGE_OUTLOOK_SECONDS: f64 = 12.0 * 3600.0;

@@ -15,15 +15,6 @@ pub(crate) fn count(number: impl Into<i128>) -> String {
     text
 }
 
-/// Such as `1 record` or `1,200 records`.
-pub(crate) fn counted(number: u64, noun: &str) -> String {
-    format!(
-        "{} {noun}{}",
-        count(number),
-        if number == 1 { "" } else { "s" }
-    )
-}
-
 /// About three significant digits, without trailing zeros.
 pub(crate) fn rounded(number: f64) -> String {
     let decimals = match number.abs() {

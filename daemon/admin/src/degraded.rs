@@ -32,7 +32,7 @@ pub fn start(
     let routes = Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/metrics", get(move || metrics(is_read_only)))
-        .route("/config", get(process_info::configuration))
+        .route("/config", get(move || configuration(is_read_only)))
         .fallback(unavailable)
         .with_state(reason);
     tokio::spawn(axum::serve(listener, routes).into_future());
@@ -83,6 +83,14 @@ impl Drop for Background {
 async fn unavailable(State(reason): State<watch::Receiver<String>>) -> Response {
     let line = format!("{}\n", *reason.borrow());
     (StatusCode::SERVICE_UNAVAILABLE, line).into_response()
+}
+
+async fn configuration(is_read_only: bool) -> Response {
+    let mut body = process_info::description();
+    if let Some(fields) = body.as_object_mut() {
+        fields.insert("disk_read_only".to_owned(), is_read_only.into());
+    }
+    crate::mirrors::axum_json(&body)
 }
 
 async fn metrics(is_read_only: bool) -> Response {

@@ -12,18 +12,20 @@ pub mod degraded;
 mod group_lag;
 mod limits;
 mod listener;
+mod losses;
 mod mirror_replay;
+mod mirror_verify;
 mod mirrors;
 mod moves;
 mod mqtt;
 mod page;
 pub mod process_info;
+mod readers;
 mod recovery;
 mod tier;
 mod transforms;
 mod transport;
 
-use std::collections::BTreeMap;
 use std::future::IntoFuture;
 use std::io;
 use std::net::TcpListener;
@@ -36,8 +38,10 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use config::Config;
+use health::Finding;
+use health::certificates::Files;
 use mqtt_server::bridge::BridgeTask;
-use node::health;
 use node::shard::Process;
 use node::shard::control::Control;
 use runtime::io::disk::FileDriver;
@@ -60,8 +64,12 @@ pub struct Admin {
     pub driver: FileDriver,
     /// The bridges to other MQTT brokers.
     pub bridges: Vec<Arc<BridgeTask>>,
-    /// The warning about each uplink that has a file which cannot be used.
-    pub file_warnings: Mutex<BTreeMap<String, String>>,
+    /// The state of the files of each listener and uplink.
+    pub files: Mutex<Vec<Arc<Mutex<Files>>>>,
+    /// Finds an error for which the next start would refuse the configuration. It blocks.
+    pub check_next_start: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    /// Runs the probes of `sluice doctor`, given `/config`, `/mirrors` and the verdict. It blocks.
+    pub doctor: fn(Config, serde_json::Value, serde_json::Value, Vec<Finding>) -> Vec<Finding>,
 }
 
 impl Admin {
@@ -70,8 +78,9 @@ impl Admin {
         let mut process = Collector::new(None);
         let mut samples = Vec::new();
         let mut silent = 0;
-        for shard in self.control.shards() {
-            match self.control.ask(shard, |shard| shard.samples()).await {
+        let ask = |id| self.control.ask(id, |shard| shard.samples());
+        for response in futures_util::future::join_all(self.control.shards().map(ask)).await {
+            match response {
                 Ok(mut of_shard) => samples.append(&mut of_shard),
                 Err(no_answer) => {
                     warn!(%no_answer, "shard did not return its metrics");
@@ -79,8 +88,13 @@ impl Admin {
                 }
             }
         }
+        let mut lags = node::readers::Report::default();
+        if !self.bridges.is_empty() && silent == 0 {
+            let of_node = |shard| async move { node::readers::of_node(&shard).await };
+            lags = self.control.ask_async(0, of_node).await.unwrap_or_default();
+        }
         for bridge in &self.bridges {
-            bridge.collect(&mut process);
+            bridge.collect(&mut process, &lags);
         }
         node::limit_events::collect(&mut process);
         process.number(&DISCARD, &[], u64::from(self.discards_records));
@@ -124,9 +138,14 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
             get(recovery::abandon).post(recovery::abandon),
         )
         .route("/tier", get(tier::status))
-        .route("/tier/claim", post(tier::claim))
+        .route("/tier/claim", get(tier::claim).post(tier::claim))
+        .route("/tier/flush", get(tier::flush).post(tier::flush))
+        .route("/losses", get(losses::list))
         .route("/mqtt", get(mqtt::status))
         .route("/mirrors", get(mirrors::status))
+        .route("/readers", get(readers::list))
+        .route("/readers/{kind}/{name}/forget", post(readers::forget))
+        .merge(mirror_verify::routes())
         .route("/mirrors/{name}/pause", post(mirrors::pause))
         .route("/mirrors/{name}/resume", post(mirrors::resume))
         .route("/mirrors/{name}/retry", post(mirrors::retry))
@@ -195,7 +214,7 @@ async fn health(State(admin): State<Arc<Admin>>) -> Response {
 
 /// Ready means that every shard answers and takes records; HTTP starts after recovery.
 async fn readiness(State(admin): State<Arc<Admin>>) -> Response {
-    answer(admin.control.ask_all(health::trouble).await)
+    answer(admin.control.ask_all(node::health::trouble).await)
 }
 
 fn answer(trouble: Option<String>) -> Response {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::Admin;
 use super::mirrors::{Refusal, axum_json, check_known, failed};
 
-const USAGE: &str = "expected offset=N or timestamp=MS, and optionally partition=N and \
+const USAGE: &str = "expected offset=N|lost or timestamp=MS, and optionally partition=N and \
                      dry_run=true, each once and not negative\n";
 
 #[derive(Clone, Copy)]
@@ -30,6 +30,7 @@ impl Parameters {
             let (name, value) = pair.split_once('=')?;
             let number = value.parse::<i64>().ok().filter(|number| *number >= 0);
             let is_repeated = match name {
+                "offset" if value == "lost" => from.replace(ReplayStart::LOST).is_some(),
                 "offset" => from.replace(ReplayStart::Offset(number?)).is_some(),
                 "timestamp" => from.replace(ReplayStart::Timestamp(number?)).is_some(),
                 "partition" => partition.replace(i32::try_from(number?).ok()?).is_some(),

@@ -18,6 +18,7 @@ use mqtt_server::shares::ShareStatus;
 use mqtt_server::status::{ClientStatus, MqttStatus};
 use mqtt_server::{MqttService, home};
 use node::peers::{self, Call};
+use node::readers::{self, ReaderKind, Report};
 use node::shard::control::NoAnswer;
 use node::shard::{Shard, ShardId};
 use serde::{Deserialize, Serialize};
@@ -101,15 +102,32 @@ async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
         shares -= part.shares.len().min(shares);
         parts.push((id, part));
     }
-    let mut status = status_json(parts, bridges);
+    let readers = match shard
+        .config()
+        .mqtt_bridges
+        .iter()
+        .any(|one| one.forward.is_enabled())
+    {
+        true => readers::of_cluster(shard).await,
+        false => Report::default(),
+    };
+    let mut status = status_json(parts, bridges, &readers);
     if let Some(fields) = status.as_object_mut().filter(|_| shard.is_clustered()) {
         let home_node = home::is_here(shard).then(|| shard.node_id());
         fields.insert("home_node".to_owned(), json!(home_node));
+        // Another node is asked for its own status only if the home has not responded.
+        if let Some(node) = home::node(shard).filter(|node| *node != shard.node_id()) {
+            fields.insert("silent_home_node".to_owned(), json!(node));
+        }
     }
     status
 }
 
-fn status_json(parts: Vec<(ShardId, MqttStatus)>, bridges: &[Arc<BridgeTask>]) -> Value {
+fn status_json(
+    parts: Vec<(ShardId, MqttStatus)>,
+    bridges: &[Arc<BridgeTask>],
+    readers: &Report,
+) -> Value {
     let all = || parts.iter().map(|(_, part)| part);
     let total = |of: fn(&Totals) -> u64| -> u64 { all().map(|part| of(&part.totals)).sum() };
     let sum = |of: fn(&MqttStatus) -> usize| -> usize { all().map(of).sum() };
@@ -137,7 +155,9 @@ fn status_json(parts: Vec<(ShardId, MqttStatus)>, bridges: &[Arc<BridgeTask>]) -
     let shares: Vec<Value> = shares.collect();
     let shares_left_out = sum(|part| part.share_count).saturating_sub(shares.len());
     let bridges = bridges.iter();
-    let bridges: Vec<Value> = bridges.map(|one| bridge_json(&one.status())).collect();
+    let bridges: Vec<Value> = bridges
+        .map(|one| bridge_json(&one.status(), readers))
+        .collect();
     json!({
         "connections": connections,
         "connections_opened": total(|totals| totals.opened),
@@ -159,7 +179,8 @@ fn status_json(parts: Vec<(ShardId, MqttStatus)>, bridges: &[Arc<BridgeTask>]) -
     })
 }
 
-fn bridge_json(bridge: &BridgeStatus) -> Value {
+fn bridge_json(bridge: &BridgeStatus, readers: &Report) -> Value {
+    let lag = readers.lag(ReaderKind::Bridge, &bridge.name);
     json!({
         "name": bridge.name,
         "address": bridge.address,
@@ -176,8 +197,8 @@ fn bridge_json(bridge: &BridgeStatus) -> Value {
         "forward": bridge.forward.as_ref().map(|forward| json!({
             "messages": forward.counts.messages,
             "bytes": forward.counts.bytes,
-            "lag_records": forward.lag_records,
-            "lag_seconds": forward.lag_seconds,
+            "lag_records": lag.records,
+            "lag_seconds": lag.age_seconds,
             "in_flight": forward.in_flight,
             "dead_letters": forward.counts.dead_letters,
             "missing_records": forward.counts.missing_records,

@@ -18,6 +18,7 @@ static SETTINGS: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
 /// `--config`, as an absolute path.
 static FILE: OnceLock<Option<String>> = OnceLock::new();
 static STARTED: OnceLock<Instant> = OnceLock::new();
+static DRIVER: OnceLock<&str> = OnceLock::new();
 static LAYOUT: Mutex<Option<Layout>> = Mutex::new(None);
 
 /// Where the shards run and where their memory is.
@@ -38,6 +39,11 @@ pub struct Layout {
 /// Records the layout that the start has chosen.
 pub fn set_layout(layout: Layout) {
     *lock(&LAYOUT) = Some(layout);
+}
+
+/// Records the I/O driver of the shards.
+pub fn set_driver(name: &'static str) {
+    DRIVER.get_or_init(|| name);
 }
 
 /// Records that a shard could not be pinned to its CPU.
@@ -86,7 +92,7 @@ pub fn replace_setting(reloaded: Setting) {
     }
 }
 
-fn settings() -> MutexGuard<'static, Vec<Setting>> {
+pub(crate) fn settings() -> MutexGuard<'static, Vec<Setting>> {
     SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -102,8 +108,9 @@ pub(crate) fn description() -> serde_json::Value {
         "uptime_seconds": uptime().as_secs(),
         "config_file": FILE.get(),
         "working_directory": std::env::current_dir().unwrap_or_default().display().to_string(),
+        "io_driver": DRIVER.get(),
         "layout": lock(&LAYOUT).as_ref().map(layout_json),
-        "settings": cli::command::tools::settings_json(&settings()),
+        "settings": *settings(),
     })
 }
 

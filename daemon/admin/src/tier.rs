@@ -1,11 +1,14 @@
-//! `GET /tier` and `POST /tier/claim`.
+//! `GET /tier`, `/tier/claim` and `/tier/flush`.
+//!
+//! A POST starts a command. While that runs the status is 202, and a GET waits for it again.
 
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use serde_json::{Value, json};
+use tier_service::JobResult;
 
 use super::Admin;
 use crate::mirrors::axum_json;
@@ -21,15 +24,39 @@ pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
     }
 }
 
-/// Takes the site over from whoever has claimed it.
-pub(super) async fn claim(State(admin): State<Arc<Admin>>) -> Response {
-    let claimed = admin
-        .control
-        .ask_async(0, |shard| async move { tier_service::claim(&shard).await });
-    match claimed.await {
-        Ok(Ok(generation)) => axum_json(&json!({ "generation": generation })),
-        Ok(Err(reason)) => unavailable(reason),
-        Err(no_answer) => unavailable(no_answer),
+/// Takes the site over from whoever has claimed it, or with `?site=NAME` continues under that name.
+pub(super) async fn claim(State(admin): State<Arc<Admin>>, method: Method, uri: Uri) -> Response {
+    let site = match uri.query().map(|query| query.strip_prefix("site=")) {
+        Some(None) => return (StatusCode::BAD_REQUEST, "expected site=NAME\n").into_response(),
+        site => site.flatten().map(str::to_owned),
+    };
+    let claimed = admin.control.ask_async(0, move |shard| {
+        tier_service::claim(shard, method == Method::POST, site)
+    });
+    claimed
+        .await
+        .map_or_else(unavailable, |result| respond(result, |done| json!(done)))
+}
+
+/// Uploads all that is committed in the cluster, and the state.
+pub(super) async fn flush(State(admin): State<Arc<Admin>>, method: Method) -> Response {
+    let flushed = admin.control.ask_async(0, move |shard| {
+        tier_service::flush(shard, method == Method::POST)
+    });
+    flushed
+        .await
+        .map_or_else(unavailable, |result| respond(result, |done| json!(done)))
+}
+
+fn respond<T>(result: JobResult<T>, to_json: fn(T) -> Value) -> Response {
+    match result {
+        Some(Ok(done)) => axum_json(&to_json(done)),
+        Some(Err(reason)) => unavailable(reason),
+        None => (
+            StatusCode::ACCEPTED,
+            axum_json(&json!({ "is_running": true })),
+        )
+            .into_response(),
     }
 }
 

@@ -132,7 +132,7 @@ impl ClusterConfig {
 }
 
 fn read_secret_file(key: &str, file: &Path) -> Result<String, String> {
-    let refused = |reason| format!("{key}: {}: {reason}", file.display());
+    let refused = |reason| format!("{key}: {}: {reason}", crate::security::secret_path(file));
     let secret = read_password(file).map_err(refused)?;
     let secret = secret.trim();
     if secret.chars().count() < CLUSTER_SECRET_CHARS_MIN {

@@ -249,6 +249,27 @@ impl Config {
         self.schemas_listen.is_some() || self.has_listener(listener::ListenerProtocol::Schemas)
     }
 
+    /// Every address that the broker listens on, with its key.
+    pub fn listen_addresses(&self) -> impl Iterator<Item = (String, &HostPort)> {
+        let listeners = [
+            ("kafka.listen", Some(&self.kafka_listen)),
+            ("mqtt.listen", self.mqtt_listen.as_ref()),
+            ("mqtt.websocket.listen", self.mqtt_websocket_listen.as_ref()),
+            ("admin.listen", self.admin_listen.as_ref()),
+            ("http.listen", self.http_listen.as_ref()),
+            ("schemas.listen", self.schemas_listen.as_ref()),
+            ("rpc.listen", self.cluster.as_ref().map(|one| &one.listen)),
+        ];
+        let keyed = listeners
+            .into_iter()
+            .filter_map(|(key, address)| Some((key.to_owned(), address?)));
+        keyed.chain(
+            self.listeners
+                .iter()
+                .map(|one| (one.listen_key(), &one.listen)),
+        )
+    }
+
     fn has_listener(&self, protocol: listener::ListenerProtocol) -> bool {
         self.listeners.iter().any(|one| one.protocol == protocol)
     }

@@ -36,9 +36,6 @@ pub const CERTIFICATE_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// one is refused.
 pub const REVOCATION_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Days before its expiry from which a certificate is a warning.
-pub const CERTIFICATE_WARNING_DAYS: u64 = 30;
-
 /// `[[listener]]` tables: several for each protocol. More are refused.
 pub const LISTENERS_MAX: usize = 32;
 
@@ -62,6 +59,9 @@ pub const CLUSTER_SECRET_CHARS_MIN: usize = 16;
 
 /// Attempts of one request to the bucket. Callers back off for longer after that.
 pub const TIER_ATTEMPTS: u32 = 3;
+
+/// Pages without a key that one listing follows, past a million delete markers. Then it fails.
+pub const TIER_EMPTY_PAGES_MAX: usize = 10_000;
 
 /// About the pause after the first attempt; it grows with the square of their number.
 pub const TIER_RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -59,7 +59,38 @@ pub struct Setting {
     pub effective: Option<String>,
 }
 
+impl serde::Serialize for Setting {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map([
+            ("key", Some(&self.key)),
+            ("value", Some(&self.shown_value())),
+            ("origin", Some(&self.origin)),
+            ("effective", self.effective.as_ref()),
+        ])
+    }
+}
+
 impl Setting {
+    /// The value, unless it may be a secret that was typed in place of its file's path.
+    pub fn shown_value(&self) -> String {
+        let endings = [
+            "password.file",
+            "secret.file",
+            "token.file",
+            "credentials.file",
+            "key.location",
+        ];
+        let is_given = self.origin != "default" && !matches!(&*self.value, "none" | "off");
+        if is_given
+            && endings.iter().any(|one| self.key.ends_with(one))
+            && let Ok(file) = crate::value::path(&self.value)
+            && !file.exists()
+        {
+            return crate::security::secret_path(&file);
+        }
+        self.value.clone()
+    }
+
     pub(crate) fn new(key: impl std::fmt::Display, value: &str, origin: &str) -> Self {
         Self {
             key: key.to_string(),

@@ -125,7 +125,7 @@ fn password_credentials(config: &MirrorConfig) -> Result<Credentials, String> {
     let file = config.sasl_password_file.as_deref().ok_or_else(missing)?;
     let mechanism = config.sasl_mechanism.ok_or_else(missing)?;
     let username = config.sasl_username.as_deref().ok_or_else(missing)?;
-    let refused = |reason: &str| format!("sasl.password.file {}: {reason}", file.display());
+    let refused = |reason: &str| format!("sasl.password.file {}: {reason}", secret_path(file));
     let password = read_password(file).map_err(|reason| refused(&reason))?;
     Credentials::new(mechanism, username, &password).map_err(refused)
 }
@@ -172,7 +172,7 @@ pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, St
 /// # Errors
 /// One line that names `key` and the file.
 pub fn private_key(key: &str, file: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
+    let refused = |reason: &str| format!("{key} {}: {reason}", secret_path(file));
     let bytes = read_secret(file).map_err(|reason| refused(&reason))?;
     let pem = text_file::pem(&bytes).map_err(|reason| refused(&reason))?;
     if pem.contains("BEGIN ENCRYPTED") || pem.contains("DEK-Info:") {
@@ -237,11 +237,21 @@ pub fn read_password(file: &Path) -> Result<String, String> {
 /// Reads the password of an uplink, which must not log in without one. A power cut can leave a file
 /// empty, or filled with zeros.
 pub(crate) fn required_password(key: &str, file: &Path) -> Result<String, String> {
-    let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
+    let refused = |reason: &str| format!("{key} {}: {reason}", secret_path(file));
     let password = read_password(file).map_err(|reason| refused(&reason))?;
     match password.bytes().all(|byte| byte == 0) {
         true => Err(refused("the file is empty")),
         false => Ok(password),
+    }
+}
+
+/// The path of a secret as it may be shown. Unless its first component exists, it may be the secret
+/// itself, typed in place of the path.
+pub(crate) fn secret_path(file: &Path) -> String {
+    let mut named = file.ancestors().filter(|one| one.file_name().is_some());
+    match named.any(|one| one.symlink_metadata().is_ok()) || file.starts_with(".") {
+        true => file.display().to_string(),
+        false => "(hidden, as it may be a secret instead of a path)".to_owned(),
     }
 }
 

@@ -39,6 +39,9 @@ type Failure = (u16, String);
 /// The status for a replica that no longer leads. No client gets it.
 const NOT_LEADER: u16 = 421;
 
+/// The status for records that are being downloaded from the bucket. The caller asks again.
+pub(crate) const DOWNLOADING: u16 = 503;
+
 impl Call for ReadRecords {
     const ID: u16 = 181;
     type Response = Result<Position, Failure>;
@@ -98,8 +101,12 @@ impl ReadRecords {
         let mut renderer = Renderer::new(topic, index, offset, self.style, self.bytes_max);
         let mut fault = None;
         if offset < end {
-            let pieces = match partition.read_stable(offset..end, self.bytes_max).await {
-                Ok(pieces) => pieces,
+            let pieces = match partition.try_read_stable(offset..end, self.bytes_max).await {
+                Ok(Some(pieces)) => pieces,
+                Ok(None) => {
+                    let reason = format!("the bucket has not sent offset {offset} yet");
+                    return Err((DOWNLOADING, reason));
+                }
                 Err(ReadError::OutOfRange { .. }) => {
                     return Err(out_of_range(partition, offset).await);
                 }

@@ -90,6 +90,11 @@ impl Service for HttpService {
         }
     }
 
+    fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
+        let listens = shard.config().serves_http() || shard.config().serves_schemas();
+        facts.http_connections = listens.then(|| self.connections.borrow().len() as u64);
+    }
+
     fn handle_rights_changed(&self, shard: &Rc<Shard>) {
         let connections = self.connections.borrow();
         let revoked = connections

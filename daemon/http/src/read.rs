@@ -1,7 +1,7 @@
 //! Reads by offset, and server-sent events.
 //!
 //! Invariant         a reader holds memory for a response only while it reads or writes one, never
-//!                   while it waits for records.
+//!                   while it waits for records or for the bucket.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -14,13 +14,14 @@ use http_api::route::{Read, Start};
 use hyper::Response;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use node::leader_call::LeaderError;
+use node::partition::DownloadPause;
 use runtime::memory_budget::Reservation;
 use security::acl::Operation;
 use security::quota::Direction;
 use storage::LogKey;
 
 use crate::connection::Connection;
-use crate::leader_reads::{AwaitRecords, ReadRecords};
+use crate::leader_reads::{AwaitRecords, DOWNLOADING, ReadRecords};
 use crate::limits::{
     EVENT_STREAMS_MAX, HEARTBEAT_INTERVAL, MEMORY_TIMEOUT, READ_FAILED, WAIT_STEP,
 };
@@ -135,6 +136,7 @@ impl Reader {
 
     async fn read(&mut self) -> Result<Option<Chunk>, Refusal> {
         let (shard, mut wanted_bytes) = (&self.connection.shard, self.call.bytes_max as u64);
+        let mut pause = DownloadPause::default();
         loop {
             let reserving = shard.budgets().responses.reserve(wanted_bytes);
             let reserved = monoio::time::timeout(MEMORY_TIMEOUT, reserving).await;
@@ -142,6 +144,12 @@ impl Reader {
                 reserved.map_err(|_| Refusal::new(503, "the memory for responses is used up"))?;
             let called = node::call_leader(shard, self.call.clone(), Bytes::new()).await;
             let (result, mut pieces) = called.map_err(|error| self.unreachable(error))?;
+            let may_wait = !pause.is_exhausted() && !self.connection.is_ending();
+            if may_wait && matches!(result, Err((DOWNLOADING, _))) {
+                drop(memory);
+                pause.wait().await;
+                continue;
+            }
             let position = result.map_err(|(status, message)| Refusal::new(status, message))?;
             topics::authorize(shard, &self.session, Operation::Read, &self.topic)?;
             let bytes = pieces.pop().unwrap_or_default();

@@ -156,6 +156,13 @@ impl DownlinkRunner {
             DownlinkOutput::DeadLetter { lane, topic, batch } => {
                 self.spawn_for(lane, Rc::clone(self).dead_letter(lane, topic, batch));
             }
+            DownlinkOutput::Missed { lane, offsets } => {
+                if let Some(source) = self.sources.active(lane) {
+                    let loss =
+                        crate::losses::of_downlink(&self.config().name, &source.partition, offsets);
+                    node::losses::record(self.shard(), loss);
+                }
+            }
             DownlinkOutput::Find { topic, key, found } => {
                 drop(monoio::spawn(Rc::clone(self).find(topic, key, found)));
             }
@@ -293,7 +300,7 @@ impl DownlinkRunner {
         let Some(claimed) = claimed.filter(|_| self.has_room()) else {
             return;
         };
-        let log_start_offset = partition.log().log_start_offset();
+        let log_start_offset = partition.first_offset();
         let epoch_end = claimed.cursor.as_ref().map(|cursor| {
             let end = source.end_of_epoch(cursor.leader_epoch.unsigned_abs());
             end.unwrap_or(log_start_offset)
@@ -371,7 +378,7 @@ impl Host for DownlinkRunner {
 /// What stands committed from an offset on, a part of it.
 async fn read_committed(partition: &Partition, first_offset: i64) -> Result<LocalRead, String> {
     let high_watermark = partition.high_watermark();
-    let first = first_offset.max(partition.log().log_start_offset());
+    let first = first_offset.max(partition.first_offset());
     if first >= high_watermark {
         return Ok(LocalRead {
             pieces: Vec::new(),

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use config::mirror::MirrorConfig;
+use health::{Finding, Report, Status};
 use mirror::StatusRecord;
 use node::shard::Shard;
 use node::verdict::{self, Scope};
@@ -142,33 +143,23 @@ impl Facts {
     }
 }
 
-/// The health and the problem of a record, from the JSON of `sluice status`.
-fn health(report: Option<String>) -> (&'static str, Option<String>) {
-    let Some(report) = report.and_then(|text| serde_json::from_str::<Value>(&text).ok()) else {
-        return (
-            "error",
-            Some("the broker did not finish its checks".to_owned()),
-        );
+/// The health and the problem of a record.
+fn health(report: Option<Report>) -> (&'static str, Option<String>) {
+    let unfinished = || {
+        vec![Finding::failed(
+            "broker",
+            "the broker did not finish its checks",
+        )]
     };
-    let worst = report.get("status");
-    let health = match worst.and_then(Value::as_str) {
-        Some("ok") => return ("ok", None),
-        Some("warning") => "warning",
-        _ => "error",
-    };
-    let checks = report.get("checks").and_then(Value::as_array);
-    let first = checks
-        .into_iter()
-        .flatten()
-        .find(|one| one.get("status") == worst);
-    (
-        health,
-        first.and_then(|one| Some(one.get("detail")?.as_str()?.to_owned())),
-    )
+    match Finding::headline(&report.map_or_else(unfinished, |one| one.checks)) {
+        None => ("ok", None),
+        Some(worst) if worst.status == Status::Warning => ("warning", Some(worst.detail.clone())),
+        Some(worst) => ("error", Some(worst.detail.clone())),
+    }
 }
 
 /// How long the windows may keep a healthy mirror from sending.
-pub fn closed_seconds(config: &MirrorConfig) -> u64 {
+pub(super) fn closed_seconds(config: &MirrorConfig) -> u64 {
     match config.windows.is_empty() {
         true => 0,
         false => DAY_SECONDS,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
 use node::partition::{Partition, ReadSignal};
+use node::readers::{Reader, ReaderKind};
 use tracing::info;
 
 use super::connection::Host;
@@ -67,6 +68,7 @@ impl Runner {
             progress: claimed.progress,
             marks: claimed.marks,
             replays: claimed.replays,
+            receipts: claimed.receipts,
             may_be_outdated: claimed.may_be_outdated,
             ..SourceStart::default()
         };
@@ -82,15 +84,17 @@ impl Runner {
 
     pub(super) fn remove_source(self: &Rc<Self>, source: &Source) {
         source.is_active.set(false);
-        let (key, catalog) = (source.key, self.shard().catalog());
-        if catalog.topic_by_id(&key.topic_id.0).is_none() {
-            self.input(|mirror, now| {
-                // The last commits may not have been passed on yet. A retry has an end of its own.
-                if !key.is_retry() {
-                    mirror.handle_source_moved(now, key, 0, source.partition.high_watermark());
-                }
-                mirror.handle_source_deleted(now, key);
-            });
+        if self
+            .shard()
+            .catalog()
+            .topic_by_id(&source.key.topic_id.0)
+            .is_none()
+        {
+            self.list_unreplayed(source);
+        }
+        if let Some(position) = self.position(source.key).filter(|_| !source.key.is_retry()) {
+            let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
+            source.partition.set_position(&reader, position);
         }
         self.input(|mirror, now| mirror.handle_source_removed(now, source.key));
     }
@@ -99,7 +103,7 @@ impl Runner {
     /// must not hide that loss.
     fn start_for_lanes(&self, source: &Source) -> i64 {
         let (partition, first_offset) = (&source.partition, source.partition.first_offset());
-        let local_start = partition.log().log_start_offset();
+        let local_start = partition.first_local_offset();
         let is_lost = |next: i64| next < local_start && partition.last_tiered_offset() < Some(next);
         match first_offset < local_start && self.hold_from(source.key).is_some_and(is_lost) {
             true => local_start,

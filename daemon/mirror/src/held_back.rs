@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use config::mirror::MirrorConfig;
 use kafka_lite::producer::OpenTransaction;
+use node::shard::Shard;
 use serde_json::{Value, json};
-
-use super::sources::Sources;
 
 /// What waits on one shard.
 #[derive(Clone, Debug, Default)]
@@ -17,20 +17,21 @@ pub(crate) struct HeldBack {
 }
 
 impl HeldBack {
-    pub(super) fn of(sources: &Sources) -> Self {
+    pub(super) fn of(shard: &Shard, config: &MirrorConfig) -> Self {
         let mut held = Self::default();
-        sources.for_each(|source| {
-            let partition = &source.partition;
+        for partition in shard.state().partitions().all() {
+            let is_read =
+                || partition.is_ready() && config.priority_of(partition.topic()).is_some();
             let open = partition.oldest_open_transaction();
-            let Some(open) = open.filter(|_| !source.key.is_retry()) else {
-                return;
+            let Some(open) = open.filter(|_| is_read()) else {
+                continue;
             };
             let stable_end = partition.last_stable_offset();
             held.records += partition.high_watermark().abs_diff(stable_end);
             if (held.oldest.as_ref()).is_none_or(|(oldest, ..)| oldest.age_ms < open.age_ms) {
                 held.oldest = Some((open, Arc::clone(partition.topic()), partition.index()));
             }
-        });
+        }
         held
     }
 

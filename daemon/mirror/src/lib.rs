@@ -7,19 +7,22 @@
 //!                   2. without `[[mirror]]` nothing is created and nothing runs.
 //! Reading order     [`MirrorService::run`], then [`forward`], [`runner`], [`state`].
 
+mod centre_loss;
 mod connection;
 pub mod control;
 mod downlink;
+mod facts;
 mod fleet;
 mod forward;
 mod handover;
 mod held_back;
-mod holds;
 pub(crate) mod limits;
 mod lookup;
+mod losses;
 pub(crate) mod metrics;
 mod naming;
 mod pool;
+mod positions;
 pub mod replay;
 mod replies;
 pub mod report;
@@ -30,6 +33,7 @@ mod sources;
 mod state;
 mod token;
 mod transport;
+pub mod verify;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -39,6 +43,7 @@ use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use config::security::{Security, pending_login};
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
+use kafka_lite::primitive::Uuid;
 use mirror::downlink::{DownlinkOptions, DownlinkStatus};
 use mirror::{
     Downlink, LinkPool, Login, Mirror, MirrorStatus, Options, Site, SiteSpelling, SourceKey,
@@ -46,14 +51,14 @@ use mirror::{
 };
 use node::controller;
 use node::partition::{Leadership, Partition};
+use node::readers::{self, Lag, PositionStore};
 use node::shard::Shard;
-use node::shard::service::{Loading, RetentionHold, Service, SharedLink};
+use node::shard::service::{Loading, Service, SharedLink};
 use runtime::notify::Notify;
 use tracing::{error, warn};
 
 use self::connection::Host;
 use self::downlink::DownlinkRunner;
-pub use self::fleet::closed_seconds;
 use self::limits::{MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY};
 use self::lookup::Lookups;
 use self::runner::Runner;
@@ -68,8 +73,8 @@ pub(crate) struct MirrorReport {
     pub(crate) status: MirrorStatus,
     /// Bytes of batches that are kept until the centre acknowledges them.
     pub(crate) kept_bytes: u64,
-    /// Bytes stored of records that the centre does not have.
-    pub(crate) lag_bytes: u64,
+    /// What the centre does not have.
+    pub(crate) lag: Lag,
     /// Dead letters that were queued to be sent again since the start.
     pub(crate) retried_letters: u64,
     /// Leaderships that were handed to a node with an uplink since the start.
@@ -96,6 +101,7 @@ impl Service for MirrorService {
         control::serve(shard);
         replies::serve(shard);
         replay::serve(shard);
+        verify::serve(shard);
         handover::serve(shard);
         drop(monoio::spawn(Self::run(Rc::clone(shard))));
     }
@@ -119,17 +125,32 @@ impl Service for MirrorService {
         }
     }
 
+    fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
+        facts::report(self, shard, &mut facts.forwarding);
+    }
+
     fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
         self.may_return(shard, partition, node)
     }
 
     /// A downlink creates its topic again once it sees that the partitions are gone.
-    fn handle_topic_deleted(&self, _shard: &Rc<Shard>, _topic: &Topic) {
+    fn handle_topic_deleted(&self, _shard: &Rc<Shard>, topic: &Topic) {
+        for runner in self.runners.borrow().iter() {
+            runner.registered.borrow_mut().remove(&Uuid(topic.topic_id));
+        }
         self.changed.notify();
     }
 
     fn handle_catalog_changed(&self) {
         self.changed.notify();
+    }
+
+    fn retried_end(&self, partition: &Partition) -> Option<i64> {
+        let (runners, topic_id) = (self.runners.borrow(), partition.topic_id());
+        let ends = runners
+            .iter()
+            .map(|one| one.retries.borrow().get(&topic_id)?.end.get());
+        ends.max().flatten()
     }
 
     fn shared_link(&self, mirror: &str) -> Option<Rc<dyn SharedLink>> {
@@ -138,7 +159,7 @@ impl Service for MirrorService {
         Some(Rc::<Runner>::clone(runner))
     }
 
-    fn retention_hold(&self) -> Option<&dyn RetentionHold> {
+    fn position_store(&self) -> Option<&dyn PositionStore> {
         Some(self)
     }
 }
@@ -291,6 +312,7 @@ impl MirrorService {
             }
             for runner in &runners {
                 if let Some(priority) = runner.config().priority_of(partition.topic()) {
+                    runner.register_topic(partition.topic_id());
                     runner.follow_settings(&partition);
                     runner.forward(&partition, priority);
                 }
@@ -316,7 +338,11 @@ impl MirrorService {
     /// What there is to say of every mirror of this shard.
     pub(crate) fn reports(&self) -> Vec<MirrorReport> {
         let runners = self.runners.borrow();
-        runners.iter().map(|runner| runner.report()).collect()
+        let all = runners
+            .first()
+            .map(|any| readers::of_shard(any.shard()))
+            .unwrap_or_default();
+        runners.iter().map(|runner| runner.report(&all)).collect()
     }
 
     /// What every downlink of this shard says of itself.

@@ -12,11 +12,9 @@ use super::{MirrorReport, MirrorService};
 /// Shows the mirrors of a shard.
 pub(super) fn register(shard: &Rc<Shard>, service: &Rc<MirrorService>) {
     let service = Rc::clone(service);
-    let clock = Rc::downgrade(shard);
     shard.register_collector(move |collector| {
-        let now_ms = clock.upgrade().map_or(0, |shard| shard.wall_clock_ms());
         for report in service.reports() {
-            collect(collector, &report, now_ms);
+            collect(collector, &report);
         }
         for status in service.downlink_status() {
             collect_downlink(collector, &status);
@@ -24,7 +22,7 @@ pub(super) fn register(shard: &Rc<Shard>, service: &Rc<MirrorService>) {
     });
 }
 
-fn collect(collector: &mut Collector, report: &MirrorReport, now_ms: i64) {
+fn collect(collector: &mut Collector, report: &MirrorReport) {
     let status = &report.status;
     let name = [("mirror", status.name.as_str())];
     let counters = &status.counters;
@@ -42,16 +40,16 @@ fn collect(collector: &mut Collector, report: &MirrorReport, now_ms: i64) {
         (&RESETS, counters.watchdog_resets),
         (&KEPT, report.kept_bytes),
         (&MONTH, status.month_bytes),
-        (&MISSING, status.missing_records()),
+        (&MISSING, status.missing_records),
         (&GAPS, sum(status, |lane| lane.gaps)),
         (&DEAD_LETTERS, sum(status, |lane| lane.dead_letters)),
         (&RETRIED, report.retried_letters),
         (&HANDOVERS, report.handovers),
         (&REPLAY, sum(status, replay_records_left)),
         (&DUPLICATES, sum(status, |lane| lane.possible_duplicates)),
-        (&LAG, lag_records(status)),
-        (&LAG_BYTES, report.lag_bytes),
-        (&LAG_SECONDS, lag_seconds(status, now_ms)),
+        (&LAG, report.lag.records),
+        (&LAG_BYTES, report.lag.bytes),
+        (&LAG_SECONDS, report.lag.age_seconds),
         (&HELD_BACK, report.held_back.records),
         (&OPEN_SECONDS, report.held_back.age_seconds()),
         (&LAST_SUCCESS, last_success_seconds(status)),
@@ -114,23 +112,6 @@ fn replay_records_left(lane: &LaneStatus) -> u64 {
         .replay
         .map_or(0, |one| one.end_offset - one.next_offset);
     u64::try_from(left).unwrap_or(0)
-}
-
-/// Records that the centre does not have.
-pub(crate) fn lag_records(status: &MirrorStatus) -> u64 {
-    sum(status, LaneStatus::lag_records)
-}
-
-/// Age of the oldest record that waits, in seconds, as far as it is known.
-pub(crate) fn lag_seconds(status: &MirrorStatus, now_ms: i64) -> u64 {
-    let since = |lane: &LaneStatus| {
-        let known = lane.oldest_timestamp_ms.filter(|at| *at > 0);
-        lane.lagging_since_ms
-            .map(|since| known.unwrap_or(since).min(since))
-    };
-    let oldest = status.lanes.iter().filter_map(since).min();
-    let age_ms = oldest.map_or(0, |at| now_ms.saturating_sub(at).max(0));
-    u64::try_from(age_ms).unwrap_or(0).div_euclid(1000)
 }
 
 /// When the centre last acknowledged something, in seconds since 1970; 0 for never.

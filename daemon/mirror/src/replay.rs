@@ -11,7 +11,6 @@ use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
-use node::shard::service::TimeSearch;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use tracing::info;
@@ -27,7 +26,7 @@ const UNKNOWN_OUTCOME: &str =
     "no confirmation in time; `sluice mirror status` shows whether it has started";
 
 /// Where a replay starts in each partition.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplayStart {
     /// At this offset, or at the log start if that is higher.
     Offset(i64),
@@ -87,48 +86,55 @@ impl LeaderCall for Replay {
 
 impl Replay {
     async fn queue(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Result<Queued, String> {
-        let first_offset = self.first_offset(partition).await?;
+        let first_offset = self.from.find(partition).await?;
         let (service, key) = (shard.service::<MirrorService>(), source_key(partition));
         let forwarding = wait_for_loading(|| {
             let runner = service.runner(&self.mirror)?;
             let source = runner.sources.active(key)?;
-            let range = runner.inspect(|mirror, _| mirror.replay_range(key, first_offset))?;
+            let range = runner.inspect(|mirror, _| {
+                let lost = mirror
+                    .first_lost(key)
+                    .filter(|_| self.from == ReplayStart::LOST);
+                mirror.replay_range(key, lost.unwrap_or(first_offset))
+            })?;
             Some((runner, source.leadership, range))
         });
         let forwarding = forwarding.await;
         let (runner, leadership, range) = forwarding.ok_or("its leader does not forward it")?;
-        let log = partition.log();
         let queued = Queued {
             log_start_offset: partition.first_offset(),
             first_offset: range.start,
             end_offset: range.end,
-            bytes: (log.bytes_from(range.start)).saturating_sub(log.bytes_from(range.end)),
+            bytes: (partition.bytes_from(range.start))
+                .saturating_sub(partition.bytes_from(range.end)),
         };
         if self.is_dry_run || range.is_empty() {
             return Ok(queued);
         }
         info!(mirror = %self.mirror, ?partition, offsets = ?range, "replaying");
-        runner.input(|mirror, now| mirror.handle_replay(now, key, range.start));
+        runner.input(|mirror, now| match self.from == ReplayStart::LOST {
+            true => mirror.handle_replay_of_lost(now, key),
+            false => mirror.handle_replay(now, key, range.start),
+        });
         let stored = wait_for_loading(|| {
             let is_stored = runner.inspect(|mirror, _| mirror.is_replay_stored(key));
             (is_stored && partition.leadership() == Some(leadership)).then_some(queued)
         });
         stored.await.ok_or_else(|| UNKNOWN_OUTCOME.to_owned())
     }
+}
 
-    async fn first_offset(&self, partition: &Rc<Partition>) -> Result<i64, String> {
-        let (log, end) = (partition.log(), partition.high_watermark());
-        match self.from {
-            ReplayStart::Offset(offset) => Ok(offset.min(end)),
-            ReplayStart::Timestamp(timestamp) => {
-                let remote = partition.search_remote(TimeSearch::At(timestamp)).await;
-                if let Some((found, _)) = remote.map_err(|error| error.to_string())? {
-                    return Ok(found.offset);
-                }
-                match log.offset_for_timestamp(timestamp, end).await {
-                    Ok(found) => Ok(found.map_or(end, |found| found.offset)),
-                    Err(error) => Err(format!("failed to search the log: {error}")),
-                }
+impl ReplayStart {
+    /// Each lane starts at the first record that the centre has lost. Older nodes replay nothing.
+    pub const LOST: Self = Self::Offset(i64::MAX);
+
+    pub(super) async fn find(self, partition: &Rc<Partition>) -> Result<i64, String> {
+        let end = partition.high_watermark();
+        match self {
+            Self::Offset(offset) => Ok(offset.min(end)),
+            Self::Timestamp(timestamp) => {
+                let found = partition.offset_at_time(timestamp, end).await;
+                found.map_err(|error| format!("failed to search the log: {error}"))
             }
         }
     }

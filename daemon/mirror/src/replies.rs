@@ -153,9 +153,12 @@ async fn read_originals(
 ) -> Option<Originals> {
     for _ in 0..MIRROR_ORIGINAL_READ_ATTEMPTS {
         let end = end.min(partition.high_watermark());
-        if partition.is_deleted() || !(partition.log().log_start_offset()..end).contains(&first) {
+        if partition.is_deleted() || !(partition.first_offset()..end).contains(&first) {
             return Some(BTreeMap::new());
         }
+        let downloading = partition.wait_for_download(first..first + 1, MIRROR_STATE_RETRY);
+        // Once and briefly, because the downlink of another topic waits.
+        downloading.await.ok()?;
         match partition
             .read(
                 first..end,

@@ -10,7 +10,7 @@ use node::shard::Shard;
 use serde_json::{Value, json};
 
 use super::held_back::HeldBack;
-use super::metrics::{lag_records, lag_seconds, last_success_seconds};
+use super::metrics::last_success_seconds;
 use super::{MirrorReport, MirrorService};
 
 /// States of the link, the worst first.
@@ -26,9 +26,6 @@ const DAY_MS: i64 = 86_400_000;
 #[derive(Default)]
 pub(super) struct Months(RefCell<BTreeMap<(i32, String), (i64, u64)>>);
 
-/// What one shard says of a mirror.
-type Part = (MirrorReport, i64);
-
 /// One object for each mirror of this node.
 pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
     of_node_within(shard, usize::MAX).await
@@ -36,7 +33,7 @@ pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
 
 /// The same with at most `lanes_max` lanes each: those with a fault, then those that lag most.
 pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
-    let mut by_name: BTreeMap<String, Vec<Part>> = BTreeMap::new();
+    let mut by_name: BTreeMap<String, Vec<MirrorReport>> = BTreeMap::new();
     let mut downlinks: BTreeMap<String, Vec<DownlinkStatus>> = BTreeMap::new();
     for target in 0..shard.shard_count() {
         let parts = shard.call(target, |there| {
@@ -50,7 +47,7 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
         }
         for report in reports {
             let parts = by_name.entry(report.status.name.clone()).or_default();
-            parts.push((report, shard.wall_clock_ms()));
+            parts.push(report);
         }
     }
     let all = by_name.iter().map(|(name, parts)| {
@@ -59,7 +56,7 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
             fields.insert("downlink".to_owned(), downlink_json(parts));
         }
         if let Some(fields) = mirror.as_object_mut().filter(|_| shard.is_clustered()) {
-            let statuses = parts.iter().map(|(report, _)| &report.status);
+            let statuses = parts.iter().map(|report| &report.status);
             let bytes = statuses.map(|one| one.month_bytes.saturating_add(one.others_month_bytes));
             fields.insert(STORED_MONTH_BYTES.to_owned(), bytes.max().into());
         }
@@ -168,31 +165,33 @@ fn worst(links: impl Iterator<Item = LinkState>) -> Option<&'static str> {
     links.map(LinkState::name).min_by_key(|link| rank(link))
 }
 
-fn mirror_json(name: &str, parts: &[Part], lanes_max: usize) -> Value {
-    let statuses = || parts.iter().map(|(report, _)| &report.status);
+fn mirror_json(name: &str, parts: &[MirrorReport], lanes_max: usize) -> Value {
+    let statuses = || parts.iter().map(|report| &report.status);
     let sum = |of: fn(&MirrorStatus) -> u64| -> u64 { statuses().map(of).sum() };
     let lanes = statuses().flat_map(|status| &status.lanes);
     let of_lanes = |of: fn(&LaneStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
     let link = worst(statuses().map(|status| status.link));
-    let age = parts
-        .iter()
-        .map(|(report, now_ms)| lag_seconds(&report.status, *now_ms))
-        .max();
+    let age = parts.iter().map(|report| report.lag.age_seconds).max();
     let last = statuses().map(last_success_seconds).max();
     let fault = statuses().find_map(|status| status.link_fault.clone());
-    let kept: u64 = parts.iter().map(|(report, _)| report.kept_bytes).sum();
-    let lag_bytes: u64 = parts.iter().map(|(report, _)| report.lag_bytes).sum();
-    let held_back = || parts.iter().map(|(report, _)| &report.held_back);
+    let kept: u64 = parts.iter().map(|report| report.kept_bytes).sum();
+    let lag_bytes: u64 = parts.iter().map(|report| report.lag.bytes).sum();
+    let held_back = || parts.iter().map(|report| &report.held_back);
     let mut listed = Vec::from_iter(lanes.clone());
     if listed.len() > lanes_max {
-        listed.sort_by_key(|lane| (lane.fault.is_none(), std::cmp::Reverse(lane.lag_records())));
+        listed.sort_by_key(|lane| {
+            (
+                lane.fault.is_none() && lane.centre_lost.is_none(),
+                std::cmp::Reverse(lane.lag_records()),
+            )
+        });
         listed.truncate(lanes_max);
     }
     json!({
         "name": name,
         "link": link,
         "link_fault": fault,
-        "lag_records": sum(lag_records),
+        "lag_records": parts.iter().map(|report| report.lag.records).sum::<u64>(),
         "lag_bytes": lag_bytes,
         "oldest_unmirrored_age_seconds": age,
         "last_success_time_seconds": last,
@@ -205,14 +204,14 @@ fn mirror_json(name: &str, parts: &[Part], lanes_max: usize) -> Value {
         "retries": sum(|status| status.counters.retries),
         "conflicts": sum(|status| status.counters.conflicts),
         "tail_checks": sum(|status| status.counters.tail_checks),
-        "missing_records": sum(MirrorStatus::missing_records),
+        "missing_records": sum(|status| status.missing_records),
         "gaps": of_lanes(|lane| lane.gaps),
         "dead_letters": of_lanes(|lane| lane.dead_letters),
         "possible_duplicate_batches": of_lanes(|lane| lane.possible_duplicates),
         "kept_bytes": kept,
         "held_back_records": held_back().map(|held| held.records).sum::<u64>(),
         "open_transactions": Vec::from_iter(held_back().filter_map(HeldBack::oldest_json)),
-        "lanes": listed.into_iter().map(lane_json).collect::<Vec<_>>(),
+        "lanes": listed.into_iter().map(|lane| lane_json(name, lane)).collect::<Vec<_>>(),
     })
 }
 
@@ -255,7 +254,7 @@ fn inlet_json(lane: &InletStatus) -> Value {
     })
 }
 
-fn lane_json(lane: &LaneStatus) -> Value {
+fn lane_json(mirror: &str, lane: &LaneStatus) -> Value {
     json!({
         "topic": lane.topic,
         "partition": lane.key.source.partition,
@@ -268,6 +267,11 @@ fn lane_json(lane: &LaneStatus) -> Value {
         "mirrored_records": lane.mirrored_records,
         "missing_records": lane.missing_records,
         "fault": lane.fault,
+        "centre_lost": lane.centre_lost.as_ref().map(|lost| json!({
+            "first_offset": lost.start,
+            "end_offset": lost.end,
+            "command": mirror::resend_command(mirror, &lane.topic, lane.key.source.is_retry()),
+        })),
         "replay": lane.replay.map(|replay| json!({
             "first_offset": replay.first_offset,
             "next_offset": replay.next_offset,

@@ -47,7 +47,7 @@ impl Retried {
 #[derive(Default)]
 pub(super) struct Retries {
     /// The offset below which it is sent again.
-    end: Cell<Option<i64>>,
+    pub(super) end: Cell<Option<i64>>,
     raised: Notify,
 }
 
@@ -75,7 +75,10 @@ impl MirrorService {
                 retries.ok_or_else(|| format!("{letters} is not loaded yet; try again"))?;
             let end = partition.high_watermark();
             let before = retries.end.get().unwrap_or(0);
-            let count = end - before.max(partition.log().log_start_offset());
+            let count = end - before.max(partition.first_offset());
+            let retry_key = SourceKey::retry_of(topic_id);
+            let lost = runner.inspect(|mirror, _| mirror.first_lost(retry_key));
+            let count = lost.map_or(count, |first| end - first);
             if count <= 0 {
                 continue;
             }
@@ -83,6 +86,7 @@ impl MirrorService {
                 retried.refused.push(source.to_owned());
                 continue;
             }
+            runner.input(|mirror, now| mirror.handle_replay_of_lost(now, retry_key));
             let key = StateKey::Retry(retry.mirror.clone(), topic_id).encode();
             if !write_state(shard, key, end.to_be_bytes().to_vec()).await {
                 return Err("failed to store the request".to_owned());
@@ -104,7 +108,7 @@ impl MirrorService {
         partition: &Partition,
     ) -> Option<(i64, u8)> {
         let (_, priority) = source_of(config, partition)?;
-        let start = partition.log().log_start_offset();
+        let start = partition.first_offset();
         let runners = self.runners.borrow();
         let runner = runners.iter().find(|one| one.config().name == config.name);
         let topic_id = partition.topic_id();
@@ -152,7 +156,7 @@ impl Runner {
         loop {
             if let Some(end) = retries.end.get() {
                 let end = end.min(partition.last_stable_offset());
-                let start = partition.log().log_start_offset().min(end);
+                let start = partition.first_offset().min(end);
                 if source.is_active.get() {
                     self.input(|mirror, now| mirror.handle_source_moved(now, key, start, end));
                 } else if self.has_room() {
@@ -190,7 +194,10 @@ pub(super) async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Optio
 }
 
 /// The forwarded topic whose dead letters a partition holds, and its priority.
-fn source_of<'a>(config: &MirrorConfig, partition: &'a Partition) -> Option<(&'a str, u8)> {
+pub(super) fn source_of<'a>(
+    config: &MirrorConfig,
+    partition: &'a Partition,
+) -> Option<(&'a str, u8)> {
     let topic = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX)?;
     let priority = config.priority_of(topic)?;
     (partition.index() == 0).then_some((topic, priority))

@@ -4,7 +4,7 @@
 //!                   is borrowed across an await.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,7 +20,9 @@ use mirror::{
     StateResponse,
 };
 use node::dead_letter::append_to;
+use node::limits::TIER_READ_TIMEOUT;
 use node::partition::Partition;
+use node::readers::{Lag, ReaderKind, Report};
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, SharedLink};
 use runtime::memory_budget::Reservation;
@@ -34,7 +36,7 @@ use super::held_back::HeldBack;
 use super::limits::MIRROR_STATE_RETRY;
 use super::lookup::Lookups;
 use super::retry::Retries;
-use super::sources::{Source, Sources};
+use super::sources::Sources;
 use super::state::{self, write_state};
 use super::token::Token;
 use super::transport::Transport;
@@ -49,6 +51,8 @@ pub(crate) struct Runner {
     links: Links,
     lookups: Rc<Lookups>,
     pub(super) sources: Sources,
+    /// The topics whose registration is stored, or being stored.
+    pub(super) registered: RefCell<BTreeSet<Uuid>>,
     /// By the id of each dead-letter topic that this shard leads and has claimed.
     pub(super) retries: RefCell<BTreeMap<Uuid, Rc<Retries>>>,
     pub(super) retried_letters: Cell<u64>,
@@ -61,8 +65,8 @@ pub(crate) struct Runner {
     clock: Cell<Option<(bool, i64)>>,
     /// It was said that partitions keep an earlier setting.
     has_told_mappings: Cell<bool>,
-    /// Records of which it was said that the centre has lost them.
-    told_lost: Cell<u64>,
+    /// A task is moving losses of the centre to the loss list.
+    pub(super) is_listing_losses: Cell<bool>,
     timer_changed: Notify,
     /// Other traffic on the link claims a share of the rate until this time.
     shared_until: Cell<Duration>,
@@ -83,6 +87,7 @@ impl Runner {
             links: Links::default(),
             lookups: Rc::clone(lookups),
             sources: Sources::default(),
+            registered: RefCell::default(),
             retries: RefCell::default(),
             retried_letters: Cell::new(0),
             handover: RefCell::default(),
@@ -91,7 +96,7 @@ impl Runner {
             is_draining: Cell::new(false),
             clock: Cell::default(),
             has_told_mappings: Cell::new(false),
-            told_lost: Cell::new(0),
+            is_listing_losses: Cell::new(false),
             timer_changed: Notify::default(),
             shared_until: Cell::default(),
         })
@@ -133,23 +138,28 @@ impl Runner {
         }
     }
 
-    pub(super) fn report(&self) -> MirrorReport {
+    pub(super) fn report(&self, readers: &Report) -> MirrorReport {
         let mirror = self.mirror.borrow();
+        let status = self.with_losses(mirror.status());
         MirrorReport {
-            status: mirror.status(),
             kept_bytes: u64::try_from(mirror.kept_bytes()).unwrap_or(u64::MAX),
-            lag_bytes: self.lag_bytes(&mirror),
+            lag: self.lag(&status, readers),
             retried_letters: self.retried_letters.get(),
             handovers: self.handovers.get(),
-            held_back: HeldBack::of(&self.sources),
+            held_back: HeldBack::of(&self.shard, &self.config),
+            status,
         }
     }
 
-    fn lag_bytes(&self, mirror: &Mirror) -> u64 {
-        self.sources.sum(|Source { key, partition, .. }| {
-            let from = mirror.waits_from(*key)?;
-            Some(partition.log().bytes_from(from))
-        })
+    /// Dead letters that are being retried count too.
+    fn lag(&self, status: &mirror::MirrorStatus, readers: &Report) -> Lag {
+        let mut lag = readers.lag(ReaderKind::Mirror, &self.config.name);
+        let retries = status
+            .lanes
+            .iter()
+            .filter(|lane| lane.key.source.is_retry());
+        lag.records += retries.map(mirror::LaneStatus::lag_records).sum::<u64>();
+        lag
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -163,10 +173,6 @@ impl Runner {
 
     pub(super) fn hold_from(&self, key: SourceKey) -> Option<i64> {
         self.mirror.borrow().hold_from(key)
-    }
-
-    pub(super) fn keep_from(&self, key: SourceKey) -> Option<i64> {
-        self.mirror.borrow().keep_from(&now(&self.shard), key)
     }
 
     /// Whether this mirror sends a local topic to `target`; for a deleted topic, whose name is
@@ -196,6 +202,8 @@ impl Runner {
         let now = now(&self.shard);
         self.follow_clock(&now);
         input(&mut self.mirror.borrow_mut(), &now);
+        let outcomes = self.mirror.borrow_mut().poll_outcomes();
+        self.record_outcomes(outcomes);
         if self.is_draining.replace(true) {
             return;
         }
@@ -210,6 +218,7 @@ impl Runner {
         while let Some(warning) = self.mirror.borrow_mut().poll_warning() {
             warn!(mirror = %self.config.name, "{warning}");
         }
+        self.list_unrecoverable();
         self.is_draining.set(false);
         self.timer_changed.notify();
     }
@@ -272,6 +281,18 @@ impl Runner {
         // What is read, and what is built of it.
         let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
         drop(monoio::spawn(async move {
+            let needed = first..if bytes_max == usize::MAX {
+                end
+            } else {
+                end.min(first + 1)
+            };
+            if let Some(source) = &source
+                && !runner
+                    .wait_for_bucket(lane, &source.partition, needed)
+                    .await
+            {
+                return;
+            }
             let budget = &runner.shard.budgets().mirror_reads;
             let reserved = budget
                 .reserve(u64::try_from(bytes).unwrap_or(u64::MAX))
@@ -288,6 +309,27 @@ impl Runner {
             runner.input(|mirror, now| mirror.handle_read(now, lane, result));
             drop(reserved);
         }));
+    }
+
+    /// Waits for the bucket without a read slot or memory. False if that has ended the read.
+    async fn wait_for_bucket(
+        self: &Rc<Self>,
+        lane: LaneKey,
+        partition: &Partition,
+        offsets: Range<i64>,
+    ) -> bool {
+        if !partition.needs_download(offsets.clone()) {
+            return true;
+        }
+        self.input(Mirror::suspend_read);
+        let result = partition
+            .wait_for_download(offsets, TIER_READ_TIMEOUT)
+            .await;
+        let is_resumed = self.mirror.borrow_mut().resume_read(lane);
+        if let (true, Err(error)) = (is_resumed, &result) {
+            self.input(|mirror, now| mirror.handle_read(now, lane, Err(error.to_string())));
+        }
+        is_resumed && result.is_ok()
     }
 
     /// The stored batches, or what a transform makes of them.
@@ -385,16 +427,6 @@ impl Runner {
             );
         }
     }
-
-    /// Says when the centre has lost what it had acknowledged.
-    fn tell_lost(&self) {
-        let lost = self.mirror.borrow().lost_records();
-        let records = lost.saturating_sub(self.told_lost.replace(lost));
-        if records > 0 {
-            let mirror = &self.config.name;
-            warn!(%mirror, records, "data loss: the centre no longer has records that it acknowledged");
-        }
-    }
 }
 
 impl SharedLink for Runner {
@@ -442,7 +474,6 @@ impl Host for Runner {
         reserved: Option<Reservation>,
     ) {
         self.input(|mirror, now| mirror.handle_frame(now, id, frame));
-        self.tell_lost();
         drop(reserved);
     }
 

@@ -40,12 +40,9 @@ impl Source {
 
     /// The offset at which the first leader epoch after `epoch` begins; `None` if all are later.
     pub(super) fn end_of_epoch(&self, epoch: u32) -> Option<i64> {
-        let log = self.partition.log();
-        // The log forgets the epochs of evicted records. They all end at or below its start.
-        let evicted = || self.partition.tier_state().map(|_| log.log_start_offset());
-        log.end_offset_of_term(epoch)
-            .map(|(_, end)| end)
-            .or_else(evicted)
+        let is_known = self.partition.log().end_offset_of_term(epoch).is_some();
+        let may_be_evicted = self.partition.tier_state().is_some();
+        (is_known || may_be_evicted).then(|| self.partition.end_of_epoch(epoch))
     }
 
     /// Fences earlier leaders and returns how far they got; `None` if the leadership ends first.
@@ -130,19 +127,5 @@ impl Sources {
         let sources = self.0.borrow();
         let active = sources.values().filter(|one| one.is_active.get());
         active.map(|one| Rc::clone(&one.partition)).collect()
-    }
-
-    /// Calls `visit` with each active source.
-    pub(super) fn for_each(&self, visit: impl FnMut(&Rc<Source>)) {
-        let sources = self.0.borrow();
-        let active = sources.values().filter(|one| one.is_active.get());
-        active.for_each(visit);
-    }
-
-    /// The sum of a number over the active sources.
-    pub(super) fn sum(&self, of_source: impl Fn(&Source) -> Option<u64>) -> u64 {
-        let sources = self.0.borrow();
-        let active = sources.values().filter(|one| one.is_active.get());
-        active.filter_map(|one| of_source(one)).sum()
     }
 }

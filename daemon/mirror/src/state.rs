@@ -151,6 +151,17 @@ pub(crate) fn serve(shard: &Shard) {
     serve_leader::<StateCall>(shard);
 }
 
+/// Reads the state on the shard that leads it.
+pub(super) async fn with_keeper<T>(
+    shard: Rc<Shard>,
+    read: impl FnOnce(&StateKeeper) -> T,
+) -> Result<T, String> {
+    let led = shard.service::<MirrorService>().state.led.borrow().clone();
+    let led = led.ok_or("it is not loaded")?;
+    led.log.ready().await.map_err(|error| error.to_string())?;
+    Ok(read(&led.keeper.borrow()))
+}
+
 /// This shard as a writer of state records.
 pub(super) fn writer(shard: &Shard) -> WriterId {
     WriterId {

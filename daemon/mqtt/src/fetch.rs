@@ -3,17 +3,16 @@
 //!
 //! Delivery ends at the last stable offset and gets no aborted records. A [`scan`] for the broker's
 //! own messages goes on to the high watermark, or it would miss those behind an open transaction.
-//! It also reads the records that tiered storage has evicted; delivery does not.
+//! Only a scan waits for the bucket: delivery shares its memory and turns with other topics.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::is_internal;
-use kafka_lite::producer::without_aborted;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use node::append::Location;
 use node::housekeeping;
-use node::limits::MQTT_FETCH_BYTES;
+use node::limits::{MQTT_FETCH_BYTES, TIER_READ_TIMEOUT};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
 use storage::{LogRead, ReadError, join_parts};
@@ -26,12 +25,16 @@ use crate::limits::{MQTT_COMMIT_WAIT, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 /// The log message for a batch of sessions or retained messages that is left out.
 pub(super) const CORRUPT_STATE: &str = "stored MQTT sessions or retained messages are corrupt";
 
+/// The high watermark of a read whose records are being downloaded. To a node of an older release
+/// that is an empty read, which it repeats.
+pub(super) const DOWNLOADING: i64 = -1;
+
 /// What a partition gave.
 #[derive(Clone, Debug)]
 pub(super) struct Fetched {
     /// As a log gives them; empty when nothing came in time.
     pub(super) pieces: Vec<Bytes>,
-    /// The last stable offset, or for an uncommitted read the high watermark.
+    /// The last stable offset, or for an uncommitted read the high watermark; or [`DOWNLOADING`].
     pub(super) high_watermark: i64,
     /// First offset that is there.
     pub(super) log_start_offset: i64,
@@ -233,42 +236,51 @@ pub(super) async fn read(
     if partition.is_deleted() || partition.failure().is_some() {
         return Err(Unreadable);
     }
-    let high_watermark = partition.readable_end(isolation);
-    let log_start_offset = partition.log().log_start_offset();
-    let from = offset.max(log_start_offset);
-    let first_retained = offset.max(partition.first_offset());
-    let needs_bucket =
-        || isolation == Isolation::ReadUncommitted && partition.is_remote(first_retained);
-    let mut pieces = Vec::new();
-    if needs_bucket() {
-        let read = partition.read(first_retained..high_watermark, isolation, bytes_max);
-        pieces = read.await.map_err(|_| Unreadable)?;
-    } else if from < high_watermark {
-        let read = partition.read_parts(from..high_watermark, isolation, bytes_max, true);
-        pieces = match read.await {
-            Ok(found) => intact(shard, partition, from, found).await?,
-            // Evicted during the read; the client's next attempt gets them from the bucket.
-            Err(ReadError::OutOfRange { .. }) if needs_bucket() => return Err(Unreadable),
-            // Retention was faster.
-            Err(ReadError::OutOfRange { .. }) => Vec::new(),
-            Err(ReadError::Disk(_)) => return Err(Unreadable),
-            Err(ReadError::Corrupt(_)) => {
-                find_damage(shard, partition, from).await;
-                hand_over_state(partition, from);
-                return Err(Unreadable);
+    let mut fetched = Fetched {
+        pieces: Vec::new(),
+        high_watermark: partition.readable_end(isolation),
+        log_start_offset: partition.first_offset(),
+    };
+    let (from, is_scan) = (
+        offset.max(fetched.log_start_offset),
+        isolation == Isolation::ReadUncommitted,
+    );
+    if from >= fetched.high_watermark {
+        return Ok(fetched);
+    }
+    if is_scan {
+        let downloading = partition.wait_for_download(from..from + 1, TIER_READ_TIMEOUT);
+        downloading.await.map_err(|_| Unreadable)?;
+    }
+    match partition
+        .try_read(from..fetched.high_watermark, isolation, bytes_max)
+        .await
+    {
+        Ok(Some(mut records)) => {
+            records.pieces = intact(shard, partition, from, records.pieces).await?;
+            fetched.pieces = match is_scan {
+                true => records.pieces,
+                // After the checksums: a corrupt header must not decide what is aborted.
+                false => (records.into_stable(partition).await).map_err(|_| Unreadable)?,
+            };
+        }
+        // The tier reports a failed download, and decides when to try it again.
+        Ok(None) | Err(_) if !is_scan && partition.is_remote(from) => {
+            // A reader below the log start first moves up to it.
+            if from == offset {
+                fetched.high_watermark = DOWNLOADING;
             }
-        };
+        }
+        // Retention was faster.
+        Err(ReadError::OutOfRange { .. }) => {}
+        Ok(None) | Err(ReadError::Disk(_)) => return Err(Unreadable),
+        Err(ReadError::Corrupt(_)) => {
+            find_damage(shard, partition, from).await;
+            hand_over_state(partition, from);
+            return Err(Unreadable);
+        }
     }
-    if isolation == Isolation::ReadCommitted {
-        // After the checksums: a corrupt header must not decide what is aborted.
-        let aborted = partition.aborted_in(&pieces).await;
-        pieces = without_aborted(pieces, &aborted.map_err(|_| Unreadable)?);
-    }
-    Ok(Fetched {
-        pieces,
-        high_watermark,
-        log_start_offset,
-    })
+    Ok(fetched)
 }
 
 /// Lets another replica serve sessions or retained messages that are corrupt here. Returns false
@@ -303,9 +315,12 @@ async fn intact(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
     from: i64,
-    mut found: LogRead,
+    pieces: Vec<Bytes>,
 ) -> Result<Vec<Bytes>, Unreadable> {
-    found.pieces = join_parts(found.pieces);
+    let mut found = LogRead {
+        pieces,
+        next_offset: None,
+    };
     match found.bytes_before_damage() {
         None => Ok(found.pieces),
         Some(0) if hand_over_state(partition, from) => Err(Unreadable),

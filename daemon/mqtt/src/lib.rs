@@ -61,7 +61,8 @@ use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Registry;
 use node::partition::{Leadership, Partition, RemoteWaits};
-use node::shard::service::{Loading, RetentionHold, Service};
+use node::readers::PositionStore;
+use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
 use node::state::{self, Acks};
 use runtime::memory_budget::MemoryBudget;
@@ -100,6 +101,7 @@ pub struct MqttService {
     users: users::Users,
     connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
     registry: RefCell<Registry<Holder, CallAnswer<()>>>,
+    takeovers: RefCell<health::takeovers::Takeovers>,
     /// Topics that are known to take records.
     ready_topics: RefCell<BTreeSet<TopicId>>,
     sessions: Sessions,
@@ -140,6 +142,7 @@ impl MqttService {
             users: users::Users::default(),
             connections: RefCell::default(),
             registry: RefCell::default(),
+            takeovers: RefCell::default(),
             ready_topics: RefCell::default(),
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
@@ -240,6 +243,10 @@ impl MqttService {
 }
 
 impl Service for MqttService {
+    fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
+        facts.contested_ids = self.takeovers.borrow().contested(shard.clock().now());
+    }
+
     /// Starts what runs for all connections.
     fn start(&self, shard: &Rc<Shard>) {
         if shard.is_clustered() {
@@ -302,7 +309,7 @@ impl Service for MqttService {
         self.forwarding.handle_catalog_changed();
     }
 
-    fn retention_hold(&self) -> Option<&dyn RetentionHold> {
+    fn position_store(&self) -> Option<&dyn PositionStore> {
         Some(&self.forwarding)
     }
 
@@ -324,6 +331,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
         sessions::expire(&shard).await;
         users::sweep(&shard).await;
         router::offline::sweep(&shard);
+        Box::pin(router::misses::check_offline_sessions(&shard)).await;
     }
 }
 

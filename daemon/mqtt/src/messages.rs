@@ -21,11 +21,12 @@ use mqtt::routing::{Backpressure, Pending};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
+use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 
-use super::fetch::{Unreadable, fetch, for_each_record};
+use super::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record};
 use super::sessions::name_of;
 use super::{home, refusals};
 use crate::MqttService;
@@ -83,6 +84,11 @@ pub(super) struct Messages {
 }
 
 impl Messages {
+    /// Whether the read is empty because its records are being downloaded.
+    pub(super) const fn is_downloading(&self) -> bool {
+        self.high_watermark == DOWNLOADING
+    }
+
     /// Whether the read covers an offset.
     pub(super) fn holds(&self, offset: i64) -> bool {
         (self.start..self.end).contains(&offset)
@@ -148,12 +154,13 @@ impl SharedReads {
 }
 
 /// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
+/// `None` while they are being downloaded.
 pub(super) async fn read(
     shard: &Rc<Shard>,
     place: Location,
     pending: &Pending,
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
-) -> Result<Wanted, Unreadable> {
+) -> Result<Option<Wanted>, Unreadable> {
     let router = &shard.service::<MqttService>().router;
     router.report(Backpressure::begin_subscriber_read);
     let wanted = read_wanted(shard, place, pending, is_wanted).await;
@@ -166,13 +173,16 @@ async fn read_wanted(
     place: Location,
     pending: &Pending,
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
-) -> Result<Wanted, Unreadable> {
+) -> Result<Option<Wanted>, Unreadable> {
     let bytes_max = match pending.is_dense {
         true => MQTT_FETCH_BYTES,
         false => MQTT_SPARSE_READ_BYTES,
     };
     let from = pending.offsets.start;
     let all = read_all(shard, place, from, bytes_max).await?;
+    if all.is_downloading() {
+        return Ok(None);
+    }
     let mut wanted = Wanted {
         messages: Vec::new(),
         end: all.end.min(pending.offsets.end),
@@ -197,7 +207,7 @@ async fn read_wanted(
         monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await;
     }
     shard.budgets().deliveries.admit(shard, examined).await;
-    Ok(wanted)
+    Ok(Some(wanted))
 }
 
 /// All messages of about `bytes_max` from an offset on, or a cached read that holds the offset.
@@ -266,6 +276,7 @@ async fn fetch_all(
     // Counted twice, since a batch of MQTT messages may be larger than a usual first batch.
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
     let fetched = fetch(shard, place, from, bytes_max).await?;
+    crate::router::misses::handle_fetched(shard, name_of(place), &fetched);
     let service = shard.service::<MqttService>();
     let outgoing = topic_of(shard, place);
     let outgoing = outgoing
@@ -275,7 +286,9 @@ async fn fetch_all(
     let mut payloads = Vec::new();
     // The first batch comes whole, and a small read should not decode all of a large one.
     let decoded_bytes_max = MQTT_DECODED_BYTES_MAX.min(bytes_max * 32);
-    let behind = for_each_record(fetched.pieces, from, |record| {
+    // The log may start within the first batch.
+    let first_offset = from.max(fetched.log_start_offset);
+    let behind = for_each_record(fetched.pieces, first_offset, |record| {
         if decoded_bytes >= decoded_bytes_max {
             rest.get_or_insert(record.offset);
             return;
@@ -325,15 +338,34 @@ pub(super) async fn read_one(
     offset: i64,
 ) -> Result<Option<Rc<Deliverable>>, Unreadable> {
     let found = read_all(shard, place, offset, MQTT_RETAINED_BATCH_BYTES).await?;
+    if found.is_downloading() {
+        return Err(Unreadable);
+    }
     let found = found.range(offset..offset + 1).first();
     Ok(found.map(|(_, message)| Rc::clone(message)))
 }
 
+/// As [`read_all`], but waits a few seconds for the bucket.
+pub(super) async fn read_downloaded(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+) -> Result<Rc<Messages>, Unreadable> {
+    let mut pause = DownloadPause::default();
+    while !pause.is_exhausted() {
+        let found = read_all(shard, place, from, MQTT_FETCH_BYTES).await?;
+        if !found.is_downloading() {
+            return Ok(found);
+        }
+        drop(found);
+        pause.wait().await;
+    }
+    Err(Unreadable)
+}
+
 /// The whole payload of a tail; `None` if it cannot be read. Not to be held across a wait.
 pub(super) async fn read_tail(shard: &Rc<Shard>, tail: Tail) -> Option<Bytes> {
-    let found = read_all(shard, tail.place, tail.offset, MQTT_FETCH_BYTES)
-        .await
-        .ok()?;
+    let found = read_downloaded(shard, tail.place, tail.offset).await.ok()?;
     let mut payloads = found.payloads.iter();
     let found = payloads.find(|(offset, _)| *offset == tail.offset);
     found.map(|(_, payload)| payload.clone())

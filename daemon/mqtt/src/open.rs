@@ -152,6 +152,7 @@ async fn acquire(
         if !connection.is_alive() {
             return Err(ReasonCode::ServerUnavailable);
         }
+        registry::count_takeover(shard, Arc::clone(client_id), connection.peer().ip());
     }
     if connection.is_closed() {
         return Err(ReasonCode::Unspecified);

@@ -1,12 +1,14 @@
 //! Session take-over: [`mqtt::store::Registry`] on the shard that owns the client identifier.
 
 use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use mqtt::reason::ReasonCode;
 use mqtt::store::Granted;
 use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
+use storage::disk::Clock;
 
 use super::sessions;
 use crate::MqttService;
@@ -69,6 +71,19 @@ pub(super) async fn is_in_use(shard: &Rc<Shard>, client_id: &Arc<str>) -> bool {
         }
     }
     false
+}
+
+/// Notes that a client at `address` is about to replace an open connection.
+pub(super) fn count_takeover(shard: &Rc<Shard>, client_id: Arc<str>, address: IpAddr) {
+    shard.send(owner_of(shard, &client_id), move |there| {
+        let mut takeovers = there.service::<MqttService>().takeovers.borrow_mut();
+        if takeovers.handle_takeover(there.clock().now(), &client_id, address) {
+            tracing::warn!(
+                ?client_id, %address,
+                "MQTT clients keep disconnecting each other; give each device its own client id"
+            );
+        }
+    });
 }
 
 /// The shard that owns a client identifier.

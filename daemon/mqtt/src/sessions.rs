@@ -158,7 +158,7 @@ pub(super) fn unload(shard: &Shard) {
     bridge::unload_cursors(shard);
 }
 
-fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
+pub(super) fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
     for (key, value) in pairs {
         let value = value.as_deref();
         let loaded = match key {

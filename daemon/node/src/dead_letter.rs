@@ -8,6 +8,9 @@ use crate::partition::Author;
 use crate::shard::Shard;
 use crate::{controller, peers};
 
+/// The end of the name of every dead-letter topic.
+pub(crate) const TOPIC_SUFFIX: &str = ".dead-letter";
+
 /// Appends a batch to the first partition of a dead-letter topic, which is created if it is
 /// missing: one that takes what others refuse for its size.
 pub async fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> bool {

@@ -1,15 +1,20 @@
-//! What is wrong with a shard, for `/readyz` and `/metrics`.
+//! What is wrong with a shard, for `/readyz`, `/metrics` and the health checks.
 //!
 //! What it is not    a cure: a full disk is tried again by the log engine, a failed one ends the
 //!                   process (`shard::failure`), a damaged log halts and is counted here.
 
 use std::rc::Rc;
 
+use health::ShardFacts;
+use health::cluster::Cluster;
+use health::damage::Damage;
+use health::node::{Repair, Storage};
 use runtime::metrics::{Collector, Family, Kind};
 use storage::disk::Shortage;
 
-use crate::limits::UNHANDLED_LOSS_AGE_MAX;
-use crate::peers;
+use crate::limits::{RECENT_LOSS_AGE_MAX, RECENT_LOSSES_MAX, UNHANDLED_LOSS_AGE_MAX};
+use crate::peers::{self, status::ClusterReport};
+use crate::repair::RepairReport;
 use crate::shard::Shard;
 
 /// A sentence for the operator if the shard cannot take records now.
@@ -30,6 +35,102 @@ pub fn trouble(shard: &Shard) -> Option<String> {
     Some(format!(
         "shard {id}: {what}, appends are refused until space is available"
     ))
+}
+
+/// What this shard and its services contribute to the health checks.
+pub fn facts(shard: &Rc<Shard>) -> ShardFacts {
+    let report = (shard.is_clustered() && shard.id() == 0).then(|| peers::status::report(shard));
+    let mut facts = ShardFacts {
+        refusal: trouble(shard),
+        storage: storage_facts(shard),
+        damage: damage_facts(shard),
+        is_memory_tight: shard.budgets().requests.is_tight(),
+        clock_problem: shard.clock_problem(),
+        kafka_connections: shard.metrics().open_connections(),
+        repair: report.as_ref().map(|one| repair_facts(&one.repair)),
+        cluster: report.map(cluster_facts),
+        ..ShardFacts::default()
+    };
+    facts.readers = crate::readers::of_shard(shard);
+    let readers = facts.readers.readers.iter();
+    facts.forwarding.waits = readers
+        .map(|one| (one.reader.clone(), one.lag.waited_seconds))
+        .collect();
+    if shard.id() == 0 {
+        facts.losses = crate::losses::report(shard).losses;
+    }
+    for service in shard.services() {
+        service.report_health(shard, &mut facts);
+    }
+    facts
+}
+
+fn storage_facts(shard: &Shard) -> Storage {
+    let (engine, mut saved_bytes) = (shard.state().engine(), 0);
+    engine.visit_packed(|segment| {
+        saved_bytes += u64::from(segment.size_bytes).saturating_sub(segment.stored_bytes());
+    });
+    let (unavailable_partitions, skipped_batches) = shard.state_logs.fault_counts();
+    let stats = engine.stats();
+    Storage {
+        logs: stats.logs as u64,
+        segment_bytes: stats.segment_bytes,
+        saved_bytes,
+        halted_partitions: shard.state().partitions().stopped_count() as u64,
+        unavailable_partitions,
+        skipped_batches,
+        is_journal_incomplete: engine.lost_commits().is_some(),
+    }
+}
+
+fn damage_facts(shard: &Shard) -> Damage {
+    let mut losses = shard.state().engine().losses();
+    losses.sort_by_key(|one| one.age);
+    let recent = losses.iter().filter(|one| one.age < RECENT_LOSS_AGE_MAX);
+    let recent = recent.take(RECENT_LOSSES_MAX).map(|one| {
+        let offsets = crate::loss_metrics::describe(&one.ranges);
+        format!("{}/{} at offset {offsets}", one.topic, one.partition)
+    });
+    Damage {
+        lost_offsets: (losses.iter()).fold(0, |sum, one| one.count.saturating_add(sum)),
+        partitions: losses.len() as u64,
+        recent: recent.collect(),
+        repairs: shard.state().engine().repair_count(),
+    }
+}
+
+fn repair_facts(report: &RepairReport) -> Repair {
+    let kept = report.rebuilds.iter().filter(|one| one.has_logs);
+    Repair {
+        is_disk_failing: report.disk_failing,
+        corrupt: report.corrupt as u64,
+        suspect: report.suspect as u64,
+        suspect_advice: report.suspect_advice.clone(),
+        kept_directories: kept.map(|one| one.directory.clone()).collect(),
+        repaired: vec![
+            (report.repaired_logs, "log"),
+            (report.repaired_indexes, "index file"),
+            (report.repaired_journals, "journal"),
+            (report.rebuilds.len() as u64, "data directory rebuild"),
+        ],
+    }
+}
+
+fn cluster_facts(report: ClusterReport) -> Cluster {
+    let (node_id, members, health) = (report.node_id, report.members.iter(), report.health);
+    Cluster {
+        node_id,
+        is_standby: (members.clone()).any(|one| one.node_id == node_id && one.role == "standby"),
+        hosts: members.map(|one| (one.node_id, one.host.clone())).collect(),
+        has_quorum: health.has_quorum,
+        partitions: health.partitions as u64,
+        leaderless: health.leaderless as u64,
+        problems: health.problems,
+        seeds_missing: health.seeds_missing,
+        is_time_agreed: health.time_agreed,
+        clocks_skewed: health.clocks_skewed,
+        clocks_unreported: health.clocks_unreported,
+    }
 }
 
 /// The journal commits completed since the start, and whether more are due.

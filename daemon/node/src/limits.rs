@@ -14,6 +14,27 @@ pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
 /// come back by itself.
 pub const MQTT_READS_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;
 
+/// Partitions whose readers' positions one call loads; more take further calls.
+pub(crate) const POSITIONS_PER_CALL: usize = 256;
+
+/// Time for a state topic's leader to list or forget positions; the call then fails.
+pub(crate) const POSITIONS_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time between attempts to load positions.
+pub(crate) const POSITIONS_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// After failed loads for this long, the verdict warns and records may go for space again.
+pub(crate) const POSITIONS_LOAD_OVERDUE: Duration = Duration::from_secs(10);
+
+/// Time between loads in a cluster with an orphaned reader, which another node may have forgotten.
+pub(crate) const POSITIONS_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Time for a node to report its readers; it is then listed as missing.
+pub(crate) const READERS_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time for the bucket to give the timestamp of a waiting record; a later round tries again.
+pub(crate) const BACKLOG_READ_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Time between two looks of a busy shard at the resident memory.
 pub const PRESSURE_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -84,14 +105,32 @@ pub const SCRUB_STEP_BYTES: u32 = 256 * 1024;
 /// Uptime for which a loss is a warning: long enough for a weekly check of a fleet to see it.
 pub(crate) const RECENT_LOSS_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
+/// Time for which a deletion waits until its losses are stored and copied. Then it proceeds.
+pub(crate) const LOSS_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for another node to store a loss list. It is offered again later.
+pub(crate) const LOSS_COPY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a node with losses looks for a peer that lacks them.
+pub(crate) const LOSS_COPY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Least time between two background copies, so that a burst of losses is sent once.
+pub(crate) const LOSS_COPY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Time for which a deletion waits for the readers' positions. Then it records possible losses.
+pub(crate) const LOSS_POSITIONS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Pause between two checks for those positions.
+pub(crate) const LOSS_POSITIONS_PAUSE: Duration = Duration::from_millis(20);
+
 /// Uptime after a loss in which a start aborts the open transactions. It covers a slow recovery,
 /// and a crash before the aborts are stored.
 pub(crate) const UNHANDLED_LOSS_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// Partitions with recent losses that a shard names in its metrics. The others are only counted.
+/// Partitions with recent losses that a shard names in the verdict. The others are only counted.
 pub(crate) const RECENT_LOSSES_MAX: usize = 32;
 
-/// Ranges of lost offsets that the metrics name for one partition. The log has them all.
+/// Ranges of lost offsets that the verdict names for one partition. The log has them all.
 pub(crate) const REPORTED_RANGES_MAX: usize = 4;
 
 /// Time from a start to the first step of the scrub, at most.
@@ -125,5 +164,10 @@ pub(crate) const MARKER_ATTEMPTS: u32 = 200;
 /// Time between those attempts: about one commit of the journal.
 pub(crate) const MARKER_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
+/// Bounds of the pause before a reader asks again for records that are being downloaded. The
+/// longest is well below the time for which the cache keeps them for that reader.
+pub(crate) const DOWNLOAD_PAUSE: (Duration, Duration) =
+    (Duration::from_millis(1), Duration::from_millis(500));
+
 /// How long a service waits for a download before its read fails and is tried again.
-pub(crate) const TIER_READ_TIMEOUT: Duration = Duration::from_secs(10);
+pub const TIER_READ_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,30 +4,19 @@ use std::ops::Range;
 
 use runtime::metrics::{Collector, Family, Kind};
 
-use crate::limits::{RECENT_LOSS_AGE_MAX, RECENT_LOSSES_MAX, REPORTED_RANGES_MAX};
+use crate::limits::REPORTED_RANGES_MAX;
 use crate::partition::LogEngine;
 
 pub(crate) fn collect(engine: &LogEngine, collector: &mut Collector) {
-    let mut losses = engine.losses();
+    let losses = engine.losses();
     let counts = losses.iter().map(|one| one.count);
     collector.number(&LOST_OFFSETS, &[], counts.fold(0, u64::saturating_add));
     collector.number(&LOGS_WITH_LOSSES, &[], losses.len() as u64);
     collector.number(&REPAIRS, &[], engine.repair_count());
-    losses.retain(|one| one.age < RECENT_LOSS_AGE_MAX);
-    losses.sort_by_key(|one| one.age);
-    for loss in losses.iter().take(RECENT_LOSSES_MAX) {
-        let (partition, offsets) = (loss.partition.to_string(), describe(&loss.ranges));
-        let labels = [
-            ("topic", &*loss.topic),
-            ("partition", &partition),
-            ("offsets", &offsets),
-        ];
-        collector.number(&RECENT_LOSS, &labels, loss.count);
-    }
 }
 
 /// The highest ranges, such as `...,60,100-120`.
-fn describe(ranges: &[Range<i64>]) -> String {
+pub(crate) fn describe(ranges: &[Range<i64>]) -> String {
     let skipped = ranges.len().saturating_sub(REPORTED_RANGES_MAX);
     let named = ranges
         .iter()
@@ -52,12 +41,6 @@ static LOST_OFFSETS: Family = Family {
 static LOGS_WITH_LOSSES: Family = Family {
     name: "sluice_storage_logs_with_losses",
     help: "Partitions that have lost offsets to damage.",
-    kind: Kind::Gauge,
-};
-static RECENT_LOSS: Family = Family {
-    name: "sluice_storage_recent_loss_offsets",
-    help: "Lost offsets of a partition that had a loss in the last 7 days of uptime; at most 32 \
-           partitions per shard.",
     kind: Kind::Gauge,
 };
 static REPAIRS: Family = Family {

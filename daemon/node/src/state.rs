@@ -82,14 +82,20 @@ impl StateWriter for Writer {
 }
 
 impl StateLogs {
-    pub(crate) fn collect(&self, collector: &mut Collector) {
+    /// The partitions that failed to load, and the corrupt batches that were skipped.
+    pub(crate) fn fault_counts(&self) -> (u64, u64) {
         let logs = self.0.borrow();
         let checks = logs.iter().filter_map(Weak::upgrade).map(|log| log.check());
         let failed =
             checks.filter(|one| matches!(one, Err(StateError::Disk(_) | StateError::Corrupt(_))));
-        collector.number(&UNAVAILABLE, &[], failed.count() as u64);
         let held = logs.iter().filter_map(Weak::upgrade);
         let skipped: u64 = held.map(|log| log.skipped_batches()).sum();
+        (failed.count() as u64, skipped)
+    }
+
+    pub(crate) fn collect(&self, collector: &mut Collector) {
+        let (unavailable, skipped) = self.fault_counts();
+        collector.number(&UNAVAILABLE, &[], unavailable);
         collector.number(&SKIPPED, &[], skipped);
     }
 }

@@ -6,6 +6,7 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use health::Report;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 
@@ -26,8 +27,8 @@ pub enum Scope {
     Site,
 }
 
-/// The response is the JSON of `sluice status`.
-pub type Request = (Scope, oneshot::Sender<String>);
+/// A scope, and where to send its verdict.
+pub type Request = (Scope, oneshot::Sender<Report>);
 
 /// The requests of all shards; `None` after the first call.
 pub fn requests() -> Option<mpsc::Receiver<Request>> {
@@ -35,8 +36,8 @@ pub fn requests() -> Option<mpsc::Receiver<Request>> {
     REQUESTS.set(sender).ok().map(|()| receiver)
 }
 
-/// The JSON of `sluice status`, or `None` if it does not come within `timeout`.
-pub async fn ask(scope: Scope, timeout: Duration) -> Option<String> {
+/// The verdict, or `None` if it does not come within `timeout`.
+pub async fn ask(scope: Scope, timeout: Duration) -> Option<Report> {
     let deadline = Instant::now() + timeout;
     let (sender, mut receiver) = oneshot::channel();
     let mut request = Some((scope, sender));

@@ -9,6 +9,7 @@
 mod cache;
 mod calls;
 mod decode;
+mod facts;
 mod limits;
 mod store;
 mod validation;
@@ -70,6 +71,12 @@ impl Service for SchemaService {
                 store.collect(collector);
             }
         });
+    }
+
+    fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
+        if let Some(store) = &*self.store.borrow() {
+            facts.forwarding.untranslated = facts::untranslated(shard, store);
+        }
     }
 
     fn handle_leadership_gained(

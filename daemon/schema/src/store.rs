@@ -230,6 +230,16 @@ impl Store {
         Ok(())
     }
 
+    /// The subjects with an id that this registry has issued, and not imported.
+    pub(crate) fn issued_subjects(&self) -> Vec<String> {
+        let index = self.index.borrow();
+        let ids = index
+            .local_ids()
+            .split_off(&schema::definition::LOCAL_ID_MIN)
+            .into_iter();
+        ids.flat_map(|id| index.subjects_of(id)).collect()
+    }
+
     pub(crate) fn collect(&self, collector: &mut Collector) {
         let index = self.index.borrow();
         collector.number(&VERSIONS, &[], index.version_count() as u64);

@@ -12,8 +12,9 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use access::Listener;
 use admin::Admin;
 use config::passwords::Stamp;
-use config::tls::file_set::{Expiry, FileSet};
+use config::tls::file_set::FileSet;
 use config::uplink::Uplink;
+use health::certificates::Files;
 use runtime::metrics::{Collector, Family, Kind};
 use tracing::{info, warn};
 
@@ -32,20 +33,11 @@ struct Watch {
     files: FileSet,
     /// Their state before they were last read.
     stamps: Vec<Option<Stamp>>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Files>>,
     /// What the log has said about their expiry.
     warnings: Vec<String>,
     /// Why the files cannot be used, and when the log last said so.
     failure: Option<(String, Instant)>,
-}
-
-/// What the metrics show.
-#[derive(Default)]
-struct State {
-    expiries: Vec<Expiry>,
-    has_failed: bool,
-    /// The owner keeps contents that it has read before.
-    has_contents: bool,
 }
 
 /// Starts one task on the control thread for each owner of files.
@@ -69,9 +61,10 @@ pub(super) async fn start(
             continue;
         }
         watch.log_expiries();
-        let (name, state) = (watch.files.owner.clone(), Arc::clone(&watch.state));
+        lock(&admin.files).push(Arc::clone(&watch.state));
+        let state = Arc::clone(&watch.state);
         let registered = admin.control.ask(0, move |shard| {
-            shard.register_collector(move |collector| lock(&state).collect(&name, collector));
+            shard.register_collector(move |collector| collect(&lock(&state), collector));
         });
         registered.await.map_err(no_answer)?;
         tokio::spawn(async move {
@@ -91,7 +84,9 @@ fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Watch {
     fn new(owner: Owner, files: FileSet) -> Self {
         let stamps = files.stamps();
-        let state = State {
+        let state = Files {
+            owner: files.owner.clone(),
+            uplink_problem: None,
             expiries: files.expiries(),
             has_failed: false,
             has_contents: matches!(owner, Owner::Listener(_)),
@@ -109,7 +104,7 @@ impl Watch {
     async fn load(&mut self, admin: &Admin) {
         match &self.owner {
             // It reads its files when it starts, and a reload would discard its bearer token.
-            Owner::Uplink(mirror @ Uplink::Mirror(_)) => self.record(admin, mirror.check()),
+            Owner::Uplink(mirror @ Uplink::Mirror(_)) => self.record(mirror.check()),
             // The files of a listener were read when it was bound, which may be long ago.
             Owner::Listener(_) | Owner::Uplink(_) => self.reload(admin).await,
         }
@@ -131,16 +126,17 @@ impl Watch {
             Owner::Listener(listener) => reload_listener(&admin.control, listener).await,
             Owner::Uplink(uplink) => reload_uplink(&admin.control, &admin.bridges, uplink).await,
         };
-        self.record(admin, result);
+        self.record(result);
     }
 
-    fn record(&mut self, admin: &Admin, result: Result<(), String>) {
+    fn record(&mut self, result: Result<(), String>) {
         if let Err(reason) = result {
-            return self.record_failure(admin, reason);
+            return self.record_failure(reason);
         }
         self.failure = None;
-        lock(&admin.file_warnings).remove(&self.files.owner);
-        *lock(&self.state) = State {
+        *lock(&self.state) = Files {
+            owner: self.files.owner.clone(),
+            uplink_problem: None,
             expiries: self.files.expiries(),
             has_failed: false,
             has_contents: match &self.owner {
@@ -150,7 +146,7 @@ impl Watch {
         };
     }
 
-    fn record_failure(&mut self, admin: &Admin, reason: String) {
+    fn record_failure(&mut self, reason: String) {
         let is_recent = |(logged, at): &(String, Instant)| {
             *logged == reason && at.elapsed() < FILE_WARNING_INTERVAL
         };
@@ -170,7 +166,7 @@ impl Watch {
             };
             let warning = format!("{} {effect}: {reason}", self.files.owner);
             warn!("{warning}");
-            lock(&admin.file_warnings).insert(self.files.owner.clone(), warning);
+            lock(&self.state).uplink_problem = Some(warning);
         }
         self.failure = Some((reason, Instant::now()));
     }
@@ -188,20 +184,14 @@ impl Watch {
     }
 }
 
-impl State {
-    fn collect(&self, owner: &str, collector: &mut Collector) {
-        for expiry in &self.expiries {
-            let labels = [("owner", owner), ("key", expiry.key.as_str())];
-            collector.number(&EXPIRY, &labels, expiry.at_seconds);
-        }
-        let labels = [("owner", owner)];
-        collector.number(
-            &RELOAD_FAILED,
-            &labels,
-            u64::from(self.has_failed && self.has_contents),
-        );
-        collector.number(&UNUSABLE, &labels, u64::from(self.has_failed));
+fn collect(files: &Files, collector: &mut Collector) {
+    let owner = ("owner", files.owner.as_str());
+    for expiry in &files.expiries {
+        collector.number(&EXPIRY, &[owner, ("key", &expiry.key)], expiry.at_seconds);
     }
+    let is_stale = files.has_failed && files.has_contents;
+    collector.number(&RELOAD_FAILED, &[owner], u64::from(is_stale));
+    collector.number(&UNUSABLE, &[owner], u64::from(files.has_failed));
 }
 
 static EXPIRY: Family = Family {

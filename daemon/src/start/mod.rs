@@ -14,6 +14,7 @@ mod file_watch;
 mod layout;
 mod listeners;
 mod membership;
+mod next_start;
 mod not_started;
 mod prepare;
 mod read_only;
@@ -93,6 +94,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let (process, receivers) = build_process(&prepared)?;
     effective::record(&prepared, &process);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
+    admin::process_info::set_driver(driver.name());
     let bridges = bridge::build(&prepared.config, prepared.sizes.shards);
     let control = Arc::new(Control::new(&process).map_err(usage)?);
     let supervision = hang_up.map(|hang_up| Supervision {
@@ -114,13 +116,16 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
             false => format!("Serving Kafka on {}", prepared.kafka_address),
         },
     });
+    let next_start = next_start::NextStart::new(flags.clone(), prepared.loaded.clone());
     let admin = Admin {
         process: Arc::clone(&process),
         discards_records: prepared.config.storage_discard,
         control,
         driver,
         bridges,
-        file_warnings: Mutex::default(),
+        check_next_start: Arc::new(move || next_start.refusal()),
+        files: Mutex::default(),
+        doctor: cli::command::tools::doctor_in_process,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -273,6 +278,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         address_counts: Mutex::default(),
         failure: Failure::default(),
         clock: node::clock::NodeClock::new(data.root()),
+        losses: node::losses::Losses::default(),
         repairs: node::repair::Repairs::new(data.root()),
         config,
     };

@@ -79,6 +79,7 @@ pub(super) struct Listeners {
 pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, NotStarted> {
     let mut config = load_config(flags)?;
     let loaded = config.clone();
+    crate::restore::apply_read_only(&mut config);
     let mut sizes = choose_sizes(&config);
     if sizes.memory_bytes > SMALL_MEMORY_BYTES {
         super::tune_allocator_for(sizes.shards);

@@ -1,11 +1,8 @@
 //! No metric that counts a refusal or a loss may rise while the verdict says that all is well.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cli::command::tools::Responses;
-use serde_json::{Value, json};
-use web::incidents::{Incidents, Reading};
+use health::incidents::{Incidents, Reading};
 
 use crate::{files, metrics, read};
 
@@ -13,6 +10,8 @@ use crate::{files, metrics, read};
 const STEMS: &str = "abort conflict corrupt dead delet denied discard drop evict expir fail forgot \
                      full gap halt invalid leaderless los missing omit paus refus reject revok \
                      silent skip stall stop suspect throttl tight unavailable";
+
+const LISTED: &str = "the check `losses` warns from the stored list";
 
 /// The metrics with such a word that are no reason for a warning, and why.
 const HARMLESS: &[(&str, &str)] = &[
@@ -25,7 +24,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("storage_repairs_total", "the repair has restored the data"),
     (
         "storage_lost_offsets",
-        "a total over years; each loss warns as storage_recent_loss_offsets",
+        "a total over years; each loss warns through the loss list",
     ),
     ("storage_logs_with_losses", "as storage_lost_offsets"),
     (
@@ -37,7 +36,10 @@ const HARMLESS: &[(&str, &str)] = &[
         "the check `repair` warns if records were kept aside",
     ),
     ("group_lags_omitted", "only metrics are left out"),
-    ("mirror_dead_letters_retried_total", "it ends a warning"),
+    (
+        "mirror_dead_letters_",
+        "the check counts the letters in their topics",
+    ),
     (
         "mirror_downlink_aborted_records_total",
         "these records were never committed",
@@ -77,10 +79,18 @@ const HARMLESS: &[(&str, &str)] = &[
         "tier_request_failures_total",
         "they are retried; a lasting fault is reported",
     ),
+    ("mirror_missing_records_total", LISTED),
+    ("mirror_downlink_missing_records_total", LISTED),
+    ("mqtt_bridge_missing_records_total", LISTED),
+    ("transform_skipped_records_total", LISTED),
+    ("tier_lost_records_total", LISTED),
+    ("mirror_gaps_total", LISTED),
+    ("lost_records", LISTED),
+    ("recent_losses", LISTED),
     ("fleet_", "these are metrics of the centre"),
 ];
 
-/// The limits that are no reason for a warning; `web::incidents` says why.
+/// The limits that are no reason for a warning; `health::incidents` says why.
 const HARMLESS_LIMITS: &[&str] = &[
     "access_denied",
     "admin_connections",
@@ -95,55 +105,41 @@ const HARMLESS_LIMITS: &[&str] = &[
     "transform_skipped",
 ];
 
-/// What the admin routes show while a gauge is 1, where the verdict reads the state from them.
-fn add_state(metric: &str, broker: &mut Responses) {
-    let transform = |state: Value| ("/transforms", json!({ "transforms": [state] }));
-    let repair = |state: Value| ("/cluster", json!({ "repair": state }));
-    let (path, body) = match metric.trim_start_matches("sluice_") {
-        "disk_full" | "disk_read_only" | "journal_failed" => {
-            broker.refusal = Some("not ready".to_owned());
-            return;
-        }
-        "transform_paused" => transform(json!({"state": "paused"})),
-        "transform_stalled" => transform(json!({"state": "stalled", "fault": "trap"})),
-        "cluster_disk_failing" => repair(json!({"disk_failing": true})),
-        "cluster_replicas_suspect" => repair(json!({"suspect": 1})),
-        "partitions_leaderless" => (
-            "/cluster",
-            json!({"health": {"problems": ["partitions without a leader: 1"]}}),
-        ),
-        _ => return,
-    };
-    broker.routes.insert(path, body);
-}
+/// The gauges of a state that the checks get as a typed fact. `daemon/health` tests those.
+const FACTS: &str = "cluster_disk_failing cluster_replicas_corrupt cluster_replicas_suspect \
+                     disk_full disk_read_only journal_failed journal_incomplete memory_tight \
+                     partitions_leaderless partitions_stopped shards_silent state_batches_skipped \
+                     state_partitions_unavailable storage_discard \
+                     tls_reload_failed transform_paused transform_stalled";
 
-/// The verdict on a node of a healthy cluster on which one metric has this value.
-fn verdict(metric: &str, limit: &str, value: u64) -> Value {
+/// Whether a counter that grows by `step` each minute is a warning after ten.
+fn warns(metric: &str, limit: &str, step: u64) -> bool {
     let metric: &'static str = metric.to_owned().leak();
     let (labels, mut incidents) = ([("limit", limit.to_owned())], Incidents::default());
-    let reading = Reading {
-        metric,
-        labels: &labels,
-        value,
-    };
-    incidents.handle_sample(Duration::ZERO, [reading].into_iter());
-    let found = incidents.findings(Duration::ZERO, |_| None);
-    let paths = ["/config", "/mqtt", "/mirrors", "/transforms"];
-    let mut routes = BTreeMap::from(paths.map(|path| (path, json!({}))));
-    routes.insert("/cluster", json!({"repair": {}}));
-    routes.insert("/conditions", json!({ "node": found }));
-    let mut broker = Responses {
-        refusal: None,
-        metrics: format!(
-            "\nsluice_io_driver{{driver=\"epoll\"}} 1\nsluice_cluster_nodes 3\n\
-             sluice_cluster_replicas_corrupt 0\n{metric}{{shard=\"0\"}} {value}\n"
-        ),
-        routes,
-    };
-    if value > 0 {
-        add_state(metric, &mut broker);
+    for minute in 0..=10 {
+        let reading = Reading {
+            metric,
+            labels: &labels,
+            value: minute * step,
+        };
+        incidents.handle_sample(Duration::from_secs(60 * minute), [reading].into_iter());
     }
-    broker.status().get("status").cloned().unwrap_or_default()
+    !incidents
+        .findings(Duration::from_secs(600), |_| None)
+        .is_empty()
+}
+
+#[test]
+fn every_metric_that_the_checks_follow_exists() {
+    let declared = Vec::from_iter(metrics::declared().into_iter().map(|one| one.0));
+    for file in files("daemon/health/src", ".rs") {
+        for name in read(&file)
+            .split('"')
+            .filter(|one| one.starts_with("sluice_"))
+        {
+            assert!(declared.iter().any(|one| one == name), "{file}: {name}");
+        }
+    }
 }
 
 #[test]
@@ -156,9 +152,9 @@ fn the_verdict_reacts_to_every_metric_of_a_refusal_or_a_loss() {
         let short = name.trim_start_matches("sluice_");
         if is_fault && !HARMLESS.iter().any(|(one, _)| short.starts_with(one)) {
             examined += 1;
-            assert_eq!(verdict(&name, "partitions", 0), "ok", "{name}");
-            let value = if metric.kind == "Counter" { 10 } else { 1 };
-            if verdict(&name, "partitions", value) == "ok" {
+            assert!(!warns(&name, "partitions", 0), "{name}");
+            let is_fact = metric.kind == "Gauge" && FACTS.split(' ').any(|one| one == short);
+            if !is_fact && !warns(&name, "partitions", 10) {
                 ignored.push(name);
             }
         }
@@ -166,7 +162,7 @@ fn the_verdict_reacts_to_every_metric_of_a_refusal_or_a_loss() {
     assert!(examined >= 30, "only {examined} metrics were examined");
     assert!(
         ignored.is_empty(),
-        "add these to web/src/incidents.rs or to a check: {ignored:#?}"
+        "add these to daemon/health/src/incidents.rs or to a check: {ignored:#?}"
     );
 }
 
@@ -197,7 +193,7 @@ fn the_verdict_reacts_to_every_limit() {
         "only {} limits were found",
         limits.len()
     );
-    limits.retain(|limit| verdict("sluice_limit_reached_total", limit, 10) == "ok");
+    limits.retain(|limit| !warns("sluice_limit_reached_total", limit, 10));
     limits.retain(|limit| !HARMLESS_LIMITS.contains(&limit.as_str()));
     assert!(limits.is_empty(), "the verdict ignores {limits:#?}");
 }

@@ -1,5 +1,6 @@
 //! The controller uploads the state object, from which `sluice tier restore` begins.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,15 +9,17 @@ use kafka_lite::catalog::{CatalogSnapshot, SCHEMAS_TOPIC};
 use node::controller;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
-use node::peers::Call;
+use node::peers::{self, Call};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
 use tier::TierError;
-use tier::backup::{Backup, LogPiece, Logs, Writer};
+use tier::backup::{Backup, LogPiece, Logs, Saved, Writer};
+use tracing::warn;
 
 use crate::backoff::Backoff;
+use crate::limits::FLUSHES_MAX;
 use crate::store::ShardStore;
 use crate::{TierService, site};
 
@@ -37,6 +40,49 @@ pub(crate) struct BackupStatus {
     pub(crate) saved_at_ms: Option<i64>,
     /// Why the last attempt failed.
     pub(crate) error: Option<TierError>,
+    /// Why older states remain.
+    pub(crate) deletion_error: Option<TierError>,
+    /// The tokens of recent flushes, each with the result of the last save that began after it.
+    flushes: VecDeque<(u64, Option<bool>)>,
+}
+
+/// Asks the controller whether it has saved a state since it first saw this token. Without one, it
+/// only repeats a failed claim at once.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct SaveState(pub(crate) Option<u64>);
+
+impl Call for SaveState {
+    const ID: u16 = 208;
+    /// The error says what is in the way.
+    type Response = Result<bool, String>;
+}
+
+impl SaveState {
+    pub(crate) fn handle(self, zero: &Shard) -> Result<bool, String> {
+        let service = zero.service::<TierService>();
+        site::stored(zero).map_err(|error| error.to_string())?;
+        let Some(token) = self.0 else {
+            service.site.wants_retry.set(true);
+            service.site_changed.notify();
+            return Ok(false);
+        };
+        let mut status = service.backup.borrow_mut();
+        match status.flushes.iter().find(|(known, _)| *known == token) {
+            Some((_, Some(true))) => return Ok(true),
+            Some(_) => {}
+            None => {
+                status.flushes.push_front((token, None));
+                status.flushes.truncate(FLUSHES_MAX);
+            }
+        }
+        if let site::ClaimState::Failed(error) = &*service.claim.borrow() {
+            return Err(error.to_string());
+        }
+        let error = status.error.as_ref().map(ToString::to_string);
+        error
+            .or_else(|| crate::flush::obstacle(zero))
+            .map_or(Ok(false), Err)
+    }
 }
 
 /// A read of a state topic. The payload of the response holds the batches.
@@ -122,6 +168,12 @@ impl Versions {
 /// Serves the controller's reads on every shard, and starts its task on shard 0.
 pub(crate) fn start(shard: &Rc<Shard>) {
     serve_leader::<StateRead>(shard);
+    peers::serve(shard, |shard, _, call: SaveState, _| async move {
+        (
+            shard.call(0, move |zero| call.handle(zero)).await,
+            Bytes::new(),
+        )
+    });
     if shard.id() == 0 && shard.config().tier.is_configured() {
         drop(monoio::spawn(run(Rc::clone(shard))));
     }
@@ -148,6 +200,11 @@ async fn run(shard: Rc<Shard>) {
             continue;
         }
         let now = shard.clock().now();
+        let mut flushes = service.backup.borrow().flushes.clone();
+        flushes.retain(|(_, is_saved)| *is_saved != Some(true));
+        if flushes.iter().any(|(_, is_saved)| is_saved.is_none()) {
+            (saved, backoff) = (None, Backoff::default());
+        }
         let is_due = saved.is_none_or(|(at, _)| now >= at + interval);
         if !is_due && now < check_at || backoff.left(&shard).is_some() {
             continue;
@@ -157,36 +214,61 @@ async fn run(shard: Rc<Shard>) {
         if !is_due && saved.is_some_and(|(_, before)| before == versions) {
             continue;
         }
-        match save(&shard, &mut backup).await {
-            Ok(false) => {}
-            Ok(true) => {
-                (saved, backoff) = (Some((now, versions)), Backoff::default());
-                let saved_at_ms = Some(shard.wall_clock_ms());
-                service.backup.replace(BackupStatus {
-                    saved_at_ms,
-                    error: None,
-                });
+        let Some(result) = save(&shard, &mut backup, !flushes.is_empty())
+            .await
+            .transpose()
+        else {
+            continue;
+        };
+        for flush in &mut service.backup.borrow_mut().flushes {
+            if flushes.contains(flush) {
+                flush.1 = Some(result.is_ok());
             }
-            Err(error) => {
-                service.warn("save the site's state", None, &error);
-                service.backup.borrow_mut().error = Some(error);
-                backoff.handle_failure(&shard);
+        }
+        match &result {
+            Ok(_) => (saved, backoff) = (Some((now, versions)), Backoff::default()),
+            Err(_) => backoff.handle_failure(&shard),
+        }
+        report(&shard, result);
+    }
+}
+
+fn report(shard: &Shard, result: Result<Saved, TierError>) {
+    let service = shard.service::<TierService>();
+    let mut status = service.backup.borrow_mut();
+    match result {
+        Ok(saved) => {
+            if saved.repaired_count > 0 {
+                warn!(
+                    keys = saved.repaired_count,
+                    "uploaded unreadable parts of the site's state again"
+                );
             }
+            (status.saved_at_ms, status.error) = (Some(shard.wall_clock_ms()), None);
+            status.deletion_error = saved.deletion_error;
+        }
+        Err(error) => {
+            service.warn("save the site's state", None, &error);
+            status.error = Some(error);
         }
     }
 }
 
-/// Returns false if the site is not claimed by this controller yet.
-async fn save(shard: &Rc<Shard>, backup: &mut Backup) -> Result<bool, TierError> {
+/// `None` if the site is not claimed by this controller yet.
+async fn save(
+    shard: &Rc<Shard>,
+    backup: &mut Backup,
+    is_flush: bool,
+) -> Result<Option<Saved>, TierError> {
     // A failed claim is reported, and retried, by its own task.
     if !matches!(
         *shard.service::<TierService>().claim.borrow(),
         site::ClaimState::Claimed
     ) {
-        return Ok(false);
+        return Ok(None);
     }
     let Some(owned) = site::verify(shard).await?.filter(|_| is_controller(shard)) else {
-        return Ok(false);
+        return Ok(None);
     };
     let writer = Writer {
         site: &owned.site,
@@ -196,6 +278,11 @@ async fn save(shard: &Rc<Shard>, backup: &mut Backup) -> Result<bool, TierError>
     let (store, catalog) = (ShardStore::background(shard), shard.catalog());
     let verify = async || owned.ownership.verify(&store, &owned.site).await;
     let state = (&*catalog, &Leaders(shard));
-    let saved = backup.run((&store, writer), state, shard.wall_clock_ms(), verify);
-    saved.await.map(|_| true)
+    let saved = backup.run(
+        (&store, writer),
+        state,
+        (shard.wall_clock_ms(), is_flush),
+        verify,
+    );
+    saved.await.map(Some)
 }

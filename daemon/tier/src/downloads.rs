@@ -97,9 +97,8 @@ async fn extent(
     };
     let head = live().and_then(|state| state.head).ok_or_else(deleted)?;
     let store = ShardStore::foreground(shard);
-    let result = reader(shard, &store, log)?
-        .extent(head, offset, bytes_max)
-        .await;
+    let reader = reader(shard, &store, log)?;
+    let result = crate::lost::extent((shard, partition), &reader, (head, offset), bytes_max).await;
     result.map_err(|error| live().map_or_else(deleted, |_| error))
 }
 
@@ -119,9 +118,17 @@ pub(crate) async fn search(
     );
     let reader = reader(&shard, &store, log)?;
     let offsets = state.log_start..partition.log().log_start_offset();
+    let local_start = offsets.end;
+    let skip = async |unreadable: &tier::loss::Unreadable| {
+        crate::lost::record((&shard, &partition), &reader, unreadable, local_start).await
+    };
     let found = match search {
-        TimeSearch::At(timestamp) => reader.offset_for_timestamp(head, offsets, timestamp).await,
-        TimeSearch::Max => reader.max_timestamp(head, state.log_start).await,
+        TimeSearch::At(timestamp) => {
+            reader
+                .offset_for_timestamp(head, offsets, timestamp, &skip)
+                .await
+        }
+        TimeSearch::Max => reader.max_timestamp(head, state.log_start, &skip).await,
     };
     match found {
         Err(_) if partition.first_offset() > state.log_start => Err(deleted()),

@@ -6,11 +6,20 @@
 
 mod backoff;
 mod backup;
+mod branch;
 mod downloads;
+mod flush;
+mod jobs;
+mod lateness;
+mod leaders;
 mod limits;
+mod lost;
+mod owner;
+mod searches;
 mod site;
 mod status;
 mod store;
+mod takeover;
 mod uploads;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -19,6 +28,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use node::leader_call::serve_leader;
 use node::partition::{Leadership, Partition, ReadSignal};
 use node::shard::Shard;
 use node::shard::service::{Loading, RemoteLog, Searching, Service, TimeSearch};
@@ -28,18 +38,22 @@ use storage::disk::Clock;
 use tier::cache::ReadCache;
 use tier::extent::Batches;
 use tier::key::LogId;
+use tier::loss::Suspects;
 use tier::reader::Footers;
 use tier::{State, TierError};
 use tracing::{error, warn};
 
+pub use self::flush::Flushed;
+pub use self::jobs::{JobResult, claim, flush};
+pub use self::lateness::Late;
 use self::limits::{
-    CACHE_PARTS, DOWNLOADS, FOOTERS_BYTES_MAX, LINK_PATIENCE, MEMORY_PARTS, UPLOAD_PARTS,
-    WARNING_INTERVAL,
+    CACHE_PARTS, FOOTERS_BYTES_MAX, LINK_PATIENCE, MEMORY_PARTS, UPLOAD_PARTS, WARNING_INTERVAL,
 };
-pub use self::site::{claim, owned_site};
+pub use self::site::owned_site;
 pub use self::status::{PartitionStatus, TierStatus, status};
 use self::store::Bucket;
 pub use self::store::ShardStore;
+pub use self::takeover::Claimed;
 
 /// The tiered storage of one shard.
 pub struct TierService {
@@ -48,8 +62,10 @@ pub struct TierService {
     /// Largest object that the memory allows.
     upload_bytes: usize,
     footers: Footers,
+    suspects: Suspects,
     cache: RefCell<ReadCache>,
     download_wanted: Notify,
+    searches: searches::Searches,
     /// The tiered partitions that this shard leads.
     led: RefCell<BTreeMap<LogId, Rc<Led>>>,
     /// Leaderships or the catalog have changed since `led` was built.
@@ -57,6 +73,11 @@ pub struct TierService {
     /// Wakes the upload task.
     upload_signal: RefCell<Rc<ReadSignal>>,
     site_changed: Notify,
+    site: site::SiteFacts,
+    jobs: jobs::Jobs,
+    /// The upload task verifies the claim without waiting for the end of its pause.
+    wants_verification: Cell<bool>,
+    late: RefCell<Option<Late>>,
     /// On shard 0 of the controller, the state of its claim for this run.
     claim: RefCell<site::ClaimState>,
     /// Why the site is not this broker's, as of the last verification.
@@ -79,6 +100,12 @@ struct Led {
     has_adopted: Cell<bool>,
     uploaded_end: Cell<i64>,
     remote_bytes: Cell<u64>,
+    /// The local start that housekeeping has asked for.
+    evict_to: Cell<i64>,
+    /// A flush was requested, and the uploader does not know yet.
+    wants_flush: Cell<bool>,
+    /// What its uploader has found out about its objects.
+    objects: RefCell<uploads::ObjectsStatus>,
     /// Why its uploader has failed.
     error: RefCell<Option<TierError>>,
     /// Why its last download has failed, and until when that is reported.
@@ -114,12 +141,18 @@ impl TierService {
             bucket: OnceCell::new(),
             upload_bytes: part * UPLOAD_PARTS,
             footers: Footers::new(part.min(FOOTERS_BYTES_MAX)),
+            suspects: Suspects::default(),
             cache: RefCell::new(ReadCache::new(part * CACHE_PARTS)),
             download_wanted: Notify::default(),
+            searches: searches::Searches::default(),
             led: RefCell::default(),
             is_stale: Cell::new(true),
             upload_signal: RefCell::default(),
             site_changed: Notify::default(),
+            site: site::SiteFacts::default(),
+            jobs: jobs::Jobs::default(),
+            wants_verification: Cell::new(false),
+            late: RefCell::default(),
             claim: RefCell::default(),
             fenced: RefCell::default(),
             backup: RefCell::default(),
@@ -173,12 +206,15 @@ impl TierService {
 impl Service for TierService {
     fn start(&self, shard: &Rc<Shard>) {
         drop(monoio::spawn(uploads::run(Rc::clone(shard))));
-        for _ in 0..DOWNLOADS {
+        for _ in 0..tier::limits::DOWNLOADS {
             drop(monoio::spawn(downloads::run(Rc::clone(shard))));
         }
-        if shard.id() == 0 && shard.config().tier.is_configured() {
-            drop(monoio::spawn(site::run(Rc::clone(shard))));
+        if shard.config().tier.is_configured() {
+            drop(monoio::spawn(lateness::run(Rc::clone(shard))));
         }
+        serve_leader::<leaders::ProbeLog>(shard);
+        serve_leader::<flush::FlushLog>(shard);
+        owner::start(shard);
         backup::start(shard);
         status::register(shard);
     }
@@ -220,17 +256,17 @@ impl RemoteLog for TierService {
         limits: (usize, bool),
     ) -> Result<Option<Batches>, TierError> {
         let (log, offset) = (log_id(partition, state.series), offsets.start);
-        let mut cache = self.cache.borrow_mut();
+        let (mut cache, is_probe) = (self.cache.borrow_mut(), offsets.is_empty());
         let read = cache.read(self.clock.now(), log, offsets, limits);
         match &read {
-            Ok(Some(_)) => {
+            Ok(Some(_)) if !is_probe => {
                 let end = state.end_offset().min(partition.log().log_start_offset());
                 cache.read_ahead((log, offset), end);
                 if let Some(led) = self.led(log) {
                     led.unreadable.borrow_mut().take_if(|(at, _)| *at == offset);
                 }
             }
-            Ok(None) => {}
+            Ok(_) => {}
             Err(error) => self.handle_read_error(log, offset, error),
         }
         if cache.has_waiting() {
@@ -246,7 +282,7 @@ impl RemoteLog for TierService {
         state: State,
         search: TimeSearch,
     ) -> Searching {
-        Box::pin(downloads::search(
+        Box::pin(searches::search(
             Rc::clone(shard),
             Rc::clone(partition),
             state,
@@ -258,6 +294,11 @@ impl RemoteLog for TierService {
         let led = self.led(log_id(partition, state.series));
         led.map_or(0, |led| led.uploaded_end.get())
             .max(state.end_offset())
+    }
+
+    fn uploaded_bytes(&self, partition: &Partition, state: &State) -> u64 {
+        let led = self.led(log_id(partition, state.series));
+        led.map_or(0, |led| led.remote_bytes.get())
     }
 
     fn may_have(&self, partition: &Partition, state: &State, offset: i64) -> bool {
@@ -272,14 +313,26 @@ impl RemoteLog for TierService {
         self.fenced.borrow().is_some()
     }
 
+    fn request_eviction(&self, partition: &Partition, offset: i64) {
+        if let Some(led) = self.led(log_id(partition, partition.config().tiering.series)) {
+            led.evict_to.update(|before| before.max(offset));
+            self.upload_signal.borrow().signal();
+        }
+    }
+
     fn is_uploading(&self, partition: &Partition) -> bool {
+        self.can_evict(partition) && !partition.config().tiering.is_copy_disabled
+    }
+
+    fn can_evict(&self, partition: &Partition) -> bool {
         let (tiering, now) = (partition.config().tiering, self.clock.now());
         let led = self.led(log_id(partition, tiering.series));
         // It is asked when space is short.
         self.upload_signal.borrow().signal();
-        !tiering.is_copy_disabled
-            && !self.is_fenced()
-            && led.is_none_or(|led| led.error.borrow().is_none())
+        !self.is_fenced()
+            && led.is_none_or(|led| {
+                led.error.borrow().is_none() && !led.objects.borrow().is_eviction_failing
+            })
             && self.store_error.borrow().is_none()
             && self
                 .waiting_since

@@ -2,11 +2,21 @@
 
 use std::time::Duration;
 
-/// Threads of a shard for requests: an upload, the downloads, and a search or a claim.
-pub(crate) const THREADS: usize = 4;
+/// Threads of a shard for requests, started when needed: uploads, claims and the state never wait
+/// for one that a reader has taken.
+pub(crate) const THREADS: usize = tier::limits::DOWNLOADS + SEARCHES + 3;
 
-/// Downloads of one shard at a time. Further readers take turns.
-pub(crate) const DOWNLOADS: usize = 2;
+/// Searches by time of one shard at a time, each with one block in memory. Later ones wait.
+pub(crate) const SEARCHES: usize = 4;
+
+/// Those of one topic.
+pub(crate) const SEARCHES_PER_TOPIC: usize = 2;
+
+/// Whoever waits for a search that has run this long gets a retriable error. The search continues.
+pub(crate) const SEARCH_PATIENCE: Duration = Duration::from_secs(8);
+
+/// Results that are kept for the next attempt of such callers. The oldest is dropped.
+pub(crate) const SEARCH_RESULTS_MAX: usize = 64;
 
 /// Largest ranged GET.
 pub(crate) const DOWNLOAD_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -33,6 +43,34 @@ pub(crate) const IDLE_TICK: Duration = Duration::from_secs(10);
 
 /// How often a member checks whether it has become the controller.
 pub(crate) const CONTROLLER_TICK: Duration = Duration::from_secs(2);
+
+/// How long a comparison waits for logs without a leader.
+pub(crate) const LEADERS_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Time for another node to respond to a call that needs no request to the bucket.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a command checks what it waits for on this node.
+pub(crate) const POLL_TICK: Duration = Duration::from_millis(50);
+
+/// How long an admin request waits for a command; less than it waits for a shard.
+pub(crate) const JOB_WAIT: Duration = Duration::from_secs(2);
+
+/// How often, and after which pause, `sluice tier claim` repeats a claim that was overtaken.
+pub(crate) const FORCED_CLAIM_RETRIES: (u32, Duration) = (4, Duration::from_millis(500));
+
+/// How often a flush asks the leaders.
+pub(crate) const FLUSH_TICK: Duration = Duration::from_millis(250);
+
+/// A flush gives up after so long without progress: if it knows why, and if not.
+pub(crate) const FLUSH_PATIENCE: (Duration, Duration) =
+    (Duration::from_secs(10), Duration::from_secs(900));
+
+/// Mirrors and transforms store their positions every five seconds. A flush waits for that.
+pub(crate) const CURSOR_DELAY: Duration = Duration::from_secs(6);
+
+/// Flushes that the controller remembers. An older one has its state saved once more.
+pub(crate) const FLUSHES_MAX: usize = 16;
 
 /// First pause after a failure. It doubles up to `upload.interval`, within [`BACKOFF_MAX`].
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(250);

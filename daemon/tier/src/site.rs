@@ -1,32 +1,43 @@
-//! The controller's work: it claims the site, and deletes the objects of deleted topics.
+//! The site's claim: how the catalog stores it, and how it is made and verified.
 
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 
-use kafka_lite::catalog::{Command, TIER_CLAIM_KEY, TIER_DELETED_SPACE, TIER_SPACE, TIER_VERSION};
+use kafka_lite::catalog::{Command, TIER_BOUNDS_KEY, TIER_CLAIM_KEY, TIER_SPACE, TIER_VERSION};
 use node::controller;
 use node::shard::Shard;
-use storage::disk::Clock;
+use tier::TierError;
+use tier::branch::Naming;
 use tier::claim::Ownership;
-use tier::key::Site;
-use tier::{Store, TierError};
-use tracing::{info, warn};
+use tier::key::{LogId, Site};
+use tracing::info;
 
-use crate::TierService;
-use crate::backoff::{Backoff, random};
-use crate::limits::{CONTROLLER_TICK, PURGE_DELAY};
 use crate::store::ShardStore;
+use crate::{TierService, branch, takeover};
+
+/// What shard 0 knows of this process and its site.
+#[derive(Debug, Default)]
+pub(crate) struct SiteFacts {
+    /// See [`takeover`].
+    pub(crate) is_cleared: Cell<bool>,
+    pub(crate) naming: RefCell<Naming>,
+    /// Empty once the process is cleared.
+    pub(crate) ends_at_start: RefCell<Vec<(LogId, i64)>>,
+    /// An operator waits, so a failed claim is repeated at once.
+    pub(crate) wants_retry: Cell<bool>,
+    /// Why objects of deleted topics remain.
+    pub(crate) purge_error: RefCell<Option<TierError>>,
+}
 
 /// Whether this node has claimed the site since it became the controller.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ClaimState {
     /// It is about to, or does not know its role yet.
     #[default]
     Pending,
     /// It has.
     Claimed,
-    /// It is not the controller, or the cluster is not upgraded yet.
+    /// It is not the controller, and may use the claim of that.
     NotResponsible,
     /// Its last attempt failed.
     Failed(TierError),
@@ -69,6 +80,7 @@ pub(crate) async fn verify(shard: &Rc<Shard>) -> Result<Option<Owned>, TierError
             (ClaimState::Failed(error), _) => Err(error),
             (ClaimState::Pending, _) => Ok(None),
             (ClaimState::Claimed | ClaimState::NotResponsible, confirmed) => {
+                branch::next(shard).map_or(Ok(()), |next| Err(branch::moving(&next, "")))?;
                 ownership
                     .verify(&ShardStore::background(shard), &site)
                     .await?;
@@ -101,32 +113,38 @@ pub async fn owned_site(shard: &Rc<Shard>) -> Result<(Site, u32), TierError> {
     Ok((owned.site, owned.generation))
 }
 
-/// Takes the site over from whoever has claimed it, and returns the new generation.
-///
-/// # Errors
-/// A sentence for the operator.
-pub async fn claim(shard: &Rc<Shard>) -> Result<u32, String> {
-    let claimed = shard.call_async(0, |zero| async move {
-        let store = ShardStore::foreground(&zero);
-        let generation = claim_with(&zero, &store, (random(), true)).await?;
-        if controller::leader(&zero) == Some(zero.node_id()) {
-            let service = zero.service::<TierService>();
-            service.claim.replace(ClaimState::Claimed);
+/// Sets the state on shard 0, and wakes the upload tasks if it has changed.
+pub(crate) fn set_state(shard: &Rc<Shard>, state: ClaimState) {
+    let has_failed = matches!(state, ClaimState::Failed(_));
+    if shard.service::<TierService>().claim.replace(state.clone()) != state {
+        for other in 0..shard.shard_count() {
+            shard.send(other, move |other| {
+                let service = other.service::<TierService>();
+                service.wants_verification.set(!has_failed);
+                service.handle_changed();
+            });
         }
-        Ok(generation)
-    });
-    claimed.await.map_err(|error: TierError| error.to_string())
+    }
 }
 
-fn is_known_to_all(shard: &Shard) -> bool {
+/// Fails on a directory from `sluice tier restore --read-only`.
+pub(crate) fn check_writable(shard: &Shard) -> Result<(), TierError> {
+    match shard.config().tier.is_read_only {
+        true => Err(TierError::Fenced(
+            "this is a read-only restore, which uploads and forwards nothing; to put it into \
+             service, delete sluice.read-only in the data directory and restart"
+                .to_owned(),
+        )),
+        false => Ok(()),
+    }
+}
+
+pub(crate) fn is_known_to_all(shard: &Shard) -> bool {
     !shard.is_clustered() || shard.catalog().protocol_version() >= TIER_VERSION
 }
 
-async fn claim_with(
-    shard: &Rc<Shard>,
-    store: &ShardStore,
-    attempt: (u64, bool),
-) -> Result<u32, TierError> {
+/// Brings this node's catalog up to date.
+pub(crate) async fn catch_up(shard: &Rc<Shard>) -> Result<(), TierError> {
     if !is_known_to_all(shard) {
         return Err(TierError::Local(
             "upgrade all nodes of the cluster first".to_owned(),
@@ -134,29 +152,63 @@ async fn claim_with(
     }
     controller::catch_up(shard)
         .await
-        .map_err(|code| catalog_error(code.name()))?;
-    let mut expected = shard
-        .catalog()
-        .entry(TIER_SPACE, TIER_CLAIM_KEY)
-        .map(<[u8]>::to_vec);
+        .map_err(|code| catalog_error(code.name()))
+}
+
+/// Claims the site, which clears the process. The caller has compared the histories.
+pub(crate) async fn claim_with(
+    shard: &Rc<Shard>,
+    store: &ShardStore,
+    attempt: (u64, bool),
+) -> Result<(), TierError> {
     let (ownership, site) = stored(shard)?;
-    let save = async |next: &Ownership| {
-        let (before, next) = (expected.replace(next.encode()), Some(next.encode()));
-        replace_entry(shard, (TIER_SPACE, TIER_CLAIM_KEY.to_owned()), before, next).await
-    };
-    let ownership = ownership.claim(store, &site, attempt, save).await?;
+    let ownership = claim_entry(shard, store, (TIER_CLAIM_KEY, ownership), attempt).await?;
     let generation = ownership.confirmed.map_or(0, |claim| claim.generation);
     info!(
         site = site.root(),
         generation, "claimed the site in the bucket"
     );
-    if shard.config().tier.site.is_some() && shard.config().tier.site_name() != ownership.site {
-        warn!(
-            site = ownership.site,
-            "tier.site is ignored: the first claim has fixed the name"
-        );
+    let facts = &shard.service::<TierService>().site;
+    facts.is_cleared.set(true);
+    facts.ends_at_start.take();
+    replace(shard, TIER_BOUNDS_KEY, entry(shard, TIER_BOUNDS_KEY), None).await?;
+    takeover::accept_naming(shard, &ownership.site).await
+}
+
+/// Makes the next claim of `ownership`, which was just read from the entry `key`.
+pub(crate) async fn claim_entry(
+    shard: &Rc<Shard>,
+    store: &ShardStore,
+    (key, ownership): (&str, Ownership),
+    attempt: (u64, bool),
+) -> Result<Ownership, TierError> {
+    let (site, mut expected) = (
+        Site::new(&shard.config().tier.prefix, &ownership.site),
+        entry(shard, key),
+    );
+    let save = async |next: &Ownership| {
+        let (before, next) = (expected.replace(next.encode()), Some(next.encode()));
+        replace_entry(shard, (TIER_SPACE, key.to_owned()), before, next).await
+    };
+    ownership.claim(store, &site, attempt, save).await
+}
+
+/// An entry of [`TIER_SPACE`].
+pub(crate) fn entry(shard: &Shard, key: &str) -> Option<Vec<u8>> {
+    shard.catalog().entry(TIER_SPACE, key).map(<[u8]>::to_vec)
+}
+
+/// [`replace_entry`] in [`TIER_SPACE`], if the value differs.
+pub(crate) async fn replace(
+    shard: &Rc<Shard>,
+    key: &str,
+    before: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+) -> Result<(), TierError> {
+    match before == value {
+        true => Ok(()),
+        false => replace_entry(shard, (TIER_SPACE, key.to_owned()), before, value).await,
     }
-    Ok(generation)
 }
 
 fn catalog_error(reason: &str) -> TierError {
@@ -164,7 +216,7 @@ fn catalog_error(reason: &str) -> TierError {
 }
 
 /// Sets an entry unless somebody else has changed it.
-async fn replace_entry(
+pub(crate) async fn replace_entry(
     shard: &Rc<Shard>,
     (space, key): (&'static str, String),
     before: Option<Vec<u8>>,
@@ -183,85 +235,4 @@ async fn replace_entry(
         true => Ok(()),
         false => Err(catalog_error("another change came first")),
     }
-}
-
-/// Runs on shard 0, for ever.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let (service, store) = (
-        shard.service::<TierService>(),
-        ShardStore::background(&shard),
-    );
-    let (mut token, mut backoff) = (random(), Backoff::default());
-    let mut emptied = BTreeMap::new();
-    while !shard.is_stopping() {
-        let is_controller = controller::leader(&shard) == Some(shard.node_id());
-        // `sluice tier claim` may have claimed meanwhile.
-        let mut is_claimed = matches!(*service.claim.borrow(), ClaimState::Claimed);
-        let mut result = Ok(());
-        if !is_controller || !is_known_to_all(&shard) {
-            (token, is_claimed, backoff) = (random(), false, Backoff::default());
-            service.claim.replace(ClaimState::NotResponsible);
-        } else if backoff.left(&shard).is_some() {
-            // The last attempt has failed.
-        } else if !is_claimed {
-            result = claim_with(&shard, &store, (token, false)).await.map(drop);
-            is_claimed = result.is_ok();
-            let state = result
-                .clone()
-                .map_or_else(ClaimState::Failed, |()| ClaimState::Claimed);
-            service.claim.replace(state);
-            for other in 0..shard.shard_count() {
-                shard.send(other, |other| {
-                    other.service::<TierService>().handle_changed()
-                });
-            }
-        } else {
-            result = purge(&shard, &store, &mut emptied).await;
-        }
-        if let Err(error) = &result {
-            let what = if is_claimed {
-                "delete a topic's objects"
-            } else {
-                "claim the site"
-            };
-            service.warn(what, None, error);
-            backoff.handle_failure(&shard);
-        }
-        let has_work = !is_claimed || shard.catalog().deleted_tier_series().next().is_some();
-        let tick = (has_work || shard.is_clustered()).then_some(CONTROLLER_TICK);
-        service
-            .site_changed
-            .wait_at_most(backoff.left(&shard).or(tick))
-            .await;
-    }
-}
-
-/// Deletes the objects of deleted topics. `emptied` says when each prefix was first found empty.
-async fn purge(
-    shard: &Rc<Shard>,
-    store: &ShardStore,
-    emptied: &mut BTreeMap<String, Duration>,
-) -> Result<(), TierError> {
-    let catalog = shard.catalog();
-    for (key, topic_id, series) in catalog.deleted_tier_series() {
-        if emptied
-            .get(key)
-            .is_some_and(|at| shard.clock().now() < *at + PURGE_DELAY)
-        {
-            continue;
-        }
-        while store
-            .delete_page(&owned_site(shard).await?.0.topic(topic_id, series))
-            .await?
-            > 0
-        {}
-        if emptied.contains_key(key) {
-            let entry = (TIER_DELETED_SPACE, key.to_owned());
-            replace_entry(shard, entry, Some(Vec::new()), None).await?;
-            emptied.remove(key);
-        } else {
-            emptied.insert(key.to_owned(), shard.clock().now());
-        }
-    }
-    Ok(())
 }

@@ -12,7 +12,7 @@ use storage::disk::Clock;
 use tier::TierError;
 
 use crate::site::{self, ClaimState};
-use crate::{Led, TierService};
+use crate::{Late, Led, TierService};
 
 /// The tier of one node.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -21,6 +21,8 @@ pub struct TierStatus {
     pub is_configured: bool,
     /// What the site's keys begin with.
     pub site: Option<String>,
+    /// The name that the configuration gives the site.
+    pub configured_site: Option<String>,
     /// Of the confirmed claim.
     pub generation: Option<u32>,
     /// Why the site is not this broker's.
@@ -31,6 +33,10 @@ pub struct TierStatus {
     pub state_saved_at_ms: Option<i64>,
     /// Why the controller's last attempt to save it failed.
     pub state_error: Option<String>,
+    /// On the controller, why old states or the objects of deleted topics remain.
+    pub deletion_error: Option<String>,
+    /// The most overdue upload.
+    pub late: Option<Late>,
     /// The tiered partitions that the node leads.
     pub partitions: Vec<PartitionStatus>,
 }
@@ -54,6 +60,14 @@ pub struct PartitionStatus {
     pub remote_bytes: u64,
     /// Local bytes that wait for their upload.
     pub pending_bytes: u64,
+    /// The part of them that the bucket has lost.
+    pub repair_bytes: u64,
+    /// Whether the last flush is complete.
+    pub is_flushed: bool,
+    /// Why uploaded records cannot be read back, which keeps them on the disk.
+    pub verification_error: Option<String>,
+    /// Why expired objects stay in the bucket.
+    pub deletion_error: Option<String>,
     /// Why its uploads fail.
     pub error: Option<String>,
     /// Why a recent download has failed.
@@ -66,7 +80,6 @@ pub struct PartitionStatus {
 pub(crate) struct Counters {
     traffic: Cell<Traffic>,
     pub(crate) failures: Cell<u64>,
-    pub(crate) lost: Cell<u64>,
 }
 
 impl Counters {
@@ -89,7 +102,8 @@ impl TierStatus {
         let stopped = match (&self.fenced, &self.error) {
             (Some(reason), _) => Some((
                 format!("tiered storage has stopped uploading, evicting and deleting; {reason}"),
-                "make sure that only one broker uses this site, then run `sluice tier claim` on it",
+                "if this broker shall upload, run `sluice tier claim`; it compares the histories \
+                 first, and says how to keep both if they differ",
             )),
             (None, Some(error)) => Some((
                 format!("uploads and reads of evicted records wait, because {error}"),
@@ -103,7 +117,8 @@ impl TierStatus {
             }),
         };
         let unreadable = first(|one| one.unreadable.as_ref()).map(|error| {
-            let advice = "restore the object, or give its records up with `sluice topic trim`";
+            let advice = "put the objects back, from the previous bucket if there was one, or let \
+                          readers skip their records";
             (format!("tiered records cannot be read in {error}"), advice)
         });
         let unsaved = self.state_error.as_ref().map(|error| {
@@ -117,11 +132,45 @@ impl TierStatus {
                 "check the store and [tier]",
             )
         });
+        let unverified = first(|one| one.verification_error.as_ref()).map(|error| {
+            let detail =
+                format!("uploaded records cannot be read back, and are not evicted, in {error}");
+            (detail, "check the store, and that the key may read objects")
+        });
+        let undeleted = first(|one| one.deletion_error.as_ref()).map(|error| {
+            let detail = format!("expired objects cannot be deleted in {error}");
+            (
+                detail,
+                "check the bucket's locks, and that the key may delete objects",
+            )
+        });
+        let objects = unverified.into_iter().chain(undeleted);
         unreadable
             .into_iter()
             .chain(stopped.or(unsaved))
             .chain(downloads)
+            .chain(self.site_warnings())
+            .chain(objects.filter(|_| self.error.is_none() && self.fenced.is_none()))
             .collect()
+    }
+
+    /// Late uploads and refused deletions, unless the whole tier has stopped.
+    fn site_warnings(&self) -> impl Iterator<Item = (String, &'static str)> {
+        let late = self.late.as_ref().map(|Late { seconds, partition }| {
+            (
+                format!("uploads of {partition} are late by {seconds} s"),
+                "check the link, its limits and its windows, or raise tier.upload.interval",
+            )
+        });
+        let undeleted = self.deletion_error.as_ref().map(|error| {
+            (
+                format!("old states or the objects of deleted topics remain: {error}"),
+                "check the bucket's locks, and that the key may delete objects",
+            )
+        });
+        late.into_iter()
+            .chain(undeleted)
+            .filter(|_| self.fenced.is_none() && self.error.is_none())
     }
 }
 
@@ -133,6 +182,7 @@ pub async fn status(shard: &Rc<Shard>) -> TierStatus {
     };
     if let Ok((ownership, site)) = site::stored(shard) {
         status.site = Some(site.root().to_owned());
+        status.configured_site = Some(shard.config().tier.site_name());
         status.generation = ownership.confirmed.map(|claim| claim.generation);
     } else if !shard.catalog().has_used_tiers() {
         return status;
@@ -147,6 +197,8 @@ pub async fn status(shard: &Rc<Shard>) -> TierStatus {
         status.error = status.error.or(part.error);
         status.state_saved_at_ms = status.state_saved_at_ms.or(part.state_saved_at_ms);
         status.state_error = status.state_error.or(part.state_error);
+        status.deletion_error = status.deletion_error.or(part.deletion_error);
+        status.late = status.late.max(part.late);
         status.partitions.append(&mut part.partitions);
     }
     (status.partitions).sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
@@ -173,8 +225,13 @@ fn of_shard(shard: &Shard) -> TierStatus {
     if !shard.config().tier.is_configured() {
         error = site::stored(shard).err().filter(|_| !partitions.is_empty());
     }
-    let backup = service.backup.borrow();
+    let (backup, purge_error) = (service.backup.borrow(), service.site.purge_error.borrow());
     TierStatus {
+        deletion_error: purge_error
+            .as_ref()
+            .or(backup.deletion_error.as_ref())
+            .map(ToString::to_string),
+        late: service.late.borrow().clone(),
         state_saved_at_ms: backup.saved_at_ms,
         state_error: backup.error.as_ref().map(ToString::to_string),
         fenced: fenced.as_ref().map(ToString::to_string),
@@ -184,7 +241,7 @@ fn of_shard(shard: &Shard) -> TierStatus {
     }
 }
 
-fn of_partition(led: &Led, now: Duration) -> PartitionStatus {
+pub(crate) fn of_partition(led: &Led, now: Duration) -> PartitionStatus {
     let download_error = led
         .download_error
         .borrow()
@@ -198,6 +255,17 @@ fn of_partition(led: &Led, now: Duration) -> PartitionStatus {
         .borrow()
         .clone()
         .filter(|(offset, _)| *offset >= log_start);
+    let objects = led.objects.borrow();
+    let absent = objects
+        .absent_end
+        .filter(|end| *end > log_start)
+        .map(|end| {
+            let (topic, index) = (partition.topic(), partition.index());
+            format!(
+                "the bucket lacks all below offset {end}, which \
+             `sluice topic trim {topic} --partition {index} --offset {end}` gives up"
+            )
+        });
     PartitionStatus {
         topic: partition.topic().to_string(),
         partition: partition.index(),
@@ -206,10 +274,15 @@ fn of_partition(led: &Led, now: Duration) -> PartitionStatus {
         uploaded_end,
         high_watermark: partition.high_watermark(),
         remote_bytes: led.remote_bytes.get(),
-        pending_bytes: partition.log().bytes_from(uploaded_end),
+        pending_bytes: partition.log().bytes_from(uploaded_end) + objects.repair_bytes,
+        repair_bytes: objects.repair_bytes,
+        is_flushed: objects.is_flushed && !led.wants_flush.get(),
+        verification_error: objects.verification_error.as_ref().map(ToString::to_string),
+        deletion_error: objects.deletion_error.as_ref().map(ToString::to_string),
         error: led.error.borrow().as_ref().map(ToString::to_string),
         download_error: download_error.map(|(_, error)| error.to_string()),
-        unreadable: unreadable.map(|(offset, error)| format!("at offset {offset}, {error}")),
+        unreadable: absent
+            .or_else(|| unreadable.map(|(offset, error)| format!("at offset {offset}, {error}"))),
     }
 }
 
@@ -235,10 +308,14 @@ fn collect(shard: &Shard, collector: &mut Collector) {
         (&FAILURES, counters.failures.get()),
         (&SENT, traffic.sent),
         (&RECEIVED, traffic.received),
-        (&LOST, counters.lost.get()),
+        (
+            &LOST,
+            node::losses::shard_count(shard, node::losses::RecipientKind::Upload, ""),
+        ),
         (&REMOTE, sum(|one| one.remote_bytes)),
         (&PENDING, sum(|one| one.pending_bytes)),
         (&CACHE, service.cache.borrow().used_bytes() as u64),
+        (&LATE, status.late.as_ref().map_or(0, |late| late.seconds)),
         (&FENCED, status.fenced.is_some().into()),
         (&WARNINGS, status.warnings().len() as u64),
     ] {
@@ -284,6 +361,11 @@ static PENDING: Family = Family {
 static CACHE: Family = Family {
     name: "sluice_tier_cache_bytes",
     help: "Memory that holds downloaded blocks.",
+    kind: Kind::Gauge,
+};
+static LATE: Family = Family {
+    name: "sluice_tier_upload_late_seconds",
+    help: "By how much the most overdue upload is late.",
     kind: Kind::Gauge,
 };
 static FENCED: Family = Family {

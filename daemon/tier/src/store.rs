@@ -179,19 +179,21 @@ impl ShardStore {
 impl Store for ShardStore {
     async fn send(&self, request: Request) -> Result<Response, TierError> {
         let service = self.shard.service::<TierService>();
+        let is_for_stored_object = matches!(request, Request::Get(..) | Request::Delete(_));
         let result = self.perform(service, request).await;
         match &result {
-            Err(error @ (TierError::Unavailable(_) | TierError::Refused(_))) => {
-                service.counters.failures.update(|count| count + 1);
-                if service.store_error.replace(Some(error.clone())).is_none() {
-                    // The upload task finds out when the store is back.
-                    service.upload_signal.borrow().signal();
-                }
-            }
             Err(TierError::Local(_)) => {}
             Ok(_)
             | Err(TierError::Missing(_) | TierError::Corrupt { .. } | TierError::Fenced(_)) => {
                 service.store_error.replace(None);
+            }
+            Err(error) => {
+                service.counters.failures.update(|count| count + 1);
+                let concerns_all = !is_for_stored_object || matches!(error, TierError::NoBucket(_));
+                if concerns_all && service.store_error.replace(Some(error.clone())).is_none() {
+                    // The upload task finds out when the store is back.
+                    service.upload_signal.borrow().signal();
+                }
             }
         }
         result

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::TIER_SPACE;
-use node::housekeeping::{check_interval, keep_from};
+use kafka_lite::topic_config::Tiering;
+use node::housekeeping::{check_interval, evictable_end, keep_from};
+use node::losses::{Cause, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
 use storage::disk::Clock;
@@ -18,18 +20,34 @@ use tier::key::LogId;
 use tier::limits::{CLAIM_VALIDITY, OBJECT_BYTES_MAX, OBJECT_BYTES_MIN};
 use tier::reader::Reader;
 use tier::uploader::{Facts, Log, Outcome, Settings, Step, Uploader};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::backoff::{Backoff, random};
 use crate::limits::{BUSY_TICK, COMMIT_TIMEOUT, IDLE_TICK, UPLOAD_TIME};
 use crate::site::{self, Owned};
 use crate::store::{ShardStore, request_bytes_max};
-use crate::{Led, TierService, log_id};
+use crate::{Led, TierService, log_id, lost};
 
 struct Lane {
     led: Rc<Led>,
     uploader: Uploader,
+    /// The generation under which the log was compared with its newest object.
+    compared: Option<u32>,
+    tiering: Tiering,
     backoff: Backoff,
+}
+
+/// What an uploader knows of its objects, beyond how far they reach.
+#[derive(Debug, Default)]
+pub(crate) struct ObjectsStatus {
+    pub(crate) is_flushed: bool,
+    pub(crate) is_eviction_failing: bool,
+    /// Local bytes that wait to be uploaded again.
+    pub(crate) repair_bytes: u64,
+    /// The bucket has nothing of the log below this offset.
+    pub(crate) absent_end: Option<i64>,
+    pub(crate) verification_error: Option<TierError>,
+    pub(crate) deletion_error: Option<TierError>,
 }
 
 struct Uploads {
@@ -63,7 +81,11 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         for lane in lanes.values_mut() {
             match uploads.step(lane).await {
                 Some(is_done) => (has_worked, is_busy) = (has_worked || is_done, true),
-                None if lane.has_records_to_upload() => is_busy = true,
+                None if lane.has_records_to_upload()
+                    || lane.uploader.eviction_error().is_some() =>
+                {
+                    is_busy = true
+                }
                 None => lane.led.partition.watch(&signal),
             }
         }
@@ -83,6 +105,8 @@ impl Lane {
         let nonce = u32::try_from(random() >> 32).unwrap_or(0);
         Some(Self {
             uploader: Uploader::new(leadership.term, nonce),
+            compared: None,
+            tiering,
             backoff: Backoff::default(),
             led: Rc::new(Led {
                 partition: Rc::clone(partition),
@@ -91,11 +115,51 @@ impl Lane {
                 has_adopted: Cell::new(false),
                 uploaded_end: Cell::new(0),
                 remote_bytes: Cell::new(0),
+                evict_to: Cell::new(0),
+                // A flush may be running, and a new leader uploads at once anyway.
+                wants_flush: Cell::new(true),
+                objects: RefCell::default(),
                 error: RefCell::default(),
                 download_error: RefCell::default(),
                 unreadable: RefCell::default(),
             }),
         })
+    }
+
+    /// The step that is due. It also brings the status up to date.
+    fn poll(&mut self, shard: &Rc<Shard>, settings: &Settings) -> Option<Step> {
+        let (log, uploader) = (LocalLog(shard, &self.led), &mut self.uploader);
+        let mut status = self.led.objects.take();
+        if self.led.wants_flush.take() {
+            uploader.request_flush(&log.facts());
+            (self.backoff, status.is_flushed) = (Backoff::default(), false);
+        }
+        let step = uploader.poll(shard.clock().now(), &log, settings);
+        let bytes = |one: &Range<i64>| {
+            log.bytes_from(one.start)
+                .saturating_sub(log.bytes_from(one.end))
+        };
+        let repair_bytes = uploader.repairs().iter().map(bytes).sum();
+        if repair_bytes > 0 && status.repair_bytes == 0 {
+            let (partition, offsets) = (&self.led.partition, uploader.repairs());
+            warn!(
+                ?partition,
+                ?offsets,
+                "uploading records again that the bucket has lost"
+            );
+        }
+        self.led.objects.replace(ObjectsStatus {
+            is_flushed: status.is_flushed || uploader.is_flushed(&log.facts()),
+            is_eviction_failing: uploader.eviction_error().is_some(),
+            repair_bytes,
+            absent_end: uploader
+                .unreadable()
+                .filter(|one| one.error().is_data_loss())
+                .map(|one| one.offsets.end),
+            verification_error: uploader.verification_error().cloned(),
+            deletion_error: uploader.deletion_error().cloned(),
+        });
+        step
     }
 
     fn has_records_to_upload(&self) -> bool {
@@ -128,6 +192,7 @@ impl Uploads {
                 upload_interval: shard.config().tier.upload_interval,
                 check_interval: check_interval(shard),
                 object_bytes,
+                is_metered: request_bytes_max(shard) < usize::MAX,
             },
             object_bytes_max: object_bytes,
             owned: None,
@@ -139,6 +204,13 @@ impl Uploads {
     async fn follow_changes(&mut self, lanes: &mut BTreeMap<LogId, Lane>) {
         let (service, catalog) = (self.shard.service::<TierService>(), self.shard.catalog());
         lanes.retain(|_, lane| lane.led.is_current());
+        for lane in lanes.values_mut() {
+            let tiering = lane.led.partition.config().tiering;
+            // The local retention may be longer now.
+            if std::mem::replace(&mut lane.tiering, tiering) != tiering {
+                lane.led.evict_to.set(0);
+            }
+        }
         let claim_version = catalog.entries_changed_at(TIER_SPACE);
         if std::mem::replace(&mut self.claim_version, claim_version) != claim_version {
             (self.owned, self.backoff) = (None, Backoff::default());
@@ -165,6 +237,9 @@ impl Uploads {
     /// The claim, if it was verified recently and the store has not failed since.
     async fn owned(&mut self) -> Option<Rc<Owned>> {
         let (shard, service) = (&self.shard, self.shard.service::<TierService>());
+        if service.wants_verification.take() {
+            self.backoff = Backoff::default();
+        }
         let is_well = service.store_error.borrow().is_none() && service.fenced.borrow().is_none();
         self.owned
             .take_if(|(_, until)| !is_well || shard.clock().now() >= *until);
@@ -189,12 +264,7 @@ impl Uploads {
     async fn step(&mut self, lane: &mut Lane) -> Option<bool> {
         let (shard, led) = (Rc::clone(&self.shard), Rc::clone(&lane.led));
         let (log, clock) = (LocalLog(&shard, &led), shard.clock());
-        if !led.is_current()
-            || lane
-                .uploader
-                .poll(clock.now(), &log, &self.settings)
-                .is_none()
-        {
+        if !led.is_current() || lane.poll(&shard, &self.settings).is_none() {
             return None;
         }
         if lane.backoff.left(&shard).is_some() {
@@ -203,6 +273,13 @@ impl Uploads {
         let Some(owned) = self.owned().await.filter(|_| led.is_current()) else {
             return Some(false);
         };
+        if lane.compared != Some(owned.generation) {
+            match crate::takeover::compare_log(&shard, &owned, &led).await {
+                Ok(()) => lane.compared = Some(owned.generation),
+                Err(error) => self.finish(lane, Step::Adopt, Err(error)),
+            }
+            return Some(true);
+        }
         // The generation may have changed.
         let (began, settings) = (clock.now(), self.settings);
         let step = lane.uploader.poll(began, &log, &settings)?;
@@ -216,8 +293,17 @@ impl Uploads {
             .uploader
             .run((began, step), &log, &reader, context)
             .await;
-        if step == Step::Upload {
+        if matches!(step, Step::Upload | Step::Repair) {
             self.adapt_object_size(result.is_ok(), clock.now().saturating_sub(began));
+        }
+        if let (Step::Audit, Ok(outcome)) = (step, &result) {
+            let mut doubtful = None;
+            for one in &outcome.unreadable {
+                let recorded = lost::record((&shard, &led.partition), &reader, one, i64::MAX).await;
+                doubtful =
+                    doubtful.or_else(|| recorded.err().map(|_| (one.offsets.start, one.error())));
+            }
+            led.unreadable.replace(doubtful);
         }
         self.finish(lane, step, result);
         Some(true)
@@ -243,14 +329,25 @@ impl Uploads {
         let error = match result {
             Ok(outcome) => {
                 led.has_adopted.set(true);
-                count_losses(service, partition, &outcome);
+                record_losses(partition, &outcome);
                 let mut unreadable = led.unreadable.borrow_mut();
                 unreadable.take_if(|(offset, _)| *offset < state.log_start);
                 drop(unreadable);
-                if let Some(warning) = &outcome.warning {
-                    service.handle_read_error(led.log, state.log_start, warning);
+                let uploader = &lane.uploader;
+                match (
+                    step,
+                    uploader.verification_error(),
+                    uploader.deletion_error(),
+                ) {
+                    (Step::Evict | Step::Audit, Some(error), _) => {
+                        service.warn("read uploaded records back", Some(partition), error);
+                    }
+                    (Step::Delete, _, Some(error)) => {
+                        service.warn("delete expired objects", Some(partition), error);
+                    }
+                    _ => {}
                 }
-                outcome.warning.filter(|warning| !warning.is_data_loss())
+                None
             }
             Err(error) => Some(error),
         };
@@ -273,25 +370,15 @@ impl Uploads {
     }
 }
 
-fn count_losses(service: &TierService, partition: &Partition, outcome: &Outcome) {
-    for (records, cause) in [
-        (
-            outcome.skipped_offsets,
-            "were deleted locally before their upload",
-        ),
-        (
-            outcome.deleted_offsets,
-            "were deleted from the bucket after this backup was made",
-        ),
-    ] {
-        if records > 0 {
-            service.counters.lost.update(|count| count + records);
-            let local_start = partition.log().log_start_offset();
-            warn!(
-                ?partition,
-                records, local_start, "records {cause}; consumers skip them"
-            );
-        }
+/// Most losses are on the list already, with their cause, since their deletion.
+fn record_losses(partition: &Partition, outcome: &Outcome) {
+    let first_offset = partition.first_offset();
+    let deleted = first_offset.saturating_sub_unsigned(outcome.deleted_offsets)..first_offset;
+    let upload = Recipient::new(RecipientKind::Upload, "");
+    // They may have been dropped for space during their upload.
+    partition.record_delivery(&upload, outcome.uploaded_offsets.clone());
+    for offsets in [outcome.skipped_offsets.clone(), deleted] {
+        partition.record_loss(upload.clone(), offsets, Cause::Unknown);
     }
 }
 
@@ -309,6 +396,7 @@ impl Log for LocalLog<'_> {
             state: partition.tier_state().unwrap_or_default(),
             local_start: partition.log().log_start_offset(),
             stable_end: stable_end.min(partition.replica().durable_end()),
+            evict_to: self.1.evict_to.get().min(evictable_end(shard, partition)),
             keep_from: keep_from(shard, partition),
             retention_ms: config
                 .retention_ms
@@ -359,6 +447,24 @@ impl Log for LocalLog<'_> {
             epoch: one.epoch,
         });
         Ok(convert.collect())
+    }
+
+    async fn evict(&self, offset: i64) -> Result<(), String> {
+        let (partition, offset) = (&self.1.partition, offset.min(self.facts().evict_to));
+        if self.1.is_current() {
+            let evicted = partition.set_log_start_offset(offset).await;
+            evicted.map_err(|error| format!("failed to evict: {error}"))?;
+        }
+        if partition.log().log_start_offset() < offset {
+            return Err("this node cannot move the local start".to_owned());
+        }
+        partition.replica().engine().handle_space_freed();
+        debug!(
+            ?partition,
+            local_start_offset = offset,
+            "evicted uploaded records"
+        );
+        Ok(())
     }
 
     async fn commit(&self, head: Option<ObjectRef>, log_start: i64) -> Result<(), String> {

@@ -94,7 +94,7 @@ impl<'a> BirthLog<'a> {
     async fn search_input(&self, end: i64, is_stopped: impl Fn() -> bool) -> Result<(), String> {
         let (index, mut next) = (self.input.index(), 0);
         loop {
-            next = next.max(self.input.log().log_start_offset()).min(end);
+            next = next.max(self.input.first_offset()).min(end);
             let mut pieces = Vec::new();
             if next < end {
                 let read = self.input.read_stable(next..end, READ_BYTES).await;
@@ -210,7 +210,7 @@ impl<'a> BirthLog<'a> {
 
 /// On the leader of a topic of births: the next batches from `offset` on.
 pub(super) async fn read(partition: &Partition, offset: i64) -> Result<Bytes, String> {
-    let offsets = offset.max(partition.log().log_start_offset())..partition.last_stable_offset();
+    let offsets = offset.max(partition.first_offset())..partition.last_stable_offset();
     if offsets.is_empty() {
         return Ok(Bytes::new());
     }

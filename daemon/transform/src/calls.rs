@@ -11,7 +11,6 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
-use node::shard::service::TimeSearch;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use transform::StartOffset;
@@ -138,21 +137,13 @@ async fn handle(
 }
 
 async fn locate(partition: &Rc<Partition>, start: StartOffset) -> Result<i64, String> {
-    let (log, end) = (
-        partition.log(),
-        partition.readable_end(Isolation::ReadCommitted),
-    );
+    let end = partition.readable_end(Isolation::ReadCommitted);
     let offset = match start {
         StartOffset::AfterStart(count) => partition.first_offset().saturating_add_unsigned(count),
         StartOffset::BeforeEnd(count) => end.saturating_sub_unsigned(count),
         StartOffset::Time(ms) => {
-            let remote = partition.search_remote(TimeSearch::At(ms)).await;
-            if let Some((record, _)) = remote.map_err(|error| error.to_string())? {
-                return Ok(record.offset);
-            }
-            let found = log.offset_for_timestamp(ms, end).await;
-            let found = found.map_err(|error| error.to_string())?;
-            found.map_or(end, |record| record.offset)
+            let found = partition.offset_at_time(ms, end).await;
+            found.map_err(|error| error.to_string())?
         }
     };
     Ok(offset.max(partition.first_offset()).min(end))

@@ -12,7 +12,10 @@ use futures_util::future::join_all;
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::DecompressLimits;
+use node::limits::TIER_READ_TIMEOUT;
+use node::losses::Cause;
 use node::partition::{Isolation, Partition, ReadSignal};
+use node::readers::{Position, Reader, ReaderKind};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use storage::disk::Clock;
@@ -32,10 +35,11 @@ const STOPPED: &str = "it was stopped";
 
 pub(super) struct Lane {
     shard: Rc<Shard>,
+    reader: Reader,
     pub(super) running: Rc<Running>,
     pub(super) partition: Rc<Partition>,
     /// First input whose outputs are not all committed; `None` until the checkpoint is read.
-    pub(super) next_offset: Cell<Option<i64>>,
+    next_offset: Cell<Option<i64>>,
     /// What keeps it from going on.
     pub(super) fault: RefCell<Option<String>>,
     /// The last committed checkpoint, and when it was written.
@@ -57,14 +61,21 @@ pub(super) fn source<'a>(shard: &Shard, running: &'a Running, input: &'a Partiti
     }
 }
 
+/// To be called before the lock of the processor is taken, which other partitions need.
+pub(super) async fn wait_for_input(partition: &Partition, offset: i64) -> Result<(), String> {
+    let downloading = partition.wait_for_download(offset..offset + 1, TIER_READ_TIMEOUT);
+    (downloading.await).map_err(|error| format!("failed to read the input: {error}"))
+}
+
 /// A pass over the next committed records of a partition, from `offset` to at most `end`.
 pub(super) async fn read_pass(
     shard: &Shard,
     partition: &Partition,
     (offset, end): (i64, i64),
 ) -> Result<Pass, String> {
-    let read = partition.read_stable(offset..end, READ_BYTES).await;
+    let read = partition.try_read_stable(offset..end, READ_BYTES).await;
     let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
+    let pieces = pieces.ok_or("the input is being downloaded from the bucket")?;
     let options = PassOptions {
         decompress_limits: DecompressLimits {
             output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
@@ -86,6 +97,7 @@ impl Lane {
     ) -> Rc<Self> {
         let lane = Rc::new(Self {
             shard: Rc::clone(shard),
+            reader: Reader::new(ReaderKind::Transform, running.name()),
             running: Rc::clone(running),
             partition,
             next_offset: Cell::new(None),
@@ -100,6 +112,7 @@ impl Lane {
             if own.checkpoint_due().is_some() {
                 // Without it the next lane replays a few seconds.
                 drop(own.write_checkpoint(None).await);
+                own.report_position();
             }
             let service = own.shard.service::<TransformService>();
             service.lanes.borrow_mut().remove(&key);
@@ -137,6 +150,7 @@ impl Lane {
         loop {
             self.check()?;
             self.next_offset.set(Some(offset));
+            self.report_position();
             let due = self.checkpoint_due();
             if due == Some(Duration::ZERO) {
                 self.retry(async || self.write_checkpoint(None).await)
@@ -147,6 +161,21 @@ impl Lane {
             } else {
                 self.wait_for_records(due).await;
             }
+        }
+    }
+
+    /// The records from the checkpoint on are read again after a crash.
+    fn report_position(&self) {
+        if let Some(next_offset) = self
+            .next_offset
+            .get()
+            .filter(|_| !self.running.is_retired.get())
+        {
+            let position = Position {
+                next_offset,
+                ..Position::at(self.stored.borrow().0.next_offset)
+            };
+            self.partition.set_position(&self.reader, position);
         }
     }
 
@@ -193,6 +222,10 @@ impl Lane {
 
     /// Transforms the next records; returns the offset after them.
     async fn step(&self, offset: i64) -> Result<i64, Stopped> {
+        // Below the local start, a pass may span offsets that are in neither tier.
+        let is_local = !self
+            .partition
+            .is_remote(offset.max(self.partition.first_offset()));
         let (pass, unsaved, _memory) = self.retry(async || self.transform(offset).await).await?;
         let delivered = self.deliver(&pass).await;
         if !matches!(delivered, Ok(None)) {
@@ -201,6 +234,10 @@ impl Lane {
         if let Some(births) = self.births().filter(|_| delivered.is_ok()) {
             self.retry(async || births.save(&unsaved).await).await?;
         }
+        if is_local && matches!(delivered, Ok(None)) {
+            self.partition
+                .record_delivery(&self.running.recipient(), pass.range());
+        }
         let end = pass.range().end;
         delivered.map(|stopped_at| stopped_at.map_or(end, |watermark| watermark.min(end)))
     }
@@ -208,12 +245,7 @@ impl Lane {
     /// Also returns the Sparkplug births that the pass has read.
     async fn transform(&self, offset: i64) -> Result<(Pass, Output, Reservation), String> {
         let (running, partition) = (&self.running, &self.partition);
-        let first = offset.max(partition.first_offset());
-        if partition.is_remote(first) {
-            // The transform's other partitions must not wait for this download.
-            let downloaded = partition.read_stable(first..first + 1, 1).await;
-            downloaded.map_err(|error| format!("failed to read the input: {error}"))?;
-        }
+        wait_for_input(partition, offset.max(partition.first_offset())).await?;
         let lock = running.lock().await;
         self.check().map_err(|Stopped| STOPPED)?;
         let first = offset.max(partition.first_offset());
@@ -227,7 +259,7 @@ impl Lane {
         }
         if first > offset {
             let (name, count) = (running.name(), first.abs_diff(offset));
-            running.skipped_records.update(|before| before + count);
+            partition.record_loss(running.recipient(), offset..first, Cause::Unknown);
             metrics::SKIPPED.reached(format_args!("{name} on {partition:?}: {count} offsets"));
         }
         let births = self
@@ -283,8 +315,10 @@ impl Lane {
 
     async fn send_letters(&self, producer_id: i64, letters: &Output) -> Result<(), Stopped> {
         let (shard, running) = (&self.shard, &self.running);
-        self.retry(async || writer::send_letters(shard, running, producer_id, letters).await)
-            .await
+        self.retry(async || {
+            writer::send_letters(shard, running, &self.partition, producer_id, letters).await
+        })
+        .await
     }
 
     /// The partition of an output topic: that with the input's number, modulo their count.
@@ -305,7 +339,11 @@ impl Lane {
     fn checkpoint_due(&self) -> Option<Duration> {
         let (stored, written_at) = &*self.stored.borrow();
         let is_ahead = self.next_offset.get()? > stored.next_offset;
-        let due = *written_at + CHECKPOINT_INTERVAL;
+        // A lane that resumes below the log start would list delivered records as lost.
+        let due = match stored.next_offset < self.partition.first_offset() {
+            true => *written_at,
+            false => *written_at + CHECKPOINT_INTERVAL,
+        };
         is_ahead.then(|| due.saturating_sub(self.shard.clock().now()))
     }
 

@@ -19,6 +19,7 @@ mod memory;
 mod metrics;
 mod mirrored;
 mod modules;
+mod positions;
 mod running;
 pub mod status;
 mod store;
@@ -37,6 +38,7 @@ use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
 use kafka_lite::primitive::Uuid;
 use node::ingest::Incoming;
 use node::partition::{Leadership, Partition};
+use node::readers::{self, PositionStore, Reader, ReaderKind};
 use node::shard::Shard;
 use node::shard::service::{Loading, MirrorRead, Preview, Reading, Service};
 use runtime::notify::Notify;
@@ -154,6 +156,10 @@ impl Service for TransformService {
         }
     }
 
+    fn position_store(&self) -> Option<&dyn PositionStore> {
+        Some(self)
+    }
+
     fn transforms_ingest(&self, shard: &Rc<Shard>, partition: &Partition) -> bool {
         let topic: &str = partition.topic();
         self.ingest_transform(shard, topic).is_some()
@@ -180,6 +186,14 @@ impl Service for TransformService {
     fn handle_ingest(&self, shard: &Rc<Shard>, incoming: Incoming) {
         let running = self.ingest_transform(shard, incoming.partition.topic());
         self.queues.push(shard, running, incoming);
+    }
+
+    fn transforms_for_mirror(&self, shard: &Rc<Shard>, mirror: &str, topic: &str) -> bool {
+        self.refresh(shard);
+        self.transforms.borrow().values().any(|one| {
+            let definition = one.definition();
+            definition.input_topic == topic && definition.mirror.as_deref() == Some(mirror)
+        })
     }
 
     fn read_for_mirror(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
@@ -238,7 +252,10 @@ impl TransformService {
                 Some(same) if same.deployment == deployment => previous.remove(&name),
                 Some(_) | None => None,
             };
-            let running = running.unwrap_or_else(|| Running::start(shard, deployment));
+            let running = running.unwrap_or_else(|| {
+                readers::reload(shard);
+                Running::start(shard, deployment)
+            });
             let is_paused = catalog.entry(PAUSED, &name).is_some();
             running.is_paused.set(is_paused);
             let definition = running.definition();
@@ -251,6 +268,10 @@ impl TransformService {
         former.retain(|_, until| now < *until);
         for retired in previous.values() {
             retired.is_retired.set(true);
+            let reader = Reader::new(ReaderKind::Transform, retired.name());
+            for partition in shard.state().partitions().all() {
+                partition.remove_position(&reader);
+            }
             let definition = retired.definition();
             if definition.on == Place::Ingest {
                 former.insert(definition.input_topic.clone(), now + UNDER_WAY_MAX);
@@ -314,7 +335,7 @@ fn deployments(
     }
     for TransformConfig { file, definition } in declared {
         let deployment = Deployment {
-            id: ModuleHash::of(definition.name.as_bytes()).prefix() | DECLARED_BIT,
+            id: declared_id(&definition.name),
             // It only names the module in the cache.
             module: ModuleHash::of(file.as_os_str().as_encoded_bytes()),
             module_bytes: 0,
@@ -323,6 +344,10 @@ fn deployments(
         all.insert(definition.name.clone(), deployment);
     }
     all
+}
+
+fn declared_id(name: &str) -> u64 {
+    ModuleHash::of(name.as_bytes()).prefix() | DECLARED_BIT
 }
 
 /// Whether the configuration declares it.

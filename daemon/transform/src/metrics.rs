@@ -141,7 +141,7 @@ fn collect(shard: &Shard, running: &Running, collector: &mut Collector) {
         (&WRITTEN_BYTES, counters.written_bytes),
         (&REJECTED_RECORDS, counters.rejected_records),
         (&DEAD_LETTERS, running.dead_letters.get()),
-        (&SKIPPED_RECORDS, running.skipped_records.get()),
+        (&SKIPPED_RECORDS, running.skipped_records(shard)),
         (
             &BUSY,
             u64::try_from(counters.busy.as_micros()).unwrap_or(u64::MAX),

@@ -14,7 +14,7 @@ use transform::Processor;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;
 
-use super::lane::{read_pass, source};
+use super::lane::{read_pass, source, wait_for_input};
 use super::limits::BACKOFF;
 use super::running::Running;
 use super::{TransformService, writer};
@@ -85,7 +85,8 @@ pub(super) fn read(shard: &Rc<Shard>, running: &Rc<Running>, read: &MirrorRead<'
             let (piece, end_offset) = next.await.map_err(failed)?;
             (offset, bytes) = (end_offset, bytes + piece.len());
             pieces.push(piece);
-            let is_late = shard.clock().now() > began + PASS_TIME;
+            let is_late = shard.clock().now() > began + PASS_TIME
+                || partition.needs_download(offset..range.end.min(offset + 1));
             if bytes_max.is_some_and(|bytes_max| bytes >= bytes_max >> 1 || is_late) {
                 break;
             }
@@ -103,6 +104,7 @@ async fn next_piece(
     (offset, end): (i64, i64),
 ) -> Result<(Bytes, i64), String> {
     let key = (partition.topic_id(), partition.index());
+    wait_for_input(partition, offset).await?;
     let lock = running.lock().await;
     if let Some(cached) = running.cache.borrow().get(key, offset) {
         return Ok(cached);
@@ -124,7 +126,7 @@ async fn next_piece(
         source.producer_id(Stream::Rejected),
         source.dead_letters(&pass),
     );
-    let sent = writer::send_letters(shard, running, producer_id, &letters).await;
+    let sent = writer::send_letters(shard, running, partition, producer_id, &letters).await;
     let generation = running.with_processor(|processor| processor.generation());
     let kept = sent.and_then(|()| {
         let mut cache = running.cache.borrow_mut();

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use node::losses::{self, Recipient, RecipientKind};
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use storage::disk::Clock;
@@ -57,8 +58,6 @@ pub(super) struct Running {
     pub(super) is_retired: Cell<bool>,
     /// Why the module is not loaded or does not run.
     pub(super) fault: RefCell<Option<String>>,
-    /// Input offsets that retention deleted before they were read.
-    pub(super) skipped_records: Cell<u64>,
     /// Records that are committed in the dead-letter topic.
     pub(super) dead_letters: Cell<u64>,
 }
@@ -79,7 +78,6 @@ impl Running {
             is_paused: Cell::new(false),
             is_retired: Cell::new(false),
             fault: RefCell::default(),
-            skipped_records: Cell::new(0),
             dead_letters: Cell::new(0),
         });
         drop(monoio::spawn(Rc::clone(&running).load(Rc::clone(shard))));
@@ -111,6 +109,16 @@ impl Running {
 
     pub(super) fn definition(&self) -> &Definition {
         &self.deployment.definition
+    }
+
+    /// The transform as the loss list names it.
+    pub(super) fn recipient(&self) -> Recipient {
+        Recipient::new(RecipientKind::Transform, self.name())
+    }
+
+    /// This shard's part of the input offsets that it has missed.
+    pub(super) fn skipped_records(&self, shard: &Shard) -> u64 {
+        losses::shard_count(shard, RecipientKind::Transform, self.name())
     }
 
     pub(super) fn name(&self) -> &str {

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
-use node::partition::Isolation;
 use node::peers::{self, Call};
+use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -91,21 +91,26 @@ pub fn serve(shard: &Shard) {
 
 pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus {
     let lanes = shard.service::<TransformService>().lanes.borrow();
-    let own = lanes
-        .iter()
-        .filter(|((name, ..), _)| name == running.name());
-    let positions = own.map(|(_, lane)| (lane.next_offset.get(), lane));
-    let mut partitions: Vec<PartitionStatus> = positions
-        .map(|(offset, lane)| {
-            let end = lane.partition.readable_end(Isolation::ReadCommitted);
-            PartitionStatus {
-                partition: lane.partition.index(),
-                offset,
-                lag_records: u64::try_from(end - offset.unwrap_or(end)).unwrap_or(0),
-                fault: lane.fault.borrow().clone(),
-            }
-        })
-        .collect();
+    let reader = Reader::new(ReaderKind::Transform, running.name());
+    let mut partitions: Vec<PartitionStatus> =
+        super::led_partitions(shard, &running.definition().input_topic)
+            .iter()
+            .filter_map(|partition| {
+                let state = partition
+                    .readers()
+                    .into_iter()
+                    .find(|one| one.reader == reader && !one.is_orphaned)?;
+                let state = Some(state).filter(|state| state.is_known);
+                let lane =
+                    lanes.get(&(reader.name.clone(), partition.topic_id(), partition.index()));
+                Some(PartitionStatus {
+                    partition: partition.index(),
+                    offset: state.as_ref().map(|state| state.position),
+                    lag_records: state.map_or(0, |state| partition.lag_records(&state)),
+                    fault: lane.and_then(|lane| lane.fault.borrow().clone()),
+                })
+            })
+            .collect();
     let lag_records = partitions.iter().map(|one| one.lag_records).sum();
     partitions.sort_by_key(|one| one.fault.is_none());
     partitions.truncate(STATUS_PARTITIONS_MAX);
@@ -124,7 +129,7 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
             counters.written_records,
             counters.rejected_records,
             running.dead_letters.get(),
-            running.skipped_records.get(),
+            running.skipped_records(shard),
             counters.failures.iter().sum(),
             u64::try_from(memory_bytes).unwrap_or(u64::MAX),
         ],

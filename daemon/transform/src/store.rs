@@ -19,6 +19,7 @@ use node::partition::{Isolation, Leadership, Partition};
 use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
 use runtime::notify::Notify;
+use storage::LogKey;
 use storage::disk::Clock;
 use transform::Deployment;
 use transform::state::{Checkpoint, StateKey};
@@ -186,6 +187,49 @@ impl Store {
         self.insert(key, Value::Checkpoint(merged));
         self.append(key, Some(&value)).await?;
         Ok(value)
+    }
+
+    /// The partition, the transform's id and the next offset of each checkpoint.
+    pub(super) async fn checkpoints(&self) -> Result<Vec<(LogKey, u64, i64)>, String> {
+        self.log.ready().await.map_err(text)?;
+        let entries = self.entries.borrow();
+        let all = entries
+            .iter()
+            .filter_map(|(key, entry)| match (*key, &entry.value) {
+                (
+                    StateKey::Checkpoint {
+                        id,
+                        topic_id: Uuid(topic_id),
+                        partition,
+                    },
+                    Value::Checkpoint(stored),
+                ) => Some((
+                    LogKey {
+                        topic_id,
+                        partition,
+                    },
+                    id,
+                    stored.next_offset,
+                )),
+                _ => None,
+            });
+        Ok(all.collect())
+    }
+
+    pub(super) async fn delete_checkpoints(&self, id: u64, topic_id: Uuid) -> Result<(), String> {
+        let all = self.checkpoints().await?.into_iter();
+        for (LogKey { partition, .. }, ..) in
+            all.filter(|one| (one.0.topic_id, one.1) == (topic_id.0, id))
+        {
+            let key = StateKey::Checkpoint {
+                id,
+                topic_id,
+                partition,
+            };
+            self.append(key, None).await?;
+            self.entries.borrow_mut().remove(&key);
+        }
+        Ok(())
     }
 
     async fn append(&self, key: StateKey, value: Option<&[u8]>) -> Result<i64, String> {

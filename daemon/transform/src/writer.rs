@@ -12,6 +12,7 @@ use kafka_lite::catalog::{NewTopic, Topic};
 use kafka_lite::primitive::Uuid;
 use node::append::append_in;
 use node::controller;
+use node::losses::Cause;
 use node::partition::Partition;
 use node::shard::Shard;
 use transform::Output;
@@ -91,6 +92,7 @@ pub(super) async fn send(
 pub(super) async fn send_letters(
     shard: &Rc<Shard>,
     running: &Running,
+    input: &Partition,
     producer_id: i64,
     letters: &Output,
 ) -> Result<(), String> {
@@ -110,6 +112,13 @@ pub(super) async fn send_letters(
         let Some(stub) = delivery.handle_refused_letter() else {
             continue;
         };
+        for letter in stub.iter().map(|one| one.record) {
+            input.record_loss(
+                running.recipient(),
+                letter.offset..letter.offset + 1,
+                Cause::Refused,
+            );
+        }
         let mut instead = Delivery::new(&stub, 0, producer_id);
         if let Some(reason) = send(shard, (&topic, 0), &mut instead).await? {
             return Err(format!("failed to write a dead letter: {reason}"));

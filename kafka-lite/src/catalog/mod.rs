@@ -38,7 +38,10 @@ pub use plan::{CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
 pub use roles::NodeRole;
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
-pub use tiers::{TIER_CLAIM_KEY, TIER_DELETED_SPACE, TIER_SPACE, TIER_VERSION};
+pub use tiers::{
+    TIER_BOUNDS_KEY, TIER_CLAIM_KEY, TIER_DELETED_SPACE, TIER_NAMES_KEY, TIER_NEXT_KEY, TIER_SPACE,
+    TIER_VERSION,
+};
 pub use topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
     OFFSETS_TOPIC, SCHEMA_REGISTRY_CONFIG, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC,

@@ -11,6 +11,12 @@ use crate::topic_config::is_tiered;
 pub const TIER_SPACE: &str = "tier";
 /// The key of the site's claim.
 pub const TIER_CLAIM_KEY: &str = "claim";
+/// The key of the claim on a site to which the broker is moving.
+pub const TIER_NEXT_KEY: &str = "next";
+/// The key of the names under which the site's owner has run.
+pub const TIER_NAMES_KEY: &str = "names";
+/// The key of the offsets above which nothing was uploaded under the claim.
+pub const TIER_BOUNDS_KEY: &str = "bounds";
 /// Has an empty entry for each series whose objects are to be deleted.
 pub const TIER_DELETED_SPACE: &str = "tier.deleted";
 const SERIES_SPACE: &str = "tier.series";

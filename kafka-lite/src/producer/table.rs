@@ -228,7 +228,10 @@ impl ProducerTable {
         let expiration_ms = self.options.expiration_ms;
         let open = self.transactions.as_ref().map(|one| &one.open);
         self.entries.retain(|id, entry| {
-            !entry.is_expired(now_ms, expiration_ms) || open.is_some_and(|one| one.contains_key(id))
+            !entry.is_expired(now_ms, expiration_ms)
+                || open.is_some_and(|one| one.contains_key(id))
+                // It resumes from a checkpoint below its watermark, however long it was stopped.
+                || super::Watermark::is_transform(*id)
         });
         before - self.entries.len()
     }

@@ -46,6 +46,10 @@ impl Watermark {
         producer_id >= FIRST_DEVICE_ID
     }
 
+    pub(super) const fn is_transform(producer_id: i64) -> bool {
+        producer_id >= FIRST_ID
+    }
+
     /// The producer fields of a batch of `records_count` records that ends at `input_offset`.
     #[must_use]
     pub fn fields(producer_id: i64, input_offset: i64, records_count: i32) -> BatchProducer {

@@ -5,12 +5,14 @@
 //!                      have lost its end since, and grown again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::Chunk;
+use crate::outcomes::{Outcome, Outcomes};
 use crate::output::SourceKey;
 use crate::progress::{Marks, ProgressError};
 use crate::time::Now;
@@ -72,6 +74,12 @@ impl StoredCursor {
         })
     }
 
+    /// First offset that a restart would send.
+    #[must_use]
+    pub fn offset(&self) -> i64 {
+        self.offset
+    }
+
     /// The leader epoch in which the records below it were read, or a later one.
     #[must_use]
     pub fn leader_epoch(&self) -> i32 {
@@ -95,6 +103,23 @@ struct Source {
     /// It waits for its turn to be read, is being read, or waits for a retry.
     is_listed: bool,
     marks: Marks,
+    /// First offset whose delivery is not in the outcomes yet.
+    reported_offset: i64,
+    /// The skipped offsets from there on, ascending.
+    skipped: VecDeque<Range<i64>>,
+}
+
+impl Source {
+    /// Reports the offsets below `end` that were not skipped.
+    fn report_delivered(&mut self, key: SourceKey, end: i64, outcomes: &mut Outcomes) {
+        while let Some(gap) = self.skipped.front().filter(|gap| gap.start <= end).cloned() {
+            outcomes.push(key, Outcome::Delivered, self.reported_offset..gap.start);
+            self.reported_offset = self.reported_offset.max(gap.end);
+            self.skipped.pop_front();
+        }
+        outcomes.push(key, Outcome::Delivered, self.reported_offset..end);
+        self.reported_offset = self.reported_offset.max(end);
+    }
 }
 
 /// All partitions of a bridge.
@@ -106,6 +131,7 @@ pub(super) struct Cursors {
     retries: Vec<SourceKey>,
     faults: BTreeMap<SourceKey, String>,
     unsaved: BTreeSet<SourceKey>,
+    pub(super) outcomes: Outcomes,
 }
 
 impl Cursors {
@@ -117,6 +143,7 @@ impl Cursors {
             retries: Vec::new(),
             faults: BTreeMap::new(),
             unsaved: BTreeSet::new(),
+            outcomes: Outcomes::default(),
         }
     }
 
@@ -148,29 +175,43 @@ impl Cursors {
             stored_offset: cursor,
             is_stored,
             is_listed: false,
+            reported_offset: cursor,
+            skipped: VecDeque::new(),
             marks,
         };
         self.sources.insert(key, source);
     }
 
-    /// Forgets a partition and has its cursor deleted; returns the records that were not read.
-    pub(super) fn remove(&mut self, key: SourceKey) -> u64 {
+    /// Forgets a partition and has its cursor deleted.
+    pub(super) fn remove(&mut self, key: SourceKey) {
         self.faults.remove(&key);
         self.unsaved.insert(key);
-        let source = self.sources.remove(&key);
-        source.map_or(0, |one| count(one.read_offset, one.stable_offset))
+        if let Some(mut source) = self.sources.remove(&key) {
+            source.report_delivered(key, source.cursor, &mut self.outcomes);
+        }
     }
 
-    /// Returns the records that were deleted before they were read.
-    pub(super) fn handle_moved(&mut self, key: SourceKey, bounds: LogBounds) -> u64 {
+    /// These offsets were gone before they were read.
+    pub(super) fn skip(&mut self, key: SourceKey, offsets: Range<i64>) {
+        let Some(source) = self.sources.get_mut(&key).filter(|_| !offsets.is_empty()) else {
+            return;
+        };
+        match source.skipped.back_mut() {
+            Some(last) if last.end == offsets.start => last.end = offsets.end,
+            Some(_) | None => source.skipped.push_back(offsets.clone()),
+        }
+        self.outcomes.push(key, Outcome::Skipped, offsets);
+    }
+
+    pub(super) fn handle_moved(&mut self, key: SourceKey, bounds: LogBounds) {
         let Some(source) = self.sources.get_mut(&key) else {
-            return 0;
+            return;
         };
         source.stable_offset = source.stable_offset.max(bounds.stable_offset);
         source.marks.leader_epoch = source.marks.leader_epoch.max(bounds.leader_epoch);
-        let missing = count(source.read_offset, bounds.log_start_offset);
+        let missing = source.read_offset..bounds.log_start_offset;
+        self.skip(key, missing);
         self.advance_read(key, bounds.log_start_offset, 0);
-        missing
     }
 
     /// The offsets below `end_offset` are examined, and so many of them were queued now.
@@ -203,6 +244,10 @@ impl Cursors {
                 _ => offset + 1,
             };
             self.unsaved.insert(key);
+        } else {
+            // Its topic was deleted while it was queued.
+            self.outcomes
+                .push(key, Outcome::Delivered, offset..offset + 1);
         }
     }
 
@@ -273,6 +318,7 @@ impl Cursors {
             let is_current = match self.sources.get_mut(&save.key) {
                 Some(source) => {
                     (source.stored_offset, source.is_stored) = (save.offset, true);
+                    source.report_delivered(save.key, save.offset, &mut self.outcomes);
                     source.cursor == save.offset
                 }
                 None => save.value.is_none(),
@@ -295,18 +341,7 @@ impl Cursors {
         self.sources.keys().copied()
     }
 
-    pub(super) fn lag_records(&self) -> u64 {
-        let sources = self.sources.values();
-        sources
-            .map(|one| count(one.cursor, one.stable_offset))
-            .sum()
-    }
-
     pub(super) fn fault(&self) -> Option<String> {
         self.faults.values().next().cloned()
     }
-}
-
-fn count(first_offset: i64, end_offset: i64) -> u64 {
-    u64::try_from(end_offset.saturating_sub(first_offset)).unwrap_or(0)
 }

@@ -205,7 +205,7 @@ fn all_arrives_in_order_through_losses_and_crashes_and_is_held_until_then() {
             let expected = Vec::from_iter(expected.map(|one| one.offset));
             assert_eq!(world.arrived(partition), expected, "{seed}");
         }
-        assert_eq!(world.forwarder.status(&world.now).lag_records, 0);
+        assert!(world.forwarder.queue.is_empty(), "{seed}");
     }
 }
 
@@ -294,7 +294,7 @@ fn a_broker_that_takes_nothing_makes_no_dead_letters() {
             world.append(0, "a", 10);
         }
         world.run(seconds);
-        assert!(world.forwarder.status(&world.now).fault.is_some());
+        assert!(world.forwarder.status().fault.is_some());
         world.accepts = |_| true;
         world.run(2);
         assert_eq!(world.arrived(0), Vec::from_iter(0..20));
@@ -333,12 +333,24 @@ fn an_outage_takes_bounded_memory_and_what_is_deleted_meanwhile_is_counted() {
     (0..1000).for_each(|_| world.append(0, "a", 10_000));
     world.run(2);
     assert!(world.forwarder.queue_bytes < BRIDGE_QUEUE_BYTES + 31 * 10_300);
-    assert_eq!(world.forwarder.status(&world.now).lag_records, 1000);
+    assert_eq!(
+        world.forwarder.hold(&world.now, key(0)).unwrap().hold_from,
+        0
+    );
     world.log_start = 400;
     world.restart();
     world.run(12);
     assert_eq!(world.arrived(0), Vec::from_iter(400..1000));
-    assert_eq!(world.forwarder.counts.missing_records, 400);
+    let outcomes = Vec::from_iter(world.forwarder.poll_outcomes().into_ranges());
+    let offsets = |wanted| {
+        let ranges = outcomes
+            .iter()
+            .filter(move |(_, outcome, _)| *outcome == wanted);
+        ranges.flat_map(|(key, _, offsets)| offsets.clone().map(move |offset| (*key, offset)))
+    };
+    let skipped = Vec::from_iter(offsets(crate::Outcome::Skipped));
+    assert_eq!(skipped.len(), 400);
+    assert!(offsets(crate::Outcome::Delivered).all(|one| !skipped.contains(&one)));
 }
 
 #[test]

@@ -70,6 +70,9 @@ impl Downlink {
             Locating::Earliest | Locating::Latest => inlet.start_at(now, offset),
             Locating::LostStart if wanted < offset => {
                 self.counters.gaps += 1;
+                let (lane, offsets) = (inlet.key, wanted..offset);
+                self.outputs
+                    .push_back(super::DownlinkOutput::Missed { lane, offsets });
                 inlet.skip(now, (wanted, offset), offset);
             }
             Locating::LostStart => inlet.phase = Phase::Locating(Locating::LostEnd),

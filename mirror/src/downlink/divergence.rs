@@ -331,6 +331,9 @@ impl Downlink {
         self.link.warnings.warn(now, Kind::Diverged, &text);
         self.counters.gaps += 1;
         inlet.cursor.gaps += 1;
+        let (lane, offsets) = (inlet.key, offset..offset);
+        self.outputs
+            .push_back(super::DownlinkOutput::Missed { lane, offsets });
         inlet.rewind(now, offset, matched);
     }
 }

@@ -14,15 +14,7 @@ impl Lane {
     /// The progress to write down now, if it is time.
     pub(crate) fn poll_write(&mut self, now: &Now) -> Option<u64> {
         let must_wait = self.is_writing() || self.write_not_before > now.monotonic;
-        if must_wait || self.written == self.version {
-            return None;
-        }
-        let is_awaited = self
-            .batches
-            .iter()
-            .any(|batch| batch.version > self.written);
-        let is_due = self.cursor_write_at.is_some_and(|at| at <= now.monotonic);
-        if !is_awaited && !is_due {
+        if must_wait || !self.is_progress_due(now) {
             return None;
         }
         self.writing = Some((self.version, self.progress.cursor));
@@ -30,9 +22,19 @@ impl Lane {
         Some(self.version)
     }
 
+    pub(super) fn is_progress_due(&self, now: &Now) -> bool {
+        let is_awaited = self
+            .batches
+            .iter()
+            .any(|batch| batch.version > self.written);
+        let is_due = self.cursor_write_at.is_some_and(|at| at <= now.monotonic);
+        self.written != self.version && (is_awaited || is_due)
+    }
+
     /// A write ended; a failed one is tried again after a pause.
     pub(crate) fn handle_written(&mut self, now: &Now, is_durable: bool) {
         let Some((version, cursor)) = self.writing.take() else {
+            self.handle_receipts_written(now, is_durable);
             return self.handle_replay_written(now, is_durable);
         };
         if is_durable {
@@ -83,7 +85,6 @@ impl Lane {
         self.touch();
         self.cursor_write_at
             .get_or_insert(now.monotonic + CURSOR_DELAY);
-        self.settle_lag();
     }
 
     /// When something behind `after` is due without an input.

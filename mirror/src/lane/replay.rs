@@ -121,14 +121,13 @@ impl Lane {
         let cursor = first_offset.min(self.progress.cursor);
         self.progress.cursor = cursor;
         self.persisted_cursor = self.persisted_cursor.min(cursor);
+        self.rewind_receipts();
         self.progress.producer = None;
         // A restored target may end below the acknowledged offset, where tail checks would start.
         if !planted!(ReplayKeepsTargetOffset) {
             self.progress.acknowledged_offset = None;
         }
         self.narrow = None;
-        self.first_timestamp = None;
-        self.lagging_since_ms.get_or_insert(now.wall_ms);
         self.recut(now);
         self.enter_placing();
     }
@@ -147,10 +146,12 @@ impl Lane {
         replaying.writing
     }
 
-    /// Whether a write of the progress or of the replay record is under way.
+    /// Whether a write of the progress, the receipts or the replay record is under way.
     pub(super) fn is_writing(&self) -> bool {
         let replaying = self.replaying.as_ref();
-        self.writing.is_some() || replaying.is_some_and(|one| one.writing.is_some())
+        self.writing.is_some()
+            || self.receipt_state.is_writing
+            || replaying.is_some_and(|one| one.writing.is_some())
     }
 
     /// A write has ended, which may be that of the replay record.

@@ -11,7 +11,8 @@ use super::refusal::verdict;
 use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
 use crate::batching::{Built, Timestamps};
 use crate::limits::{CURSOR_DELAY, IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
-use crate::progress::Intent;
+use crate::outcomes::Outcome;
+use crate::progress::{Intent, Receipt};
 use crate::sequence;
 use crate::time::Now;
 use std::time::Duration;
@@ -99,6 +100,7 @@ impl Lane {
 
     /// Counts a gap that is announced or that nothing can announce.
     pub(crate) fn count_gap(&mut self, start: i64, end: i64) {
+        self.outcomes.push((Outcome::Skipped, start..end));
         self.progress.gaps += 1;
         let missing = u64::try_from(end.saturating_sub(start)).unwrap_or(0);
         self.progress.missing_records += missing;
@@ -113,9 +115,6 @@ impl Lane {
         linger: Duration,
     ) {
         self.read_offset = self.read_offset.max(built.end_offset);
-        if self.first_timestamp.is_none() {
-            self.first_timestamp = built.first_timestamp;
-        }
         self.linger_until = match self.has_unread() {
             false => None,
             // What waited with this batch has waited enough.
@@ -132,7 +131,7 @@ impl Lane {
         let is_flowing = matches!(self.phase, Phase::Flowing);
         let has_waited = self.retry_at.is_none_or(|at| at <= now.monotonic);
         let is_probing = matches!(self.probe, Probe::Due | Probe::Sent);
-        if !is_flowing || !has_waited || is_probing || self.has_failed() {
+        if !is_flowing || !has_waited || is_probing || self.has_failed() || self.is_unconfirmed() {
             return None;
         }
         let place = self
@@ -216,6 +215,14 @@ impl Lane {
             if let Some(intent) = self.progress.in_flight.pop_front() {
                 records += u64::try_from(intent.records).unwrap_or(0);
                 self.progress.cursor = intent.end_offset;
+                // Otherwise it is not known which of its offsets the batch had.
+                if i64::from(intent.records) == intent.end_offset - intent.first_offset {
+                    self.outcomes
+                        .push((Outcome::Delivered, intent.first_offset..intent.end_offset));
+                }
+                if let Some(offset) = target_offset {
+                    self.receipts.add(Receipt::new(intent.end_offset, offset));
+                }
             }
         }
         if records > 0 {
@@ -237,7 +244,6 @@ impl Lane {
         self.last_fault = None;
         self.acknowledged_at = Some(now.monotonic);
         self.last_success_ms = Some(now.wall_ms);
-        self.first_timestamp = None;
         if self
             .narrow
             .is_some_and(|(below, _)| self.progress.cursor >= below)
@@ -248,7 +254,6 @@ impl Lane {
             // Behind the last batch only records were seen that need no sending.
             self.progress.cursor = self.read_offset;
         }
-        self.settle_lag();
     }
 
     /// The connection that carried this batch is gone.

@@ -23,6 +23,7 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
     match purpose {
         Purpose::ProducerId(lane)
         | Purpose::Probe(lane)
+        | Purpose::Receipt(lane)
         | Purpose::Describe(lane)
         | Purpose::ListOffsets(lane)
         | Purpose::TailFetch(lane) => lane.source == source,
@@ -37,6 +38,7 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
         | Purpose::Identity
         | Purpose::Metadata
         | Purpose::Status
+        | Purpose::Verify(_)
         | Purpose::CreateTopics => false,
     }
 }

@@ -19,6 +19,7 @@ use crate::downlink::TopicPatterns;
 use crate::limits::METADATA_PAUSE;
 use crate::naming::near_miss;
 use crate::output::Address;
+use crate::progress::Target;
 use crate::random::Random;
 use crate::time::Now;
 
@@ -68,6 +69,8 @@ pub(crate) struct Metadata {
     is_stale: bool,
     /// The last answer came after the last reason to doubt it.
     is_current: bool,
+    /// When the last response came.
+    pub(crate) answered_at: Duration,
     is_asked: bool,
     /// A topic has become wanted since the last request was sent.
     has_unrequested: bool,
@@ -96,6 +99,7 @@ impl Metadata {
             faults: BTreeMap::new(),
             is_stale: true,
             is_current: false,
+            answered_at: Duration::ZERO,
             is_asked: false,
             has_unrequested: false,
             not_before: Duration::ZERO,
@@ -119,6 +123,28 @@ impl Metadata {
     /// Whether the centre has said that a topic does not exist, and nobody needs it yet.
     pub(crate) fn is_unneeded(&self, topic: &str) -> bool {
         self.missing.contains(topic) && !self.needed.contains(topic)
+    }
+
+    /// Whether the centre has said that a topic does not exist.
+    pub(crate) fn is_missing(&self, topic: &str) -> bool {
+        self.missing.contains(topic)
+    }
+
+    /// Requests the metadata again at this time at the latest.
+    pub(crate) fn refresh_by(&mut self, at: Duration) {
+        self.doubt_at = Some(self.doubt_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// A partition, if it exists.
+    pub(crate) fn target(&self, topic: &str, partition: i32) -> Option<Target> {
+        let info = self.topics.get(topic)?;
+        info.leaders.get(usize::try_from(partition).ok()?)?;
+        Some(Target {
+            cluster_id: self.cluster_id.clone(),
+            topic: topic.to_owned(),
+            topic_id: info.topic_id,
+            partition,
+        })
     }
 
     /// There is a record for a missing topic.
@@ -171,6 +197,7 @@ impl Metadata {
     ) {
         self.is_asked = false;
         self.is_current = true;
+        self.answered_at = now.monotonic;
         self.doubt_at = None;
         self.brokers = response
             .brokers

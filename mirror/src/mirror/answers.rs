@@ -15,6 +15,7 @@ use crate::lane::{Lane, Phase, Probe, names_the_record};
 use crate::limits::THROTTLE_MAX;
 use crate::link::{Answer, Purpose};
 use crate::progress::{LaneKey, Producer};
+use crate::receipt_check::Truncation;
 use crate::tail::{Landed, TailFault, is_forbidden};
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
@@ -63,9 +64,23 @@ impl Mirror {
                     };
                     let site = &mirror.options.site;
                     let found = tail.handle_fetched(site, &lane.key, &lane.progress, &response);
+                    let receipt = tail.receipt;
                     mirror.handle_found(now, lane, found);
+                    if let Some(receipt) =
+                        receipt.filter(|one| one.end_offset <= lane.progress.cursor)
+                    {
+                        lane.receipts.add(receipt);
+                    }
                 });
             }
+            Purpose::Receipt(key) => {
+                let mut handled = Ok(());
+                self.with_lane(*key, |mirror, lane| {
+                    handled = mirror.handle_receipt_response(now, lane, answer)
+                });
+                handled?;
+            }
+            Purpose::Verify(id) => self.handle_verify_response(now, *id, answer)?,
             Purpose::Versions(_)
             | Purpose::Handshake
             | Purpose::Token
@@ -83,8 +98,10 @@ impl Mirror {
     fn waiting(&self) -> Vec<LaneKey> {
         let lanes = self.lanes.iter();
         lanes
-            .filter(|(_, lane)| !matches!(lane.phase, Phase::Flowing) || lane.probe == Probe::Due)
-            .filter(|(_, lane)| lane.wants_link())
+            .filter(|(_, lane)| {
+                let is_asking = !matches!(lane.phase, Phase::Flowing) || lane.probe == Probe::Due;
+                (is_asking && lane.wants_link()) || lane.is_unconfirmed()
+            })
             .map(|(key, _)| *key)
             .collect()
     }
@@ -104,6 +121,7 @@ impl Mirror {
         response: &ProduceResponse<'_>,
     ) {
         for (key, first_offset) in batches {
+            self.check_base_offset(now, (*key, *first_offset), response);
             let Some(lane) = self.lanes.get_mut(key) else {
                 continue;
             };
@@ -120,6 +138,7 @@ impl Mirror {
             if records > 0 {
                 self.counters.records += records;
                 self.counters.batches += 1;
+                self.idle_checks.handle_forwarded(bytes as u64);
                 self.counters.batch_bytes += u64::try_from(bytes).unwrap_or(0);
                 self.progressed_at = now.monotonic;
             }
@@ -130,6 +149,25 @@ impl Mirror {
             let until = now.monotonic + Duration::from_millis(throttle_ms).min(THROTTLE_MAX);
             self.throttled_until = self.throttled_until.max(until);
             self.link.warnings.reach(now, Limit::CentreQuota);
+        }
+    }
+
+    /// Notices a loss that has ended no connection and caused no error.
+    fn check_base_offset(
+        &mut self,
+        now: &Now,
+        (key, first_offset): (LaneKey, i64),
+        response: &ProduceResponse<'_>,
+    ) {
+        if let Some(lane) = self.lanes.get(&key)
+            && let Ok(Some(base_offset)) = result_for(lane, response)
+            && lane.is_overwritten(first_offset, base_offset)
+        {
+            let lost = Truncation::at(&lane.receipts, base_offset, true);
+            self.link.metadata.mark_stale();
+            self.with_lane(key, |mirror, lane| {
+                mirror.handle_truncation(now, lane, lost)
+            });
         }
     }
 
@@ -270,8 +308,6 @@ impl Mirror {
         let keeps_id = is_unknown && lane.has_overtaken();
         let must_renew = (tail.must_renew && !keeps_id) || lane.is_stuck();
         lane.is_forgettable |= tail.is_forgotten;
-        lane.progress.missing_records += tail.lost_records;
-        self.lost_records += tail.lost_records;
         if tail.lost_records > 0 {
             // Others may write there now.
             lane.progress.acknowledged_offset = None;

@@ -1,16 +1,12 @@
-//! The missing records of deleted topics, which no lane is left to count.
+//! The missing records of topics that were deleted before there was a loss list.
 //!
-//! Each shard stores its count as the progress of a lane of the topic id zero, which older
-//! releases store and return like any other, and never use.
+//! Releases up to 0.2.0 stored each shard's count as the progress of a lane of the topic id zero.
 
 use kafka_lite::primitive::Uuid;
 
-use super::{Mirror, lanes_of};
-use crate::lane::Lane;
-use crate::output::{Output, SourceKey};
-use crate::progress::{Claimed, LaneKey, Progress, StateKey, StateRequest};
-use crate::time::Now;
-use crate::warnings::Kind;
+use super::Mirror;
+use crate::output::SourceKey;
+use crate::progress::{Claimed, LaneKey, StateRequest};
 
 impl Mirror {
     /// The request whose response goes to [`Mirror::handle_deleted_loaded`].
@@ -29,39 +25,6 @@ impl Mirror {
     pub fn handle_deleted_loaded(&mut self, claimed: &Claimed) {
         let stored = claimed.progress.get(&self.deleted_key().lane);
         self.deleted_records += stored.map_or(0, |stored| stored.missing_records);
-    }
-
-    /// The topic of a source partition was deleted: what the centre has not acknowledged is counted
-    /// as missing. [`Mirror::handle_source_removed`] follows.
-    pub fn handle_source_deleted(&mut self, now: &Now, key: SourceKey) {
-        let lanes = self.lanes.range(lanes_of(key)).map(|(_, lane)| lane);
-        let mut missing = lanes.clone().map(Lane::missing_records).sum::<u64>();
-        // Lanes by key read the same offsets.
-        let backlogs = lanes.map(|lane| (lane.high_watermark - lane.waits_from(), &lane.topic));
-        let unplaced = self.unplaced.get(&key).map(|one| &one.start);
-        let unplaced = unplaced.map(|start| (start.high_watermark - start.begin(), &start.topic));
-        if let Some((records @ 1.., topic)) = backlogs.chain(unplaced).max()
-            && !planted!(DeletedBacklogNotCounted)
-        {
-            missing += records.unsigned_abs();
-            let text = format!(
-                "data loss: topic {topic} was deleted while {records} records of partition {} were \
-                 not mirrored",
-                key.partition
-            );
-            self.link.warnings.warn(now, Kind::Deleted, &text);
-        }
-        if missing > 0 {
-            self.deleted_records += missing;
-            let count = Progress {
-                missing_records: self.deleted_records,
-                ..Progress::default()
-            };
-            self.outputs.push_back(Output::Note {
-                key: StateKey::Lane(self.options.name.clone(), self.deleted_key()).encode(),
-                value: count.encode(),
-            });
-        }
     }
 
     fn deleted_key(&self) -> LaneKey {

@@ -19,6 +19,8 @@ impl Mirror {
         self.settle_usage(now);
         self.write_starts(now);
         self.prepare_status(now);
+        self.advance_idle_checks(now);
+        self.queries.expire(now);
         let is_wanted = self.settle_wanted(now);
         let is_month_spent = self.schedule.is_month_spent(now);
         if is_month_spent && !self.was_month_spent {
@@ -37,6 +39,7 @@ impl Mirror {
                 continue;
             };
             self.drive_lane(now, &mut lane);
+            self.collect_outcomes(&mut lane);
             self.warn_of_fault(now, &lane);
             let entry = (lane.priority, key);
             if lane.next_to_send(now).is_some() {
@@ -46,6 +49,8 @@ impl Mirror {
             }
             self.lanes.insert(key, lane);
         }
+        self.pump_verification(now);
+        self.end_idle_checks();
         self.pump_status(now);
         self.pump(now);
         self.settle_usage(now);
@@ -68,6 +73,7 @@ impl Mirror {
         while let Some(key) = self.due.pop_first() {
             if let Some(mut lane) = self.lanes.remove(&key) {
                 self.write_lane(now, &mut lane);
+                self.collect_outcomes(&mut lane);
                 self.lanes.insert(key, lane);
             }
         }
@@ -75,6 +81,13 @@ impl Mirror {
 
     fn write_lane(&mut self, now: &Now, lane: &mut Lane) {
         lane.advance_replay(now);
+        if lane.unrecoverable().is_some() {
+            self.unrecoverable.insert(lane.key);
+        }
+        if let Some(value) = lane.poll_receipts_write(now) {
+            let key = StateKey::Receipts(self.options.name.clone(), lane.key);
+            self.write(Some(lane.key), &key, value);
+        }
         if let Some(replay) = lane.poll_replay_write(now) {
             let key = StateKey::Replay(self.options.name.clone(), lane.key);
             self.write(Some(lane.key), &key, replay.encode());
@@ -126,6 +139,15 @@ impl Mirror {
     }
 
     fn drive_lane(&mut self, now: &Now, lane: &mut Lane) {
+        if !self.check_receipts(now, lane) {
+            self.advance_phase(now, lane);
+        }
+        self.send_dead_letter(now, lane);
+        self.write_lane(now, lane);
+        self.mark(now, lane);
+    }
+
+    fn advance_phase(&mut self, now: &Now, lane: &mut Lane) {
         if self.link.metadata.is_unneeded(&lane.target_topic) && lane.outstanding() == 0 {
             // It does not exist, or was deleted.
             lane.enter_placing();
@@ -142,9 +164,6 @@ impl Mirror {
             self.read(now, lane);
             self.send_probe(now, lane);
         }
-        self.send_dead_letter(now, lane);
-        self.write_lane(now, lane);
-        self.mark(now, lane);
     }
 
     /// Notes how far the lane is, once in a while.
@@ -166,6 +185,10 @@ impl Mirror {
         lane.last_fault = Some(format!("{} {sentence}", code.name()).trim().to_owned());
         self.warn_of_fault(now, lane);
         self.due.insert(lane.key);
+        if matches!(verdict, Verdict::Relocate | Verdict::Check) {
+            // The leader may have changed, and changed back, on the same connection.
+            lane.receipt_state.confirmed_on = None;
+        }
         match verdict {
             Verdict::Retry | Verdict::Unreplicated => {
                 lane.retry_later(now, &mut self.random);
@@ -327,6 +350,30 @@ impl Mirror {
         let coming = (self.reads + 1).saturating_mul(self.options.batch_bytes);
         let is_alone = kept == 0 && self.reads == 0;
         self.reads < READS_MAX && (is_alone || kept.saturating_add(coming) <= limit)
+    }
+
+    /// A read waits for a download. Other lanes get its slot until [`Mirror::resume_read`].
+    pub fn suspend_read(&mut self, now: &Now) {
+        self.reads = self.reads.saturating_sub(1);
+        self.due.append(&mut self.crowded);
+        self.drive(now);
+    }
+
+    /// Gives a suspended read a slot again. Without one it returns false: the read is cancelled,
+    /// and is asked for again later.
+    pub fn resume_read(&mut self, key: LaneKey) -> bool {
+        let Some(mut lane) = self.lanes.remove(&key) else {
+            return false;
+        };
+        let has_slot = self.has_room_for(&lane);
+        if has_slot {
+            self.reads += 1;
+        } else {
+            lane.reading = None;
+            self.crowded.insert(key);
+        }
+        self.lanes.insert(key, lane);
+        has_slot
     }
 
     /// A read ended.

@@ -17,8 +17,8 @@ use crate::tail::{Landed, Question};
 use crate::time::Now;
 
 /// ListOffsets' timestamps for the end and the start of the log.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+pub(super) const LATEST: i64 = -1;
+pub(super) const EARLIEST: i64 = -2;
 
 /// Time that the centre gets for small questions, ms.
 const QUESTION_TIMEOUT_MS: i32 = 30_000;
@@ -63,7 +63,12 @@ impl Mirror {
     }
 
     /// Compares the target with what the centre has.
-    fn settle_target(&self, now: &Now, lane: &mut Lane, info: &TopicInfo) -> Result<(), String> {
+    pub(super) fn settle_target(
+        &self,
+        now: &Now,
+        lane: &mut Lane,
+        info: &TopicInfo,
+    ) -> Result<(), String> {
         let cluster_id = self.link.metadata.cluster_id().to_owned();
         let count = i32::try_from(info.leaders.len()).unwrap_or(i32::MAX);
         let topic = lane.target_topic.clone();
@@ -111,6 +116,7 @@ impl Mirror {
                 lane.progress.target = Some(fresh(partition));
             }
         }
+        lane.move_receipts(lane.progress.target.as_ref().map_or(0, Target::fingerprint));
         lane.touch();
         Ok(())
     }
@@ -173,7 +179,10 @@ impl Mirror {
         let Some(id) = self.leader(now, lane) else {
             return;
         };
-        match self.ask_offset(now, lane, id, LATEST) {
+        let Some(target) = &lane.progress.target else {
+            return;
+        };
+        match self.ask_offset(now, (id, target), LATEST, Purpose::ListOffsets(lane.key)) {
             Ok(()) => lane.is_asking = true,
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {
@@ -183,16 +192,13 @@ impl Mirror {
         }
     }
 
-    fn ask_offset(
+    pub(super) fn ask_offset(
         &mut self,
         now: &Now,
-        lane: &Lane,
-        id: ConnectionId,
+        (id, target): (ConnectionId, &Target),
         timestamp: i64,
+        purpose: Purpose,
     ) -> Result<(), SendFault> {
-        let Some(target) = &lane.progress.target else {
-            return Err(SendFault::Busy);
-        };
         let request = ListOffsetsRequest {
             replica_id: -1,
             isolation_level: 0,
@@ -206,8 +212,7 @@ impl Mirror {
             }],
             timeout_ms: QUESTION_TIMEOUT_MS,
         };
-        self.link
-            .send(now, id, &request, Purpose::ListOffsets(lane.key))
+        self.link.send(now, id, &request, purpose)
     }
 
     /// The connection to the leader of the target, once it is there; dials if not.
@@ -239,16 +244,22 @@ impl Mirror {
         let Some(id) = self.leader(now, lane) else {
             return;
         };
-        let Phase::Checking(tail) = &lane.phase else {
+        let (Phase::Checking(tail), Some(target)) = (&lane.phase, &lane.progress.target) else {
             return;
         };
         if tail.is_asked {
             return;
         }
+        let (to, key) = ((id, target), lane.key);
         let sent = match tail.question {
-            Question::Describe => self.ask_describe(now, lane, id),
-            Question::Earliest => self.ask_offset(now, lane, id, EARLIEST),
-            Question::Fetch(offset) => self.ask_fetch(now, lane, id, (offset, tail.fetch_bytes())),
+            Question::Describe => self.ask_describe(now, to, Purpose::Describe(key)),
+            Question::Earliest => self.ask_offset(now, to, EARLIEST, Purpose::ListOffsets(key)),
+            Question::Fetch(offset) => self.ask_fetch(
+                now,
+                to,
+                (offset, tail.fetch_bytes()),
+                Purpose::TailFetch(key),
+            ),
         };
         let progress = &lane.progress;
         let Phase::Checking(tail) = &mut lane.phase else {
@@ -269,31 +280,29 @@ impl Mirror {
         }
     }
 
-    fn ask_describe(&mut self, now: &Now, lane: &Lane, id: ConnectionId) -> Result<(), SendFault> {
-        let Some(target) = &lane.progress.target else {
-            return Err(SendFault::Busy);
-        };
+    pub(super) fn ask_describe(
+        &mut self,
+        now: &Now,
+        (id, target): (ConnectionId, &Target),
+        purpose: Purpose,
+    ) -> Result<(), SendFault> {
         let request = DescribeProducersRequest {
             topics: vec![TopicRequest {
                 name: target.topic.clone().into(),
                 partition_indexes: vec![target.partition],
             }],
         };
-        self.link
-            .send(now, id, &request, Purpose::Describe(lane.key))
+        self.link.send(now, id, &request, purpose)
     }
 
-    fn ask_fetch(
+    pub(super) fn ask_fetch(
         &mut self,
         now: &Now,
-        lane: &Lane,
-        id: ConnectionId,
+        (id, target): (ConnectionId, &Target),
         (offset, bytes): (i64, i32),
+        purpose: Purpose,
     ) -> Result<(), SendFault> {
-        let Some(target) = &lane.progress.target else {
-            return Err(SendFault::Busy);
-        };
-        let bytes = self.link.fetch_bytes(id, bytes);
+        let bytes = self.link.fetch_bytes(id, bytes).max(1);
         let request = FetchRequest {
             replica_id: -1,
             min_bytes: 0,
@@ -311,7 +320,6 @@ impl Mirror {
             }],
             ..FetchRequest::default()
         };
-        self.link
-            .send(now, id, &request, Purpose::TailFetch(lane.key))
+        self.link.send(now, id, &request, purpose)
     }
 }

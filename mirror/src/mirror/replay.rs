@@ -30,6 +30,26 @@ impl Mirror {
         self.drive(now);
     }
 
+    /// The first offset that the centre has lost and that no replay covers yet.
+    #[must_use]
+    pub fn first_lost(&self, key: SourceKey) -> Option<i64> {
+        let lanes = self.lanes.range(lanes_of(key));
+        lanes
+            .filter_map(|(_, lane)| Some(lane.centre_lost()?.start))
+            .min()
+    }
+
+    /// Replays each lane from the first offset that the centre has lost of it.
+    pub fn handle_replay_of_lost(&mut self, now: &Now, key: SourceKey) {
+        for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
+            if let Some(lost) = lane.centre_lost() {
+                lane.request_replay(lost.start);
+                self.due.insert(*key);
+            }
+        }
+        self.drive(now);
+    }
+
     /// Whether the partition is still forwarded here, and its last request is durable.
     #[must_use]
     pub fn is_replay_stored(&self, key: SourceKey) -> bool {

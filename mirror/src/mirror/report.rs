@@ -19,10 +19,22 @@ impl Mirror {
             link_fault: link_fault.or_else(|| self.first_fault()),
             limits_reached: self.link.warnings.limits_reached.clone(),
             counters,
-            deleted_records: self.deleted_records,
+            missing_records: self.deleted_records,
             month_bytes: self.schedule.usage().bytes,
             others_month_bytes: self.schedule.others_bytes,
             lanes: self.lanes.values().map(lane_status).collect(),
+        }
+    }
+
+    /// The offsets that were delivered or skipped since the last call. Every gap is among them
+    /// before its `_gap` header is sent.
+    pub fn poll_outcomes(&mut self) -> crate::Outcomes {
+        std::mem::take(&mut self.outcomes)
+    }
+
+    pub(super) fn collect_outcomes(&mut self, lane: &mut Lane) {
+        for (outcome, offsets) in lane.outcomes.drain(..) {
+            self.outcomes.push(lane.key.source, outcome, offsets);
         }
     }
 
@@ -62,8 +74,6 @@ fn lane_status(lane: &Lane) -> LaneStatus {
         cursor: progress.cursor,
         waits_from: lane.waits_from(),
         high_watermark: lane.high_watermark,
-        lagging_since_ms: lane.lagging_since_ms,
-        oldest_timestamp_ms: lane.first_timestamp,
         last_success_ms: lane.last_success_ms,
         mirrored_records: progress.mirrored_records,
         missing_records: lane.missing_records(),
@@ -71,6 +81,7 @@ fn lane_status(lane: &Lane) -> LaneStatus {
         dead_letters: progress.dead_letters,
         possible_duplicates: progress.possible_duplicates,
         fault: lane.last_fault.clone(),
+        centre_lost: lane.centre_lost(),
         replay: lane.replay().map(|replay| ReplayStatus {
             first_offset: replay.first_offset,
             next_offset: match lane.awaits_rewind() {

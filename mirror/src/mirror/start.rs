@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::progress::{Marks, Progress, Replay};
+use crate::progress::{Marks, Progress, Receipts, Replay};
 use crate::selection::SourceKind;
 
 /// A source partition to forward.
@@ -37,6 +37,8 @@ pub struct SourceStart {
     pub marks: BTreeMap<i32, Marks>,
     /// The stored replays of its lanes.
     pub replays: BTreeMap<i32, Replay>,
+    /// The stored receipts of its lanes.
+    pub receipts: BTreeMap<i32, Receipts>,
     /// Later progress may have been lost to damage.
     pub may_be_outdated: bool,
 }

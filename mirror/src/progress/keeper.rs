@@ -16,8 +16,10 @@ use std::time::Duration;
 use kafka_lite::primitive::Uuid;
 use serde::{Deserialize, Serialize};
 
-use super::key::KIND_DOWNLINK;
-use super::{Cursor, Found, LaneKey, Marks, Progress, ProgressTable, Replay, StateKey, VERSION};
+use super::key::{KIND_DOWNLINK, KIND_REGISTRATION};
+use super::{
+    Cursor, Found, LaneKey, Marks, Progress, ProgressTable, Receipts, Replay, StateKey, VERSION,
+};
 use crate::limits::ACTIVE_WRITER_TIMEOUT;
 use crate::naming::SiteSpelling;
 use crate::output::SourceKey;
@@ -140,7 +142,7 @@ pub enum Admitted {
 /// The state of all mirrors, during one leadership of the state partition.
 #[derive(Debug, Default)]
 pub struct StateKeeper {
-    table: ProgressTable,
+    pub(super) table: ProgressTable,
     /// The highest epoch that has claimed each source of each mirror, committed or not.
     claims: BTreeMap<(String, SourceKey), i32>,
     /// Values of [`StateKey::Found`] and mappings that were accepted first, committed or not.
@@ -213,6 +215,13 @@ impl StateKeeper {
                 epoch,
                 ..
             } => self.claim(mirror, source_key(*source), *epoch),
+            // Each shard registers at each start.
+            StateRequest::Write((key, value)) if key.get(1) == Some(&KIND_REGISTRATION) => {
+                match self.table.get(key) == Some(value) {
+                    true => Admitted::Read,
+                    false => Admitted::Store((key.clone(), value.clone())),
+                }
+            }
             StateRequest::Write((key, value)) => {
                 // A single node has no deposed leader, and a damaged log may repeat its epochs.
                 let is_current = sender.writer.node.is_none()
@@ -307,6 +316,10 @@ impl StateKeeper {
                 let epoch = Replay::decode(value).map(|one| one.leader_epoch);
                 (mirror, epoch.map(|epoch| (lane.source, epoch)))
             }
+            Ok(StateKey::Receipts(mirror, lane)) => {
+                let epoch = Receipts::decode(value).map(|one| one.leader_epoch);
+                (mirror, epoch.map(|epoch| (lane.source, epoch)))
+            }
             Ok(StateKey::Downlink(mirror, _, partition)) => {
                 let writer = Cursor::decode(value).map(|cursor| {
                     let source = source_key((cursor.local_topic_id.0, partition));
@@ -341,6 +354,7 @@ impl StateKeeper {
             StateKey::Lane(name(), first),
             StateKey::Marks(name(), first),
             StateKey::Replay(name(), first),
+            StateKey::Receipts(name(), first),
         ];
         let of_lanes = of_lanes.into_iter().flat_map(|key| {
             let mut prefix = key.encode();
@@ -422,6 +436,8 @@ pub struct Claimed {
     pub marks: BTreeMap<i32, Marks>,
     /// By lane.
     pub replays: BTreeMap<i32, Replay>,
+    /// By lane.
+    pub receipts: BTreeMap<i32, Receipts>,
     /// Later progress may have been lost to damage.
     pub may_be_outdated: bool,
     /// For a dead-letter topic: the offset below which it is to be sent again.
@@ -465,6 +481,9 @@ impl Claimed {
         } else if let StateKey::Replay(_, lane) = key {
             let replay = Replay::decode(value).map_err(|one| failed("a replay request", &one))?;
             self.replays.insert(lane.lane, replay);
+        } else if let StateKey::Receipts(_, lane) = key {
+            let receipts = Receipts::decode(value).map_err(|one| failed("receipts", &one))?;
+            self.receipts.insert(lane.lane, receipts);
         } else if let StateKey::Downlink(..) = key {
             let cursor = Cursor::decode(value).map_err(|one| failed("a downlink cursor", &one))?;
             self.cursor = Some(cursor);

@@ -20,6 +20,8 @@ const KIND_CLAIM: u8 = 8;
 const KIND_NODE_USAGE: u8 = 9;
 const KIND_REPLAY: u8 = 10;
 const KIND_SCHEMA: u8 = 12;
+pub(super) const KIND_REGISTRATION: u8 = 14;
+const KIND_RECEIPTS: u8 = 13;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +49,8 @@ pub enum StateKey {
     Found(String, String),
     /// Up to where this mirror sends the dead-letter topic with this id again.
     Retry(String, Uuid),
+    /// Whether this mirror reads the topic with this id.
+    Registration(String, Uuid),
     /// How this mirror spells this site in topic names.
     Spelling(String, String),
     /// The latest leader epoch under which this mirror has taken over a source, in a cluster.
@@ -57,10 +61,14 @@ pub enum StateKey {
     Schema(String, String, String, i32),
     /// The latest replay of a lane of this mirror.
     Replay(String, LaneKey),
+    /// Where the centre has stored the records of a lane of this mirror.
+    Receipts(String, LaneKey),
 }
 
 impl LaneKey {
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, kind: u8, mirror: &str, out: &mut Writer) {
+        out.number(&[kind]);
+        out.text(mirror);
         out.number(&self.source.topic_id.0);
         out.number(&self.source.partition.to_be_bytes());
         out.number(&self.lane.to_be_bytes());
@@ -101,21 +109,10 @@ impl StateKey {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer(vec![VERSION]);
         match self {
-            Self::Lane(mirror, lane) => {
-                out.number(&[KIND_LANE]);
-                out.text(mirror);
-                lane.encode(&mut out);
-            }
-            Self::Marks(mirror, lane) => {
-                out.number(&[KIND_MARKS]);
-                out.text(mirror);
-                lane.encode(&mut out);
-            }
-            Self::Replay(mirror, lane) => {
-                out.number(&[KIND_REPLAY]);
-                out.text(mirror);
-                lane.encode(&mut out);
-            }
+            Self::Lane(mirror, lane) => lane.encode(KIND_LANE, mirror, &mut out),
+            Self::Marks(mirror, lane) => lane.encode(KIND_MARKS, mirror, &mut out),
+            Self::Replay(mirror, lane) => lane.encode(KIND_REPLAY, mirror, &mut out),
+            Self::Receipts(mirror, lane) => lane.encode(KIND_RECEIPTS, mirror, &mut out),
             Self::Schema(mirror, registry, subject, id) => {
                 out.number(&[KIND_SCHEMA]);
                 for text in [mirror, registry, subject] {
@@ -138,8 +135,13 @@ impl StateKey {
                 out.text(topic);
                 out.number(&partition.to_be_bytes());
             }
-            Self::Retry(mirror, topic_id) => {
-                out.number(&[KIND_RETRY]);
+            Self::Retry(mirror, topic_id) | Self::Registration(mirror, topic_id) => {
+                let is_retry = matches!(self, Self::Retry(..));
+                out.number(&[if is_retry {
+                    KIND_RETRY
+                } else {
+                    KIND_REGISTRATION
+                }]);
                 out.text(mirror);
                 out.number(&topic_id.0);
             }
@@ -182,6 +184,7 @@ impl StateKey {
             KIND_LANE => Self::Lane(mirror, LaneKey::decode(&mut reader)?),
             KIND_MARKS => Self::Marks(mirror, LaneKey::decode(&mut reader)?),
             KIND_REPLAY => Self::Replay(mirror, LaneKey::decode(&mut reader)?),
+            KIND_RECEIPTS => Self::Receipts(mirror, LaneKey::decode(&mut reader)?),
             KIND_SCHEMA => {
                 let (registry, subject) = (reader.text("registry")?, reader.text("subject")?);
                 Self::Schema(
@@ -200,6 +203,7 @@ impl StateKey {
             KIND_FOUND => Self::Found(mirror, reader.text("topic")?),
             KIND_SPELLING => Self::Spelling(mirror, reader.text("site")?),
             KIND_RETRY => Self::Retry(mirror, Uuid(reader.take("topic id")?)),
+            KIND_REGISTRATION => Self::Registration(mirror, Uuid(reader.take("topic id")?)),
             KIND_CLAIM => {
                 let source = SourceKey {
                     topic_id: Uuid(reader.take("topic id")?),
@@ -237,9 +241,11 @@ mod tests {
             StateKey::Lane("m".to_owned(), lane),
             StateKey::Marks("m".to_owned(), lane),
             StateKey::Replay("m".to_owned(), lane),
+            StateKey::Receipts("m".to_owned(), lane),
             StateKey::Schema("m".to_owned(), "r".to_owned(), "s".to_owned(), 7),
             StateKey::Control("m".to_owned()),
             StateKey::Retry("m".to_owned(), Uuid([2; 16])),
+            StateKey::Registration("m".to_owned(), Uuid([2; 16])),
             StateKey::Usage("m".to_owned(), 3),
             StateKey::NodeUsage("m".to_owned(), 2, 3),
             StateKey::Claim("m".to_owned(), lane.source),

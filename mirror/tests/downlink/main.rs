@@ -144,6 +144,7 @@ impl World {
                 DownlinkOutput::Append { lane, batch } => Task::Append(lane, batch),
                 DownlinkOutput::DeadLetter { .. } => panic!("nothing is refused for good"),
                 DownlinkOutput::Write { lane, key, value } => Task::Write(lane, key, value),
+                DownlinkOutput::Missed { .. } => continue,
                 DownlinkOutput::Find { key, found, .. } => Task::Find(key, found),
             };
             self.tasks.push(task);

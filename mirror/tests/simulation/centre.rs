@@ -52,6 +52,7 @@ pub(crate) struct Seen {
 #[derive(Default)]
 struct Partition {
     batches: Vec<Vec<u8>>,
+    start_offset: i64,
     end_offset: i64,
     high_watermark: i64,
     /// The followers fetch nothing before this wall-clock time, ms.
@@ -211,6 +212,10 @@ impl Centre {
                     -1 if is_there => {
                         let partition = self.partition(&topic.name, wanted.partition_index);
                         partition.high_watermark
+                    }
+                    -2 if is_there => {
+                        self.partition(&topic.name, wanted.partition_index)
+                            .start_offset
                     }
                     _ => 0,
                 };
@@ -530,7 +535,7 @@ impl Centre {
         };
         if !may_read {
             answer.error_code = ErrorCode::TopicAuthorizationFailed;
-        } else if offset > partition.end_offset {
+        } else if !(partition.start_offset..=partition.end_offset).contains(&offset) {
             answer.error_code = ErrorCode::OffsetOutOfRange;
         } else {
             // One batch at a time: the scan must go on by itself.

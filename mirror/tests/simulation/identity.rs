@@ -48,6 +48,7 @@ fn one_wrong_bootstrap_address_does_not_replace_the_centre() {
     });
     // The link is down for a moment after a restart, and the first address must be reached.
     world.run_until(21_000);
+    world.cut_at_once();
     world.append(0, 10);
     world.finish(60_000);
     assert_eq!(world.judge(&BTreeSet::new()), 20);

@@ -7,13 +7,16 @@ use mirror::LinkState;
 use crate::world::{TOPIC, Weather, World};
 
 #[test]
-fn an_idle_mirror_sends_nothing() {
+fn an_idle_mirror_only_checks_its_receipts() {
     let mut world = World::new(1, 2, Weather::default(), |_| {});
     world.append(0, 10);
     world.run_until(60_000);
     let before = world.mirror.status().counters;
     world.run_until(24 * 3_600_000);
-    assert_eq!(world.mirror.status().counters, before);
+    let after = world.mirror.status().counters;
+    let bytes = after.sent_bytes + after.received_bytes - before.sent_bytes - before.received_bytes;
+    assert!(bytes < 10_000, "{bytes}");
+    assert_eq!(after.connects, before.connects);
     assert!(before.sent_bytes > 0);
 }
 

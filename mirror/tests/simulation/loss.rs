@@ -108,9 +108,8 @@ fn what_the_centre_has_lost_after_all_is_counted() {
     world.finish(60_000);
     let expected = (0..10).chain(30..40).collect();
     assert_eq!(world.seen_with_gaps(), (expected, vec![]));
-    assert_eq!(world.mirror.status().lanes[0].missing_records, 20);
-    assert_eq!(world.mirror.lost_records(), 20);
-    assert_eq!(world.centre.fetch_requests, 0, "the topic may be long");
+    assert_eq!(world.mirror.status().lanes[0].centre_lost, Some(10..30));
+    assert_eq!(world.centre.fetch_requests, 1, "the topic may be long");
     // The next check begins behind what stands there now, not behind what stood there.
     world.append(0, 10);
     while world.centre.seen(TOPIC).len() < 30 {

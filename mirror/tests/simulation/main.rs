@@ -23,6 +23,7 @@ mod mapping;
 mod origin;
 mod past;
 mod random;
+mod receipts;
 mod refusal;
 mod replay;
 mod replication;

@@ -353,22 +353,21 @@ fn a_centre_that_refuses_a_raised_epoch_gets_the_one_that_it_gave() {
     assert_eq!(possible_duplicates(&world), 0);
 }
 
-fn deleted_backlog(seed: u64) {
-    let mapping = [PartitionMapping::Sticky, PartitionMapping::Key][usize::from(seed > 0)];
-    let mut world = World::cut_from_the_start(mapping);
-    world.append(0, 30);
-    world.trim(0, 10);
-    let now = world.now();
-    world.mirror.handle_source_deleted(&now, World::key(0));
-    world.mirror.handle_source_removed(&now, World::key(0));
-    assert_eq!(world.mirror.status().missing_records(), 30, "[uncounted]");
-    let mut warnings = std::iter::from_fn(|| world.mirror.poll_warning());
-    assert!(warnings.any(|line| line.contains("topic sensors was deleted")));
-}
-
 #[test]
-fn the_backlog_of_a_deleted_topic_is_counted() {
-    (0..2).for_each(deleted_backlog);
+fn each_offset_is_reported_as_skipped_or_delivered() {
+    let mut world = World::new(1, 1, Weather::CALM, |_| {});
+    world.append(0, 10);
+    world.finish(60_000);
+    world.append(0, 10);
+    world.trim(0, 20);
+    world.append(0, 10);
+    world.finish(60_000);
+    let (delivered, skipped) = (mirror::Outcome::Delivered, mirror::Outcome::Skipped);
+    let outcomes = world.mirror.poll_outcomes().into_ranges();
+    assert_eq!(
+        Vec::from_iter(outcomes.map(|(_, outcome, offsets)| (outcome, offsets))),
+        [(delivered, 0..10), (skipped, 10..20), (delivered, 20..30)]
+    );
 }
 
 /// Both directions select topics with these patterns.
@@ -404,12 +403,6 @@ fn planted_bugs_are_found() {
             Bug::SharesProducerAcrossGap,
             copy_beside_a_gap,
             "[sequence]",
-            0,
-        ),
-        (
-            Bug::DeletedBacklogNotCounted,
-            deleted_backlog,
-            "[uncounted]",
             0,
         ),
     ] {

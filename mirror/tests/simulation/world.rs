@@ -260,7 +260,7 @@ impl World {
         for partition in 0..partitions {
             let source = &self.sources[&partition];
             let (mut progress, mut marks) = (BTreeMap::new(), BTreeMap::new());
-            let mut replays = BTreeMap::new();
+            let (mut replays, mut receipts) = (BTreeMap::new(), BTreeMap::new());
             for (key, value) in &self.journal {
                 match StateKey::decode(key) {
                     Ok(StateKey::Lane(_, lane)) if lane.source == Self::key(partition) => {
@@ -271,6 +271,12 @@ impl World {
                     }
                     Ok(StateKey::Replay(_, lane)) if lane.source == Self::key(partition) => {
                         replays.insert(lane.lane, mirror::Replay::decode(value).expect("a replay"));
+                    }
+                    Ok(StateKey::Receipts(_, lane)) if lane.source == Self::key(partition) => {
+                        receipts.insert(
+                            lane.lane,
+                            mirror::Receipts::decode(value).expect("receipts"),
+                        );
                     }
                     _ => {}
                 }
@@ -286,6 +292,7 @@ impl World {
                 progress,
                 marks,
                 replays,
+                receipts,
                 ..SourceStart::default()
             };
             let start = start.with_epoch_ends(|epoch| source.stored.end_of(epoch));

@@ -36,6 +36,15 @@ use crate::session::PartitionName;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubscriberId(u64);
 
+/// What a subscriber had not consumed of some offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Missed {
+    /// Ranges with records that match its filters, and perhaps others between them.
+    pub matched: Vec<Range<i64>>,
+    /// Records that were never compared with its filters; may be empty.
+    pub unscanned: Range<i64>,
+}
+
 /// How far a partition is matched for a subscriber. It holds for any router, given these filters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
@@ -223,9 +232,9 @@ impl Router {
         self.partitions.get(&name)?.head
     }
 
-    /// Where to read next for subscribers below the head; `None` if none needs it.
-    pub fn next_catch_up(&mut self, name: PartitionName) -> Option<i64> {
-        self.partitions.get_mut(&name)?.next_catch_up()
+    /// Where to read next for subscribers from `lowest` up to the head; `None` if none needs it.
+    pub fn next_catch_up(&mut self, name: PartitionName, lowest: i64) -> Option<i64> {
+        self.partitions.get_mut(&name)?.next_catch_up(lowest)
     }
 
     /// Takes the offsets and topics of all messages in `span`, in ascending order. Reads may
@@ -261,6 +270,17 @@ impl Router {
             offsets: first.start..last.end,
             is_dense: first.end - first.start > 2 || matched.get(2).is_some_and(is_near),
         })
+    }
+
+    /// What a subscriber misses because the offsets `gone` cannot be read any more.
+    #[must_use]
+    pub fn missed(
+        &self,
+        id: SubscriberId,
+        name: PartitionName,
+        gone: &Range<i64>,
+    ) -> Option<Missed> {
+        self.partitions.get(&name)?.missed(id, gone)
     }
 
     /// The subscriber is done with its pending records below `end`. True if it needs a catch-up.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
 use super::index::FilterIndex;
-use super::{Progress, SubscriberId};
+use super::{Missed, Progress, SubscriberId};
 use crate::limits::{MATCHED_GAP_MAX, MATCHED_RANGES_MAX, OFFLINE_CATCH_UP_RECORDS_MAX};
 
 /// Of so many catch-up reads, one is for the highest scan and the others are for the lowest.
@@ -149,6 +149,20 @@ impl Partition {
         self.readers.get(&id).map(|reader| &reader.matched)
     }
 
+    pub(super) fn missed(&self, id: SubscriberId, gone: &Range<i64>) -> Option<Missed> {
+        let reader = self.readers.get(&id)?;
+        let clip = |one: &Range<i64>| one.start.max(gone.start)..one.end.min(gone.end);
+        let matched = reader
+            .matched
+            .iter()
+            .map(clip)
+            .filter(|one| !one.is_empty());
+        Some(Missed {
+            matched: matched.collect(),
+            unscanned: self.scanned(reader)?.max(gone.start)..gone.end,
+        })
+    }
+
     pub(super) fn consume(&mut self, id: SubscriberId, end: i64) -> bool {
         let Some(reader) = self.readers.get_mut(&id) else {
             return false;
@@ -229,11 +243,14 @@ impl Partition {
 
     /// The lowest scan collects the others on its way, so it gets most reads. The highest gets the
     /// rest, so that a short lag does not wait for a long one.
-    pub(super) fn next_catch_up(&mut self) -> Option<i64> {
+    pub(super) fn next_catch_up(&mut self, lowest: i64) -> Option<i64> {
         let head = self.head?;
-        let mut needed = self.scans.range(..head).filter(|(position, scan)| {
-            scan.online_count > 0 || head - **position <= OFFLINE_CATCH_UP_RECORDS_MAX
-        });
+        let mut needed = self
+            .scans
+            .range(lowest.min(head)..head)
+            .filter(|(position, scan)| {
+                scan.online_count > 0 || head - **position <= OFFLINE_CATCH_UP_RECORDS_MAX
+            });
         self.catch_up_turn = (self.catch_up_turn + 1) % READS_PER_ROUND;
         let (&position, _) = match self.catch_up_turn {
             0 => needed.next_back(),
@@ -241,7 +258,9 @@ impl Partition {
         }?;
         // Offline sessions a little further back are likely to return too. Taking them along at
         // most doubles this pass, and saves one for each of them.
-        let mut below = self.scans.range(position - (head - position)..position);
+        let mut below = self
+            .scans
+            .range(lowest.max(position - (head - position))..position);
         let offline = below.find(|(_, scan)| scan.online_count == 0);
         Some(offline.map_or(position, |(position, _)| *position))
     }

@@ -71,7 +71,7 @@ impl World {
     }
 
     fn catch_up_once(&mut self) -> bool {
-        let from = self.router.next_catch_up(self.name);
+        let from = self.router.next_catch_up(self.name, 0);
         from.inspect(|from| self.read(*from, 1000)).is_some()
     }
 
@@ -164,7 +164,7 @@ fn run(seed: u64) -> bool {
                 });
             }
             2 => reads.extend(world.router.head(world.name)),
-            3 => reads.extend(world.router.next_catch_up(world.name)),
+            3 => reads.extend(world.router.next_catch_up(world.name, 0)),
             4 | 5 if !reads.is_empty() => {
                 let from = reads.swap_remove(random.below(reads.len()));
                 world.read(from, 1 + random.below(120));

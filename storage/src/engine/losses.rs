@@ -1,5 +1,7 @@
 //! The shard's record of damage: the offsets that each log has lost, and the files it has restored.
 //!
+//! A new loss also waits in a cursor of its own until the site's [list](crate::losses) has it.
+//!
 //! Layout            cursors of the shard; docs/formats/lost-offsets.md
 
 use std::ops::Range;
@@ -11,11 +13,15 @@ use crate::engine::{Engine, EngineState};
 use crate::error::Corrupt;
 use crate::log_key::LogKey;
 use crate::loss_list::LossList;
+use crate::losses::{Cause, Certainty, Loss, LostFrom, Recipient};
 use crate::partition::PartitionLog;
 use crate::partition::state::Log;
 
 /// The start of the name of each log's cursor.
 pub(super) const PREFIX: &[u8] = b"lost/";
+
+/// The start of the names of the losses that the site's list lacks.
+const UNLISTED_PREFIX: &[u8] = b"unlisted/";
 
 /// What one log has lost to damage.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +42,10 @@ fn name_of(key: LogKey) -> Vec<u8> {
     [PREFIX, &key.topic_id, &key.partition.to_be_bytes()].concat()
 }
 
+fn unlisted_name(loss: &Loss) -> Option<Vec<u8>> {
+    postcard::to_extend(loss, UNLISTED_PREFIX.to_vec()).ok()
+}
+
 fn key_of(name: &[u8]) -> Option<LogKey> {
     let (topic_id, partition) = name.strip_prefix(PREFIX)?.split_first_chunk()?;
     Some(LogKey {
@@ -51,14 +61,30 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 
     /// Adds offsets to the log's list, which the next journal commit stores.
-    pub(crate) fn record_loss(&self, log: &Log<D>, offsets: Range<i64>, damage: &Corrupt) {
+    pub(crate) fn record_loss(
+        &self,
+        log: &Log<D>,
+        offsets: Range<i64>,
+        certainty: Certainty,
+        damage: &Corrupt,
+    ) {
         let mut list = self.loss_list(log.key);
         if list.add(offsets.clone(), self.producer_now_ms()) {
             tracing::error!(
                 topic = %log.name, partition = log.key.partition,
                 first_offset = offsets.start, last_offset = offsets.end - 1, %damage,
+                certainty = certainty.name(),
                 "records are lost; the log continues without them"
             );
+            let source = LostFrom {
+                key: log.key,
+                topic: log.name.to_string(),
+            };
+            let loss = Loss::new(source, Recipient::all(), offsets, Cause::Damage);
+            if let Some(name) = unlisted_name(&loss.with_certainty(certainty)) {
+                self.queue_cursor(&name, &[1]);
+                self.damage.unlisted.notify();
+            }
             self.queue_cursor(&name_of(log.key), &list.encode());
         }
     }
@@ -100,6 +126,37 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         losses.collect()
     }
 
+    /// The losses that [`Self::handle_losses_listed`] has not been called for, once there are any.
+    pub async fn wait_for_unlisted_losses(&self) -> Vec<Loss> {
+        let decode =
+            |name: &Vec<u8>| postcard::from_bytes(name.strip_prefix(UNLISTED_PREFIX)?).ok();
+        loop {
+            let losses: Vec<Loss> = self
+                .shared
+                .cursors
+                .borrow()
+                .keys()
+                .filter_map(decode)
+                .collect();
+            if !losses.is_empty() {
+                return losses;
+            }
+            self.shared.damage.unlisted.wait().await;
+        }
+    }
+
+    /// The site's list has stored these losses.
+    pub fn handle_losses_listed(&self, losses: &[Loss]) {
+        for name in losses.iter().filter_map(unlisted_name) {
+            self.shared.queue_cursor(&name, &[]);
+        }
+    }
+
+    /// The shard's uptime over all starts.
+    pub fn total_uptime_ms(&self) -> i64 {
+        self.shared.producer_now_ms()
+    }
+
     /// Counts and logs a damaged file that has cost no record.
     pub fn record_repair(&self, damage: &Corrupt) {
         self.shared.record_repair(damage);
@@ -119,6 +176,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Adds to [`Self::lost_ranges`], and logs what is new. The next journal commit stores it.
     pub fn record_loss(&self, offsets: Range<i64>, damage: &Corrupt) {
-        self.shared.record_loss(&self.log, offsets, damage);
+        self.shared
+            .record_loss(&self.log, offsets, Certainty::Lost, damage);
     }
 }

@@ -285,6 +285,37 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         self.shared.journal.wait_released(number).await
     }
 
+    /// Makes `wanted` the only cursors that begin with `prefix`, durably. It writes only changes:
+    /// new values in the order of their names, then the removals.
+    ///
+    /// # Errors
+    /// The failure of the disk that stopped the journal.
+    ///
+    /// # Panics
+    /// As [`Self::journal_cursor`].
+    pub async fn replace_cursors(
+        &self,
+        prefix: &[u8],
+        mut wanted: std::collections::BTreeMap<Vec<u8>, Vec<u8>>,
+    ) -> Result<(), DiskError> {
+        let mut removals = Vec::new();
+        for (name, value) in self.shared.cursors.borrow().iter() {
+            match wanted.get(name) {
+                Some(new) if new == value => drop(wanted.remove(name)),
+                None if name.starts_with(prefix) => removals.push((name.clone(), Vec::new())),
+                Some(_) | None => {}
+            }
+        }
+        for (name, value) in wanted.into_iter().chain(removals) {
+            assert!(
+                name.len().max(value.len()) <= limits::CURSOR_BYTES_MAXIMUM,
+                "short cursor"
+            );
+            self.shared.queue_cursor(&name, &value);
+        }
+        self.shared.journal.flush().await
+    }
+
     /// The named values in the order of their names.
     pub fn cursors(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let cursors = self.shared.cursors.borrow();

@@ -20,6 +20,7 @@ use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
 use crate::journal::format::JournalEntry;
 use crate::limits;
+use crate::losses::Certainty;
 use crate::notify::run_all;
 use crate::partition::UNREACHABLE_MARK;
 use crate::partition::append_buffer::counted_bytes;
@@ -64,6 +65,7 @@ pub(super) async fn build_logs<D: Disk, C: Clock>(
     for (log, segments) in replayed.into_iter().zip(found.into_inner()) {
         if let Some(segments) = segments {
             let mut segments = segments?;
+            let known_end = log.seen_end.max(log.marked_end_offset);
             let survived = segments.survived.take();
             let lost_offsets = std::mem::take(&mut segments.producers.lost_offsets);
             let unchecked = shared.unchecked_bytes.get() + segments.scanned_bytes;
@@ -73,7 +75,7 @@ pub(super) async fn build_logs<D: Disk, C: Clock>(
             report_damage(
                 shared,
                 &log,
-                lost_offsets,
+                (lost_offsets, known_end),
                 (replay.lost_commits.as_ref(), survived),
             );
             if has_remnants && shared.suspicion_of(log.key).is_some() {
@@ -121,7 +123,7 @@ async fn remove_obsolete<D: Disk>(disk: &D, replay: &Replay) -> Result<(), DiskE
 fn report_damage<D: Disk, C: Clock>(
     shared: &EngineState<D, C>,
     log: &Log<D>,
-    lost_offsets: Vec<Range<i64>>,
+    (lost_offsets, known_end): (Vec<Range<i64>>, i64),
     (lost_commits, survived): (Option<&Corrupt>, Option<Corrupt>),
 ) {
     if lost_offsets.is_empty() {
@@ -139,8 +141,23 @@ fn report_damage<D: Disk, C: Clock>(
             got: "a placeholder for lost ones".to_owned(),
         });
     let start = log.state.borrow().log_start_offset;
-    for offsets in lost_offsets.into_iter().filter(|one| one.end > start) {
-        shared.record_loss(log, offsets.start.max(start)..offsets.end, &damage);
+    // Offsets above the last record and the journal's known end are skipped as a precaution.
+    let mut records_end = log.state.borrow().log_end_offset;
+    for offsets in lost_offsets.iter().rev() {
+        if offsets.end >= records_end {
+            records_end = records_end.min(offsets.start);
+        }
+    }
+    let assigned_end = known_end.max(records_end);
+    for offsets in lost_offsets {
+        let (first, end) = (offsets.start.max(start), offsets.end);
+        shared.record_loss(log, first..end.min(assigned_end), Certainty::Lost, &damage);
+        shared.record_loss(
+            log,
+            first.max(assigned_end)..end,
+            Certainty::Possible,
+            &damage,
+        );
     }
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct DamageState {
     unreadable_since: RefCell<BTreeMap<(u32, i64), Duration>>,
     /// Damaged files that have cost no record.
     pub(crate) repairs: Cell<u64>,
+    /// There is a loss that the site's list lacks.
+    pub(crate) unlisted: crate::notify::Changes,
 }
 
 impl Default for DamageState {
@@ -51,6 +53,7 @@ impl Default for DamageState {
             applied_at: Cell::default(),
             unreadable_since: RefCell::default(),
             repairs: Cell::new(0),
+            unlisted: crate::notify::Changes::default(),
         }
     }
 }

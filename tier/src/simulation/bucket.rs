@@ -1,7 +1,7 @@
 //! A bucket that throttles, loses responses, applies requests late and shortens listings.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -51,14 +51,32 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
+/// How the whole store misbehaves for a time, without losing anything.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Outage {
+    /// Every read is denied.
+    Denies,
+    /// Every read gets `NoSuchKey`.
+    FindsNothing,
+    /// Every read returns other bytes.
+    Garbles,
+    /// The requests reach an empty bucket, which takes no writes.
+    IsAnother,
+}
+
 pub(super) struct Bucket {
+    pub(super) outage: Cell<Option<Outage>>,
+    /// Keys that cannot be read.
+    pub(super) denied: RefCell<BTreeSet<String>>,
+    /// Keys that cannot be deleted.
+    pub(super) locked: RefCell<BTreeSet<String>>,
     pub(super) random: Random,
     pub(super) objects: RefCell<BTreeMap<String, Bytes>>,
     /// Of a hundred requests, so many fail.
     pub(super) failure_percent: Cell<u32>,
     pub(super) requests: Cell<usize>,
     /// Every key that was ever written.
-    written: RefCell<BTreeMap<String, Bytes>>,
+    pub(super) written: RefCell<BTreeMap<String, Bytes>>,
     /// Requests that have timed out and are still to be applied.
     late: RefCell<Vec<Request>>,
     /// The keys that such requests have written for the first time.
@@ -68,6 +86,9 @@ pub(super) struct Bucket {
 impl Bucket {
     pub(super) fn new(seed: u64) -> Self {
         Self {
+            outage: Cell::new(None),
+            denied: RefCell::default(),
+            locked: RefCell::default(),
             random: Random::new(seed),
             objects: RefCell::default(),
             failure_percent: Cell::new(0),
@@ -90,6 +111,24 @@ impl Bucket {
     }
 
     fn apply(&self, request: Request) -> Result<Response, TierError> {
+        let denied = || Err(TierError::Denied("AccessDenied".to_owned()));
+        match (&request, self.outage.get()) {
+            (Request::Get(key, _), Some(Outage::FindsNothing | Outage::IsAnother)) => {
+                Err(TierError::Missing(key.clone()))
+            }
+            (Request::Get(_, range), Some(Outage::Garbles)) => Ok(Response {
+                body: range.clone().map(|_| 0_u8).collect(),
+                ..Response::default()
+            }),
+            (Request::List { .. }, Some(Outage::IsAnother)) => Ok(Response::default()),
+            (Request::Get(..), Some(Outage::Denies)) | (_, Some(Outage::IsAnother)) => denied(),
+            (Request::Get(key, _), _) if self.denied.borrow().contains(key) => denied(),
+            (Request::Delete(key), _) if self.locked.borrow().contains(key) => denied(),
+            _ => self.apply_to_objects(request),
+        }
+    }
+
+    fn apply_to_objects(&self, request: Request) -> Result<Response, TierError> {
         let (mut objects, mut response) = (self.objects.borrow_mut(), Response::default());
         match request {
             Request::Put(key, body) => {
@@ -101,8 +140,14 @@ impl Bucket {
                 objects.insert(key, body);
             }
             Request::Get(key, range) => {
-                let object = objects.get(&key).ok_or(TierError::Missing(key))?;
+                let object = objects
+                    .get(&key)
+                    .ok_or_else(|| TierError::Missing(key.clone()))?;
                 let [start, end] = [range.start, range.end].map(|at| usize::try_from(at).unwrap());
+                if end > object.len() {
+                    let reason = "it is too short".to_owned();
+                    return Err(TierError::Corrupt { key, reason });
+                }
                 response.body = object.slice(start..end);
             }
             Request::List {

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::Run;
 use super::bucket::block_on;
 use super::site::{LOG, RECORDS, World};
+use super::{Run, never_skip};
 use crate::cache::ReadCache;
 use crate::claim::Ownership;
 use crate::footer::ObjectRef;
@@ -16,7 +16,7 @@ use crate::key::LogId;
 use crate::reader::Footers;
 
 /// A run with one object for each timestamp, and the newest of them.
-fn uploaded(timestamps: impl IntoIterator<Item = i64>) -> (Run, ObjectRef) {
+pub(super) fn uploaded(timestamps: impl IntoIterator<Item = i64>) -> (Run, ObjectRef) {
     let mut run = Run::new(1, 1);
     for timestamp in timestamps {
         run.partition.borrow_mut().append(timestamp, 1);
@@ -33,7 +33,7 @@ fn a_cold_seek_takes_one_request_per_level_and_two_more() {
     for number in [0, 31, 32, 500, 1023, 1024, 1099] {
         let (footers, before) = (Footers::new(1 << 20), run.world.bucket.requests.get());
         let reader = run.world.reader(&footers);
-        let found = block_on(reader.offset_for_timestamp(head, 0..i64::MAX, number));
+        let found = block_on(reader.offset_for_timestamp(head, 0..i64::MAX, number, &never_skip));
         assert_eq!(found.unwrap().unwrap().0.offset, number * RECORDS);
         assert!(run.world.bucket.requests.get() - before <= 5, "{number}");
     }
@@ -44,7 +44,11 @@ fn the_largest_timestamp_is_that_of_a_record_that_is_not_deleted() {
     let (run, head) = uploaded((0..70).map(|at| [900, 5, 700, 800].get(at).map_or(1, |one| *one)));
     let footers = Footers::new(1 << 20);
     for (start, expected) in [(0, 900), (2, 800), (8, 1)] {
-        let found = block_on(run.world.reader(&footers).max_timestamp(head, start));
+        let found = block_on(
+            run.world
+                .reader(&footers)
+                .max_timestamp(head, start, &never_skip),
+        );
         assert_eq!(found.unwrap().unwrap().0.timestamp, expected);
     }
 }
@@ -82,8 +86,7 @@ fn any_changed_byte_of_an_object_is_an_error() {
             .borrow_mut()
             .insert(key.clone(), changed.into());
         let extent = block_on(run.world.reader(&Footers::new(0)).extent(head, 0, 1));
-        let read = extent.and_then(|extent| extent.read(0..2, 1, true));
-        assert!(read.unwrap_err().is_data_loss(), "{position}");
+        assert!(extent.unwrap_err().error().is_data_loss(), "{position}");
     }
 }
 
@@ -162,7 +165,9 @@ fn download(run: &Run, head: ObjectRef, cache: &RefCell<ReadCache>, now: Duratio
     while let Some(next) = { cache.borrow_mut().poll_download(now, 1000) } {
         let (position, reader) = (next.position, run.world.reader(&footers));
         let extent = block_on(reader.extent(head, position.1, next.bytes_max));
-        cache.borrow_mut().handle_downloaded(now, position, extent);
+        cache
+            .borrow_mut()
+            .handle_downloaded(now, position, Ok(extent.unwrap()));
     }
 }
 

@@ -4,7 +4,9 @@
 
 mod bucket;
 mod cases;
+mod damage;
 mod site;
+mod takeover;
 
 use std::cell::RefCell;
 use std::panic::catch_unwind;
@@ -18,6 +20,7 @@ use self::site::{Batch, Leader, Partition, RECORDS, World, aborted};
 use crate::TierError;
 use crate::claim::{Claim, Ownership};
 use crate::key::ObjectId;
+use crate::loss::Unreadable;
 use crate::planted::{Bug, PLANTED, is_planted};
 use crate::reader::Footers;
 use crate::uploader::Step;
@@ -94,17 +97,17 @@ impl Run {
             .append(timestamp, self.world.bucket.random.below(1 << 30));
     }
 
-    fn evict(&self) {
+    fn evict(&self, is_verified: bool) {
         let mut partition = self.partition.borrow_mut();
         let end = match is_planted(Bug::EvictsBeforeCommit) {
             true => partition.uploaded_end,
             false => partition.state.end_offset(),
         };
         let start = end - end % partition.segment_offsets;
-        partition.local_start = partition
-            .local_start
-            .max(start)
-            .max(partition.state.log_start);
+        partition.evict_to = partition.evict_to.max(start);
+        // For space, uploaded records may also go without being read back.
+        let start = if is_verified { 0 } else { start };
+        partition.local_start = (partition.local_start.max(start)).max(partition.state.log_start);
     }
 
     /// The disk is full while the bucket is down.
@@ -160,7 +163,7 @@ impl Run {
                 .iter()
                 .for_each(|other| self.delete_records(other)),
             862..940 => self.pass(3),
-            940..960 => self.evict(),
+            940..960 => self.evict(self.below(2) == 0),
             960..965 => bucket.apply_late(),
             965..970 => bucket
                 .failure_percent
@@ -195,6 +198,7 @@ impl Run {
         let (mut found, mut offset) = (Vec::<&Batch>::new(), offsets.start);
         while offset < offsets.end.min(state.end_offset()) {
             let extent = block_on(reader.extent(state.head.unwrap(), offset, 300));
+            let extent = extent.map_err(|unreadable| unreadable.error());
             let read = extent.and_then(|extent| extent.read(offset..i64::MAX, 200, true));
             let read = read.unwrap_or_else(|error| panic!("unreadable: {error}"));
             let mut rest = read.bytes.as_ref();
@@ -224,7 +228,7 @@ impl Run {
             let timestamp = found[0].timestamp - 60_000 + self.below(300_000);
             let expected = found.iter().find(|batch| batch.timestamp >= timestamp);
             let expected = expected.map(|batch| batch.offset.max(offsets.start));
-            let search = reader.offset_for_timestamp(head, offsets.clone(), timestamp);
+            let search = reader.offset_for_timestamp(head, offsets.clone(), timestamp, &never_skip);
             let searched = block_on(search).unwrap().map(|(record, _)| record.offset);
             let remote = |offset: Option<i64>| offset.filter(|offset| *offset < offsets.end);
             assert_eq!(
@@ -279,7 +283,7 @@ impl Run {
             end,
             "stalled: not all is uploaded"
         );
-        self.evict();
+        self.evict(false);
         self.audit();
         self.produce(&self.partition);
         self.settle();
@@ -297,6 +301,11 @@ impl Run {
             "left over"
         );
     }
+}
+
+async fn never_skip(unreadable: &Unreadable) -> Result<(), TierError> {
+    bucket::pause().await;
+    Err(unreadable.error())
 }
 
 /// Claims the site, as a start does. Returns whether that has succeeded.

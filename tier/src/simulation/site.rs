@@ -30,7 +30,7 @@ pub(super) struct Batch {
     pub(super) offset: i64,
     pub(super) timestamp: i64,
     pub(super) bytes: Bytes,
-    /// It was deleted for space before it was committed to the bucket.
+    /// It was deleted for space before it was committed to the bucket, or lost there when evicted.
     pub(super) is_dropped: bool,
 }
 
@@ -40,6 +40,8 @@ pub(super) struct Partition {
     /// All that was ever acknowledged.
     pub(super) batches: Vec<Batch>,
     pub(super) local_start: i64,
+    /// The local start that housekeeping has asked for.
+    pub(super) evict_to: i64,
     /// Offsets per segment on the present leader.
     pub(super) segment_offsets: i64,
     pub(super) state: State,
@@ -171,7 +173,7 @@ pub(super) struct Leader {
     partition: RefCell<Rc<RefCell<Partition>>>,
     is_deposed: Cell<bool>,
     /// The step that runs, and whether the site was superseded when it began.
-    step: Cell<(Step, bool)>,
+    pub(super) step: Cell<(Step, bool)>,
     pub(super) is_idle: Cell<bool>,
     /// Why its last failed step has failed.
     pub(super) error: RefCell<Option<TierError>>,
@@ -217,6 +219,7 @@ impl Leader {
                 upload_interval: Duration::from_secs(20),
                 check_interval: Duration::from_secs(30),
                 object_bytes,
+                is_metered: false,
             };
             let step = uploader.poll(world.now.get(), &*self, &settings);
             self.is_idle.set(step.is_none());
@@ -255,6 +258,7 @@ impl Log for Leader {
             state: partition.state,
             local_start: partition.local_start,
             stable_end: partition.end(),
+            evict_to: partition.evict_to,
             keep_from: partition.keep_from,
             retention_ms: partition.retention_ms,
             retention_bytes: partition.retention_bytes,
@@ -297,6 +301,11 @@ impl Log for Leader {
     async fn aborted_in(&self, pieces: &[Bytes]) -> Result<Vec<Aborted>, String> {
         let offset = |piece: &Bytes| i64::from_be_bytes(piece[..8].try_into().unwrap());
         Ok(pieces.iter().map(offset).filter_map(aborted).collect())
+    }
+
+    async fn evict(&self, offset: i64) -> Result<(), String> {
+        self.with(|partition| partition.local_start = partition.local_start.max(offset));
+        Ok(())
     }
 
     async fn commit(&self, head: Option<ObjectRef>, log_start: i64) -> Result<(), String> {

@@ -1,11 +1,11 @@
 //! The results of `sluice doctor`.
 
+use health::Finding;
 use maud::html;
 
 use super::{Context, empty, findings};
 use crate::guard::OPEN_LISTENER;
 use crate::units::duration;
-use crate::verdict::Finding;
 
 /// The page. `last` has the age in seconds and the findings of the last run.
 #[must_use]

@@ -9,6 +9,7 @@
 pub mod cluster;
 pub mod doctor;
 pub mod groups;
+pub mod losses;
 pub mod mirrors;
 pub mod mqtt;
 pub mod overview;
@@ -16,21 +17,22 @@ pub mod records;
 pub mod topics;
 pub mod transforms;
 
+use health::Finding;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde_json::Value;
 
 use crate::display::{shortened, visible};
 use crate::query::{Query, link};
 use crate::units;
-use crate::verdict::Finding;
 
-const SECTIONS: [(&str, &str); 8] = [
+const SECTIONS: [(&str, &str); 9] = [
     ("Overview", "/"),
     ("Topics", "/ui/topics"),
     ("Groups", "/ui/groups"),
     ("MQTT", "/ui/mqtt"),
     ("Mirrors", "/ui/mirrors"),
     ("Transforms", "/ui/transforms"),
+    ("Losses", "/ui/losses"),
     ("Cluster", "/ui/cluster"),
     ("Doctor", "/ui/doctor"),
 ];

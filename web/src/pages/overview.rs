@@ -1,5 +1,7 @@
 //! The first page: whether all is well, the key figures, and the plots.
 
+use health::Finding;
+use health::disk::Disk;
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -7,7 +9,7 @@ use super::{Context, Fields, REFRESH_SECONDS, figure, findings};
 use crate::history::{History, Intake, Link, Point, Share};
 use crate::plot::{Plot, round_up};
 use crate::units::{bytes, duration, rounded, short};
-use crate::verdict::{Disk, Finding, sentence};
+use crate::verdict::sentence;
 
 /// The time axis grows in these steps, in seconds, until the history covers the hour or the day.
 const SPANS: [f64; 8] = [

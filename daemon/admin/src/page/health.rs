@@ -1,17 +1,17 @@
-//! The overview and the doctor, both from the checks of the command line.
+//! The overview and the doctor.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use health::Finding;
 use node::verdict::Scope;
 use security::access::Resource;
 use security::acl::Operation;
-use serde_json::Value;
+use serde_json::json;
 use tokio::task::spawn_blocking;
 use web::history::Intake;
 use web::pages;
 use web::pages::overview::Overview;
-use web::verdict::Finding;
 
 use super::history::history;
 use super::limits::DOCTOR_AGE_MAX;
@@ -33,17 +33,11 @@ fn doctor_state() -> MutexGuard<'static, Doctor> {
     DOCTOR.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn findings_of(mut report: Value) -> Vec<Finding> {
-    let checks = report
-        .get_mut("checks")
-        .map(Value::take)
-        .unwrap_or_default();
-    serde_json::from_value(checks).unwrap_or_default()
-}
-
 pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
-    let facts = verdict::gather(&visit.admin, Scope::Site).await;
-    visit.context.silent_nodes = facts.silent_nodes;
+    let (mut facts, mirrors) = verdict::gather(&visit.admin, Scope::Site).await;
+    if let Some(site) = &facts.site {
+        visit.context.silent_nodes.clone_from(&site.silent_nodes);
+    }
     let shares = Shares {
         is_day: visit.context.query.text("range") == "day",
     };
@@ -51,15 +45,9 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         .gather(|asker| async move { (asker.ask_all(Rates).await, asker.ask_all(shares).await) })
         .await?;
     let process = &visit.admin.process;
-    let mut findings = findings_of(verdict::examine(facts.responses, Scope::Site).await);
-    if !visit
-        .caller
-        .access()
-        .allows(Operation::DescribeConfigs, Resource::CLUSTER)
-    {
-        // These quote settings.
-        findings.retain(Finding::needs_attention);
-    }
+    let shows_settings = verdict::restrict(&mut facts, &visit.caller);
+    let mut findings = health::examine(&facts);
+    findings.retain(|one| shows_settings || one.needs_attention());
     let overview = Overview {
         findings,
         history: history().clone(),
@@ -75,8 +63,8 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
                 .fold(0.0, |a, b| a + b),
         },
         shares: shares.into_iter().map(|(_, shares)| shares).collect(),
-        disk: facts.disk,
-        mirrors: facts.mirrors,
+        disk: facts.disk.unwrap_or_default(),
+        mirrors,
         memory_bytes: process.memory_bytes + process.config.mqtt_bridge_bytes(),
         uptime_seconds: process_info::uptime().as_secs(),
     };
@@ -112,11 +100,13 @@ pub(super) async fn run_doctor(admin: &Admin) -> Result<(), Refusal> {
     if doctor_state().is_running {
         return Ok(());
     }
-    let responses = verdict::gather(admin, Scope::Site).await.responses;
-    let config = admin.process.config.clone();
+    let (facts, mirrors) = verdict::gather(admin, Scope::Site).await;
+    let mirrors = Vec::from_iter(mirrors.into_iter().map(|(status, _)| status));
+    let (verdict, mirrors) = (health::examine(&facts), json!({ "mirrors": mirrors }));
+    let (config, probe) = (admin.process.config.clone(), admin.doctor);
     if !std::mem::replace(&mut doctor_state().is_running, true) {
         drop(spawn_blocking(move || {
-            let findings = findings_of(responses.doctor(config));
+            let findings = probe(config, process_info::description(), mirrors, verdict);
             *doctor_state() = Doctor {
                 last: Some((Instant::now(), findings)),
                 is_running: false,

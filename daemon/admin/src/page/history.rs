@@ -1,23 +1,54 @@
 //! Samples the metrics of this node into the history that the overview plots.
 
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use health::incidents::Reading;
+use health::watch::Watch;
 use node::shard::control::NoAnswer;
+use runtime::lock::lock;
 use runtime::metrics::{Sample, Value};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use web::history::{Counters, Gauges, History, Link};
 use web::limits::{IDLE_SAMPLE_INTERVAL, SAMPLE_INTERVAL};
 
-use super::{Admin, watch};
+use crate::{Admin, process_info};
 
 static HISTORY: LazyLock<Mutex<History>> = LazyLock::new(Mutex::default);
+static WATCH: LazyLock<Mutex<Watch>> =
+    LazyLock::new(|| Mutex::new(Watch::new(node::limit_events::describe)));
 static VISITED: Notify = Notify::const_new();
 
 /// Shards read it too, for other nodes.
 pub(super) fn history() -> MutexGuard<'static, History> {
     HISTORY.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The past for the health checks, up to these samples.
+pub(super) fn watch(admin: &Admin, samples: &[Sample]) -> Watch {
+    let mut watch = lock(&WATCH);
+    if total(samples, "sluice_shards_silent") == 0 {
+        (watch.incidents).handle_sample(uptime(admin), readings(samples).into_iter());
+    }
+    watch.clone()
+}
+
+/// The clock of the health checks.
+pub(super) fn uptime(admin: &Admin) -> Duration {
+    process_info::uptime() * admin.process.config.timeout_divisor()
+}
+
+pub(super) fn readings(samples: &[Sample]) -> Vec<Reading<'_>> {
+    let numbers = samples.iter().filter_map(|sample| match sample.value {
+        Value::Number(value) => Some(Reading {
+            metric: sample.family.name,
+            labels: &sample.labels,
+            value,
+        }),
+        Value::Histogram(_) => None,
+    });
+    numbers.collect()
 }
 
 /// Somebody watches, so samples are taken at the full rate.
@@ -34,7 +65,7 @@ pub(super) async fn sample(admin: Arc<Admin>) {
             // The counters of a silent shard are missing from the totals.
             if total(&samples, "sluice_shards_silent") == 0 {
                 record(started, &samples, disk_bytes);
-                watch::handle_sample(&admin.process.config, &samples, disk_bytes);
+                lock(&WATCH).handle_sample(uptime(&admin), &readings(&samples), disk_bytes);
             }
         }
         sleep(SAMPLE_INTERVAL / divisor).await;
@@ -90,7 +121,7 @@ fn record(started: Instant, samples: &[Sample], disk_bytes: u64) {
 }
 
 /// The sum of a counter or gauge over its labels and shards.
-pub(super) fn total(samples: &[Sample], name: &str) -> u64 {
+fn total(samples: &[Sample], name: &str) -> u64 {
     let named = samples.iter().filter(|one| one.family.name == name);
     let number = |sample: &Sample| match sample.value {
         Value::Number(number) => number,

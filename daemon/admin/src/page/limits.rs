@@ -22,3 +22,12 @@ pub(super) const RETAINED_PREVIEW_BYTES: usize = 256;
 
 /// Age at which a visit runs the doctor again. It writes to the disk and uses the uplink.
 pub(super) const DOCTOR_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// Uptime until which a verdict waits for services that are starting.
+pub(super) const START_TIME: Duration = Duration::from_secs(30);
+
+/// How long it waits; then their state is unknown. Less than [`NODE_TIMEOUT`].
+pub(super) const START_WAIT: Duration = Duration::from_millis(1500);
+
+/// Time between two requests to the shards meanwhile.
+pub(super) const START_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -12,7 +12,6 @@ mod questions;
 mod records;
 mod verdict;
 mod views;
-mod watch;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -77,10 +76,11 @@ enum View {
     Transforms,
     Logs,
     Cluster,
+    Losses,
     Doctor,
 }
 
-const VIEWS: [(&str, View); 13] = [
+const VIEWS: [(&str, View); 14] = [
     ("/", View::Overview),
     ("/ui/topics", View::Topics),
     ("/ui/topic", View::Topic),
@@ -93,6 +93,7 @@ const VIEWS: [(&str, View); 13] = [
     ("/ui/transforms", View::Transforms),
     ("/ui/logs", View::Logs),
     ("/ui/cluster", View::Cluster),
+    ("/ui/losses", View::Losses),
     ("/ui/doctor", View::Doctor),
 ];
 
@@ -282,6 +283,7 @@ impl Visit {
             View::Transforms => views::transforms(self).await,
             View::Logs => views::logs(self).await,
             View::Cluster => views::cluster(self).await,
+            View::Losses => views::losses(self).await,
             View::Doctor => health::doctor(self).await,
         }
     }

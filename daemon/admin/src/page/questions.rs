@@ -393,7 +393,7 @@ impl Question for NodeChecks {
     type Answer = Option<String>;
 
     async fn answer(self, _shard: &Rc<Shard>) -> Option<String> {
-        verdict::ask(Scope::Node, NODE_TIMEOUT).await
+        serde_json::to_string(&verdict::ask(Scope::Node, NODE_TIMEOUT).await?).ok()
     }
 }
 

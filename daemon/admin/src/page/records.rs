@@ -112,37 +112,81 @@ impl FindRecords {
         Some(found)
     }
 
-    async fn search(self, shard: &Rc<Shard>, partition: &Partition) -> Result<Found, String> {
-        let (log, end) = (partition.log(), partition.high_watermark());
-        let deadline = shard.clock().now() + self.time_max;
-        let _memory = shard.budgets().reserve_first_batch(0, 1).await;
-        let (offset, is_backward) = match self.start {
+    async fn search(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Result<Found, String> {
+        let (end, deadline) = (
+            partition.high_watermark(),
+            shard.clock().now() + self.time_max,
+        );
+        let start = match self.start {
             Start::Before(offset) => (offset, true),
             Start::From(offset) => (offset, false),
-            Start::Time(time_ms) => {
-                let found = log.offset_for_timestamp(time_ms.max(0), end).await;
-                (
-                    found
-                        .map_err(|error| error.to_string())?
-                        .map_or(end, |found| found.offset),
-                    false,
-                )
-            }
+            Start::Time(time_ms) => (
+                self.locate(shard, partition, time_ms.max(0), end).await?,
+                false,
+            ),
         };
-        let output_bytes_max = shard.budgets().plan.decompressed_bytes_max();
-        let (stored, limits) = (
-            log.log_start_offset()..end,
-            DecompressLimits { output_bytes_max },
+        let (whole, local) = (
+            partition.first_offset()..end,
+            partition.first_local_offset()..end,
         );
-        let mut search = Search::new(self.filter, stored, offset, is_backward, limits);
+        let found = self
+            .scan((shard, partition), whole.clone(), start, deadline)
+            .await;
+        if found.fault.is_some() && start.1 && whole != local && start.0 > local.start {
+            // The newest records are shown without the bucket.
+            let newest = self.scan((shard, partition), local, start, deadline).await;
+            if newest.rows.len() > found.rows.len() {
+                return Ok(Found {
+                    stored: whole,
+                    fault: found.fault,
+                    ..newest
+                });
+            }
+        }
+        Ok(found)
+    }
+
+    async fn locate(
+        &self,
+        shard: &Shard,
+        partition: &Rc<Partition>,
+        time_ms: i64,
+        end: i64,
+    ) -> Result<i64, String> {
+        let searching = partition.offset_at_time(time_ms, end);
+        let found = if partition.is_remote(partition.first_offset()) {
+            let ended = monoio::time::timeout(self.time_max, searching).await;
+            ended.map_err(|_| "the search in the bucket has not ended yet; reload the page")?
+        } else {
+            let _memory = shard.budgets().reserve_first_batch(0, 1).await;
+            searching.await
+        };
+        found.map_err(|error| error.to_string())
+    }
+
+    async fn scan(
+        &self,
+        (shard, partition): (&Rc<Shard>, &Partition),
+        stored: Range<i64>,
+        (offset, is_backward): (i64, bool),
+        deadline: Duration,
+    ) -> Found {
+        let output_bytes_max = shard.budgets().plan.decompressed_bytes_max();
+        let (end, limits) = (stored.end, DecompressLimits { output_bytes_max });
+        let mut search = Search::new(self.filter.clone(), stored, offset, is_backward, limits);
         let (mut reads, mut fault) = (0, None);
         while let Some(offset) = search.poll_read()
             && search.examined_bytes() < self.bytes_max
             && (reads < SEARCH_READS_MIN || shard.clock().now() < deadline)
         {
-            if let Err(error) =
+            let read = async {
+                let left = deadline.saturating_sub(shard.clock().now());
+                partition
+                    .wait_for_download(offset..offset + 1, left)
+                    .await?;
                 read_into(&mut search, (shard, partition), offset..end, limits).await
-            {
+            };
+            if let Err(error) = read.await {
                 fault = Some(format!("offset {offset} cannot be read: {error}"));
                 break;
             }
@@ -151,23 +195,28 @@ impl FindRecords {
         }
         let mut found = search.finish();
         found.fault = fault.or(found.fault);
-        Ok(found)
+        found
     }
 }
 
+/// Leaves the search as it is if the records have to be downloaded first.
 async fn read_into(
     search: &mut Search,
     (shard, partition): (&Rc<Shard>, &Partition),
     offsets: Range<i64>,
     limits: DecompressLimits,
 ) -> Result<(), ReadError> {
+    let _memory = shard.budgets().reserve_first_batch(0, 1).await;
     let last_stable_offset = partition.last_stable_offset();
-    let read = partition.read(offsets, Isolation::ReadUncommitted, READ_BYTES);
-    let pieces = read.await?;
-    search.set_decoded(Box::pin(schema_service::decode_batches(shard, &pieces, limits)).await);
+    let read = partition.try_read(offsets, Isolation::ReadUncommitted, READ_BYTES);
+    let Some(records) = read.await? else {
+        return Ok(());
+    };
+    let pieces = &records.pieces;
+    search.set_decoded(Box::pin(schema_service::decode_batches(shard, pieces, limits)).await);
     let transactions = Transactions {
         last_stable_offset,
-        aborted: &partition.aborted_in(&pieces).await?,
+        aborted: &records.aborted(partition).await?,
     };
     search.handle_batches(pieces.iter().map(|piece| &**piece), transactions);
     Ok(())

@@ -1,61 +1,60 @@
-//! Gathers the facts for the checks of `sluice status`, and runs them.
+//! Gathers the facts for the health checks.
 //!
 //! `GET /status`, the overview, the doctor, the fleet record and the other nodes all get their
 //! verdict from here.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::extract::{Extension, State};
 use axum::response::Response;
-use cli::command::tools::Responses;
-use futures_util::future::join5;
+use config::Config;
+use futures_util::future::{OptionFuture, join, join_all, join3, join5};
+use health::disk::{Disk, Tier, Volume};
+use health::links::Mirror;
+use health::{Facts, Known, Process, Report, ShardFacts, SiteFacts, examine};
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
+use node::limits::SHARD_ANSWER_TIMEOUT;
 use node::shard::control::NoAnswer;
 use node::verdict::Scope;
-use runtime::io::mount;
-use runtime::metrics::Sample;
-use runtime::metrics::prometheus;
+use runtime::io::mount::{self, Mount};
+use runtime::lock::lock;
+use runtime::sys::memory::ResidentMemory;
 use security::access::Resource;
 use security::acl::Operation;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tier_service::TierStatus;
 use tokio::task::spawn_blocking;
-use web::verdict::{Disk, Finding, Tier};
+use tokio::time::{sleep, timeout};
 
-use super::history::total;
+use super::limits::{START_POLL_INTERVAL, START_TIME, START_WAIT};
 use super::questions::{Asker, NodeChecks};
-use super::{views, wall_clock_ms, watch};
+use super::{history, views, wall_clock_ms};
 use crate::access::Caller;
 use crate::mirrors::axum_json;
 use crate::{Admin, process_info};
 
-/// What the checks are made from.
-pub(super) struct Facts {
-    pub(super) responses: Responses,
-    /// Each mirror as in `GET /mirrors`, with its `month.bytes.max`.
-    pub(super) mirrors: Vec<(Value, Option<u64>)>,
-    pub(super) disk: Disk,
-    /// Nodes that are up and did not respond.
-    pub(super) silent_nodes: Vec<i32>,
-}
-
-/// What needs the other nodes.
-#[derive(Default)]
-struct SiteFacts {
-    mirrors: Vec<(Value, Option<u64>)>,
-    nodes: Vec<Value>,
-    silent_nodes: Vec<i32>,
-}
+/// For the page: each mirror as in `GET /mirrors`, with its `month.bytes.max`.
+type Mirrors = Vec<(Value, Option<u64>)>;
 
 /// `GET /status`. The status is 200 whatever the verdict.
 pub(crate) async fn status(
     State(admin): State<Arc<Admin>>,
     Extension(caller): Extension<Caller>,
 ) -> Response {
-    let shows_settings = (caller.access()).allows(Operation::DescribeConfigs, Resource::CLUSTER);
-    axum_json(&report(&admin, Scope::Site, shows_settings).await)
+    let (mut facts, _) = gather(&admin, Scope::Site).await;
+    restrict(&mut facts, &caller);
+    axum_json(&json!(Report::from(examine(&facts))))
+}
+
+/// Removes the settings unless the caller may see them; returns whether it may.
+pub(super) fn restrict(facts: &mut Facts, caller: &Caller) -> bool {
+    let is_allowed = (caller.access()).allows(Operation::DescribeConfigs, Resource::CLUSTER);
+    if !is_allowed {
+        facts.process.settings.clear();
+    }
+    is_allowed
 }
 
 /// Serves the requests of the shards, for ever.
@@ -66,179 +65,163 @@ pub(crate) async fn serve_shards(admin: Arc<Admin>) {
     while let Some((scope, response)) = requests.recv().await {
         let admin = Arc::clone(&admin);
         tokio::spawn(async move {
-            let report = report(&admin, scope, true).await;
+            let (facts, _) = gather(&admin, scope).await;
             // The shard may have given up.
-            let _gone: Result<(), _> = response.send(report.to_string());
+            let _gone: Result<(), _> = response.send(examine(&facts).into());
         });
     }
 }
 
-async fn report(admin: &Admin, scope: Scope, shows_settings: bool) -> Value {
-    let mut responses = gather(admin, scope).await.responses;
-    let process = responses.routes.get_mut("/config");
-    if let Some(fields) = process
-        .and_then(Value::as_object_mut)
-        .filter(|_| !shows_settings)
-    {
-        fields.remove("settings");
-    }
-    examine(responses, scope).await
-}
-
-/// The JSON of `sluice status`.
-pub(super) async fn examine(responses: Responses, scope: Scope) -> Value {
-    let examined = spawn_blocking(move || match scope {
-        Scope::Node => responses.node_status(),
-        Scope::Site => responses.status(),
-    });
-    examined.await.unwrap_or_else(|error| {
-        let check = json!({"name": "broker", "status": "failed", "detail": error.to_string()});
-        json!({"status": "failed", "checks": [check]})
-    })
-}
-
-fn unusable_files(admin: &Admin) -> Vec<Finding> {
-    let advice = "correct the file; no restart is needed";
-    let finding = |detail: &String| Finding::warning("uplink files", detail.clone(), advice);
-    runtime::lock::lock(&admin.file_warnings)
-        .values()
-        .map(finding)
-        .collect()
-}
-
-/// A route whose facts do not come in time is left out, which the checks report.
-pub(super) async fn gather(admin: &Admin, scope: Scope) -> Facts {
-    let control = &admin.control;
-    let own = async {
-        let refusal = control.ask_all(node::health::trouble).await;
-        let cluster = control.ask(0, |shard| json!(node::peers::status::report(shard)));
-        (refusal, cluster.await)
-    };
-    let transforms = control.ask_async(0, |shard| async move {
-        transform_service::status::list(&shard).await
-    });
-    let site = control.ask_async(0, |shard| ask_nodes(Asker::new(shard, Vec::new())));
-    let ((refusal, cluster), samples, mqtt, transforms, site) = join5(
-        own,
-        admin.samples(),
-        of_site(scope, crate::mqtt::report(admin)),
-        of_site(scope, transforms),
-        of_site(scope, site),
-    )
-    .await;
-    let statuses = |site: &SiteFacts| Vec::from_iter(site.mirrors.iter().map(|one| one.0.clone()));
-    let routes = [
-        ("/config", Some(process_info::description())),
-        ("/cluster", cluster.ok()),
-        ("/mqtt", mqtt),
-        ("/transforms", transforms),
-        (
-            "/mirrors",
-            site.as_ref()
-                .map(|site| json!({ "mirrors": statuses(site) })),
-        ),
-    ];
-    let mut routes: BTreeMap<_, _> = routes
-        .into_iter()
-        .filter_map(|(path, body)| Some((path, body?)))
-        .collect();
-    let site = site.unwrap_or_default();
-    // Every replica keeps the unmirrored records, whichever node forwards them.
-    let lags = site
-        .mirrors
-        .iter()
-        .filter_map(|(status, _)| status.get("lag_bytes")?.as_u64());
+/// Asks everyone at once. What does not come in time is unknown.
+pub(super) async fn gather(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
+    let _late: Result<(), _> = timeout(START_WAIT, wait_for_services(admin)).await;
     let tier =
         (admin.control).ask_async(0, |shard| async move { tier_service::status(&shard).await });
-    let tier = tier.await.unwrap_or_default();
-    let lag_bytes = lags.fold(watch::lag_bytes(&samples), u64::max);
-    let disk = measure_disk(admin, lag_bytes, &samples, &tier).await;
-    let config = &admin.process.config;
-    let mut of_node = watch::findings(config, &samples, disk.as_ref());
-    of_node.extend(clock(admin).await.into_iter().chain(unusable_files(admin)));
-    let of_tier = |(detail, advice)| Finding::warning("tier", detail, advice);
-    of_node.extend(tier.warnings().into_iter().map(of_tier));
-    let conditions = json!({
-        "node": of_node,
-        "site": watch::of_caps(&site.mirrors, wall_clock_ms()),
-        "nodes": site.nodes,
-        "silent_nodes": site.silent_nodes,
-        "data_dir": config.data_dir.to_string_lossy(),
-        "reserve_bytes": config.storage_reserve_bytes,
+    let site = OptionFuture::from((scope == Scope::Site).then(|| Box::pin(gather_site(admin))));
+    let check = Arc::clone(&admin.check_next_start);
+    let probes = join(
+        measure_volume(&admin.process.config),
+        probe(move || check()),
+    );
+    let ((shards, silent_shards), samples, (volume, start_refusal), tier, site) =
+        join5(ask_shards(admin), admin.samples(), probes, tier, site).await;
+    let (site, mirrors) = site.unzip();
+    // Every replica keeps the unmirrored records, whichever node forwards them.
+    let lags = site.iter().flat_map(|site| &site.mirrors).flatten();
+    let own_lag = health::watch::lag_bytes(&history::readings(&samples));
+    let disk = volume.as_ref().ok().map(|volume| Disk {
+        usable_bytes: volume.free_bytes.saturating_sub(volume.reserve_bytes),
+        segment_bytes: admin.process.disk_use.bytes(),
+        bytes_max: admin.process.config.storage_bytes_max,
+        lag_bytes: lags.map(|one| one.lag_bytes).fold(own_lag, u64::max),
+        saved_bytes: shards.iter().map(|one| one.storage.saved_bytes).sum(),
+        tier: tier.as_ref().ok().and_then(tier_bytes),
     });
-    routes.insert("/conditions", conditions);
-    Facts {
-        responses: Responses {
-            refusal,
-            metrics: prometheus::render(&samples),
-            routes,
-        },
-        mirrors: site.mirrors,
-        disk: disk.unwrap_or_default(),
-        silent_nodes: site.silent_nodes,
+    let facts = Facts {
+        watch: history::watch(admin, &samples),
+        process: describe_process(admin),
+        shards,
+        silent_shards,
+        start_refusal,
+        volume,
+        disk,
+        tier: known(tier).map(|status| status.warnings()),
+        site,
+    };
+    (facts, mirrors.unwrap_or_default())
+}
+
+/// Mirrors load their state after the broker has become ready.
+async fn wait_for_services(admin: &Admin) {
+    let is_starting = |one: &ShardFacts| !one.forwarding.not_started.is_empty();
+    while process_info::uptime() < START_TIME && ask_shards(admin).await.0.iter().any(is_starting) {
+        sleep(START_POLL_INTERVAL).await;
     }
 }
 
-async fn of_site<T>(scope: Scope, facts: impl Future<Output = Result<T, NoAnswer>>) -> Option<T> {
-    match scope {
-        Scope::Node => None,
-        Scope::Site => facts.await.ok(),
+/// The facts of the shards that respond, and the others.
+async fn ask_shards(admin: &Admin) -> (Vec<ShardFacts>, Vec<u16>) {
+    let ask = |id| admin.control.ask(id, node::health::facts);
+    let (mut shards, mut silent) = (Vec::new(), Vec::new());
+    for response in join_all(admin.control.shards().map(ask)).await {
+        match response {
+            Ok(facts) => shards.push(facts),
+            Err(NoAnswer { shard }) => silent.push(shard),
+        }
+    }
+    for repair in shards.iter_mut().filter_map(|one| one.repair.as_mut()) {
+        // Deleting them is the advice, and needs no restart.
+        let root = &admin.process.config.data_dir;
+        (repair.kept_directories).retain(|name| root.join(name).try_exists().unwrap_or(true));
+    }
+    (shards, silent)
+}
+
+fn describe_process(admin: &Admin) -> Process {
+    let (settings, now_ms) = (process_info::settings().clone(), wall_clock_ms());
+    let settings = (settings.into_iter()).map(|one| (one.key, one.effective.unwrap_or(one.value)));
+    Process {
+        host: config::machine_name(),
+        uptime: history::uptime(admin),
+        now_ms,
+        is_clock_unset: now_ms < WALL_CLOCK_PLAUSIBLE_MS,
+        settings: settings.collect(),
+        discards_records: admin.discards_records,
+        driver: admin.driver.name(),
+        resident_bytes: ResidentMemory::default().bytes().unwrap_or(0),
+        files: Vec::from_iter(lock(&admin.files).iter().map(|one| lock(one).clone())),
     }
 }
 
-async fn ask_nodes(asker: Rc<Asker>) -> SiteFacts {
+async fn gather_site(admin: &Admin) -> (SiteFacts, Mirrors) {
+    let transforms = admin.control.ask_async(0, |shard| async move {
+        transform_service::status::list(&shard).await
+    });
+    let nodes = (admin.control).ask_async(0, |shard| ask_nodes(Asker::new(shard, Vec::new())));
+    let (mqtt, transforms, nodes) = join3(crate::mqtt::report(admin), transforms, nodes).await;
+    let responded = known(nodes.as_ref().map(|_| ()));
+    let (mirrors, nodes, silent_nodes) = nodes.unwrap_or_default();
+    let decoded = mirrors.iter().map(|(status, cap)| {
+        let mut mirror: Mirror = decode(status)?;
+        mirror.month_bytes_max = *cap;
+        Ok(mirror)
+    });
+    let site = SiteFacts {
+        mqtt: known(mqtt).and_then(|body| decode(&body)),
+        mirrors: responded.and_then(|()| decoded.collect()),
+        transforms: known(transforms).and_then(|body| decode(&body)),
+        nodes,
+        silent_nodes,
+    };
+    (site, mirrors)
+}
+
+/// The mirrors of all nodes, the verdicts of the others, and those that gave none.
+async fn ask_nodes(asker: Rc<Asker>) -> (Mirrors, Vec<(i32, Report)>, Vec<i32>) {
     let mirrors = views::find_mirrors(Rc::clone(&asker));
-    let (mirrors, reports) =
-        futures_util::future::join(mirrors, asker.ask_others(NodeChecks)).await;
+    let (mirrors, reports) = join(mirrors, asker.ask_others(NodeChecks)).await;
     let mut nodes = Vec::new();
     for (node, report) in reports {
-        match report.and_then(|text| serde_json::from_str::<Value>(&text).ok()) {
-            Some(report) => nodes.push(json!({"node_id": node, "report": report})),
+        match report.and_then(|text| serde_json::from_str(&text).ok()) {
+            Some(report) => nodes.push((node, report)),
             None => asker.add_silent_node(node),
         }
     }
-    SiteFacts {
-        mirrors,
-        nodes,
-        silent_nodes: asker.silent_nodes(),
-    }
+    (mirrors, nodes, asker.silent_nodes())
 }
 
-async fn measure_disk(
-    admin: &Admin,
-    lag_bytes: u64,
-    samples: &[Sample],
-    tier: &TierStatus,
-) -> Option<Disk> {
-    let config = &admin.process.config;
+async fn measure_volume(config: &Config) -> Known<Volume> {
     let (directory, reserve) = (config.data_dir.clone(), config.storage_reserve_bytes);
-    let space = spawn_blocking(move || mount::space(&directory, reserve));
-    let space = space.await.ok()?.ok()?;
-    let partitions = tier.partitions.iter();
-    let original_bytes = total(samples, "sluice_storage_packed_original_bytes");
-    Some(Disk {
-        saved_bytes: original_bytes.saturating_sub(total(samples, "sluice_storage_packed_bytes")),
-        tier: (!tier.partitions.is_empty()).then(|| Tier {
-            remote_bytes: partitions.clone().map(|one| one.remote_bytes).sum(),
-            pending_bytes: partitions.map(|one| one.pending_bytes).sum(),
-        }),
-        usable_bytes: space.free_bytes.saturating_sub(space.reserve_bytes()),
-        segment_bytes: admin.process.disk_use.bytes(),
-        bytes_max: config.storage_bytes_max,
-        lag_bytes,
+    let measure = move || {
+        let space = known(mount::space(&directory, reserve))?;
+        Ok(Volume {
+            total_bytes: space.total_bytes,
+            free_bytes: space.free_bytes,
+            reserve_bytes: space.reserve_bytes(),
+            volatile: Mount::of(&directory).and_then(|one| one.volatile_storage()),
+        })
+    };
+    probe(measure).await?
+}
+
+/// Runs a function that blocks on the file system, which may hang.
+async fn probe<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> Known<T> {
+    let finished = timeout(SHARD_ANSWER_TIMEOUT, spawn_blocking(function)).await;
+    known(finished.map_err(|_| "the file system does not respond")?)
+}
+
+fn tier_bytes(status: &TierStatus) -> Option<Tier> {
+    let partitions = || status.partitions.iter();
+    (!status.partitions.is_empty()).then(|| Tier {
+        remote_bytes: partitions().map(|one| one.remote_bytes).sum(),
+        pending_bytes: partitions().map(|one| one.pending_bytes).sum(),
     })
 }
 
-async fn clock(admin: &Admin) -> Option<Finding> {
-    let advice = "enable NTP (`timedatectl set-ntp true`) or fit a real-time clock";
-    if wall_clock_ms() < WALL_CLOCK_PLAUSIBLE_MS {
-        return Some(Finding::warning(
-            "clock",
-            "the clock is not set".to_owned(),
-            advice,
-        ));
-    }
-    let problem = admin.control.ask(0, |shard| shard.clock_problem()).await;
-    let advice = "check `timedatectl`; if the time is right, this warning ends within an hour";
-    Some(Finding::warning("clock", problem.ok()??, advice))
+fn known<T>(result: Result<T, impl ToString>) -> Known<T> {
+    result.map_err(|error| error.to_string())
+}
+
+fn decode<T: DeserializeOwned>(body: &Value) -> Known<T> {
+    known(T::deserialize(body))
 }

@@ -332,6 +332,16 @@ pub(super) async fn mirrors(visit: &mut Visit) -> Result<String, Refusal> {
     Ok(pages::mirrors::render(&visit.context, &mirrors, &letters))
 }
 
+pub(super) async fn losses(visit: &mut Visit) -> Result<String, Refusal> {
+    let report = visit.gather(|asker| async move { node::losses::report(&asker.shard) });
+    let (mut report, access) = (report.await?, visit.caller.access());
+    let is_visible = |topic: &str| access.allows(Operation::Describe, Resource::topic(topic));
+    report
+        .losses
+        .retain(|row| row.topic.as_deref().is_none_or(is_visible));
+    Ok(pages::losses::render(&visit.context, &report))
+}
+
 pub(super) async fn find_transforms(asker: Rc<Asker>) -> Value {
     status::list(&asker.shard).await
 }

@@ -40,6 +40,16 @@ impl AdminOptions {
         ask_admin(&self.admin, method, path)
     }
 
+    /// A request with a body; returns the body of a good response.
+    pub(super) fn ask_with(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<String, CommandError> {
+        send(&self.admin, method, path, body)
+    }
+
     /// A POST request with a body; returns the body of a good response.
     pub(super) fn upload(&self, path: &str, body: &[u8]) -> Result<String, CommandError> {
         send(&self.admin, "POST", path, body)
@@ -109,12 +119,12 @@ pub(super) fn exchange(
 const NOT_ADMIN: &str =
     "is this the Kafka or MQTT port? --admin takes the address of admin.listen (port 9644)";
 
-/// The body of a response with status 200; otherwise one line that says what came instead.
+/// The body of a response with status 200 or 202; otherwise one line that says what came instead.
 fn body_of(address: &str, response: Result<Response, HttpError>) -> Result<String, String> {
     let response = response.map_err(|error| describe(address, error))?;
     let body = String::from_utf8_lossy(&response.body);
     match body.trim() {
-        _ if response.status == 200 => Ok(body.into_owned()),
+        _ if matches!(response.status, 200 | 202) => Ok(body.into_owned()),
         // The broker explains a refusal in plain text; HTML comes from another server.
         text if !text.is_empty() && !text.starts_with('<') => Err(printable(text)),
         _ => Err(format!(

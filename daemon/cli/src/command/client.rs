@@ -18,6 +18,7 @@ use super::consume::ConsumeArguments;
 use super::demo::DemoArguments;
 use super::fleet::FleetCommand;
 use super::group::GroupCommand;
+use super::losses::LossesArguments;
 use super::mirror::MirrorCommand;
 use super::mqtt::MqttCommand;
 use super::output::{Format, Output, Table};
@@ -56,6 +57,8 @@ pub enum ClientCommand {
     /// Show, pause and resume the mirrors to remote clusters
     #[command(subcommand)]
     Mirror(MirrorCommand),
+    /// List the acknowledged records that did not reach a destination
+    Losses(LossesArguments),
     /// Show the gateways that report to a central cluster
     #[command(subcommand)]
     Fleet(FleetCommand),
@@ -157,6 +160,7 @@ pub fn run(command: &ClientCommand, write_restored: WriteDirectory) -> ExitCode 
         ClientCommand::Group(group) => group.run(),
         ClientCommand::Cluster(cluster) => cluster.run(),
         ClientCommand::Mirror(mirror) => mirror.run(),
+        ClientCommand::Losses(losses) => losses.run(),
         ClientCommand::Fleet(fleet) => fleet.run(),
         ClientCommand::Demo(demo) => demo.run(),
         ClientCommand::Schema(schema) => schema.run(),

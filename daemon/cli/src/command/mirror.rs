@@ -6,7 +6,9 @@ use serde_json::Value;
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
+use super::forget::ForgetArguments;
 use super::mirror_replay::{self, ReplayArguments};
+use super::mirror_verify::VerifyArguments;
 use super::output::{Format, Output, Report, Table};
 
 const EXAMPLES: &str = "\
@@ -124,6 +126,10 @@ pub enum MirrorCommand {
     Pause(NameArguments),
     /// Resume a paused mirror
     Resume(NameArguments),
+    /// Stop keeping records for a mirror or topic that was removed from the configuration
+    Forget(ForgetArguments),
+    /// Compare the stored records with those in the remote cluster
+    Verify(VerifyArguments),
     /// Send dead letters again, after the cause of their rejection is fixed
     Retry(RetryArguments),
     /// Send a topic again from a time or offset, after the remote cluster has lost records
@@ -191,6 +197,8 @@ impl MirrorCommand {
             Self::List(arguments) => arguments.list(),
             Self::Pause(arguments) => arguments.set("pause"),
             Self::Resume(arguments) => arguments.set("resume"),
+            Self::Forget(arguments) => arguments.run("mirror"),
+            Self::Verify(arguments) => arguments.run(),
             Self::Retry(arguments) => arguments.retry(),
             Self::Replay(arguments) => arguments.run(),
         }
@@ -250,6 +258,10 @@ impl TableArguments {
         let replays = mirror_replay::table(&status);
         if !replays.is_empty() {
             report = report.table("REPLAYS", replays.fitted(3));
+        }
+        let lost = mirror_replay::lost_table(&status);
+        if !lost.is_empty() {
+            report = report.table("LOST-AT-CENTRE", lost);
         }
         if !downlinks.is_empty() {
             report = report

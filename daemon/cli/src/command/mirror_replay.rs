@@ -16,6 +16,7 @@ use super::time::{now_ms, parse_time};
 
 const EXAMPLES: &str = "\
 Examples:
+  sluice mirror replay headquarters --topic sensors --from lost
   sluice mirror replay headquarters --topic sensors --from -2h --dry-run
   sluice mirror replay headquarters --topic sensors --from 2026-11-23T10:00:00Z --wait
   sluice mirror replay headquarters --topic sensors --partition 2 --from 15000";
@@ -55,7 +56,8 @@ pub struct ReplayArguments {
     /// The local topic
     #[arg(long, value_parser = topic_name)]
     topic: String,
-    /// Where to start: an offset, `start`, or a time such as -2h or 2026-11-23T10:00:00Z
+    /// Where to start: an offset, `start`, a time such as -2h or 2026-11-23T10:00:00Z, or `lost`
+    /// for the first record that the remote cluster is known to have lost
     #[arg(long, value_name = "TIME|OFFSET", allow_hyphen_values = true, value_parser = start)]
     from: String,
     /// Only this partition
@@ -73,10 +75,13 @@ pub struct ReplayArguments {
 }
 
 /// The query parameter for `--from`.
-fn start(text: &str) -> Result<String, String> {
+pub(super) fn start(text: &str) -> Result<String, String> {
     let text = text.trim();
     if ["start", "earliest", "beginning"].contains(&text) {
         return Ok("offset=0".to_owned());
+    }
+    if text == "lost" {
+        return Ok("offset=lost".to_owned());
     }
     if let Some(offset) = text.strip_prefix("offset:") {
         let offset = offset.parse::<i64>().ok().filter(|offset| *offset >= 0);
@@ -205,6 +210,28 @@ pub(super) fn table(status: &Value) -> Table {
     ]);
     for (_, row) in slowest.into_values() {
         table.push(row);
+    }
+    table
+}
+
+/// The partitions of all mirrors that need a replay.
+pub(super) fn lost_table(status: &Value) -> Table {
+    let mut table = Table::new(&[
+        "TOPIC",
+        "PARTITION",
+        "FIRST-OFFSET",
+        "END-OFFSET",
+        "COMMAND",
+    ]);
+    for lane in items(status, "mirrors")
+        .iter()
+        .flat_map(|one| items(one, "lanes"))
+    {
+        if let Some(lost) = lane.get("centre_lost").filter(|one| one.is_object()) {
+            let mut row = cells(lane, &["topic", "partition"]);
+            row.append(&mut cells(lost, &["first_offset", "end_offset", "command"]));
+            table.push(row);
+        }
     }
     table
 }

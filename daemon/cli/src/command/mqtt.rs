@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
+use super::forget::ForgetArguments;
 use super::output::{Format, Output, Report, Table};
 use super::secret;
 use crate::client::ClientError;
@@ -39,6 +40,8 @@ pub enum MqttCommand {
     Status(StatusArguments),
     /// Set or delete the password of a user in a password file
     Password(PasswordArguments),
+    /// Stop keeping records for a bridge that no longer forwards them
+    Forget(ForgetArguments),
 }
 
 /// Arguments of `status`.
@@ -75,6 +78,7 @@ impl MqttCommand {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         match self {
             Self::Status(arguments) => arguments.run(),
+            Self::Forget(arguments) => arguments.run("bridge"),
             Self::Password(arguments) => arguments.run(),
         }
     }

@@ -88,7 +88,7 @@ pub(super) static KEYS: &[Key] = &[
         flag: None,
         default: "auto",
         value: "NAME",
-        help: "Name of this gateway or cluster in the bucket, fixed at first use; auto is the \
+        help: "Name of this gateway or cluster in the bucket; a change needs a claim; auto is the \
                name of the machine",
         apply: |config, text| set(&mut config.tier.site, unless("auto", text, name)),
     },

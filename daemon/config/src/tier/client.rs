@@ -15,13 +15,13 @@ use runtime::stream::blocking::BlockingStream;
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
 use runtime::stream::tls_error;
 use rustls::ClientConfig;
-use tier::s3::{self, Credentials, Endpoint, Signed};
+use tier::s3::{self, Credentials, Endpoint, Outcome, Reply, Signed};
 use tier::store::{Request, Response, Store, TierError};
 
 use super::TierConfig;
 use crate::limits::{
-    TIER_ATTEMPTS, TIER_IDLE_TIMEOUT, TIER_RESPONSE_TIMEOUT, TIER_RETRY_PAUSE,
-    TIER_SLOWEST_BYTES_PER_SECOND, TIER_TLS_HANDSHAKE_BYTES,
+    TIER_ATTEMPTS, TIER_EMPTY_PAGES_MAX, TIER_IDLE_TIMEOUT, TIER_RESPONSE_TIMEOUT,
+    TIER_RETRY_PAUSE, TIER_SLOWEST_BYTES_PER_SECOND, TIER_TLS_HANDSHAKE_BYTES,
 };
 use crate::security::{client_tls, random_bytes, read_secret};
 use crate::tls_files::TlsFiles;
@@ -118,7 +118,7 @@ impl Client {
         let text = read_secret(&self.credentials_file).and_then(|bytes| text_file::decode(&bytes));
         let parsed =
             text.and_then(|text| Credentials::parse(&text, &self.config.credentials_profile));
-        let file = self.credentials_file.display();
+        let file = crate::security::secret_path(&self.credentials_file);
         parsed.map_err(|reason| format!("tier.credentials.file {file}: {reason}"))
     }
 
@@ -127,17 +127,37 @@ impl Client {
     /// # Errors
     /// Those of [`Store::send`].
     pub fn perform(&self, request: &Request, traffic: &mut Traffic) -> Result<Response, TierError> {
+        let mut token = None;
+        for _ in 0..TIER_EMPTY_PAGES_MAX {
+            match self.perform_page(request, token.as_deref(), traffic)? {
+                Outcome::Done(response) => return Ok(response),
+                Outcome::Continue(next) if token.as_ref() == Some(&next) => break,
+                Outcome::Continue(next) => token = Some(next),
+            }
+        }
+        let reason = "a listing returns only empty pages; remove the bucket's delete markers";
+        Err(TierError::Refused(reason.to_owned()))
+    }
+
+    fn perform_page(
+        &self,
+        request: &Request,
+        token: Option<&str>,
+        traffic: &mut Traffic,
+    ) -> Result<Outcome, TierError> {
         let credentials = self.credentials().map_err(TierError::Refused)?;
         let mut attempt = 0;
         loop {
             attempt += 1;
             let mut stream = self.connection(traffic)?;
             let signed_ms = self.signing_time_ms();
-            let signed = self.endpoint.sign(request, &credentials, signed_ms);
+            let signed = self.endpoint.sign(request, token, &credentials, signed_ms);
             let result = match send(&mut stream, &signed, traffic) {
                 Ok(Exchange {
                     response,
                     date,
+                    content_range,
+                    bucket_region,
                     is_reusable,
                 }) => {
                     let corrected = s3::corrected_time(response.status, date.as_deref(), signed_ms);
@@ -148,7 +168,13 @@ impl Client {
                     if is_reusable {
                         lock(&self.idle).push((stream, Instant::now()));
                     }
-                    s3::interpret(request, response.status, response.body)
+                    let reply = Reply {
+                        status: response.status,
+                        content_range,
+                        bucket_region,
+                        body: response.body,
+                    };
+                    s3::interpret(request, reply, &self.config.region)
                 }
                 Err(HttpError::Io(error)) if is_timeout(&error) => return Err(self.failed(&error)),
                 Err(error) => {

@@ -25,6 +25,8 @@ pub struct TierConfig {
     pub prefix: String,
     /// `site`; `None` is the name of the cluster's site or of the machine.
     pub site: Option<String>,
+    /// No key: the data directory comes from `sluice tier restore --read-only`.
+    pub is_read_only: bool,
     /// `credentials.file`
     pub credentials_file: Option<PathBuf>,
     /// `credentials.profile`

@@ -3,18 +3,16 @@
 
 use std::path::PathBuf;
 
+use health::certificates::Expiry;
 use runtime::stream::refusal::SUPPORTED_KEYS;
 use security::certificate::{Certificate, unsupported_key};
 
 use crate::Config;
-use crate::limits::CERTIFICATE_WARNING_DAYS;
 use crate::listener::ListenerConfig;
 use crate::passwords::{Stamp, stamp};
 use crate::security::certificates;
 use crate::tls_files::TlsFiles;
 use crate::uplink::Uplink;
-
-const DAY_SECONDS: u64 = 86_400;
 
 /// The files of one owner.
 #[derive(Clone, Debug)]
@@ -23,17 +21,6 @@ pub struct FileSet {
     pub owner: String,
     /// Each file with its key.
     files: Vec<(&'static str, PathBuf)>,
-}
-
-/// When the certificates of one file stop working.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expiry {
-    /// Such as `listener plant`.
-    pub owner: String,
-    /// The key that names the file.
-    pub key: String,
-    /// Seconds since 1970.
-    pub at_seconds: u64,
 }
 
 fn is_of_authorities(key: &str) -> bool {
@@ -104,6 +91,7 @@ impl FileSet {
             Some(Expiry {
                 owner: self.owner.clone(),
                 key: (*key).to_owned(),
+                is_authority: is_of_authorities(key),
                 at_seconds: match is_of_authorities(key) {
                     true => times.max()?,
                     false => times.min()?,
@@ -129,24 +117,5 @@ impl FileSet {
             ))
         });
         lines.collect()
-    }
-}
-
-impl Expiry {
-    /// Whether peers refuse the certificate by now. Sluice does not check the dates of an authority
-    /// that it trusts, though most other software does.
-    pub fn is_refused(&self, now_seconds: u64) -> bool {
-        self.at_seconds < now_seconds && !is_of_authorities(&self.key)
-    }
-
-    /// What an operator has to be told, if it has expired or will soon.
-    pub fn problem(&self, now_seconds: u64) -> Option<String> {
-        let when = match self.at_seconds.checked_sub(now_seconds) {
-            None => "has expired".to_owned(),
-            Some(left) if left > CERTIFICATE_WARNING_DAYS * DAY_SECONDS => return None,
-            Some(..=DAY_SECONDS) => "expires within a day".to_owned(),
-            Some(left) => format!("expires in {} days", left.div_ceil(DAY_SECONDS)),
-        };
-        Some(format!("{} of {} {when}", self.key, self.owner))
     }
 }

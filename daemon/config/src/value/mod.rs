@@ -16,6 +16,7 @@ pub use address::{
     ADMIN, KAFKA, MQTT, Protocol, RPC, Url, WEBSOCKET, broker_addresses, listen_address,
     remote_address, url,
 };
+pub use health::text::{is_blank, is_terminal_control, printable};
 pub use kafka::kafka_value;
 pub use path::path;
 pub use quantity::{TimeUnit, duration, format_size, milliseconds, number, size};
@@ -24,21 +25,6 @@ pub use word::{LogEnd, boolean, is_word, log_end, one_of, unless};
 /// Opening and closing quotes that a value may still carry: `docker --env-file` keeps them, and
 /// word processors replace them.
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('“', '”'), ('„', '“'), ('‘', '’')];
-
-/// Whether a character is white space or has no width, like a byte order mark.
-pub fn is_blank(character: char) -> bool {
-    character.is_whitespace()
-        || matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
-}
-
-/// Whether a character can steer a terminal, break a line or reorder the text around it.
-pub fn is_terminal_control(character: char) -> bool {
-    let is_direction = matches!(
-        character,
-        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{206f}'
-    );
-    character.is_control() || is_direction || matches!(character, '\u{2028}' | '\u{2029}')
-}
 
 /// The value without the white space and the one pair of quotes around it.
 pub fn clean(text: &str) -> &str {
@@ -94,19 +80,6 @@ pub fn expected(what: &str, text: &str) -> String {
         Some(cause) => format!("expected {what}, got `{shown}`: {cause}"),
         None => format!("expected {what}, got `{shown}`"),
     }
-}
-
-/// The text on one line, with control characters and invisible characters escaped.
-pub fn printable(text: &str) -> String {
-    let mut shown = String::new();
-    for character in text.chars() {
-        if character != ' ' && (is_terminal_control(character) || is_blank(character)) {
-            shown.extend(character.escape_default());
-        } else {
-            shown.push(character);
-        }
-    }
-    shown
 }
 
 /// Why a value looks like a template that was never filled in, if it does.

@@ -13,9 +13,11 @@ use std::rc::Rc;
 
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::topic_config::is_tiered;
 use node::append::Location;
 use node::partition::Partition;
 use node::shard::{Shard, ShardId};
+use runtime::memory_budget::MemoryBudget;
 
 use super::deadline::within;
 use crate::limits::PARTITION_QUESTIONS_AT_ONCE;
@@ -92,7 +94,12 @@ where
     let here = Rc::clone(shard);
     let answers = async move { ask_in_order(&here, asked, look).await };
     let answers = match timeout_ms {
-        Some(timeout_ms) => within(timeout_ms, async { Ok(in_turn(shard, answers).await) }).await,
+        Some(timeout_ms) => {
+            within(timeout_ms, async {
+                Ok(in_turn(turns_for(shard, &topics), answers).await)
+            })
+            .await
+        }
         None => Ok(answers.await),
     };
     let missing = answers.as_ref().err().copied();
@@ -105,9 +112,22 @@ where
         .collect()
 }
 
+/// Questions that may wait for the bucket take no turn from the others.
+fn turns_for<'a>(shard: &'a Shard, topics: &[(String, Vec<i32>)]) -> &'a Rc<MemoryBudget> {
+    let catalog = shard.catalog();
+    let mut known = topics.iter().filter_map(|(name, _)| catalog.topic(name));
+    match known.any(|topic| is_tiered(&topic.configs)) {
+        true => &shard.budgets().requests_at_bucket,
+        false => &shard.budgets().requests_at_disk,
+    }
+}
+
 /// Work that cannot be called back keeps its turn until it ends, whether or not anybody waits.
-async fn in_turn<T: 'static>(shard: &Shard, work: impl Future<Output = T> + 'static) -> T {
-    let turn = shard.budgets().requests_at_disk.reserve(1).await;
+async fn in_turn<T: 'static>(
+    turns: &Rc<MemoryBudget>,
+    work: impl Future<Output = T> + 'static,
+) -> T {
+    let turn = turns.reserve(1).await;
     let finished = monoio::spawn(async move {
         let _turn = turn;
         work.await

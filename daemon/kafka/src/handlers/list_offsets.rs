@@ -16,7 +16,7 @@ use kafka_lite::api::list_offsets::{
     ListOffsetsTopicResponse,
 };
 use kafka_lite::error_code::ErrorCode;
-use node::partition::{Isolation, Partition};
+use node::partition::{Isolation, Partition, SearchError};
 use node::shard::Shard;
 use node::shard::service::TimeSearch;
 use storage::ReadError;
@@ -162,10 +162,8 @@ async fn look(partition: Rc<Partition>, search: Search) -> Result<Found, ErrorCo
     let at = |offset| Found {
         offset: Some(offset),
         timestamp: None,
-        leader_epoch: epoch_at(&partition, offset),
+        leader_epoch: partition.epoch_at(offset),
     };
-    let (first_offset, local_start) =
-        (partition.first_offset(), partition.log().log_start_offset());
     let by_time = match search.wanted {
         Wanted::Latest => {
             let leader_epoch = Some(partition.leader_epoch());
@@ -174,64 +172,30 @@ async fn look(partition: Rc<Partition>, search: Search) -> Result<Found, ErrorCo
                 ..at(end_offset)
             });
         }
-        Wanted::Earliest => return Ok(at(first_offset)),
-        Wanted::EarliestLocal => return Ok(at(local_start.max(first_offset))),
+        Wanted::Earliest => return Ok(at(partition.first_offset())),
+        Wanted::EarliestLocal => return Ok(at(partition.first_local_offset())),
         Wanted::LatestTiered => {
             return Ok(partition.last_tiered_offset().map(at).unwrap_or_default());
         }
         Wanted::At(timestamp) => TimeSearch::At(timestamp),
         Wanted::MaxTimestamp => TimeSearch::Max,
     };
-    loop {
-        let local_start = partition.log().log_start_offset();
-        let found = search_both_tiers(&partition, by_time, end_offset).await;
-        // What is evicted between the two searches is seen by neither.
-        if partition.tier_state().is_none() || partition.log().log_start_offset() == local_start {
-            return found;
+    let found = partition.search_time(by_time, end_offset).await;
+    let found = found.map_err(|error| match error {
+        SearchError::Bucket(error) if error.is_data_loss() => ErrorCode::KafkaStorageError,
+        SearchError::Bucket(_) => ErrorCode::LeaderNotAvailable,
+        SearchError::Log(_) if partition.replica().awaits_repair() => {
+            ErrorCode::NotLeaderOrFollower
         }
-    }
-}
-
-async fn search_both_tiers(
-    partition: &Rc<Partition>,
-    search: TimeSearch,
-    end_offset: i64,
-) -> Result<Found, ErrorCode> {
-    let remote = partition.search_remote(search).await;
-    let remote = remote.map_err(|error| match error.is_data_loss() {
-        true => ErrorCode::KafkaStorageError,
-        false => ErrorCode::LeaderNotAvailable,
+        SearchError::Log(error) => error_code(&error),
     })?;
-    let log = partition.log();
-    let local = match search {
-        TimeSearch::At(_) if remote.is_some() => Ok(None),
-        TimeSearch::At(timestamp) => log.offset_for_timestamp(timestamp, end_offset).await,
-        TimeSearch::Max => log.offset_of_max_timestamp(end_offset).await,
-    };
-    let local = local.map_err(|error| match partition.replica().awaits_repair() {
-        true => ErrorCode::NotLeaderOrFollower,
-        false => error_code(&error),
-    })?;
-    let local = local
-        .filter(|local| remote.is_none_or(|(remote, _)| local.timestamp > remote.timestamp))
-        .map(|local| (local, epoch_at(partition, local.offset)));
-    let found = local.or_else(|| remote.map(|(remote, epoch)| (remote, Some(epoch))));
     Ok(
         found.map_or_else(Found::default, |(found, leader_epoch)| Found {
-            // Retention may have passed it meanwhile.
-            offset: Some(found.offset.max(partition.first_offset())),
+            offset: Some(found.offset),
             timestamp: Some(found.timestamp),
             leader_epoch,
         }),
     )
-}
-
-/// Leader epoch of the record at `offset`.
-fn epoch_at(partition: &Partition, offset: i64) -> Option<i32> {
-    let term = partition
-        .log()
-        .with_side_table(|table| table.term_at_offset(offset))?;
-    i32::try_from(term).ok()
 }
 
 fn error_code(error: &ReadError) -> ErrorCode {

@@ -71,7 +71,7 @@ async fn look(partition: Rc<Partition>, question: Question) -> Result<End, Error
         question.leader_epoch,
         known,
         end,
-        log.log_start_offset(),
+        partition.end_of_epoch(question.leader_epoch.unsigned_abs()),
     ))
 }
 

@@ -10,11 +10,12 @@ use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::bridge::{ForwardStatus, Forwarder, LogBounds, StoredCursor};
 use mirror::{Now, SourceKey};
+use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::reads::{self, Query, Selector};
@@ -83,7 +84,7 @@ impl Forward {
     }
 
     pub(super) fn status(&self) -> ForwardStatus {
-        let mut status = self.core().status(&self.now());
+        let mut status = self.core().status();
         status.fault = self.faults().values().next().cloned().or(status.fault);
         status
     }
@@ -236,15 +237,30 @@ impl Forward {
     }
 
     async fn read(&self, control: &Control) {
+        let (mut pause, mut is_downloading) = (DownloadPause::default(), false);
         loop {
             let next = self.core().poll_read();
             let Some(next) = next else {
-                self.readable.notified().await;
+                if !is_downloading {
+                    pause = DownloadPause::default();
+                    self.readable.notified().await;
+                } else if timeout(pause.next_pause(), self.readable.notified())
+                    .await
+                    .is_err()
+                {
+                    is_downloading = false;
+                    self.core().retry_reads();
+                }
                 continue;
             };
             let selector = Arc::clone(&self.selector);
             let read = self.on_shard(control, move |shard| reads::read(shard, selector, next));
             let read = read.await;
+            match &read {
+                Ok(chunk) if chunk.end_offset <= next.1 => is_downloading = true,
+                Ok(_) if !is_downloading => pause = DownloadPause::default(),
+                Ok(_) | Err(_) => {}
+            }
             self.core().handle_read(next, read);
             self.sendable.notify_one();
             self.refused.notify_one();
@@ -280,21 +296,30 @@ impl Forward {
     }
 
     async fn keep_saving(&self, control: &Control) {
-        let (mut swept_at, mut missing) = (Instant::now(), self.status().counts.missing_records);
+        let mut swept_at = Instant::now();
+        self.record_outcomes(control).await;
         loop {
             sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
             self.core().retry_reads();
             self.readable.notify_one();
             let is_sweep = swept_at.elapsed() >= MQTT_FORWARD_SWEEP_INTERVAL;
             self.save(control, is_sweep).await;
+            if self.core().has_outcomes() {
+                self.record_outcomes(control).await;
+            }
             if is_sweep {
                 swept_at = Instant::now();
-                let before = std::mem::replace(&mut missing, self.status().counts.missing_records);
-                if let records @ 1.. = missing - before {
-                    let bridge = &self.config.name;
-                    warn!(%bridge, records, "data loss: records were deleted before forwarding");
-                }
             }
+        }
+    }
+
+    async fn record_outcomes(&self, control: &Control) {
+        let (name, outcomes) = (self.config.name.clone(), self.core().poll_outcomes());
+        let total = self.on_shard(control, |shard| async move {
+            Ok(super::losses::record_outcomes(&shard, &name, outcomes))
+        });
+        if let Ok(records) = total.await {
+            self.core().set_missing_records(records);
         }
     }
 
@@ -306,6 +331,10 @@ impl Forward {
                 control.ask(self.shard, |one| one.is_time_disputed()).await != Ok(false);
         }
         let saves = self.core().poll_saves(&now, is_sweep);
+        if is_sweep || !saves.is_empty() {
+            // A skip is listed before a cursor beyond it is stored.
+            self.record_outcomes(control).await;
+        }
         for part in saves.chunks(MQTT_FORWARD_CURSORS_AT_ONCE) {
             let (name, copy) = (self.config.name.clone(), part.to_vec());
             let saved = self.on_shard(control, |shard| state::save(shard, name, copy));

@@ -1,12 +1,13 @@
 //! What bridges count, for `/metrics`.
 
+use node::readers::{ReaderKind, Report};
 use runtime::metrics::{Collector, Family, Kind};
 
 use super::BridgeTask;
 
 impl BridgeTask {
     /// Adds the numbers of this bridge.
-    pub fn collect(&self, collector: &mut Collector) {
+    pub fn collect(&self, collector: &mut Collector, readers: &Report) {
         let status = self.status();
         let labels = [("bridge", status.name.as_str())];
         let counts = status.counts;
@@ -22,11 +23,12 @@ impl BridgeTask {
         let Some(forward) = status.forward else {
             return;
         };
+        let lag = readers.lag(ReaderKind::Bridge, &status.name);
         for (family, value) in [
             (&FORWARDED, forward.counts.messages),
             (&FORWARDED_BYTES, forward.counts.bytes),
-            (&LAG, forward.lag_records),
-            (&LAG_SECONDS, forward.lag_seconds),
+            (&LAG, lag.records),
+            (&LAG_SECONDS, lag.age_seconds),
             (&DEAD_LETTERS, forward.counts.dead_letters),
             (&MISSING, forward.counts.missing_records),
             (&LOOPS, forward.counts.loops),
@@ -89,7 +91,7 @@ static LAG: Family = Family {
 };
 static LAG_SECONDS: Family = Family {
     name: "sluice_mqtt_bridge_forward_lag_seconds",
-    help: "Age of the oldest message that the bridge has read and not forwarded.",
+    help: "Age of the oldest record that waits for the bridge.",
     kind: Kind::Gauge,
 };
 static DEAD_LETTERS: Family = Family {

@@ -12,6 +12,7 @@
 
 mod client;
 mod forward;
+mod losses;
 mod metrics;
 mod reads;
 mod session;

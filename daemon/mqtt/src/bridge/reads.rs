@@ -23,6 +23,7 @@ use mqtt::limits::BRIDGE_CHUNK_BYTES;
 use mqtt::mapping::OutgoingRule;
 use mqtt::record::{RETAIN, StoredMessage};
 use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::peers::Call;
 use node::shard::Shard;
@@ -46,7 +47,7 @@ pub(super) enum Query {
     EndOfEpoch(i32),
     /// Nothing, once the bounds are no longer these or some time has passed.
     Change(LogBounds),
-    /// Stable batches from this offset on, as the payload.
+    /// Stable batches from this offset on, as the payload; none while they are being downloaded.
     Records(i64),
 }
 
@@ -71,11 +72,10 @@ impl LeaderCall for ForwardRead {
     }
 
     async fn handle(self, shard: &Rc<Shard>, led: &Rc<Partition>, _: Bytes) -> Answered<Self> {
-        let (before, log) = (bounds(led), led.log());
+        let before = bounds(led);
         match self.query {
             Query::EndOfEpoch(epoch) => {
-                let end = log.end_offset_of_term(epoch.unsigned_abs());
-                let end = end.map_or(before.log_start_offset, |(_, end)| end);
+                let end = led.end_of_epoch(epoch.unsigned_abs());
                 (Ok((before, end)), Vec::new())
             }
             Query::Change(known) => {
@@ -107,7 +107,7 @@ impl LeaderCall for ForwardRead {
 
 fn bounds(partition: &Partition) -> LogBounds {
     LogBounds {
-        log_start_offset: partition.log().log_start_offset(),
+        log_start_offset: partition.first_offset(),
         stable_offset: partition.readable_end(Isolation::ReadCommitted),
         leader_epoch: partition.leader_epoch(),
     }
@@ -124,10 +124,10 @@ async fn read_checked(
         return Ok(Vec::new());
     }
     let read = partition
-        .read_stable(offsets, MQTT_FORWARD_READ_BYTES)
+        .try_read_stable(offsets, MQTT_FORWARD_READ_BYTES)
         .await;
     let mut valid = Vec::new();
-    for piece in read.map_err(|error| error.to_string())? {
+    for piece in read.map_err(|error| error.to_string())?.unwrap_or_default() {
         let mut rest: &[u8] = &piece;
         while let Ok(Some((view, after))) = BatchView::split_first(rest)
             && view.check_crc().is_ok()
@@ -169,6 +169,7 @@ pub(super) async fn ask(
 
 /// What decides which records of a bridge's partitions are sent.
 pub(super) struct Selector {
+    bridge: Recipient,
     selection: Selection,
     /// The client identifiers of the bridges to the same broker.
     own_clients: Vec<String>,
@@ -181,6 +182,7 @@ impl Selector {
         };
         let same = all.iter().filter(is_same);
         Self {
+            bridge: Recipient::new(RecipientKind::Bridge, &bridge.name),
             selection: bridge.forward.selection.clone(),
             own_clients: same.map(BridgeConfig::client_identifier).collect(),
         }
@@ -234,17 +236,28 @@ pub(super) async fn read(
     );
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
+    let mut unnamed = Vec::new();
     chunk.end_offset = visit(&pieces, first_offset, |record| {
-        if let Some(stored) = message_of(topic, rule, record) {
+        if let Some(stored) = message_of(topic, rule, record, &mut unnamed) {
             bytes += selector.add(&mut chunk, record.offset, stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;
+    for offsets in unnamed {
+        let source = LostFrom {
+            key: log_key(key),
+            topic: topic.to_owned(),
+        };
+        losses::record(
+            &shard,
+            Loss::new(source, selector.bridge.clone(), offsets, Cause::Refused),
+        );
+    }
     chunk.bounds = bounds;
     let lost = batch_headers(&pieces).filter(BatchHeader::is_placeholder);
-    let counts =
-        lost.map(|one| one.next_offset().min(chunk.end_offset) - one.base_offset.max(first_offset));
-    chunk.lost = counts.filter_map(|count| u64::try_from(count).ok()).sum();
+    let lost =
+        lost.map(|one| one.base_offset.max(first_offset)..one.next_offset().min(chunk.end_offset));
+    chunk.lost = lost.collect();
     Ok(chunk)
 }
 
@@ -281,10 +294,12 @@ fn visit(
 }
 
 /// The message that a subscriber would get for a record. A rule may match a dead-letter topic.
+/// A record whose key gives no topic name is added to `unnamed`.
 fn message_of(
     topic: &str,
     rule: Option<&OutgoingRule>,
     record: &Record<'_>,
+    unnamed: &mut Vec<std::ops::Range<i64>>,
 ) -> Option<StoredMessage> {
     let is_letter = || {
         record
@@ -299,6 +314,10 @@ fn message_of(
         let mapped = rule?.message(topic, record);
         if mapped.is_none() {
             let offset = record.offset;
+            match unnamed.last_mut() {
+                Some(last) if last.end == offset => last.end += 1,
+                Some(_) | None => unnamed.push(offset..offset + 1),
+            }
             refusals::UNDELIVERABLE.reached(format_args!(
                 "topic {topic} offset {offset}: its key gives no valid MQTT topic name"
             ));

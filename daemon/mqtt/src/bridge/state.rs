@@ -1,7 +1,7 @@
-//! What the shards keep for bridges that forward: stored cursors, and holds on retention.
+//! The bridges that forward, as readers of partitions.
 //!
-//! The home stores the cursors in `__mqtt_sessions` and announces the holds to every shard of every
-//! node. A leader that has heard none holds the whole partition.
+//! The home stores their cursors in `__mqtt_sessions`, and announces each move to the partition on
+//! every node.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,14 +13,14 @@ use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::catalog::{MQTT_SESSIONS_TOPIC, is_internal};
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
-use mirror::bridge::{Hold, Save};
+use mirror::bridge::{Hold, Save, StoredCursor};
 use mqtt::session::{PartitionName, SessionKey};
 use node::controller;
-use node::housekeeping::{unknown_hold, when_full_for};
-use node::partition::Partition;
 use node::peers::{self, Call};
+use node::readers::{
+    Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
+};
 use node::shard::Shard;
-use node::shard::service::RetentionHold;
 use runtime::notify::Notify;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
@@ -29,7 +29,7 @@ use storage::room::Unmirrored;
 use super::BridgeTask;
 use crate::limits::MQTT_STATUS_TIMEOUT;
 use crate::registry::owner_of;
-use crate::{MqttService, sessions};
+use crate::{MqttService, home, sessions};
 
 /// The first protocol version whose nodes all serve a bridge's reads and respect its holds.
 const PROTOCOL_VERSION: u16 = 3;
@@ -40,9 +40,8 @@ pub(super) type Stored = BTreeMap<SourceKey, Vec<u8>>;
 /// One shard's part.
 #[derive(Default)]
 pub(crate) struct Forwarding {
-    /// As they were loaded, on the shard that owns the bridge's name.
+    /// On the shard that owns the bridge's name.
     stored: RefCell<BTreeMap<String, Stored>>,
-    holds: RefCell<BTreeMap<String, BTreeMap<LogKey, Hold>>>,
     catalog_changed: Notify,
     /// In a cluster: the bridges that forward.
     pub(super) bridges: RefCell<Vec<Arc<BridgeTask>>>,
@@ -85,42 +84,81 @@ impl Forwarding {
     pub(crate) fn handle_catalog_changed(&self) {
         self.catalog_changed.notify();
     }
-
-    fn first_held(
-        &self,
-        shard: &Shard,
-        partition: &Partition,
-        of: fn(&Hold) -> i64,
-    ) -> Option<i64> {
-        let (holds, bridges) = (self.holds.borrow(), shard.config().mqtt_bridges.iter());
-        let bridges = bridges.filter(|one| is_source(shard, one, partition.topic()));
-        let held = bridges.map(|bridge| {
-            let known = holds.get(&bridge.name);
-            let known = known.and_then(|all| all.get(&partition.log().key()));
-            known.map_or_else(|| unknown_hold(partition), of)
-        });
-        held.min()
-    }
 }
 
-impl RetentionHold for Forwarding {
-    fn hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
-        self.first_held(shard, partition, |hold| hold.hold_from)
+impl PositionStore for Forwarding {
+    fn kind(&self) -> ReaderKind {
+        ReaderKind::Bridge
     }
 
-    fn keep_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
-        self.first_held(shard, partition, |hold| hold.keep_from)
+    fn state_topic(&self) -> &'static str {
+        MQTT_SESSIONS_TOPIC
     }
 
     /// A bridge's records rank with the first pattern of a mirror.
-    fn when_full(&self, shard: &Shard, partition: &Partition) -> Unmirrored {
+    fn selected(&self, shard: &Shard, topic: &str) -> Vec<Selection> {
+        let select = |bridge: &BridgeConfig| Selection {
+            reader: Reader::new(ReaderKind::Bridge, &bridge.name),
+            when_full: Some(match bridge.forward.rejects_when_full {
+                true => Unmirrored::Stays,
+                false => Unmirrored::Goes { priority: 0 },
+            }),
+        };
         let bridges = shard.config().mqtt_bridges.iter();
-        let bridges = bridges.filter(|one| is_source(shard, one, partition.topic()));
-        when_full_for(bridges.map(|one| (!one.forward.rejects_when_full).then_some(0)))
+        bridges
+            .filter(|one| is_source(shard, one, topic))
+            .map(select)
+            .collect()
+    }
+
+    fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>> {
+        Box::pin(async move {
+            let mut positions = Vec::new();
+            for owner in 0..shard.shard_count() {
+                let keys = keys.clone();
+                positions.extend(
+                    shard
+                        .call_async(owner, |there| positions_in(there, keys))
+                        .await?,
+                );
+            }
+            Ok(positions)
+        })
+    }
+
+    fn forget(&self, shard: Rc<Shard>, bridge: String, topic_id: [u8; 16]) -> StoreTask<()> {
+        Box::pin(async move {
+            let keys = load(Rc::clone(&shard), bridge.clone()).await?.into_keys();
+            let deletions = keys
+                .filter(|key| key.topic_id.0 == topic_id)
+                .map(|key| (key, None));
+            write(&shard, bridge, deletions).await
+        })
     }
 }
 
-/// Takes a record of `__mqtt_sessions` while it is loaded.
+/// The positions of the bridges whose names this shard owns.
+async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredPosition>, String> {
+    if !home::is_loaded(&shard) {
+        return Err("it is not loaded".to_owned());
+    }
+    sessions::wait_until_loaded(&shard).await;
+    let mut positions = Vec::new();
+    for (bridge, stored) in forwarding(&shard).stored.borrow().iter() {
+        positions.extend(keys.iter().filter_map(|key| {
+            let (topic_id, partition) = (Uuid(key.topic_id), key.partition);
+            let cursor = StoredCursor::decode(stored.get(&SourceKey {
+                topic_id,
+                partition,
+            })?);
+            let offset = cursor.map_or(0, |cursor| cursor.offset());
+            Some((*key, bridge.clone(), Position::keeping_all(offset)))
+        }));
+    }
+    Ok(positions)
+}
+
+/// Takes a record of `__mqtt_sessions` that was loaded or committed.
 pub(crate) fn load_cursor(
     shard: &Shard,
     (bridge, name): (&str, PartitionName),
@@ -163,15 +201,40 @@ pub(super) async fn load(shard: Rc<Shard>, bridge: String) -> Result<Stored, Str
 
 /// Stores cursors, in the term of this home.
 pub(super) async fn save(shard: Rc<Shard>, bridge: String, saves: Vec<Save>) -> Result<(), String> {
-    let pair = |save: Save| {
-        let name = PartitionName {
-            topic_id: save.key.topic_id.0,
-            partition: save.key.partition,
-        };
-        (SessionKey::Forward(bridge.clone(), name), save.value)
-    };
-    let written = sessions::write(&shard, &Vec::from_iter(saves.into_iter().map(pair))).await;
-    written.map_err(|code| format!("failed to store its cursors: {}", code.name()))
+    write(
+        &shard,
+        bridge,
+        saves.into_iter().map(|save| (save.key, save.value)),
+    )
+    .await
+}
+
+async fn write(
+    shard: &Rc<Shard>,
+    bridge: String,
+    values: impl Iterator<Item = (SourceKey, Option<Vec<u8>>)>,
+) -> Result<(), String> {
+    let pairs = Vec::from_iter(values.map(|(key, value)| {
+        let (topic_id, partition) = (key.topic_id.0, key.partition);
+        (
+            SessionKey::Forward(
+                bridge.clone(),
+                PartitionName {
+                    topic_id,
+                    partition,
+                },
+            ),
+            value,
+        )
+    }));
+    let written = sessions::write(shard, &pairs).await;
+    written.map_err(|code| format!("failed to store its cursors: {}", code.name()))?;
+    shard
+        .call(owner_of(shard, &bridge), move |owner| {
+            sessions::receive(owner, &pairs)
+        })
+        .await;
+    Ok(())
 }
 
 /// The catalog's version and the partitions that a bridge reads, once the version is not `known`.
@@ -217,15 +280,24 @@ fn apply(shard: &Rc<Shard>, holds: &Holds) {
         let Holds { bridge, holds } = holds.clone();
         shard.send(id, move |there| {
             let partitions = there.state().partitions();
-            let is_here =
-                |key: &LogKey| partitions.get(Uuid(key.topic_id), key.partition).is_some();
-            let mut all = forwarding(there).holds.borrow_mut();
-            let known = all.entry(bridge).or_default();
-            let count = known.len();
-            known.extend(holds.into_iter().filter(|(key, _)| is_here(key)));
-            if known.len() > count {
-                // The map grows only here, so deleted partitions cannot pile up.
-                known.retain(|key, _| is_here(key));
+            let reader = Reader::new(ReaderKind::Bridge, &bridge);
+            for (
+                key,
+                Hold {
+                    hold_from,
+                    keep_from,
+                },
+            ) in holds
+            {
+                if let Some(partition) = partitions.get(Uuid(key.topic_id), key.partition) {
+                    partition.set_position(
+                        &reader,
+                        Position {
+                            keep_from,
+                            ..Position::at(hold_from)
+                        },
+                    );
+                }
             }
         });
     }

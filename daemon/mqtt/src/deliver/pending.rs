@@ -6,6 +6,7 @@
 //! Invariant: one task of a subscriber at a time holds messages.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
@@ -13,6 +14,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::StoredMessage;
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
+use node::partition::DownloadPause;
 use node::shard::Shard;
 
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
@@ -51,6 +53,10 @@ impl Subscriber for MqttConnection {
         let deliveries = self.deliveries();
         let source = deliveries.sources.borrow().get(&name).cloned();
         source.map_or(0, |source| serve(shard, &self, &deliveries, &source, read))
+    }
+
+    fn persistent_name(&self) -> Option<Arc<str>> {
+        (self.expiry_seconds.get() > 0).then(|| self.client_id())
     }
 
     fn handle_deleted(&self, name: PartitionName) {
@@ -146,11 +152,16 @@ impl Context<'_> {
 
     /// Reads and sends until nothing is pending, or the connection or the partition ends.
     async fn read_all(self) {
+        let mut pause = DownloadPause::default();
         while self.pending().is_some() {
             let turn = self.deliveries.turn.reserve(1).await;
             // Boxed, so that its state takes no memory while other partitions have the turn.
             let served = Box::pin(self.read_turn()).await;
             drop(turn);
+            match served {
+                Ok(false) => pause.wait().await,
+                Ok(true) | Err(Unreadable) => pause = DownloadPause::default(),
+            }
             let goes_on = served.is_ok()
                 || monoio::select! {
                     exists = wait_until_retry(self.shard, self.source.place) => exists,
@@ -163,7 +174,8 @@ impl Context<'_> {
     }
 
     /// Sends all that one read has decoded: after other partitions' turns it would be read again.
-    async fn read_turn(self) -> Result<(), Unreadable> {
+    /// False if the records are being downloaded.
+    async fn read_turn(self) -> Result<bool, Unreadable> {
         let (client_id, name) = (self.connection.client_id(), self.name());
         let is_wanted = |offset, stored: &StoredMessage| {
             let is_own = stored.client_id.as_deref() == Some(&*client_id);
@@ -173,10 +185,11 @@ impl Context<'_> {
         let mut turn_end = i64::MAX;
         while let Some(pending) = self.pending().filter(|one| one.offsets.start < turn_end) {
             let read = messages::read(self.shard, self.source.place, &pending, is_wanted).await?;
+            let Some(read) = read else { return Ok(false) };
             turn_end = turn_end.min(read.decoded_end);
             self.send_all(&read.messages, read.end).await;
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn send_all(self, mut messages: &[Read], end: i64) {

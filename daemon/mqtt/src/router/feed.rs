@@ -9,9 +9,12 @@ use std::rc::Rc;
 use mqtt::routing::ReadKind;
 use mqtt::session::PartitionName;
 use node::append::Location;
+use node::losses::Cause;
+use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::notify::Step;
 
+use super::misses::Observed;
 use super::{Router, router};
 use crate::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
 use crate::limits::{
@@ -22,8 +25,9 @@ use crate::messages;
 use crate::sessions::name_of;
 
 pub(super) struct Feed {
-    place: Location,
+    pub(super) place: Location,
     pub(super) first_head: Cell<Option<i64>>,
+    pub(super) observed: Observed,
     is_catching_up: Cell<bool>,
     stopped: Step,
 }
@@ -32,6 +36,7 @@ pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
     let feed = Rc::new(Feed {
         place,
         first_head: Cell::new(None),
+        observed: Observed::new(shard, name_of(place)),
         is_catching_up: Cell::new(false),
         stopped: Step::default(),
     });
@@ -80,7 +85,7 @@ async fn follow(shard: &Rc<Shard>, feed: &Feed) {
         let head = router.core.borrow().head(name);
         head.filter(|_| !feed.stopped.is_taken())
     };
-    let mut high_watermark = 0;
+    let (mut high_watermark, mut pause) = (0, DownloadPause::default());
     while let Some(from) = head() {
         if from >= high_watermark {
             report_idle(shard, feed, ReadKind::Live);
@@ -88,7 +93,10 @@ async fn follow(shard: &Rc<Shard>, feed: &Feed) {
         }
         // A catch-up read may have passed the head.
         if head() == Some(from) {
-            high_watermark = Box::pin(advance(shard, feed, from, ReadKind::Live)).await;
+            match Box::pin(advance(shard, feed, from, ReadKind::Live)).await {
+                Some(end) => (high_watermark, pause) = (end, DownloadPause::default()),
+                None => pause.wait().await,
+            }
         }
     }
 }
@@ -105,11 +113,22 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
     let (shard, feed) = (Rc::clone(shard), Rc::clone(feed));
     drop(monoio::spawn(async move {
         let core = &router(&shard).core;
-        let next = || core.borrow_mut().next_catch_up(name_of(feed.place));
-        while !feed.stopped.is_taken()
-            && let Some(from) = next()
-        {
-            Box::pin(advance(&shard, &feed, from, ReadKind::CatchUp)).await;
+        let next = |lowest| core.borrow_mut().next_catch_up(name_of(feed.place), lowest);
+        let (mut lowest, mut pause) = (0, DownloadPause::default());
+        while !feed.stopped.is_taken() {
+            match next(lowest) {
+                Some(from) => match Box::pin(advance(&shard, &feed, from, ReadKind::CatchUp)).await
+                {
+                    Some(_) => pause = DownloadPause::default(),
+                    // Subscribers further on do not wait for this download.
+                    None => lowest = from + 1,
+                },
+                None if lowest == 0 => break,
+                None => {
+                    pause.wait().await;
+                    lowest = 0;
+                }
+            }
         }
         report_idle(&shard, &feed, ReadKind::CatchUp);
         feed.is_catching_up.set(false);
@@ -117,11 +136,15 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
 }
 
 /// Reads once and calls the subscribers that match. Returns the high watermark, or `from` if
-/// nothing was read.
-async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> i64 {
+/// nothing was read, or `None` if the records are being downloaded.
+async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> Option<i64> {
     let (router, name) = (router(shard), name_of(feed.place));
     let earlier_head = router.core.borrow().head(name).unwrap_or(from);
     let read = messages::read_all(shard, feed.place, from, MQTT_FEED_BYTES).await;
+    if read.as_ref().is_ok_and(|read| read.is_downloading()) {
+        report_idle(shard, feed, kind);
+        return None;
+    }
     let is_readable = read.is_ok();
     let Some(read) = read.ok().filter(|read| read.end > from) else {
         report_idle(shard, feed, kind);
@@ -129,13 +152,15 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> i
             true => monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await,
             false => pause(shard, feed).await,
         }
-        return from;
+        return Some(from);
     };
     let (end, high_watermark) = (read.end, read.high_watermark);
     let records = read.range(from..end);
-    let topics = records
-        .iter()
-        .map(|(offset, message)| (*offset, &*message.stored.message.topic));
+    let topics = records.iter().map(|(offset, message)| {
+        feed.observed
+            .handle_routed(*offset, message.stored.message.qos);
+        (*offset, &*message.stored.message.topic)
+    });
     let head = router.core.borrow().head(name);
     let notified = router.core.borrow_mut().route(name, from..end, topics);
     if head.is_some_and(|head| passes_checkpoint(head, end)) {
@@ -171,7 +196,7 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> i
         let appended = head.map_or(0, |head| head - earlier_head);
         router.report(|backpressure| backpressure.handle_catch_up_read(name, end - from, appended));
     }
-    high_watermark
+    Some(high_watermark)
 }
 
 fn passes_checkpoint(head: i64, end: i64) -> bool {
@@ -193,6 +218,9 @@ async fn pause(shard: &Rc<Shard>, feed: &Feed) {
         return;
     }
     let (router, name) = (router(shard), name_of(feed.place));
+    let head = router.core.borrow().head(name).unwrap_or(0);
+    feed.observed
+        .handle_gone(shard, &(0..head), Cause::TopicDeleted);
     let ids = router.core.borrow_mut().handle_deleted(name);
     stop(router, name);
     for subscriber in ids.into_iter().filter_map(|id| router.subscriber(id)) {

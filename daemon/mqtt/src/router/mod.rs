@@ -8,6 +8,7 @@
 //! 2. The core is not borrowed while a [`Subscriber`] is called.
 
 mod feed;
+pub(super) mod misses;
 pub(super) mod offline;
 
 use std::cell::{Cell, RefCell};
@@ -38,6 +39,9 @@ pub(super) trait Subscriber {
         name: PartitionName,
         read: Option<&Messages>,
     ) -> usize;
+
+    /// Its name in the loss list; `None` if its position ends with its connections.
+    fn persistent_name(&self) -> Option<Arc<str>>;
 
     /// A partition that it reads was deleted.
     fn handle_deleted(&self, name: PartitionName);
@@ -133,10 +137,13 @@ impl Registration {
         let (router, name) = (&self.router, name_of(place));
         if router.core.borrow_mut().attach(self.id, name, progress) {
             let mut feeds = router.feeds.borrow_mut();
-            feeds
-                .entry(name)
-                .or_insert_with(|| feed::start(shard, place));
+            let feed = Rc::clone(
+                feeds
+                    .entry(name)
+                    .or_insert_with(|| feed::start(shard, place)),
+            );
             drop(feeds);
+            feed.observed.handle_attached(shard, self.id);
             router.catch_up(shard, name);
         }
     }

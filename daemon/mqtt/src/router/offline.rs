@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
-use mqtt::routing::Progress;
+use mqtt::routing::{Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::append::Location;
 use node::shard::Shard;
@@ -29,6 +29,8 @@ pub(crate) type Known = BTreeMap<PartitionName, Progress>;
 #[derive(Default)]
 pub(super) struct OfflineSessions {
     entries: RefCell<BTreeMap<Arc<str>, Entry>>,
+    /// The entries with a subscription above QoS 0, which are owed messages.
+    client_ids: RefCell<BTreeMap<SubscriberId, Arc<str>>>,
     used_bytes: Cell<u64>,
     /// All offline sessions of the store were added since the last [`sweep`].
     is_complete: Cell<bool>,
@@ -52,8 +54,13 @@ impl OfflineSessions {
         fits
     }
 
+    pub(super) fn client_id(&self, id: SubscriberId) -> Option<Arc<str>> {
+        self.client_ids.borrow().get(&id).cloned()
+    }
+
     fn remove(&self, client_id: &str) -> Option<(Vec<Cursor>, Known)> {
         let entry = self.entries.borrow_mut().remove(client_id)?;
+        self.client_ids.borrow_mut().remove(&entry.registration.id);
         self.used_bytes.set(self.used_bytes.get() - entry.bytes);
         Some((entry.starts, entry.registration.end().into_iter().collect()))
     }
@@ -102,6 +109,10 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
         starts: Vec::new(),
         bytes,
     };
+    if session.subscriptions.iter().any(|one| one.qos > 0) {
+        let mut client_ids = offline.client_ids.borrow_mut();
+        client_ids.insert(entry.registration.id, Arc::clone(client_id));
+    }
     for filter in own_filters(session) {
         entry.registration.subscribe(&filter.into());
     }

@@ -15,6 +15,7 @@ use mqtt::record::StoredMessage;
 use mqtt::routing::Progress;
 use mqtt::session::PartitionName;
 use node::append::Location;
+use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::notify::Notify;
 
@@ -122,6 +123,10 @@ impl Subscriber for Group {
         0
     }
 
+    fn persistent_name(&self) -> Option<Arc<str>> {
+        self.is_kept.get().then(|| Arc::clone(&self.name))
+    }
+
     fn handle_deleted(&self, name: PartitionName) {
         // A task that waits for a member is woken through this list.
         let mut sources = self.sources.borrow_mut();
@@ -139,6 +144,7 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
     let Some(registration) = group.registration.get() else {
         return;
     };
+    let mut pause = DownloadPause::default();
     while registration.pending(name).is_some()
         && wait_for_question(group, &source.room, false).await
         && let Some(pending) = registration.pending(name)
@@ -150,6 +156,11 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
                 false => return,
             }
         };
+        let Some(read) = read else {
+            pause.wait().await;
+            continue;
+        };
+        pause = DownloadPause::default();
         for (offset, stored) in &read.messages {
             if !give_one(shard, group, source, name, (*offset, stored)).await {
                 return;
@@ -227,7 +238,7 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
             continue;
         };
         let Ok(found) = messages::read_one(shard, place, offset).await else {
-            give_returned_later(shard, group, place);
+            give_returned_later(shard, group, place, offset);
             continue;
         };
         let found = found.filter(|one| one.stored.expiry_left(shard.expiry_clock()).is_ok());
@@ -242,11 +253,14 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
 }
 
 /// Puts aside what came back of a partition that cannot be read, until it is tried again.
-fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location) {
+fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location, offset: i64) {
     group.rules.borrow_mut().set_readable(name_of(place), false);
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
     drop(monoio::spawn(async move {
-        if group.wait_until_retry(&shard, place).await {
+        let is_readable = messages::read_downloaded(&shard, place, offset)
+            .await
+            .is_ok();
+        if is_readable || group.wait_until_retry(&shard, place).await {
             group.rules.borrow_mut().set_readable(name_of(place), true);
             give_returned(&shard, &group);
         } else if !group.ended.get() {

@@ -63,6 +63,7 @@ impl Controller {
         let catalog = Arc::clone(&snapshot);
         on_every_shard(shard, async move |there| {
             there.state().open_created(there, &catalog, &created).await;
+            Box::pin(crate::losses::record_deleted_topics(there, &created)).await;
         })
         .await;
         on_every_shard(shard, async move |there| {

@@ -288,6 +288,11 @@ async fn open_log(
 }
 
 impl Controller {
+    /// Whether this node is the active controller.
+    pub(crate) fn is_leading(&self) -> bool {
+        self.partition.is_ready()
+    }
+
     /// Finds or creates the controller's log and replays what is known to be committed. A member
     /// needs no other node for that.
     ///

@@ -9,12 +9,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::control::plan_recovery;
-use kafka_lite::catalog::METADATA_TOPIC;
+use kafka_lite::catalog::{METADATA_TOPIC, Topic, is_internal};
 use kafka_lite::primitive::Uuid;
 use serde::Serialize;
+use storage::LogKey;
 use tracing::warn;
 
 use super::{Controller, change};
+use crate::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient};
 use crate::peers;
 use crate::shard::Shard;
 
@@ -41,6 +43,9 @@ pub struct RecoveredPartition {
     pub end_offset: Option<i64>,
     /// What may be lost, in words.
     pub may_be_lost: String,
+    /// The same for the loss list.
+    #[serde(skip)]
+    loss: Option<Loss>,
 }
 
 /// Describes what [`recover`] would do; to be called on shard 0.
@@ -62,12 +67,21 @@ pub async fn describe_recovery(shard: &Rc<Shard>) -> Result<RecoveryReport, Stri
                 }
                 None => None,
             };
-            let (end_offset, may_be_lost) = found.unzip();
-            let absent = || "ALL records: this node has no replica".to_owned();
+            let end_offset = found.as_ref().map(|(end, ..)| *end);
+            let absent = || {
+                (
+                    0,
+                    Some(0),
+                    "ALL records: this node has no replica".to_owned(),
+                )
+            };
+            let (_, lost_from, may_be_lost) = found.unwrap_or_else(absent);
+            let lost_from = lost_from.filter(|_| !is_internal(&topic.name));
             partitions.push(RecoveredPartition {
                 partition: format!("{}-{index}", topic.name),
                 end_offset,
-                may_be_lost: may_be_lost.unwrap_or_else(absent),
+                may_be_lost,
+                loss: lost_from.map(|start| possible_loss(topic, index, start)),
             });
         }
     }
@@ -79,8 +93,20 @@ pub async fn describe_recovery(shard: &Rc<Shard>) -> Result<RecoveryReport, Stri
     })
 }
 
-/// The end offset of a replica of this shard, and what may be lost.
-fn loss(shard: &Shard, topic_id: Uuid, index: i32) -> Option<(i64, String)> {
+fn possible_loss(topic: &Topic, partition: i32, start: i64) -> Loss {
+    let source = LostFrom {
+        key: LogKey {
+            topic_id: topic.topic_id,
+            partition,
+        },
+        topic: topic.name.to_string(),
+    };
+    let loss = Loss::new(source, Recipient::all(), start..start, Cause::Recovery);
+    loss.with_certainty(Certainty::Possible)
+}
+
+/// The end offset of a replica of this shard, the first offset that may be lost, and that in words.
+fn loss(shard: &Shard, topic_id: Uuid, index: i32) -> Option<(i64, Option<i64>, String)> {
     let partition = shard.state().partitions().get(topic_id, index)?;
     let (replica, end) = (partition.replica(), partition.log().log_end_offset());
     // No entry is committed without a voter that is needed for every majority.
@@ -89,12 +115,15 @@ fn loss(shard: &Shard, topic_id: Uuid, index: i32) -> Option<(i64, String)> {
         let is_needed = voters.set.is_voter(raft.node()) && voters.set.voters().len() <= 2;
         is_needed && !voters.set.is_joint() && voters.index <= raft.commit_index()
     });
-    let text = match partition.failure() {
-        Some(failure) => format!("ALL records: this replica stays offline ({failure})"),
-        None if has_all => "nothing".to_owned(),
-        None => format!("records from offset {end} on"),
+    let (lost_from, text) = match partition.failure() {
+        Some(failure) => (
+            Some(0),
+            format!("ALL records: this replica stays offline ({failure})"),
+        ),
+        None if has_all => (None, "nothing".to_owned()),
+        None => (Some(end), format!("records from offset {end} on")),
     };
-    Some((end, text))
+    Some((end, lost_from, text))
 }
 
 fn check(shard: &Shard) -> Result<(), String> {
@@ -136,6 +165,10 @@ pub async fn recover(shard: &Rc<Shard>) -> Result<RecoveryReport, String> {
     check(shard)?;
     let controller = shard.controller().ok_or("the node is starting")?;
     controller.is_recovering.set(true);
+    for loss in report.partitions.iter().filter_map(|one| one.loss.clone()) {
+        losses::record(shard, loss);
+    }
+    losses::flush(shard).await;
     controller.renew_lost_progress(shard, 0);
     if !controller.store_recovering(shard, true).await {
         controller.store_recovering(shard, false).await;

@@ -110,7 +110,7 @@ pub(super) fn aged(
 }
 
 /// For how long the record at `offset` has been stored at least.
-pub(super) fn stored_ms(shard: &Shard, partition: &Partition, offset: i64) -> u64 {
+pub(crate) fn stored_ms(shard: &Shard, partition: &Partition, offset: i64) -> u64 {
     let age_ms = with_arrivals(shard, partition, |arrivals, history, _| {
         arrivals.age_ms(history, offset + 1)
     });

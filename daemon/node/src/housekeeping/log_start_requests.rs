@@ -17,7 +17,7 @@ use storage::disk::Clock;
 use storage::{ChangeError, LogKey};
 use tracing::warn;
 
-use super::{holds, is_kept_whole, is_sound};
+use super::{eviction, holds, is_kept_whole, is_sound};
 use crate::limits::ROOM_TOLD_INTERVAL;
 use crate::partition::{Partition, ReadSignal};
 use crate::refusals::STORAGE_BYTES_MAX;
@@ -81,12 +81,15 @@ async fn grant(shard: &Shard, partition: &Partition, offset: i64) -> Result<(), 
         return Ok(());
     }
     let offset = offset.min(holds::local_hold_from(shard, partition).unwrap_or(i64::MAX));
+    if partition.tier_state().is_some() && !eviction::may_drop(shard, partition) {
+        return eviction::request(shard, partition, offset).await;
+    }
     partition.set_log_start_offset(offset).await?;
     shard.state().engine().handle_space_freed();
     Ok(())
 }
 
-/// Waits until a follower's log starts at `offset` and the segments below are removed. `deadline`
+/// Waits until a log starts at `offset` and the segments below are removed. `deadline`
 /// is a time of the shard's clock.
 pub(super) async fn wait_for_start(
     shard: &Shard,

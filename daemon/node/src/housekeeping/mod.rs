@@ -15,6 +15,7 @@
 pub(crate) mod ages;
 mod compaction;
 mod cursors;
+pub(crate) mod eviction;
 pub(crate) mod holds;
 mod log_start_requests;
 mod pack;
@@ -23,7 +24,8 @@ mod room;
 mod scrub;
 
 pub use ages::expiry_bounds;
-pub use holds::{keep_from, unknown_hold, when_full_for};
+pub use eviction::evictable_end;
+pub use holds::keep_from;
 pub(crate) use log_start_requests::handle_log_start_request;
 pub use retention::check_interval;
 pub(crate) use room::RoomOrders;

@@ -24,7 +24,7 @@ use storage::retention::{
 };
 use storage::segment::{ClosedSegment, FileKind, file_path};
 use storage::{ChangeError, DiskError, LogKey, SegmentFacts, join_parts};
-use tracing::{debug, error, info, warn};
+use tracing::{error, info, warn};
 
 use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts};
 use super::{ages, holds};
@@ -32,6 +32,7 @@ use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL, RETENTION_FIRST_CHECK_DELAY, SETTLE_AFTER,
 };
+use crate::losses::Cause;
 use crate::partition::Partition;
 use crate::shard::Shard;
 
@@ -174,6 +175,7 @@ impl Keeper {
         if has_grown {
             (memo.end_offset, memo.changed_at, memo.is_settled) = (end_offset, now, false);
         }
+        crate::readers::sample(&self.shard, partition, has_grown);
         let is_idle = now.saturating_sub(memo.changed_at) >= SETTLE_AFTER;
         if is_idle && !memo.is_settled {
             memo.is_settled = true;
@@ -290,6 +292,9 @@ impl Keeper {
             if plan.log_start_offset > facts.log_start_offset || !plan.remove.is_empty() {
                 let removed = plan.remove.len();
                 let start = plan.log_start_offset;
+                partition
+                    .record_local_deletion(start, Cause::Retention)
+                    .await;
                 partition.set_log_start_offset(start).await?;
                 self.shard.state().engine().handle_space_freed();
                 info!(
@@ -307,7 +312,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Deletes the uploaded segments of a tiered partition that exceed its local retention. On a
+    /// Evicts the uploaded segments of a tiered partition that exceed its local retention. On a
     /// full disk, a quarter of its local bytes do.
     async fn evict(&self, partition: &Partition, is_disk_full: bool) -> Result<(), ChangeError> {
         let Some(state) = partition.tier_state() else {
@@ -334,13 +339,7 @@ impl Keeper {
         }
         start = start.max(state.log_start);
         if start > facts.log_start_offset {
-            partition.set_log_start_offset(start).await?;
-            self.shard.state().engine().handle_space_freed();
-            debug!(
-                ?partition,
-                local_start_offset = start,
-                "evicted uploaded records"
-            );
+            super::eviction::request(&self.shard, partition, start).await?;
         }
         // Closing a segment is what makes the uploader commit it.
         facts.hold_from = None;

@@ -22,7 +22,7 @@ use storage::{ChangeError, SegmentFacts};
 use tracing::warn;
 
 use super::log_start_requests::{LogStartRequests, wait_for_start};
-use super::{Bounds, holds, is_follower, is_kept_whole, is_sound, log_facts, pack};
+use super::{Bounds, eviction, holds, is_follower, is_kept_whole, is_sound, log_facts, pack};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL,
@@ -118,6 +118,7 @@ struct Candidate {
     slot: LogSlot,
     segments: SegmentFacts,
     bounds: Bounds,
+    yielding_from: Option<i64>,
     delete: bool,
     is_tiered: bool,
     unmirrored: Unmirrored,
@@ -230,6 +231,7 @@ impl RoomMaker {
             facts: log_facts(one.bounds, &one.segments),
             delete: one.delete && !failed.contains(&(one.shard, one.slot)),
             unmirrored: one.unmirrored,
+            yielding_from: one.yielding_from,
             is_tiered: one.is_tiered,
         });
         let logs: Vec<BudgetLog<'_>> = logs.collect();
@@ -336,9 +338,11 @@ fn candidates(shard: &Rc<Shard>) -> Vec<Candidate> {
         bounds: Bounds::of(shard, partition),
         delete: partition.config().cleanup_policy.is_delete
             && !is_kept_whole(partition)
+            && !eviction::is_blocked(shard, partition)
             && is_sound(partition),
         is_tiered: partition.tier_state().is_some(),
         unmirrored: holds::when_full(shard, partition),
+        yielding_from: partition.holds(shard).yielding_from(),
     };
     partitions.iter().map(candidate).collect()
 }
@@ -359,6 +363,11 @@ async fn remove_all(shard: &Rc<Shard>, removals: Vec<Removal>) -> CarriedOut {
                 requested.push((partition, start, removal));
             }
             None => {
+                if let Some(start) = removal.log_start_offset
+                    && !eviction::prepare_removal(shard, partition, start).await
+                {
+                    continue;
+                }
                 let removed = remove(shard, partition, &removal, &mut done.gone).await;
                 done.note(partition, removed.map_err(|error| error.to_string()));
             }
@@ -367,6 +376,9 @@ async fn remove_all(shard: &Rc<Shard>, removals: Vec<Removal>) -> CarriedOut {
     let deadline = shard.clock().now() + LOG_START_REQUEST_TIMEOUT;
     for (partition, start, removal) in requested {
         let mut moved = wait_for_start(shard, partition, start, deadline).await;
+        if moved.is_err() && eviction::is_expected(partition, start) {
+            continue;
+        }
         if moved.is_ok() && removal.closes_segment {
             let closed = partition.log().close_segment().await;
             moved = closed.map_err(|error| error.to_string());

@@ -97,6 +97,7 @@ impl Partition {
 
     /// Reports the end of the last leadership and the start of the current one, if they differ.
     pub(crate) fn update_services(self: &Rc<Self>, shard: &Rc<Shard>) -> Vec<Loading> {
+        shard.readers.changed.notify();
         let current = self.served_leadership();
         let before = self.served.replace(current);
         if before == current {

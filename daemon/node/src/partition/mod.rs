@@ -12,6 +12,7 @@ mod observe;
 mod queue;
 mod read;
 mod remote_waits;
+mod search;
 pub mod set;
 mod tiered;
 mod transactions;
@@ -37,10 +38,13 @@ pub use self::append::{AppendRequest, AppendedBatch, Author};
 pub(crate) use self::log_config::log_config;
 pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal, ShardHost};
 use self::queue::WaitingAppend;
-pub use self::read::Isolation;
+pub use self::read::{DownloadPause, Isolation, Records};
 pub use self::remote_waits::RemoteWaits;
+pub use self::search::SearchError;
 pub use self::tiered::RemoteRead;
 pub(crate) use self::tiered::remote_log;
+use crate::losses::Cause;
+use crate::readers::PartitionReaders;
 use crate::repair;
 use crate::shard::Shard;
 
@@ -61,9 +65,14 @@ pub struct Partition {
     config: RefCell<Arc<TopicConfig>>,
     decompress_limits: DecompressLimits,
     readers: RefCell<Vec<Weak<ReadSignal>>>,
+    pub(crate) registered: PartitionReaders,
     queue: RefCell<VecDeque<WaitingAppend>>,
     /// The wall clock at the last append as the leader, or 0.
     last_append_ms: Cell<i64>,
+    /// A generation of the loss list, and the offset after this partition's last loss in it.
+    pub(crate) lost_end: Cell<(u64, i64)>,
+    /// It has had a leader since it was opened.
+    pub(crate) had_leader: Cell<bool>,
     /// A task serves the queue.
     is_draining: Cell<bool>,
     /// Since when the disk was full when messages had waited in vain: the next ones do not wait for
@@ -115,6 +124,9 @@ impl Observer for Partition {
     }
 
     fn handle_event(&self, event: Event) {
+        if !self.had_leader.get() {
+            self.had_leader.set(self.replica.leader().is_some());
+        }
         match event {
             Event::Readable => {}
             Event::LeadershipGained(_) => self.handle_leadership_changed(),
@@ -167,8 +179,11 @@ impl Partition {
                 output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
             },
             readers: RefCell::default(),
+            registered: PartitionReaders::default(),
             queue: RefCell::default(),
             last_append_ms: Cell::new(0),
+            lost_end: Cell::default(),
+            had_leader: Cell::new(false),
             is_draining: Cell::new(false),
             stays_full: Cell::new(None),
             newest_writer: Cell::new((0, 0)),
@@ -226,6 +241,8 @@ impl Partition {
     /// # Errors
     /// The new start could not be made durable.
     pub async fn set_log_start_offset(&self, offset: i64) -> Result<(), ChangeError> {
+        // Only a lack of space passes the readers' holds.
+        self.record_local_deletion(offset, Cause::DiskFull).await;
         self.replica.set_log_start(offset).await
     }
 
@@ -234,6 +251,8 @@ impl Partition {
     /// # Errors
     /// A retriable code; the records may still be deleted.
     pub async fn delete_records(&self, offset: i64) -> Result<(), ErrorCode> {
+        self.record_deletion(self.first_offset()..offset, Cause::Trim)
+            .await;
         let deleted = async {
             self.delete_remote_records(offset).await?;
             self.replica.delete_records(offset).await?;

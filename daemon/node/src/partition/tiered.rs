@@ -1,8 +1,8 @@
 //! A partition whose older records are in a bucket.
 //!
 //! It has two starts. The log's own is the *local start*, which Raft and the engine use.
-//! [`Partition::first_offset`] is where the whole log starts, which clients and mirrors see.
-//! Offsets between them that have no object were dropped for space, and readers skip them.
+//! [`Partition::first_offset`] is where the whole log starts, which every reader sees.
+//! Offsets between them that have no object are a gap: they were dropped for space, or lost.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -11,12 +11,12 @@ use bytes::Bytes;
 use cluster::Refusal;
 use kafka_lite::producer::{AbortedTransaction, aborted_among};
 use kafka_lite::record_batch::TimestampedOffset;
-use storage::{AppendError, DiskError, ReadError};
+use storage::AppendError;
+use tier::extent::Batches;
 use tier::footer::{Aborted, ObjectRef};
 use tier::{State, TierError};
 
-use super::{Isolation, Leadership, Partition, ReadSignal};
-use crate::limits::TIER_READ_TIMEOUT;
+use super::{Leadership, Partition};
 use crate::shard::Shard;
 use crate::shard::service::{RemoteLog, Service, TimeSearch};
 
@@ -29,15 +29,13 @@ pub enum RemoteRead {
         batches: Bytes,
         /// Those with a batch among them.
         aborted: Vec<AbortedTransaction>,
-        /// Where the next read begins.
-        next_offset: i64,
     },
     /// The first batch is larger than what was asked for.
     TooLarge,
     /// A download has to end first; the partition's watchers are signalled then.
     Pending,
-    /// The next record is at or above this offset, and not to be read from the bucket.
-    Local(i64),
+    /// Neither tier has a record from the offset that was asked for up to this one.
+    Gap(i64),
 }
 
 pub(crate) fn remote_log(shard: &Shard) -> Option<&dyn RemoteLog> {
@@ -86,6 +84,14 @@ impl Partition {
         log_start: i64,
         choose_head: impl FnOnce(Option<ObjectRef>) -> Option<ObjectRef>,
     ) -> Result<(), Refusal> {
+        if self
+            .tier_state()
+            .is_some_and(|state| state.series == series)
+        {
+            let expired = self.first_offset()..log_start;
+            self.record_deletion(expired, crate::losses::Cause::Retention)
+                .await;
+        }
         let raised = self.log().raise_format().await;
         raised.map_err(|_| Refusal::Log(AppendError::DiskFull))?;
         let Some(committed) = self.tier_state().filter(|state| state.series == series) else {
@@ -106,7 +112,7 @@ impl Partition {
     }
 
     /// Evicts what the newest note covers although it is not committed, if followers are too full
-    /// to store it. They learn of the new local start outside the log. Returns whether it did.
+    /// to store it. They learn of the new local start outside the log. Returns whether it will.
     pub async fn evict_for_full_followers(&self) -> bool {
         let (first_offset, Some(shard)) = (self.first_offset(), self.shard.upgrade()) else {
             return false;
@@ -118,9 +124,8 @@ impl Partition {
         if !self.replica.assume_tiered(is_safe) {
             return false;
         }
-        let end = crate::housekeeping::holds::local_hold_from(&shard, self).unwrap_or(0);
-        let evicted = self.set_log_start_offset(end).await;
-        self.replica.engine().handle_space_freed();
+        let end = crate::housekeeping::evictable_end(&shard, self);
+        let evicted = crate::housekeeping::eviction::request(&shard, self, end).await;
         evicted.is_ok()
     }
 
@@ -138,106 +143,81 @@ impl Partition {
         offset < self.log().log_start_offset() && offset >= self.first_offset()
     }
 
-    /// Reads about `bytes_max` from the bucket, if they have been downloaded.
+    /// The first offset that can be read without the bucket. Readers begin at
+    /// [`Self::first_offset`] instead.
+    pub fn first_local_offset(&self) -> i64 {
+        self.first_offset().max(self.log().log_start_offset())
+    }
+
+    /// About how many bytes the records from `offset` on have, in both tiers.
+    pub fn bytes_from(&self, offset: i64) -> u64 {
+        let evicted_bytes = || {
+            let (state, shard) = (self.tier_state()?, self.shard.upgrade()?);
+            let (remote, start) = (remote_log(&shard)?, self.first_offset());
+            let end = remote.uploaded_end(self, &state);
+            let evicted = end.min(self.first_local_offset()) - offset.max(start);
+            let share =
+                u128::from(remote.uploaded_bytes(self, &state)) * u128::try_from(evicted).ok()?;
+            u64::try_from(share.checked_div(end.abs_diff(start).into())?).ok()
+        };
+        self.log().bytes_from(offset) + evicted_bytes().unwrap_or(0)
+    }
+
+    /// Reads about `bytes_max` from the bucket, if they have been downloaded. `offsets` must not be
+    /// empty, and must begin at a [remote](Self::is_remote) offset.
     ///
     /// # Errors
     /// That of the last download.
     pub fn try_read_remote(
         &self,
-        mut offsets: Range<i64>,
+        offsets: Range<i64>,
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<RemoteRead, TierError> {
-        let (shard, local_start) = (self.shard.upgrade(), self.log().log_start_offset());
-        let remote = shard.as_deref().and_then(remote_log);
-        let state = self.tier_state().unwrap_or_default();
-        while let Some(remote) = remote
-            && offsets.start < state.end_offset().min(local_start).min(offsets.end)
-        {
-            let limits = (bytes_max, at_least_one);
-            let Some(read) = remote.read(self, &state, offsets.clone(), limits)? else {
-                return Ok(RemoteRead::Pending);
-            };
-            if !read.bytes.is_empty() {
-                let aborted: Vec<_> = read.aborted.iter().map(transaction).collect();
-                return Ok(RemoteRead::Found {
-                    aborted: aborted_among(std::slice::from_ref(&read.bytes), &aborted),
-                    batches: read.bytes,
-                    next_offset: read.next_offset,
-                });
+        let Some(read) = self.downloaded(offsets.clone(), (bytes_max, at_least_one))? else {
+            return Ok(RemoteRead::Pending);
+        };
+        Ok(if !read.bytes.is_empty() {
+            let aborted: Vec<_> = read.aborted.iter().map(transaction).collect();
+            RemoteRead::Found {
+                aborted: aborted_among(std::slice::from_ref(&read.bytes), &aborted),
+                batches: read.bytes,
             }
-            if read.next_offset <= offsets.start {
-                return Ok(RemoteRead::TooLarge);
-            }
-            offsets.start = read.next_offset;
-        }
-        let is_gap = offsets.start < local_start.min(offsets.end);
-        match is_gap && remote.is_some_and(|remote| remote.may_have(self, &state, offsets.start)) {
-            true => Ok(RemoteRead::Pending),
-            false => Ok(RemoteRead::Local(offsets.start.max(local_start))),
-        }
-    }
-
-    /// [`Self::read`] from below the local start; it waits for downloads. With `usize::MAX` it
-    /// reads the whole range, from both tiers.
-    pub(super) async fn read_both_tiers(
-        &self,
-        mut offsets: Range<i64>,
-        isolation: Isolation,
-        bytes_max: usize,
-    ) -> Result<(Vec<Bytes>, Vec<AbortedTransaction>), ReadError> {
-        let (mut pieces, mut all_aborted) = (Vec::new(), Vec::new());
-        offsets.end = offsets.end.min(self.readable_end(isolation));
-        while !offsets.is_empty() && (pieces.is_empty() || bytes_max == usize::MAX) {
-            let signal = ReadSignal::new();
-            self.watch(&signal);
-            let read = match self.is_remote(offsets.start) {
-                true => self.try_read_remote(offsets.clone(), bytes_max, true),
-                false => Ok(RemoteRead::Local(offsets.start)),
-            };
-            match read.map_err(|error| self.read_error(&error))? {
-                RemoteRead::Found {
-                    batches,
-                    aborted,
-                    next_offset,
-                } => {
-                    pieces.push(batches);
-                    all_aborted.extend(aborted);
-                    offsets.start = next_offset;
-                }
-                RemoteRead::Pending | RemoteRead::TooLarge => {
-                    let raised = monoio::time::timeout(TIER_READ_TIMEOUT, signal.raised()).await;
-                    let slow = TierError::Unavailable("the download has not ended".to_owned());
-                    raised.map_err(|_| self.read_error(&slow))?;
-                }
-                RemoteRead::Local(start) if start >= offsets.end => break,
-                RemoteRead::Local(start) => {
-                    let read = self.read_parts(start..offsets.end, isolation, bytes_max, true);
-                    let local = storage::join_parts(read.await?.pieces);
-                    if isolation == Isolation::ReadCommitted {
-                        all_aborted.extend(self.aborted_in(&local).await?);
-                    }
-                    pieces.extend(local);
-                    break;
-                }
-            }
-        }
-        Ok((pieces, all_aborted))
-    }
-
-    fn read_error(&self, error: &TierError) -> ReadError {
-        ReadError::Disk(DiskError::Io {
-            operation: "download",
-            path: format!("{self:?}"),
-            reason: error.to_string(),
+        } else if read.next_offset <= offsets.start {
+            RemoteRead::TooLarge
+        } else {
+            // The disk may still have the last records of a lost object.
+            RemoteRead::Gap(
+                read.next_offset
+                    .min(self.first_local_offset())
+                    .min(offsets.end),
+            )
         })
     }
 
+    /// As [`RemoteLog::read`], also for the gap between the newest object and the local start.
+    pub(super) fn downloaded(
+        &self,
+        offsets: Range<i64>,
+        limits: (usize, bool),
+    ) -> Result<Option<Batches>, TierError> {
+        let (shard, state) = (self.shard.upgrade(), self.tier_state().unwrap_or_default());
+        let Some(remote) = shard.as_deref().and_then(remote_log) else {
+            return Ok(None);
+        };
+        if offsets.start < state.end_offset() {
+            return remote.read(self, &state, offsets, limits);
+        }
+        Ok(
+            (!remote.may_have(self, &state, offsets.start)).then(|| Batches {
+                next_offset: self.first_local_offset(),
+                ..Batches::default()
+            }),
+        )
+    }
+
     /// Searches the records below the local start; also returns the record's leader epoch.
-    ///
-    /// # Errors
-    /// That of a download.
-    pub async fn search_remote(
+    pub(super) async fn search_remote(
         self: &Rc<Self>,
         search: TimeSearch,
     ) -> Result<Option<(TimestampedOffset, i32)>, TierError> {

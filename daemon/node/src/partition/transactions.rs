@@ -1,18 +1,17 @@
-//! Transactions in a partition: markers, and reads of what is committed.
+//! Transactions in a partition: markers, and what is aborted.
 
 use std::cell::Cell;
-use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::Refusal;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::producer::{AbortedTransaction, Marker, OpenTransaction, without_aborted};
+use kafka_lite::producer::{AbortedTransaction, Marker, OpenTransaction};
 use kafka_lite::record_batch::BatchHeader;
 use storage::{AppendError, ReadError};
 
 use super::observe::{AppendFault, AppendResult, CommitWaiter};
-use super::{AppendedBatch, Isolation, Partition};
+use super::{AppendedBatch, Partition};
 use crate::append::Callback;
 use crate::limits::{MARKER_ATTEMPTS, MARKER_RETRY_PAUSE};
 
@@ -88,25 +87,5 @@ impl Partition {
     /// Those of [`storage::PartitionLog::read`].
     pub async fn aborted_in(&self, pieces: &[Bytes]) -> Result<Vec<AbortedTransaction>, ReadError> {
         self.log().aborted_in(pieces).await
-    }
-
-    /// As [`Self::read`] below the last stable offset, for services that pass records on. Markers
-    /// and aborted batches come without their records, so that a cursor still moves past them.
-    ///
-    /// # Errors
-    /// Those of [`storage::PartitionLog::read`].
-    pub async fn read_stable(
-        &self,
-        offsets: Range<i64>,
-        bytes_max: usize,
-    ) -> Result<Vec<Bytes>, ReadError> {
-        if self.is_remote(offsets.start) {
-            let read = self.read_both_tiers(offsets, Isolation::ReadCommitted, bytes_max);
-            let (pieces, aborted) = Box::pin(read).await?;
-            return Ok(without_aborted(pieces, &aborted));
-        }
-        let pieces = (self.read(offsets, Isolation::ReadCommitted, bytes_max)).await?;
-        let aborted = self.aborted_in(&pieces).await?;
-        Ok(without_aborted(pieces, &aborted))
     }
 }

@@ -96,6 +96,32 @@ pub async fn call<C: Call>(
     payload: Bytes,
     timeout: Duration,
 ) -> Result<(C::Response, Bytes), CallError> {
+    exchange(shard, node, request, payload, timeout)
+        .await?
+        .ok_or(CallError::NotSent)
+}
+
+/// Whether `node` responds that it does not serve a call, as an older release does.
+pub(crate) async fn lacks_call<C: Call>(
+    shard: &Rc<Shard>,
+    node: i32,
+    request: C,
+    timeout: Duration,
+) -> bool {
+    matches!(
+        exchange(shard, node, request, Bytes::new(), timeout).await,
+        Ok(None)
+    )
+}
+
+/// `None` if the node has not served the call.
+async fn exchange<C: Call>(
+    shard: &Rc<Shard>,
+    node: i32,
+    request: C,
+    payload: Bytes,
+    timeout: Duration,
+) -> Result<Option<(C::Response, Bytes)>, CallError> {
     let calls = &shard.peers().calls;
     let number = calls.next_number.replace(calls.next_number.get() + 1);
     let call = CallId {
@@ -132,9 +158,12 @@ pub async fn call<C: Call>(
     };
     let (header, body) = decode_first::<ResponseHeader>(&header).map_err(|_| CallError::Unknown)?;
     if !header.is_served {
-        return Err(CallError::NotSent);
+        return Ok(None);
     }
-    Ok((decode(body).map_err(|_| CallError::Unknown)?, payload))
+    Ok(Some((
+        decode(body).map_err(|_| CallError::Unknown)?,
+        payload,
+    )))
 }
 
 /// Calls all other members at once, and returns the outcome for each node id.

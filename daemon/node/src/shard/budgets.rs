@@ -65,6 +65,8 @@ pub struct ShardBudgets {
     pub mqtt_reads: Rc<MemoryBudget>,
     /// Requests, not bytes, that search logs or delete records. Used up: the next waits.
     pub requests_at_disk: Rc<MemoryBudget>,
+    /// The same for requests about tiered topics, which may wait for the bucket.
+    pub requests_at_bucket: Rc<MemoryBudget>,
     /// Partitions that fetches have from their sessions: as many as two fetches of each. Used up:
     /// the client is told to name its partitions.
     pub incremental_fetches: Rc<MemoryBudget>,
@@ -104,6 +106,7 @@ impl ShardBudgets {
                 "mqtt_reads",
                 small_answers_bytes.max(MQTT_READS_BYTES_MIN),
             ),
+            requests_at_bucket: MemoryBudget::new("requests_at_bucket", 8 * REQUESTS_AT_DISK_MAX),
             requests_at_disk: MemoryBudget::new("requests_at_disk", REQUESTS_AT_DISK_MAX),
             incremental_fetches: MemoryBudget::new(
                 "incremental_fetches",

@@ -138,6 +138,8 @@ pub struct Process {
     pub failure: Failure,
     /// Corruption that was found, and its repairs.
     pub repairs: crate::repair::Repairs,
+    /// The site's loss list.
+    pub losses: crate::losses::Losses,
 }
 
 /// One shard. Lives on its thread, shared by its tasks.
@@ -150,6 +152,7 @@ pub struct Shard {
     congestion_ended: Notify,
     next_connection_id: Cell<ConnectionId>,
     metrics: ShardMetrics,
+    pub(crate) readers: crate::readers::ShardReaders,
     pub(crate) intake: Intake,
     pub(crate) state_logs: StateLogs,
     budgets: ShardBudgets,
@@ -216,6 +219,7 @@ impl Shard {
             congestion_ended: Notify::default(),
             next_connection_id: Cell::new(0),
             metrics: ShardMetrics::default(),
+            readers: crate::readers::ShardReaders::default(),
             intake: Intake::default(),
             state_logs: StateLogs::default(),
             budgets: parts.budgets,

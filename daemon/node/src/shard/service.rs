@@ -14,13 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use kafka_lite::record_batch::TimestampedOffset;
-use storage::room::Unmirrored;
 use tier::extent::Batches;
 use tier::{State, TierError};
 
 use super::Shard;
 use crate::ingest::Incoming;
 use crate::partition::{Leadership, Partition};
+use crate::readers::PositionStore;
 
 /// Loading that must finish before the shard continues to open or to apply a catalog change.
 pub type Loading = Pin<Box<dyn Future<Output = ()>>>;
@@ -78,6 +78,9 @@ pub trait Service: 'static {
     /// The shard has applied a change of the catalog.
     fn handle_catalog_changed(&self) {}
 
+    /// Adds what the service knows on this shard to the facts of the health checks.
+    fn report_health(&self, _shard: &Rc<Shard>, _facts: &mut health::ShardFacts) {}
+
     /// Logins may have been revoked: a front end closes their connections.
     fn handle_rights_changed(&self, _shard: &Rc<Shard>) {}
 
@@ -119,14 +122,24 @@ pub trait Service: 'static {
         incoming.append_validated();
     }
 
+    /// Whether [`Service::read_for_mirror`] may drop records of a topic.
+    fn transforms_for_mirror(&self, _shard: &Rc<Shard>, _mirror: &str, _topic: &str) -> bool {
+        false
+    }
+
     /// The batches that a mirror forwards in the place of the stored ones, if the service
     /// transforms them. They have the stored offsets.
     fn read_for_mirror(&self, _shard: &Rc<Shard>, _read: &MirrorRead<'_>) -> Option<Reading> {
         None
     }
 
-    /// The service's claim on records that retention would delete, if it has one.
-    fn retention_hold(&self) -> Option<&dyn RetentionHold> {
+    /// The service's readers of partitions, if it has any.
+    fn position_store(&self) -> Option<&dyn PositionStore> {
+        None
+    }
+
+    /// The offset below which the service was asked to send a partition's dead letters again.
+    fn retried_end(&self, _partition: &Partition) -> Option<i64> {
         None
     }
 
@@ -157,7 +170,8 @@ pub type Searching =
 /// The remote tier of the partitions that a shard leads. `state` is the partition's.
 pub trait RemoteLog {
     /// Downloaded batches, by a limit in bytes and whether the first batch may exceed it. `None`
-    /// starts a download, whose end signals the partition's watchers.
+    /// starts a download, whose end signals the partition's watchers. For an empty range, the
+    /// next offset is the end of what is downloaded.
     ///
     /// # Errors
     /// That of the last download.
@@ -181,11 +195,20 @@ pub trait RemoteLog {
     /// The offset below which records are uploaded, committed or not.
     fn uploaded_end(&self, partition: &Partition, state: &State) -> i64;
 
+    /// The uncompressed size of those that are retained; 0 if that is not known yet.
+    fn uploaded_bytes(&self, partition: &Partition, state: &State) -> u64;
+
     /// Whether an object that `state` lacks may hold `offset`, so that readers must not skip it.
     fn may_have(&self, partition: &Partition, state: &State, offset: i64) -> bool;
 
     /// Whether another broker has claimed the site, so that its objects may disappear.
     fn is_fenced(&self) -> bool;
+
+    /// Has the records below `offset` read back from the bucket, and then evicted.
+    fn request_eviction(&self, partition: &Partition, offset: i64);
+
+    /// Whether such a request is likely to be carried out soon.
+    fn can_evict(&self, partition: &Partition) -> bool;
 
     /// Whether waiting for the partition's uploads will free space soon.
     fn is_uploading(&self, partition: &Partition) -> bool;
@@ -201,23 +224,6 @@ pub trait SharedLink {
 
     /// Counts bytes towards its rate and its monthly cap.
     fn charge(self: Rc<Self>, sent: u64, received: u64);
-}
-
-/// Keeps records from deletion until a service has processed them.
-pub trait RetentionHold {
-    /// First offset that the service has not processed; `None` if it does not read the partition.
-    fn hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64>;
-
-    /// First offset that retention by time or size must keep; at most [`Self::hold_from`].
-    fn keep_from(&self, shard: &Shard, partition: &Partition) -> Option<i64>;
-
-    /// First offset that the service needs on the local disk, although a bucket has it.
-    fn local_hold_from(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
-        self.hold_from(shard, partition)
-    }
-
-    /// Whether held records may be deleted when nothing else frees disk space.
-    fn when_full(&self, shard: &Shard, partition: &Partition) -> Unmirrored;
 }
 
 /// The services of one shard.

@@ -26,13 +26,14 @@ use crate::partition::set::PartitionSet;
 use crate::partition::{Groups, LogEngine, RemoteWaits};
 use crate::shard::Shard;
 use crate::shard::core_options::engine_options;
-use crate::{shared_settings, storage_metrics};
+use crate::{losses, shared_settings, storage_metrics};
 
 /// The logs and the catalog of one shard.
 pub struct ShardState {
     partitions: Rc<PartitionSet>,
     remote_waits: RemoteWaits,
     room_orders: RoomOrders,
+    loss_signals: losses::Signals,
     moves: moves::Moves,
     engine: OnceCell<LogEngine>,
     controller: OnceCell<Rc<Controller>>,
@@ -85,6 +86,7 @@ impl ShardState {
             partitions: PartitionSet::new(shard),
             remote_waits: RemoteWaits::default(),
             room_orders: RoomOrders::default(),
+            loss_signals: losses::Signals::default(),
             moves: moves::Moves::default(),
             engine: OnceCell::new(),
             controller: OnceCell::new(),
@@ -139,10 +141,13 @@ impl ShardState {
             if let Some(damage) = &shard.process().repaired_marker {
                 state.engine().record_repair(damage);
             }
+            losses::start(shard);
             state.open_controller(shard).await?;
         } else {
             state.catalog_received.taken().await;
+            losses::start(shard);
         }
+        crate::readers::serve(shard);
         state.open_placed(shard).await;
         state.settle_orphans(shard).await;
         housekeeping::look_at_known_damage(shard).await;
@@ -155,6 +160,7 @@ impl ShardState {
         for service in shard.services() {
             service.start(shard);
         }
+        crate::readers::start(shard);
         if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
             drop(monoio::spawn(shared_settings::register(Rc::clone(shard))));
         }
@@ -269,6 +275,10 @@ impl ShardState {
     /// What other shards want of the one that makes room.
     pub(crate) fn room_orders(&self) -> &RoomOrders {
         &self.room_orders
+    }
+
+    pub(crate) fn loss_signals(&self) -> &losses::Signals {
+        &self.loss_signals
     }
 
     /// What fetches of other shards wait for on this one.

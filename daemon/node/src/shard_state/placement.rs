@@ -238,6 +238,7 @@ impl ShardState {
             }
             service.handle_catalog_changed();
         }
+        shard.readers.changed.notify();
     }
 
     /// Closes what a change deletes or moves away, when no shard's catalog has it any more.
@@ -254,6 +255,9 @@ impl ShardState {
     fn close_topic(&self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         for index in 0..count {
+            if let Some(partition) = self.partitions.get(Uuid(topic.topic_id), index) {
+                crate::losses::record_topic_deletion(shard, &partition);
+            }
             let Some(partition) = self.partitions.remove(Uuid(topic.topic_id), index) else {
                 continue;
             };

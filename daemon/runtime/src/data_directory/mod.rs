@@ -19,6 +19,7 @@ mod inspect;
 mod marker_copy;
 mod member;
 mod progress;
+mod read_only;
 mod set_aside;
 mod unused;
 
@@ -30,6 +31,7 @@ pub use self::inspect::{inspect, stored_topics};
 pub use self::marker_copy::require_intact_marker;
 pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
+pub use self::read_only::{is_marked_read_only, mark_read_only};
 pub use self::set_aside::{CorruptDirectory, SetAside, Spares, set_aside_directories};
 pub use self::unused::{OwnData, complete_discard, discard_if_unused, is_unused};
 

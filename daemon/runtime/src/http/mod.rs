@@ -160,6 +160,8 @@ struct Head {
     is_chunked: bool,
     content_length: Option<usize>,
     date: Option<String>,
+    content_range: Option<String>,
+    bucket_region: Option<String>,
     /// The server takes no further request on this connection (RFC 9112, section 9.3).
     is_last: bool,
 }
@@ -188,6 +190,8 @@ impl Head {
             reason: response.reason.unwrap_or_default().to_owned(),
             size_bytes,
             date: header("date").map(str::to_owned),
+            content_range: header("content-range").map(str::to_owned),
+            bucket_region: header("x-amz-bucket-region").map(str::to_owned),
             is_chunked: header("transfer-encoding").is_some(),
             content_length: header("content-length").and_then(|text| text.trim().parse().ok()),
         }))

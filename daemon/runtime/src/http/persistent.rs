@@ -12,6 +12,10 @@ pub struct Exchange {
     pub response: Response,
     /// Its `Date`.
     pub date: Option<String>,
+    /// Its `Content-Range`.
+    pub content_range: Option<String>,
+    /// Its `x-amz-bucket-region`.
+    pub bucket_region: Option<String>,
     /// Whether the connection can take another request.
     pub is_reusable: bool,
 }
@@ -49,7 +53,7 @@ impl Request<'_> {
                     .take(bytes_max as u64)
                     .read_to_end(&mut body)?;
                 // Without a length, a cut body looks like a whole one.
-                if head.status == 206 {
+                if head.status == 206 && head.content_range.is_none() {
                     return Err(HttpError::Incomplete);
                 }
             }
@@ -62,6 +66,8 @@ impl Request<'_> {
                 body,
             },
             date: head.date,
+            content_range: head.content_range,
+            bucket_region: head.bucket_region,
             is_reusable: is_delimited && !head.is_last && sent.is_ok() && head.status < 300,
         })
     }

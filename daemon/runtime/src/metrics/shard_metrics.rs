@@ -67,15 +67,18 @@ impl ShardMetrics {
             .record(duration);
     }
 
+    /// The Kafka connections that are open.
+    pub fn open_connections(&self) -> u64 {
+        (self.connections_opened.get()).saturating_sub(self.connections_closed.get())
+    }
+
     /// Adds all counters.
     pub fn collect(&self, collector: &mut Collector) {
         collector.number(&RECEIVED, &[], self.bytes_received.get());
         collector.number(&SENT, &[], self.bytes_sent.get());
         collector.number(&OPENED, &[], self.connections_opened.get());
         collector.number(&REFUSED, &[], self.connections_refused.get());
-        let opened = self.connections_opened.get();
-        let open = opened.saturating_sub(self.connections_closed.get());
-        collector.number(&OPEN, &[], open);
+        collector.number(&OPEN, &[], self.open_connections());
         collector.number(&BELLS, &[], self.bells.get());
         collector.number(&MESSAGES, &[], self.messages.get());
         collector.number(&LOCKS, &[], crate::lock::taken_count());

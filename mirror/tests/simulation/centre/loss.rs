@@ -43,6 +43,16 @@ impl Centre {
         }
     }
 
+    /// Removes all records so far, by retention or else by compaction, and forgets their producers.
+    pub(crate) fn clean(&mut self, topic: &str, index: i32, is_retention: bool) {
+        let partition = self.partition(topic, index);
+        partition.batches.clear();
+        partition.producers = None;
+        if is_retention {
+            partition.start_offset = partition.end_offset;
+        }
+    }
+
     /// The topic gets more partitions.
     pub(crate) fn add_partition(&mut self, topic: &str) {
         let topic = self.topics.get_mut(topic).expect("a topic");

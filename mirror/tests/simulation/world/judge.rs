@@ -30,6 +30,7 @@ impl World {
 
     /// Every record once, per source partition in order; returns how many there are.
     pub(crate) fn judge(&self, missing: &BTreeSet<u64>) -> usize {
+        self.assert_no_centre_loss();
         let seen = self.centre.seen(TOPIC);
         let mut count = 0;
         for (partition, source) in &self.sources {
@@ -72,6 +73,7 @@ impl World {
 
     /// No record is lost, and a duplicate exists only if the mirror says that there may be one.
     pub(crate) fn judge_at_least_once(&self) {
+        self.assert_no_centre_loss();
         let seen = self.centre.seen(TOPIC);
         let distinct: BTreeSet<u64> = seen.iter().map(|one| one.value).collect();
         assert_eq!(distinct, (1..self.next_value).collect(), "records are lost");
@@ -83,6 +85,17 @@ impl World {
         );
     }
 
+    /// The mirror does not claim that the centre has lost anything.
+    pub(crate) fn assert_no_centre_loss(&self) {
+        for partition in self.sources.keys() {
+            assert_eq!(
+                self.mirror.lost_ranges(Self::key(*partition)),
+                [],
+                "a false alarm"
+            );
+        }
+    }
+
     /// Whether a warning has this text in it.
     pub(crate) fn has_warned(&self, text: &str) -> bool {
         self.warnings.iter().any(|line| line.contains(text))
@@ -90,6 +103,7 @@ impl World {
 
     /// Every record once, whatever the order of different keys.
     pub(crate) fn judge_once(&self) {
+        self.assert_no_centre_loss();
         let mut seen = self.centre.seen(TOPIC);
         seen.sort_by_key(|one| (one.partition, one.offset));
         let places: Vec<(i32, i64)> = seen.iter().map(|one| (one.partition, one.offset)).collect();

@@ -71,6 +71,13 @@ impl World {
         self.carry_out();
     }
 
+    /// The centre restarts: no request that is on its way arrives.
+    pub(crate) fn end_connections(&mut self) {
+        self.events
+            .retain(|_, event| !matches!(event, Event::Arrive { .. }));
+        self.cut_at_once();
+    }
+
     /// Cuts the link once, for `outage_ms` at the most.
     pub(crate) fn cut_once(&mut self, outage_ms: u64) {
         self.weather.cut_every_ms = 1;

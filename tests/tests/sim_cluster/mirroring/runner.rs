@@ -162,7 +162,7 @@ impl Runner {
         let (mirror, key) = (self.mirror.borrow(), source_key(partition));
         let lanes = mirror.status().lanes;
         let has_end = |one: &mirror::LaneStatus| one.key.source == key && one.high_watermark == end;
-        lanes.iter().any(has_end) && mirror.waits_from(key).is_none()
+        lanes.iter().any(has_end) && mirror.next_offset(key) >= Some(end)
     }
 
     /// Whether it still forwards a partition that has a later leader.
@@ -252,6 +252,7 @@ impl Runner {
             leader_epoch: source.epoch(),
             progress: claimed.progress,
             marks: claimed.marks,
+            receipts: claimed.receipts,
             ..SourceStart::default()
         };
         let log = source.hosted.replica.log();

@@ -7,6 +7,7 @@ use kafka_lite::catalog::CatalogSnapshot;
 use serde_json::{Value, json};
 use tier::backup::SiteState;
 use tier::check::{LogReport, check_log, stored_logs};
+use tier::history::Presence;
 use tier::key::{LogId, Site};
 
 use super::{Bucket, BucketOptions, complete, failed, partitions};
@@ -18,7 +19,7 @@ use crate::command::time::rfc3339;
 const HELP: &str = "\
 It reads the bucket itself, outside the broker's link limits, and changes nothing. If the broker
 runs, it also finds out whether the newest objects are missing. Exits with 1 if an object is missing
-or corrupt. Orphans are harmless: they are deleted as retention passes them.
+or corrupt, or if an orphan has records that a restore would not return. Other orphans are harmless.
 
 Examples:
   sudo sluice tier check
@@ -56,12 +57,20 @@ impl CheckArguments {
         let mut bucket = self.bucket.open(Vec::new())?;
         // Asked first, so that all that it has uploaded is listed afterwards.
         let broker = self.ask_broker(&mut bucket);
-        let mut problems = Vec::new();
+        let fenced = broker.as_ref().and_then(|one| one.get("fenced")?.as_str());
+        let (is_owned, mut problems) = (broker.is_some() && fenced.is_none(), Vec::new());
         let state = newest_state(&bucket, &mut problems)?;
         let catalog = state.as_ref().map(|state| &state.catalog);
         let (mut table, mut ends) = (Table::new(&TITLES).fitted(2), BTreeMap::new());
         for log in complete(stored_logs(&bucket.client, &bucket.site))? {
-            let (topic, report) = (topic_name(catalog, log), self.check(&bucket, log)?);
+            let (topic, mut report) = (topic_name(catalog, log), self.check(&bucket, log)?);
+            // The owner may not have saved a new topic yet.
+            let is_new = |state: &SiteState| is_owned && report.generation >= state.generation();
+            if state.as_ref().is_some_and(|one| {
+                Presence::of(&one.catalog, log) == Presence::Unknown && !is_new(one)
+            }) {
+                report.orphan_all(&bucket.site.log(log));
+            }
             table.push(vec![
                 json!(topic),
                 json!(log.partition),
@@ -79,6 +88,13 @@ impl CheckArguments {
         let led = broker.iter().flat_map(partitions);
         let is_known = |topic: &str| catalog.is_some_and(|one| one.topic(topic).is_some());
         problems.extend(led.filter_map(|one| missing_end(one, &ends, is_known)));
+        problems.extend(
+            broker
+                .iter()
+                .flat_map(partitions)
+                .filter(|_| !is_owned)
+                .filter_map(|one| surplus(one, &ends)),
+        );
         let mut listed = Table::new(&["PROBLEM"]);
         problems
             .iter()
@@ -87,23 +103,28 @@ impl CheckArguments {
             .field("SITE", bucket.site.root())
             .field("STATE-WRITTEN", state.map(|one| rfc3339(one.written_at_ms)))
             .field("COMPARED-WITH-BROKER", broker.is_some())
+            .field("BROKER-FENCED", fenced)
             .table("PARTITIONS", table)
             .table("PROBLEMS", listed);
         Output::new(self.output).report(&report)?;
         match problems.len() {
             0 => Ok(()),
-            count => Err(failed(format!("objects are missing or corrupt ({count})"))),
+            count => Err(failed(format!(
+                "objects are missing, corrupt or orphaned ({count})"
+            ))),
         }
     }
 
-    /// The status of the broker if it runs and has this site. Without a configured name, the one in
-    /// its claim counts: the machine may have been renamed since.
+    /// The status of the broker if it runs and has this site. Without --site, the name in its
+    /// claim counts: the machine or the site may have been renamed since.
     fn ask_broker(&self, bucket: &mut Bucket) -> Option<Value> {
         let status = self.admin.ask_json("/tier").ok()?;
         let (root, tier) = (status.get("site")?.as_str()?, &bucket.config.tier);
         let name = root.trim_end_matches('/').rsplit('/').next()?;
         let site = Site::new(&tier.prefix, name);
-        if tier.site.is_none() && site.root() == root {
+        let configured = status.get("configured_site").and_then(Value::as_str);
+        let is_same_broker = self.bucket.site.is_none() && configured == tier.site.as_deref();
+        if (tier.site.is_none() || is_same_broker) && site.root() == root {
             bucket.site = site;
         }
         (bucket.site.root() == root).then_some(status)
@@ -176,5 +197,17 @@ fn missing_end(
     (from < uploaded_end).then(|| {
         let last = uploaded_end - 1;
         format!("{topic}-{index}: the objects with offsets {from} to {last} are missing")
+    })
+}
+
+/// What is wrong if the bucket ends above the log of a fenced broker.
+fn surplus(partition: &Value, ends: &BTreeMap<(String, i64), i64>) -> Option<String> {
+    let number = |name: &str| partition.get(name)?.as_i64();
+    let (topic, index) = (partition.get("topic")?.as_str()?, number("partition")?);
+    let last = ends.get(&(topic.to_owned(), index))? - 1;
+    (last >= number("high_watermark")?).then(|| {
+        format!(
+            "{topic}-{index}: the bucket has records up to offset {last} that this broker lacks"
+        )
     })
 }

@@ -1,6 +1,7 @@
-//! `sluice tier`: `status` and `claim` ask a broker; `check` and `restore` work on the bucket.
+//! `sluice tier`: `status`, `flush` and `claim` ask a broker; `check` and `restore` use the bucket.
 
 mod check;
+mod downlink;
 mod restore;
 
 use std::future::Future;
@@ -22,6 +23,7 @@ pub use self::restore::{RestoreArguments, WriteDirectory};
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
+use super::show;
 use super::time::rfc3339;
 use crate::client::ClientError;
 
@@ -34,10 +36,20 @@ Examples:
 
 const CLAIM_HELP: &str = "\
 A broker that finds another one's claim stops uploading, evicting and deleting. This command fences
-the other one instead. To bring a site back on an empty data directory, use `sluice tier restore`.
+the other one instead, unless the site has records that this broker lacks. With --site, or after a
+change of tier.site, the broker copies its objects to the new name and leaves the old site alone.
+To bring a site back on an empty data directory, use `sluice tier restore`.
 
 Examples:
-  sluice tier claim";
+  sluice tier claim
+  sluice tier claim --site plant-2";
+
+const FLUSH_HELP: &str = "\
+Before a change of hardware, stop the producers and run it on any node. It waits as long as uploads
+make progress, and exits with 1 if a record that was committed at its start is not in the bucket.
+
+Examples:
+  sluice tier flush && sudo systemctl stop sluice";
 
 /// Other sites that are named when the wanted one has no state.
 const SITES_SHOWN: usize = 10;
@@ -52,7 +64,10 @@ pub enum TierCommand {
     Check(CheckArguments),
     /// Make this broker the owner of its site in the bucket
     #[command(after_help = CLAIM_HELP)]
-    Claim(BrokerArguments),
+    Claim(ClaimArguments),
+    /// Upload all committed records of tiered topics, and the site's state
+    #[command(after_help = FLUSH_HELP)]
+    Flush(BrokerArguments),
     /// Fill an empty data directory from the bucket
     Restore(RestoreArguments),
 }
@@ -65,6 +80,23 @@ pub struct BrokerArguments {
     /// Output format
     #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
+}
+
+/// Arguments of `claim`.
+#[derive(Debug, Args)]
+pub struct ClaimArguments {
+    #[command(flatten)]
+    broker: BrokerArguments,
+    /// Continue under this name, which is unused or the broker's present one
+    #[arg(long, value_name = "NAME", value_parser = site_name)]
+    site: Option<String>,
+}
+
+fn site_name(text: &str) -> Result<String, String> {
+    match text.contains('/') {
+        true => Err("expected a name without `/`".to_owned()),
+        false => tier::key::check_path(text).map(|()| text.to_owned()),
+    }
 }
 
 /// Which bucket and which site.
@@ -90,7 +122,8 @@ impl TierCommand {
         match self {
             Self::Status(arguments) => arguments.status(),
             Self::Check(arguments) => arguments.run(),
-            Self::Claim(arguments) => arguments.claim(),
+            Self::Claim(arguments) => arguments.broker.claim(arguments.site.as_deref()),
+            Self::Flush(arguments) => arguments.flush(),
             Self::Restore(arguments) => arguments.run(write),
         }
     }
@@ -115,17 +148,100 @@ impl BrokerArguments {
             .field("ERROR", field("error"))
             .field("STATE-SAVED", saved_at.map(rfc3339))
             .field("STATE-ERROR", field("state_error"))
+            .field("LATE-SECONDS", status.pointer("/late/seconds").cloned())
             .table("PARTITIONS", table);
         Ok(Output::new(self.output).report(&report)?)
     }
 
-    fn claim(&self) -> Result<(), CommandError> {
-        self.admin.ask("POST", "/tier/claim")?;
+    /// Starts a command of the broker, and waits for its result.
+    fn run_job(&self, path: &str) -> Result<Value, CommandError> {
+        let started = self.admin.ask("POST", path)?;
+        let mut result: Value = serde_json::from_str(&started)
+            .map_err(|error| failed(format!("invalid response, is this Sluice? {error}")))?;
+        if result.get("is_running").is_some() {
+            self.note("Waiting for the broker; `sluice tier status` shows how far it is.\n\n");
+        }
+        while result.get("is_running").is_some() {
+            result = self.admin.ask_json(path)?;
+        }
+        Ok(result)
+    }
+
+    fn note(&self, text: &str) {
+        if matches!(self.output, Format::Text) {
+            show(text);
+        }
+    }
+
+    fn claim(&self, site: Option<&str>) -> Result<(), CommandError> {
+        // An older broker would ignore the name, and take the old site over.
+        if site.is_some()
+            && self
+                .admin
+                .ask_json("/tier")?
+                .get("configured_site")
+                .is_none()
+        {
+            return Err(failed("--site needs a broker of release 0.3.0 or later"));
+        }
+        let query = site.map(|name| format!("?site={name}")).unwrap_or_default();
+        self.run_job(&format!("/tier/claim{query}"))?;
         let status = self.admin.ask_json("/tier")?;
         let report = Report::default()
             .field("SITE", status.get("site").cloned())
             .field("GENERATION", status.get("generation").cloned());
-        Ok(Output::new(self.output).report(&report)?)
+        Output::new(self.output).report(&report)?;
+        let configured = status.get("configured_site").and_then(Value::as_str);
+        if let Some(name) = site.filter(|_| site != configured) {
+            self.note(&format!(
+                "\nSet tier.site = \"{name}\", so that a restore finds this history.\n"
+            ));
+        }
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<(), CommandError> {
+        let flushed = self.run_job("/tier/flush")?;
+        let titles = &[
+            "TOPIC",
+            "PARTITION",
+            "UPLOADED-END",
+            "HIGH-WATERMARK",
+            "ERROR",
+        ];
+        let (mut table, mut errors, mut later) = (Table::new(titles).fitted(2), Vec::new(), 0);
+        for one in partitions(&flushed) {
+            table.push(cells(
+                one,
+                &[
+                    "topic",
+                    "partition",
+                    "uploaded_end",
+                    "high_watermark",
+                    "error",
+                ],
+            ));
+            errors.extend(one.get("error").and_then(Value::as_str));
+            let number = |name: &str| one.get(name).and_then(Value::as_u64).unwrap_or(0);
+            later += number("high_watermark").saturating_sub(number("uploaded_end"));
+        }
+        let state_error = flushed.get("state_error").and_then(Value::as_str);
+        let report = Report::default()
+            .field("STATE-SAVED", state_error.is_none())
+            .field("STATE-ERROR", state_error)
+            .field("RECORDS-NOT-UPLOADED", later)
+            .field("TOPICS-NOT-TIERED", flushed.get("not_tiered").cloned())
+            .table("PARTITIONS", table);
+        Output::new(self.output).report(&report)?;
+        if let Some(error) = errors.first().copied().or(state_error) {
+            return Err(failed(format!("the flush is incomplete: {error}")));
+        }
+        if later > 0 {
+            self.note(
+                "\nMore records have arrived meanwhile. Stop the producers and flush again.\n",
+            );
+        }
+        Ok(())
     }
 }
 
@@ -183,6 +299,23 @@ impl BucketOptions {
 }
 
 impl Bucket {
+    /// The sites with the names that `sluice tier claim` suggests to copies of this one.
+    fn branches(&self) -> Result<Vec<String>, CommandError> {
+        let (prefix, name) = (
+            format!("{}.", self.site.root().trim_end_matches('/')),
+            self.config.tier.site_name(),
+        );
+        let numbers = complete(tier::restore::site_names(
+            &self.client,
+            &prefix,
+            SITES_SHOWN,
+        ))?;
+        Ok(numbers
+            .iter()
+            .map(|number| format!("{name}.{number}"))
+            .collect())
+    }
+
     /// The manifests of the site's states, newest first; at least one.
     fn states(&self) -> Result<Vec<(String, u64)>, CommandError> {
         let states = complete(SiteState::list(&self.client, &self.site))?;

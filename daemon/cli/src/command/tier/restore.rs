@@ -7,8 +7,10 @@ use runtime::data_directory::{LockedDirectory, Owner, inspect};
 use serde_json::json;
 use tier::backup::{SAVED_TOPICS, SiteState};
 use tier::claim::Ownership;
+use tier::limits::CLAIM_VALIDITY;
 use tier::restore::{Restored, RestoredLog};
 
+use super::downlink::continue_downlinks;
 use super::{Bucket, BucketOptions, complete, failed};
 use crate::command::client::CommandError;
 use crate::command::output::{Format, Output, Report, Table};
@@ -17,14 +19,19 @@ use crate::command::time::rfc3339;
 
 const HELP: &str = "\
 Run it while the broker is stopped. It claims the site, which fences the old broker if that still
-runs, and downloads no records. The result is a single node with a new cluster id.
+runs, and downloads no records. The result is a single node with a new cluster id. With
+--read-only the site is not claimed, and the restored broker uploads and forwards nothing.
 
 Examples:
   sudo sluice tier restore --site gateway-7 --dry-run
+  sluice tier restore --site gateway-7 --read-only --data-dir rehearsal
   sudo sluice tier restore --site gateway-7";
 
 const ALSO_LOST: &str = "changes of topics, users, group offsets and retained messages after the \
     state was written; MQTT sessions; open transactions; the audit trail";
+
+const ALSO_DELIVERED: &str = "what a downlink received after the state was written, \
+    unless it was uploaded";
 
 /// Writes a restored site into an empty data directory; the error is one line.
 pub type WriteDirectory = fn(&Config, LockedDirectory, &Restored) -> Result<(), String>;
@@ -44,6 +51,9 @@ pub struct RestoreArguments {
     /// Only show what would be restored and lost
     #[arg(long)]
     dry_run: bool,
+    /// Rehearse: leave the site to its broker, and never write to the bucket
+    #[arg(long)]
+    read_only: bool,
     /// Output format
     #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
@@ -52,7 +62,8 @@ pub struct RestoreArguments {
 impl RestoreArguments {
     pub(super) fn run(&self, write: WriteDirectory) -> Result<(), CommandError> {
         let flags = self.data_dir.clone().map(|path| ("data.dir", path));
-        let bucket = self.bucket.open(Vec::from_iter(flags))?;
+        let mut bucket = self.bucket.open(Vec::from_iter(flags))?;
+        bucket.config.tier.is_read_only = self.read_only;
         let Bucket {
             config,
             client,
@@ -62,7 +73,7 @@ impl RestoreArguments {
             check_empty(config)?;
         }
         let states = bucket.states()?;
-        let state = complete(SiteState::read(client, self.choose(&states)?))?;
+        let mut state = complete(SiteState::read(client, self.choose(&states)?))?;
         let older = states
             .iter()
             .map(|(key, _)| key)
@@ -72,28 +83,46 @@ impl RestoreArguments {
             .field("STATE", state.key.as_str())
             .field("STATE-WRITTEN", rfc3339(state.written_at_ms))
             .field("OTHER-STATES", Vec::from_iter(older.cloned()))
+            .field("SIMILAR-SITES", bucket.branches()?)
             .field("USERS", state.catalog.entries("users").count());
         let empty = (!self.dry_run).then(|| lock(config)).transpose()?;
-        let mut ownership = Ownership::new(config.tier.site_name());
-        if !self.dry_run {
-            // Before the logs are listed, so that the old broker deletes nothing afterwards.
-            let token = uuid::Uuid::new_v4().as_u64_pair().1;
-            ownership = complete(ownership.claim(client, site, (token, true), async |_| Ok(())))?;
-        }
+        let claims = !self.dry_run && !self.read_only;
+        let ownership = ownership(&bucket, &state, claims)?;
         let node_id = config.node_id.cast_signed();
-        let restored = complete(Restored::plan((client, site), state, &ownership, node_id))?;
+        let mut restored = complete(Restored::plan(
+            (client, site),
+            &mut state,
+            &ownership,
+            node_id,
+        ))?;
+        let downlinks = continue_downlinks(&mut restored, &state.catalog)?;
         if let Some(empty) = empty {
             write(config, empty, &restored).map_err(failed)?;
         }
-        let report = report.field("GENERATION", ownership.confirmed.map(|one| one.generation));
-        Output::new(self.output).report(&describe(report, &restored))?;
-        match (self.output, self.dry_run) {
-            (Format::Json, _) => {}
-            (Format::Text, true) => show("\nNothing was changed.\n"),
-            (Format::Text, false) => {
-                show("\nRestored. Start the broker, and restart its clients.\n")
-            }
+        let claim = ownership.confirmed.filter(|_| claims);
+        let mut report = describe(
+            report.field("GENERATION", claim.map(|one| one.generation)),
+            &restored,
+        );
+        if !downlinks.is_empty()
+            || config
+                .mirrors
+                .iter()
+                .any(|one| !one.downlink.topics.is_empty())
+        {
+            report = report
+                .field("ALSO-DELIVERED-AGAIN", ALSO_DELIVERED)
+                .table("DOWNLINKS", downlinks);
         }
+        Output::new(self.output).report(&report)?;
+        show(match (self.output, self.dry_run, self.read_only) {
+            (Format::Json, ..) => "",
+            (Format::Text, true, _) => "\nNothing was changed.\n",
+            (Format::Text, false, true) => "\nRestored for a rehearsal. The bucket is unchanged.\n",
+            (Format::Text, false, false) => {
+                "\nRestored. Start the broker, and restart its clients.\n"
+            }
+        });
         Ok(())
     }
 
@@ -104,6 +133,23 @@ impl RestoreArguments {
             CommandError::Usage(format!("--state: expected one of {}", keys.join(", ")))
         })
     }
+}
+
+/// The claims of the new directory. It claims before the logs are listed, so that the old broker
+/// uploads and deletes nothing afterwards.
+fn ownership(bucket: &Bucket, state: &SiteState, claims: bool) -> Result<Ownership, CommandError> {
+    let (client, site, name) = (&bucket.client, &bucket.site, bucket.config.tier.site_name());
+    let mut ownership = complete(Ownership::restored(
+        (client, site),
+        name,
+        state.generation(),
+    ))?;
+    if claims {
+        let token = uuid::Uuid::new_v4().as_u64_pair().1;
+        ownership = complete(ownership.claim(client, site, (token, true), async |_| Ok(())))?;
+        std::thread::sleep(CLAIM_VALIDITY * 3 / 2);
+    }
+    Ok(ownership)
 }
 
 fn not_empty(config: &Config) -> CommandError {

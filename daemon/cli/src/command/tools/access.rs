@@ -167,7 +167,7 @@ fn number(row: &[&str], index: usize) -> Option<u32> {
 }
 
 /// All password, certificate, key and module files of the configuration.
-pub(super) fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
+pub fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
     let mirrors = config.mirrors.iter();
     let mirrors = mirrors.map(|mirror| (&mirror.sasl_password_file, &mirror.tls_files));
     let bridges = config.mqtt_bridges.iter();

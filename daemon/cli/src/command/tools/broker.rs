@@ -1,8 +1,10 @@
 //! What a running broker reports on its admin listener.
 
-use std::collections::BTreeMap;
+use std::cell::OnceCell;
 
 use config::HostPort;
+use health::node::accepting;
+use health::{Finding, Report, Status};
 use serde_json::Value;
 
 use super::Target;
@@ -16,10 +18,12 @@ pub(super) struct Snapshot {
     pub(super) process: Value,
     /// Why `/readyz` is not 200.
     pub(super) refusal: Option<String>,
-    /// `/metrics`
+    /// `/metrics`, for the support bundle.
     pub(super) metrics: String,
-    /// The JSON routes of a broker that examines itself, which sends no request.
-    pub(super) routes: Option<BTreeMap<&'static str, Value>>,
+    /// `/status`, once it was needed.
+    pub(super) verdict: OnceCell<Vec<Finding>>,
+    /// `/mirrors` of a broker that examines itself, which sends no request.
+    pub(super) mirrors: Option<Value>,
 }
 
 impl Snapshot {
@@ -44,39 +48,47 @@ impl Snapshot {
     }
 
     pub(super) fn get_json(&self, path: &str) -> Result<Value, String> {
-        if let Some(routes) = &self.routes {
-            return routes
-                .get(path)
-                .cloned()
-                .ok_or_else(|| format!("the broker did not gather {path} in time"));
-        }
         serde_json::from_str(&self.get(path)?).map_err(|error| format!("{path}: {error}"))
     }
 
-    /// What a broker that examines itself has found in its history and on the other nodes.
-    pub(super) fn conditions(&self) -> &Value {
-        let routes = self.routes.as_ref();
-        routes
-            .and_then(|routes| routes.get("/conditions"))
-            .unwrap_or(&Value::Null)
+    /// The checks that the broker makes of itself. One without shards only says why it has none.
+    pub(super) fn verdict(&self) -> &[Finding] {
+        self.verdict.get_or_init(|| {
+            let decode = |body| serde_json::from_value(body).map_err(|error| error.to_string());
+            let reason = match self.get_json("/status").and_then(decode) {
+                Ok(Report { checks, .. }) if !checks.is_empty() => return checks,
+                Ok(_) => "it reports no checks".to_owned(),
+                Err(error) if error.contains("HTTP 404") => {
+                    "it runs a release without health checks; restart it to upgrade".to_owned()
+                }
+                Err(error) => error,
+            };
+            let readiness = accepting(self.refusal.as_deref());
+            match (&self.refusal, text(&self.process, "host")) {
+                (Some(_), Some(host)) => vec![readiness.on_host(host)],
+                (Some(_), None) => vec![readiness],
+                (None, _) => vec![readiness, Finding::unknown("the broker", &reason)],
+            }
+        })
     }
 
-    /// The sum of a metric over all its labels.
-    pub(super) fn metric(&self, name: &str) -> Option<u64> {
-        let values = self.metrics.lines().filter_map(|line| {
-            let rest = line.strip_prefix(name)?;
-            let value = rest
-                .starts_with([' ', '{'])
-                .then(|| rest.rsplit(' ').next());
-            value??.parse::<u64>().ok()
-        });
-        values.reduce(u64::saturating_add)
+    /// The check with this name, if it has failed.
+    pub(super) fn failure(&self, name: &str) -> Option<Finding> {
+        let is_wanted = |one: &&Finding| one.name == name && one.status == Status::Failed;
+        self.verdict().iter().find(is_wanted).cloned()
+    }
+
+    /// Whether it accepts records and stores them.
+    pub(super) fn readiness(&self) -> Finding {
+        match self.refusal.as_deref() {
+            None => self.failure("broker").unwrap_or_else(|| accepting(None)),
+            refusal => accepting(refusal),
+        }
     }
 
     /// `io_uring` or `epoll`; a degraded broker has no driver.
     pub(super) fn driver(&self) -> Option<&str> {
-        let (_, rest) = self.metrics.split_once("\nsluice_io_driver{driver=\"")?;
-        rest.split('"').next()
+        text(&self.process, "io_driver")
     }
 
     /// The value in force of a configuration key.
@@ -93,7 +105,7 @@ impl Snapshot {
 
     /// Whether it waits for a read-only data directory and runs no shards.
     pub(super) fn is_read_only(&self) -> bool {
-        self.metric("sluice_disk_read_only") == Some(1)
+        self.process.get("disk_read_only") == Some(&Value::Bool(true))
     }
 }
 
@@ -108,24 +120,4 @@ pub(super) fn number(object: &Value, name: &str) -> u64 {
 pub(super) fn items<'a>(object: &'a Value, name: &str) -> &'a [Value] {
     let array = object.get(name).and_then(Value::as_array);
     array.map_or(&[], Vec::as_slice)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Snapshot;
-
-    #[test]
-    fn a_metric_is_summed_over_shards_and_not_confused_with_a_longer_name() {
-        let metrics = "# HELP sluice_connections Open.\nsluice_connections{shard=\"0\"} 2\n\
-                       sluice_connections{shard=\"1\"} 3\nsluice_connections_opened_total 90\n\
-                       sluice_io_driver{driver=\"epoll\"} 1\n";
-        let snapshot = Snapshot {
-            metrics: metrics.to_owned(),
-            ..Snapshot::default()
-        };
-        assert_eq!(snapshot.metric("sluice_connections"), Some(5));
-        assert_eq!(snapshot.metric("sluice_connections_opened_total"), Some(90));
-        assert_eq!(snapshot.metric("sluice_absent"), None);
-        assert_eq!(snapshot.driver(), Some("epoll"));
-    }
 }

@@ -1,16 +1,13 @@
 //! Commands for whoever installs and operates the broker on this machine.
 //!
 //! [`doctor`] examines the machine and [`status`] a running broker; both produce a list of
-//! [`check`]s. [`settings`] is `config show`, and [`bundle`] archives all three.
+//! findings. [`settings`] is `config show`, and [`bundle`] archives all three.
 
 pub mod access;
 mod broker;
 mod bundle;
-mod certificates;
 mod check;
 mod doctor;
-mod findings;
-mod in_process;
 mod manual;
 mod running;
 mod settings;
@@ -27,9 +24,9 @@ use config::{Config, HostPort, environment, keys};
 
 use self::bundle::BundleArguments;
 use self::doctor::DoctorArguments;
-pub use self::in_process::Responses;
+pub use self::doctor::doctor_in_process;
 use self::manual::Shell;
-pub use self::settings::{ShowArguments, settings_json};
+pub use self::settings::ShowArguments;
 use self::status::StatusArguments;
 use super::admin_client::admin_host;
 use super::client::CommandError;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use config::load::{self, Flags, Setting};
 use config::{Config, keys};
+use health::Finding;
 use rustix::process::geteuid;
 
 use super::Target;
 use super::broker::{Snapshot, items, text};
-use super::check::Check;
 
 const NAME: &str = "configuration";
 
@@ -23,7 +23,7 @@ pub(super) struct Examined {
     pub(super) target: Target,
     pub(super) config: Result<Config, String>,
     /// Why it is not the configuration in force, although that was wanted.
-    pub(super) mismatch: Option<Check>,
+    pub(super) mismatch: Option<Finding>,
 }
 
 impl Examined {
@@ -54,7 +54,7 @@ impl Examined {
                 let used = used.display();
                 let detail = format!("the broker runs with {used}, which is not examined here");
                 let advice = format!("add --config {used}");
-                return as_given(Some(Check::warning(NAME, detail).advise(advice)));
+                return as_given(Some(Finding::warning(NAME, detail).advise(advice)));
             }
             _ => {}
         }
@@ -105,7 +105,7 @@ fn flags_and_variables(broker: &Snapshot) -> impl Iterator<Item = (&'static str,
 }
 
 /// Names the keys whose value in the files is not the one in force.
-fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option<Check> {
+fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option<Finding> {
     // Defaults are left out, since they depend on the release.
     let reported = items(&broker.process, "settings").iter();
     let in_force: BTreeMap<&str, &str> = reported
@@ -113,9 +113,12 @@ fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option
         .filter_map(|setting| text(setting, "key").zip(text(setting, "value")))
         .collect();
     let loaded = loaded.iter().filter(|setting| setting.origin != "default");
-    let loaded: BTreeMap<&str, &str> = loaded.map(|one| (&*one.key, &*one.value)).collect();
+    let loaded: BTreeMap<&str, String> = loaded.map(|one| (&*one.key, one.shown_value())).collect();
     let keys: BTreeSet<&str> = in_force.keys().chain(loaded.keys()).copied().collect();
-    let is_changed = |key: &&str| in_force.get(key) != loaded.get(key) && !overridden.contains(key);
+    let is_changed = |key: &&str| {
+        in_force.get(key).copied() != loaded.get(key).map(String::as_str)
+            && !overridden.contains(key)
+    };
     let mut changed: Vec<&str> = keys.into_iter().filter(is_changed).collect();
     if changed.len() > NAMED_KEYS_MAX {
         changed.truncate(NAMED_KEYS_MAX);
@@ -126,5 +129,5 @@ fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option
         changed.join(", ")
     );
     let advice = "the checks are about the files; restart the broker to apply them";
-    (!changed.is_empty()).then(|| Check::warning(NAME, detail).advise(advice))
+    (!changed.is_empty()).then(|| Finding::warning(NAME, detail).advise(advice))
 }

@@ -1,7 +1,6 @@
 //! `sluice config show`: the values in force and where each came from.
 
 use clap::Args;
-use config::load::Setting;
 use config::value::printable;
 use serde_json::{Value, json};
 
@@ -78,19 +77,9 @@ pub(super) fn collect(
     let reported = broker.map(|broker| items(&broker.process, "settings"));
     match reported.filter(|settings| !settings.is_empty()) {
         Some(settings) => Ok(("broker", settings.to_vec())),
-        None => Ok(("files", settings_json(&target.load(Vec::new())?.1))),
+        None => {
+            let (_, settings) = target.load(Vec::new())?;
+            Ok(("files", settings.iter().map(|one| json!(one)).collect()))
+        }
     }
-}
-
-/// The form in which `/config` and `config show --output json` list settings.
-pub fn settings_json(settings: &[Setting]) -> Vec<Value> {
-    let one = |setting: &Setting| {
-        json!({
-            "key": setting.key,
-            "value": setting.value,
-            "origin": setting.origin,
-            "effective": setting.effective,
-        })
-    };
-    settings.iter().map(one).collect()
 }

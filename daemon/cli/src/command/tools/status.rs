@@ -2,11 +2,12 @@
 
 use clap::Args;
 use config::value::printable;
+use health::text::duration;
+use health::{Finding, Status};
 use serde_json::{Value, json};
 
-use super::broker::{Snapshot, items, number, text};
-use super::check::{self, Check, Verdict, duration};
-use super::findings::{cluster, links, listeners, node, on_host, unknown};
+use super::broker::{Snapshot, number, text};
+use super::check;
 use super::{Target, failed};
 use crate::command::client::CommandError;
 use crate::command::fit;
@@ -43,9 +44,9 @@ impl StatusArguments {
             Format::Text => screen(&heading(broker.as_ref().ok(), &checks), &checks),
             Format::Json => format!("{}\n", to_json(broker.as_ref().ok(), &checks)),
         };
-        let result = match Verdict::of_all(&checks) {
-            Verdict::Ok | Verdict::Skipped => Ok(()),
-            Verdict::Warning | Verdict::Failed => Err(failed(
+        let result = match Status::of_all(&checks) {
+            Status::Ok | Status::Skipped => Ok(()),
+            Status::Warning | Status::Failed => Err(failed(
                 "not all is well; `sluice doctor` looks for the cause",
             )),
         };
@@ -53,108 +54,14 @@ impl StatusArguments {
     }
 }
 
-/// The checks that the broker makes of itself, or those that can be made from outside if it has no
-/// shards or is of an older release.
-pub(super) fn verdict(broker: Result<&Snapshot, &String>) -> Vec<Check> {
-    let broker = match broker {
-        Ok(broker) => broker,
-        Err(error) => return vec![Check::failed("broker", error)],
-    };
-    if broker.routes.is_some() || broker.driver().is_none() {
-        return examine(broker);
-    }
-    match broker
-        .get_json("/status")
-        .map(|report| check::from_json(&report))
-    {
-        Ok(checks) if !checks.is_empty() => checks,
-        Err(error) if !error.contains("HTTP 404") => {
-            vec![readiness(broker), unknown("the broker", &error)]
-        }
-        Ok(_) | Err(_) => examine(broker),
+pub(super) fn verdict(broker: Result<&Snapshot, &String>) -> Vec<Finding> {
+    match broker {
+        Ok(broker) => broker.verdict().to_vec(),
+        Err(error) => vec![Finding::failed("broker", error)],
     }
 }
 
-/// The verdict. `sluice status`, the page, the doctor and the fleet record all show these checks.
-pub(super) fn examine(broker: &Snapshot) -> Vec<Check> {
-    let mut checks = examine_node(broker);
-    if broker.driver().is_none() {
-        return checks;
-    }
-    let conditions = broker.conditions();
-    let mut of_site = Vec::from_iter(cluster::health(broker));
-    let is_cluster_well = !of_site.iter().any(Check::needs_attention);
-    of_site.push(listeners::kafka(broker));
-    match broker.get_json("/mqtt") {
-        Ok(status) => {
-            of_site.push(listeners::mqtt(broker, &status));
-            of_site.extend(items(&status, "bridges").iter().map(links::bridge));
-        }
-        Err(error) => of_site.push(Check::failed("mqtt", error)),
-    }
-    of_site.extend(listeners::http(broker));
-    of_site.extend(listeners::others(broker));
-    of_site.extend(items(conditions, "site").iter().map(Check::from_json));
-    match broker.get_json("/mirrors") {
-        Ok(status) => of_site.extend(items(&status, "mirrors").iter().flat_map(links::mirror)),
-        Err(error) => of_site.push(Check::failed("mirrors", error)),
-    }
-    match broker.get_json("/transforms") {
-        Ok(status) => of_site.extend(
-            items(&status, "transforms")
-                .iter()
-                .flat_map(links::transform),
-        ),
-        // An older release has no transforms.
-        Err(error) if error.contains("HTTP 404") => {}
-        Err(error) => of_site.push(unknown("transforms", &error)),
-    }
-    if broker.metric("sluice_cluster_nodes").is_none() {
-        of_site = on_own_host(broker, of_site);
-    }
-    of_site.extend(cluster::other_nodes(broker, conditions, is_cluster_well));
-    // The first of the worst checks is the headline, and a cause says more than its effects.
-    let effects = checks
-        .iter()
-        .position(|one| ["losses", "refusals"].contains(&one.name.as_str()));
-    let position = effects.unwrap_or(checks.len());
-    checks.splice(position..position, of_site);
-    checks
-}
-
-/// The checks of this machine, and the cluster as it sees it. The other nodes of a cluster show
-/// those that need attention.
-pub(super) fn examine_for_peers(broker: &Snapshot) -> Vec<Check> {
-    let mut checks = examine_node(broker);
-    checks.extend(on_own_host(broker, Vec::from_iter(cluster::health(broker))));
-    checks
-}
-
-/// The checks of this machine alone.
-fn examine_node(broker: &Snapshot) -> Vec<Check> {
-    let mut checks = vec![readiness(broker)];
-    // Without shards, the reason why it is not ready is all that it knows.
-    if broker.driver().is_some() {
-        let conditions = broker.conditions();
-        checks.extend(node::repair(broker));
-        checks.push(node::storage(broker));
-        checks.extend(super::findings::damage::examine(broker));
-        checks.extend(node::local_disk(broker, conditions));
-        checks.push(node::memory(broker));
-        checks.extend(super::certificates::examine(broker));
-        checks.extend(items(conditions, "node").iter().map(Check::from_json));
-    }
-    on_own_host(broker, checks)
-}
-
-fn on_own_host(broker: &Snapshot, checks: Vec<Check>) -> Vec<Check> {
-    match text(&broker.process, "host") {
-        Some(host) => checks.into_iter().map(|one| on_host(host, one)).collect(),
-        None => checks,
-    }
-}
-
-pub(super) fn to_json(broker: Option<&Snapshot>, checks: &[Check]) -> Value {
+pub(super) fn to_json(broker: Option<&Snapshot>, checks: &[Finding]) -> Value {
     let mut report = check::to_json(checks);
     if let Some(fields) = report.as_object_mut() {
         for name in ["version", "host", "uptime_seconds"] {
@@ -165,24 +72,11 @@ pub(super) fn to_json(broker: Option<&Snapshot>, checks: &[Check]) -> Value {
     report
 }
 
-pub(super) fn readiness(broker: &Snapshot) -> Check {
-    match &broker.refusal {
-        Some(reason) => Check::failed("broker", reason),
-        None if broker.metric("sluice_storage_discard") == Some(1) => {
-            Check::failed("broker", "storage.discard is on: records are not stored")
-        }
-        None if broker.metric("sluice_shards_silent") > Some(0) => {
-            Check::failed("broker", "a shard does not respond")
-        }
-        None => Check::ok("broker", "ready and accepting records"),
-    }
-}
-
-fn heading(broker: Option<&Snapshot>, checks: &[Check]) -> String {
-    let summary = match Verdict::of_all(checks) {
-        Verdict::Ok | Verdict::Skipped => "All is well.",
-        Verdict::Warning => "Needs attention.",
-        Verdict::Failed => "NOT WELL.",
+fn heading(broker: Option<&Snapshot>, checks: &[Finding]) -> String {
+    let summary = match Status::of_all(checks) {
+        Status::Ok | Status::Skipped => "All is well.",
+        Status::Warning => "Needs attention.",
+        Status::Failed => "NOT WELL.",
     };
     let identity = broker.and_then(|Snapshot { process, .. }| {
         let (version, host) = (text(process, "version")?, text(process, "host")?);
@@ -196,13 +90,13 @@ fn heading(broker: Option<&Snapshot>, checks: &[Check]) -> String {
 }
 
 /// The worst findings come first. Only those that need no attention may be left out.
-fn screen(heading: &str, checks: &[Check]) -> String {
-    let mut sorted: Vec<&Check> = checks.iter().collect();
-    sorted.sort_by_key(|check| std::cmp::Reverse(check.verdict));
+fn screen(heading: &str, checks: &[Finding]) -> String {
+    let mut sorted: Vec<&Finding> = checks.iter().collect();
+    sorted.sort_by_key(|check| std::cmp::Reverse(check.status));
     let name_width = check::name_width(checks);
     let mut lines = Vec::new();
     for (index, check) in sorted.iter().enumerate() {
-        let wrapped = wrap(&check.label(name_width), &check.text());
+        let wrapped = wrap(&check::label(check, name_width), &check::text(check));
         if !check.needs_attention() && lines.len() + wrapped.len() >= LINES_MAX {
             lines.push(format!("{} more with --output json", sorted.len() - index));
             break;
@@ -225,11 +119,11 @@ fn wrap(label: &str, text: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Check, screen};
+    use super::{Finding, screen};
 
     #[test]
     fn a_long_warning_is_shown_to_its_end() {
-        let check = Check::warning("cluster", "word ".repeat(600)).advise("the remedy");
+        let check = Finding::warning("cluster", "word ".repeat(600)).advise("the remedy");
         assert!(
             screen("", &[check.clone(), check])
                 .matches("remedy")
@@ -241,8 +135,8 @@ mod tests {
     #[test]
     fn many_long_findings_fit_one_screen_with_the_worst_first() {
         let long = format!("{} {}", "word ".repeat(30), "ü".repeat(300));
-        let mut checks = vec![Check::ok("mirror with-a-long-name", &long); 40];
-        checks.push(Check::failed("storage", "halted"));
+        let mut checks = vec![Finding::ok("mirror with-a-long-name", &long); 40];
+        checks.push(Finding::failed("storage", "halted"));
         let text = screen("NOT WELL.", &checks);
         assert!(text.lines().count() <= 23, "{text}");
         assert!(

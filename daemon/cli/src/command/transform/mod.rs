@@ -20,6 +20,7 @@ use self::logs::LogsArguments;
 use self::trial::TrialArguments;
 use super::admin_client::{AdminOptions, cells};
 use super::client::{CommandError, key_value, topic_name};
+use super::forget::ForgetArguments;
 use super::output::{Format, Output, Report, Table};
 use super::path_parser;
 
@@ -89,6 +90,8 @@ pub enum TransformCommand {
     Resume(NameArguments),
     /// Delete a transform; its topics stay
     Delete(NameArguments),
+    /// Stop keeping records for a transform that was removed from the configuration
+    Forget(ForgetArguments),
 }
 
 /// The module and how it runs: what `test` and `deploy` share.
@@ -163,6 +166,7 @@ impl TransformCommand {
             Self::Logs(arguments) => arguments.run(),
             Self::Pause(arguments) => arguments.post("pause"),
             Self::Resume(arguments) => arguments.post("resume"),
+            Self::Forget(arguments) => arguments.run("transform"),
             Self::Delete(arguments) => arguments.post("delete"),
         }
     }

@@ -162,7 +162,7 @@ async fn read_partition(
         at_least_one,
     };
     let mut order = order.clone();
-    if partition.is_remote(order.offset) {
+    while partition.is_remote(order.offset) {
         match read_remote(partition, &order, bounds, &mut read) {
             Some(offset) if offset < end_offset => order.offset = offset,
             Some(_) | None => return read,
@@ -183,7 +183,7 @@ async fn read_partition(
     }
 }
 
-/// Fills `read` from the bucket without waiting, or returns the offset of the next local record.
+/// Fills `read` from the bucket without waiting, or returns the offset after a gap.
 fn read_remote(
     partition: &Partition,
     order: &ReadOrder,
@@ -192,10 +192,8 @@ fn read_remote(
 ) -> Option<i64> {
     let offsets = order.offset..bounds.end_offset;
     match partition.try_read_remote(offsets, bounds.max_bytes, bounds.at_least_one) {
-        Ok(RemoteRead::Local(offset)) => return Some(offset),
-        Ok(RemoteRead::Found {
-            batches, aborted, ..
-        }) => {
+        Ok(RemoteRead::Gap(offset)) => return Some(offset),
+        Ok(RemoteRead::Found { batches, aborted }) => {
             read.pieces = vec![batches];
             if order.isolation == Isolation::ReadCommitted {
                 read.aborted = aborted;

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use config::Config;
+use health::Finding;
+use health::disk::{free_space, volatile};
 use runtime::data_directory::{DataDirectoryError, inspect, is_unused};
 use runtime::io::blocking::Flush;
 use runtime::io::mount::{self, Mount, nearest_existing};
@@ -12,7 +14,6 @@ use runtime::io::probe::needed_flush;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
-use super::super::check::{Check, size};
 use super::AS_ROOT;
 
 const FILE_SYSTEM: &str = "file system";
@@ -26,12 +27,12 @@ const FLUSH_TEST_TIME_MAX: Duration = Duration::from_secs(3);
 /// Above this median, a client that waits for each acknowledgement sends under 20 records a second.
 const SLOW_FLUSH: Duration = Duration::from_millis(50);
 
-pub(super) fn examine(config: &Config) -> Vec<Check> {
+pub(super) fn examine(config: &Config) -> Vec<Finding> {
     let path = &config.data_dir;
     let existing = nearest_existing(path);
     let is_read_only = mount::refuses_writes(existing);
     let file_system = match Mount::of(path) {
-        Some(mount) => volatile(&mount).unwrap_or_else(|| {
+        Some(mount) => mount.volatile_storage().map(volatile).unwrap_or_else(|| {
             let has_journal = needed_flush(existing) == Flush::Data;
             let has_barriers = !mount.has_option("nobarrier");
             let place = format!("{} on {}", mount.kind, mount.source);
@@ -42,59 +43,55 @@ pub(super) fn examine(config: &Config) -> Vec<Check> {
                 has_journal && has_barriers,
             )
         }),
-        None => Check::skipped(FILE_SYSTEM, "cannot read /proc/self/mountinfo"),
+        None => Finding::skipped(FILE_SYSTEM, "cannot read /proc/self/mountinfo"),
     };
     let space = match mount::space(path, config.storage_reserve_bytes) {
         Ok(space) => free_space(space.free_bytes, space.total_bytes, space.reserve_bytes()),
-        Err(error) => Check::skipped(FREE_SPACE, error.to_string()),
+        Err(error) => Finding::skipped(FREE_SPACE, error.to_string()),
     };
     vec![directory(config), file_system, space, flush(existing)]
 }
 
-fn directory(config: &Config) -> Check {
+fn directory(config: &Config) -> Finding {
     const NAME: &str = "data directory";
     let path = config.data_dir.display();
     let own = config.disposable_data();
     if own.is_some_and(|own| is_unused(&config.data_dir, own)) {
-        return Check::ok(
+        return Finding::ok(
             NAME,
             format!("{path} is unused, and joins the cluster as empty"),
         );
     }
     match inspect(&config.data_dir, config.directory_owner()) {
-        Ok(true) => Check::ok(NAME, path.to_string()),
+        Ok(true) => Finding::ok(NAME, path.to_string()),
         Ok(false) => match access(nearest_existing(&config.data_dir), Access::WRITE_OK) {
-            Ok(()) => Check::ok(NAME, format!("{path} is initialized at the first start")),
-            Err(error) => Check::warning(NAME, format!("this user cannot create {path}: {error}"))
-                .advise("create it for the broker's user, or change data.dir"),
+            Ok(()) => Finding::ok(NAME, format!("{path} is initialized at the first start")),
+            Err(error) => {
+                Finding::warning(NAME, format!("this user cannot create {path}: {error}"))
+                    .advise("create it for the broker's user, or change data.dir")
+            }
         },
         Err(DataDirectoryError::Io { source, .. })
             if source.kind() == ErrorKind::PermissionDenied =>
         {
-            Check::skipped(NAME, format!("cannot read {path}")).advise(AS_ROOT)
+            Finding::skipped(NAME, format!("cannot read {path}")).advise(AS_ROOT)
         }
-        Err(error) => Check::failed(NAME, error.to_string()).advise("correct data.dir or node.id"),
+        Err(error) => {
+            Finding::failed(NAME, error.to_string()).advise("correct data.dir or node.id")
+        }
     }
-}
-
-pub(in super::super) fn volatile(mount: &Mount) -> Option<Check> {
-    let detail = format!(
-        "{}: a power cut loses all records",
-        mount.volatile_storage()?
-    );
-    Some(Check::failed(FILE_SYSTEM, detail).advise("put data.dir on a writable disk partition"))
 }
 
 /// `is_protected`: it has a journal and passes flushes to the device.
-fn file_system(place: &str, kind: &str, is_read_only: bool, is_protected: bool) -> Check {
+fn file_system(place: &str, kind: &str, is_read_only: bool, is_protected: bool) -> Finding {
     if is_read_only {
-        return Check::failed(FILE_SYSTEM, format!("{place} is read-only"))
+        return Finding::failed(FILE_SYSTEM, format!("{place} is read-only"))
             .advise("check dmesg for disk errors, run fsck and mount it read-write");
     }
-    let warning = |problem: &str| Check::warning(FILE_SYSTEM, format!("{place} {problem}"));
+    let warning = |problem: &str| Finding::warning(FILE_SYSTEM, format!("{place} {problem}"));
     match kind {
         "ext4" | "ext3" | "xfs" | "f2fs" | "btrfs" | "zfs" | "ubifs" if is_protected => {
-            Check::ok(FILE_SYSTEM, place)
+            Finding::ok(FILE_SYSTEM, place)
         }
         "ext4" | "ext3" | "xfs" | "f2fs" | "btrfs" => warning("has no journal or no barriers")
             .advise("remove nobarrier; on ext4 add a journal with `tune2fs -O has_journal`"),
@@ -107,33 +104,19 @@ fn file_system(place: &str, kind: &str, is_read_only: bool, is_protected: bool) 
     }
 }
 
-pub(in super::super) fn free_space(free: u64, total: u64, reserve: u64) -> Check {
-    const ADVICE: &str = "free some space, and set storage.bytes.max to bound the data";
-    let detail = format!("{} of {}", size(free), size(total));
-    match free.saturating_sub(reserve) {
-        0 => Check::failed(
-            FREE_SPACE,
-            format!("only {detail} are free, so records are refused"),
-        )
-        .advise(ADVICE),
-        usable if usable < total.div_euclid(20) => {
-            Check::warning(FREE_SPACE, format!("only {detail} are free")).advise(ADVICE)
-        }
-        _ => Check::ok(FREE_SPACE, detail),
-    }
-}
-
-fn flush(directory: &Path) -> Check {
+fn flush(directory: &Path) -> Finding {
     let timed = match mount::unnamed_file(directory) {
         Ok(file) => time_flushes(file),
         Err(Errno::ACCESS) => {
-            return Check::skipped(FLUSH, "cannot write to the data directory").advise(AS_ROOT);
+            return Finding::skipped(FLUSH, "cannot write to the data directory").advise(AS_ROOT);
         }
-        Err(error) => return Check::skipped(FLUSH, format!("cannot create a test file: {error}")),
+        Err(error) => {
+            return Finding::skipped(FLUSH, format!("cannot create a test file: {error}"));
+        }
     };
     match timed {
         Ok(times) => flush_time(times),
-        Err(error) => Check::failed(FLUSH, format!("a test write failed: {error}"))
+        Err(error) => Finding::failed(FLUSH, format!("a test write failed: {error}"))
             .advise("check the free space, and dmesg for disk errors"),
     }
 }
@@ -149,24 +132,24 @@ fn time_flushes(mut file: std::fs::File) -> io::Result<Vec<Duration>> {
     Ok(times)
 }
 
-fn flush_time(mut times: Vec<Duration>) -> Check {
+fn flush_time(mut times: Vec<Duration>) -> Finding {
     times.sort();
     let median = times.get(times.len() >> 1).copied().unwrap_or_default();
     let longest = times.last().copied().unwrap_or_default();
     let [median_ms, longest_ms] = [median, longest].map(|time| time.as_secs_f64() * 1000.0);
     let detail = format!("median {median_ms:.1} ms, longest {longest_ms:.1} ms");
     if median > SLOW_FLUSH {
-        return Check::warning(FLUSH, detail)
+        return Finding::warning(FLUSH, detail)
             .advise("the disk is slow or worn; use eMMC, an SSD or an industrial card");
     }
-    Check::ok(FLUSH, detail)
+    Finding::ok(FLUSH, detail)
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::super::Verdict::{Failed, Ok, Warning};
+    use super::super::Status::{Failed, Ok, Warning};
     use super::{file_system, flush_time, free_space};
 
     #[test]
@@ -179,14 +162,14 @@ mod tests {
             ("nfs4", false, true, Warning),
         ] {
             let check = file_system("", kind, is_read_only, is_protected);
-            assert_eq!(check.verdict, verdict, "{kind}");
+            assert_eq!(check.status, verdict, "{kind}");
             assert_eq!(check.advice.is_some(), verdict != Ok, "{kind}");
         }
     }
 
     #[test]
     fn the_reserve_does_not_count_as_free() {
-        let verdict = |free| free_space(free, 1000, 20).verdict;
+        let verdict = |free| free_space(free, 1000, 20).status;
         assert_eq!(
             [20, 21, 69, 70].map(verdict),
             [Failed, Warning, Warning, Ok]
@@ -197,7 +180,7 @@ mod tests {
     fn one_slow_flush_is_reported_but_only_a_slow_median_warns() {
         let check = |times: [u64; 3]| flush_time(times.map(Duration::from_millis).to_vec());
         assert_eq!(check([900, 2, 4]).detail, "median 4.0 ms, longest 900.0 ms");
-        assert_eq!(check([900, 2, 4]).verdict, Ok);
-        assert_eq!(check([900, 2, 60]).verdict, Warning);
+        assert_eq!(check([900, 2, 4]).status, Ok);
+        assert_eq!(check([900, 2, 60]).status, Warning);
     }
 }

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use health::Finding;
+use health::text::count;
 use runtime::numa::{self, Node};
 use serde_json::Value;
 
 use super::super::broker::{Snapshot, items, text};
-use super::super::check::{Check, count};
 
 const NAME: &str = "layout";
 
-pub(super) fn examine(broker: Option<&Snapshot>) -> Vec<Check> {
+pub(super) fn examine(broker: Option<&Snapshot>) -> Vec<Finding> {
     let nodes = numa::nodes();
     // Earlier releases do not report it.
     let reported = broker.and_then(|broker| broker.process.get("layout"));
@@ -32,7 +33,7 @@ fn list<T: ToString>(numbers: impl IntoIterator<Item = T>) -> String {
     numbers.join(", ")
 }
 
-fn machine(nodes: &[Node]) -> Check {
+fn machine(nodes: &[Node]) -> Finding {
     let describe = |node: &Node| {
         let memory = if node.has_memory {
             ""
@@ -42,7 +43,7 @@ fn machine(nodes: &[Node]) -> Check {
         let processors = count(node.processors.len() as u64, "CPU");
         format!("NUMA node {} has {processors}{memory}", node.id)
     };
-    Check::ok(NAME, list(nodes.iter().map(describe)))
+    Finding::ok(NAME, list(nodes.iter().map(describe)))
 }
 
 /// The shards and their CPUs, node by node.
@@ -70,7 +71,7 @@ fn describe_places(shards: &[Value]) -> Vec<String> {
     parts
 }
 
-fn shards(node_count: usize, layout: &Value) -> Check {
+fn shards(node_count: usize, layout: &Value) -> Finding {
     let shards = items(layout, "shards");
     let mut parts = vec![count(node_count as u64, "NUMA node")];
     parts.extend(describe_places(shards));
@@ -81,21 +82,21 @@ fn shards(node_count: usize, layout: &Value) -> Check {
     parts.extend(problems.iter().map(|problem| (*problem).to_owned()));
     let detail = parts.join("; ");
     if !problems.is_empty() {
-        return Check::warning(NAME, detail)
+        return Finding::warning(NAME, detail)
             .advise("allow sched_setaffinity in the sandbox, and raise ulimit -v and ulimit -l");
     }
     if shards.iter().any(|shard| is_set(shard, "remote_memory")) {
-        return Check::warning(NAME, format!("{detail}; some use another node's memory"))
+        return Finding::warning(NAME, format!("{detail}; some use another node's memory"))
             .advise("add their nodes to cpuset.mems, or take those CPUs out of cpuset.cpus");
     }
-    Check::ok(NAME, detail)
+    Finding::ok(NAME, detail)
 }
 
-fn memory_lock(is_locked: bool) -> Check {
+fn memory_lock(is_locked: bool) -> Finding {
     const NAME: &str = "memory lock";
     match is_locked {
-        true => Check::ok(NAME, "nothing is swapped out"),
-        false => Check::warning(NAME, "the limit is too low, so data may be swapped out")
+        true => Finding::ok(NAME, "nothing is swapped out"),
+        false => Finding::warning(NAME, "the limit is too low, so data may be swapped out")
             .advise("set ulimit -l or LimitMEMLOCK to unlimited"),
     }
 }
@@ -104,7 +105,7 @@ fn memory_lock(is_locked: bool) -> Check {
 mod tests {
     use serde_json::json;
 
-    use super::super::Verdict::{Ok, Warning};
+    use super::super::Status::{Ok, Warning};
     use super::shards;
 
     #[test]
@@ -114,10 +115,10 @@ mod tests {
         let check = shards(2, &layout);
         let expected = "shards 0, 2 on CPUs 0, 1 of node 0; shard 1 on CPU 4 of node 1";
         assert!(check.text().contains(expected), "{}", check.text());
-        assert_eq!(check.verdict, Ok);
+        assert_eq!(check.status, Ok);
         layout["shards"][1]["remote_memory"] = true.into();
-        assert_eq!(shards(2, &layout).verdict, Warning);
+        assert_eq!(shards(2, &layout).status, Warning);
         let refused = json!({"shards": [{}], "problems": ["failed to pin"]});
-        assert_eq!(shards(1, &refused).verdict, Warning);
+        assert_eq!(shards(1, &refused).status, Warning);
     }
 }

@@ -3,15 +3,18 @@
 
 use config::Config;
 use config::listener::exposures;
+use config::tls::file_set::FileSet;
+use health::Finding;
+use health::certificates;
 
-use super::super::certificates;
-use super::super::check::Check;
+use crate::command::time::now_ms;
 
-pub(super) fn examine(config: &Config) -> Vec<Check> {
+pub(super) fn examine(config: &Config) -> Vec<Finding> {
     let advice = "bind it to 127.0.0.1 and give other machines a [[listener]] with TLS and a \
                   login; see `sluice tls init --help`";
-    let warning = |line: String| Check::warning("security", line).advise(advice);
-    let mut checks: Vec<Check> = exposures(config).into_iter().map(warning).collect();
-    checks.extend(certificates::examine_files(config));
+    let warning = |line: String| Finding::warning("security", line).advise(advice);
+    let mut checks: Vec<Finding> = exposures(config).into_iter().map(warning).collect();
+    let expiries = FileSet::all(config).flat_map(|files| files.expiries());
+    checks.extend(certificates::judge(expiries.collect(), now_ms()));
     checks
 }

@@ -3,7 +3,7 @@
 //! It works whether the broker runs or not, and changes nothing. Each module gathers its facts and
 //! passes them to functions that only judge.
 
-pub(super) mod disk;
+mod disk;
 mod layout;
 mod listeners;
 mod machine;
@@ -22,12 +22,15 @@ use config::security::Security;
 use config::uplink::Uplink;
 use config::value::{ADMIN, TimeUnit, duration, remote_address};
 use config::{Config, HostPort, passwords};
+use health::text::count;
+use health::{Finding, Status};
+use serde_json::Value;
 
 use super::access::{Account, named_files};
 use super::broker::{Snapshot, text};
-use super::check::{self, Check, Verdict, count};
+use super::check;
 use super::running::Examined;
-use super::{Target, dialable, failed, status};
+use super::{Target, dialable, failed};
 use crate::command::client::CommandError;
 use crate::command::output::Format;
 
@@ -95,12 +98,13 @@ impl DoctorArguments {
         };
         checks.extend(examined.mismatch);
         let width = check::name_width(&checks);
-        let line = |check: &Check| format!("{}{}\n", check.label(width), check.text());
+        let line =
+            |check: &Finding| format!("{}{}\n", check::label(check, width), check::text(check));
         let output = match self.output {
             Format::Text => checks.iter().map(line).collect(),
             Format::Json => format!("{}\n", check::to_json(&checks)),
         };
-        let failures = checks.iter().filter(|one| one.verdict == Verdict::Failed);
+        let failures = checks.iter().filter(|one| one.status == Status::Failed);
         let result = match failures.map(|_| 1).sum() {
             0 => Ok(()),
             _ if loaded.is_err() && !self.ready => Err(CommandError::Usage(
@@ -111,11 +115,11 @@ impl DoctorArguments {
         check::print_then(output, result)
     }
 
-    fn wait_until_ready(&self, config: Option<&Config>) -> Vec<Check> {
+    fn wait_until_ready(&self, config: Option<&Config>) -> Vec<Finding> {
         let deadline = Instant::now() + self.wait.unwrap_or_default();
         loop {
             let checks = readiness(&self.target, config);
-            if Verdict::of_all(&checks) != Verdict::Failed || Instant::now() >= deadline {
+            if Status::of_all(&checks) != Status::Failed || Instant::now() >= deadline {
                 return checks;
             }
             std::thread::sleep(READY_RETRY_INTERVAL);
@@ -124,17 +128,17 @@ impl DoctorArguments {
 }
 
 /// Only what a rollback could repair: neither the uplink nor the clock counts.
-fn readiness(target: &Target, config: Option<&Config>) -> Vec<Check> {
+fn readiness(target: &Target, config: Option<&Config>) -> Vec<Finding> {
     if let Some(config) = config.filter(|one| one.admin_listen.is_none() && target.admin.is_none())
     {
-        let skipped = Check::skipped("broker", "admin.listen is off");
+        let skipped = Finding::skipped("broker", "admin.listen is off");
         return vec![skipped, kafka(dialable(config.kafka_listen.clone()))];
     }
     let broker = match Snapshot::take(target) {
         Ok(broker) => broker,
-        Err(error) => return vec![Check::failed("broker", error)],
+        Err(error) => return vec![Finding::failed("broker", error)],
     };
-    let mut checks = vec![status::readiness(&broker)];
+    let mut checks = vec![broker.readiness()];
     if broker.is_local() && !broker.is_read_only() {
         checks.extend(
             listener_of(&broker, "kafka.listen")
@@ -151,11 +155,32 @@ fn listener_of(broker: &Snapshot, key: &str) -> Option<HostPort> {
     remote_address(address, ADMIN).ok()
 }
 
-fn kafka(address: HostPort) -> Check {
+fn kafka(address: HostPort) -> Finding {
     match remote_connection::Connection::open(&address, None, &Security::default()) {
-        Ok(_) => Check::ok("kafka", format!("{address} responds")),
-        Err(problem) => Check::failed("kafka", problem.detail),
+        Ok(_) => Finding::ok("kafka", format!("{address} responds")),
+        Err(problem) => Finding::failed("kafka", problem.detail),
     }
+}
+
+/// The checks for a broker that runs them on itself, given its `/config`, its `/mirrors` and its
+/// verdict. It blocks on the disk and on the remote clusters.
+pub fn doctor_in_process(
+    config: Config,
+    process: Value,
+    mirrors: Value,
+    verdict: Vec<Finding>,
+) -> Vec<Finding> {
+    let target = Target {
+        config: config.files.first().cloned(),
+        admin: None,
+    };
+    let broker = Snapshot {
+        process,
+        verdict: verdict.into(),
+        mirrors: Some(mirrors),
+        ..Snapshot::default()
+    };
+    examine(&target, &Ok(config), &Ok(broker))
 }
 
 /// All checks, in the order in which they are printed.
@@ -163,7 +188,7 @@ pub(super) fn examine(
     target: &Target,
     loaded: &Result<Config, String>,
     broker: &Result<Snapshot, String>,
-) -> Vec<Check> {
+) -> Vec<Finding> {
     let config = loaded.as_ref().ok();
     let mut checks = vec![configuration(loaded), running(broker, config)];
     if let Ok(broker) = broker {
@@ -185,12 +210,12 @@ pub(super) fn examine(
 
 /// The verdict of `sluice status`, its check of the cluster, and what else needs attention. The
 /// prefix keeps those apart from the doctor's own checks of the same things.
-fn verdict(broker: &Snapshot) -> Vec<Check> {
-    let found = status::verdict(Ok(broker));
-    let summary = match Verdict::of_all(&found) {
-        Verdict::Ok | Verdict::Skipped => Check::ok("status", "all is well"),
-        worst @ (Verdict::Warning | Verdict::Failed) => {
-            Check::new(worst, "status", "not all is well")
+fn verdict(broker: &Snapshot) -> Vec<Finding> {
+    let found = broker.verdict().to_vec();
+    let summary = match Status::of_all(&found) {
+        Status::Ok | Status::Skipped => Finding::ok("status", "all is well"),
+        worst @ (Status::Warning | Status::Failed) => {
+            Finding::new(worst, "status", "not all is well")
         }
     };
     let shown = found
@@ -198,7 +223,7 @@ fn verdict(broker: &Snapshot) -> Vec<Check> {
         .filter_map(|check| match check.name.as_str() {
             "cluster" => Some(check),
             "broker" => None,
-            name => check.needs_attention().then(|| Check {
+            name => check.needs_attention().then(|| Finding {
                 name: format!("status {name}"),
                 ..check.clone()
             }),
@@ -206,48 +231,50 @@ fn verdict(broker: &Snapshot) -> Vec<Check> {
     std::iter::once(summary).chain(shown).collect()
 }
 
-fn configuration(loaded: &Result<Config, String>) -> Check {
+fn configuration(loaded: &Result<Config, String>) -> Finding {
     const NAME: &str = "configuration";
     let config = match loaded {
         Ok(config) => config,
-        Err(error) => return Check::failed(NAME, error).advise("correct it; some checks need it"),
+        Err(error) => {
+            return Finding::failed(NAME, error).advise("correct it; some checks need it");
+        }
     };
     if let Some(warning) = config::warnings::warnings(config).into_iter().next() {
-        return Check::warning(NAME, warning).advise("`sluice config check` lists all warnings");
+        return Finding::warning(NAME, warning).advise("`sluice config check` lists all warnings");
     }
     let files = config.files.iter().map(|file| file.display().to_string());
     match files.collect::<Vec<_>>().as_slice() {
-        [] => Check::ok(NAME, "no file; defaults and variables apply"),
-        files => Check::ok(NAME, files.join(", ")),
+        [] => Finding::ok(NAME, "no file; defaults and variables apply"),
+        files => Finding::ok(NAME, files.join(", ")),
     }
 }
 
-fn running(broker: &Result<Snapshot, String>, config: Option<&Config>) -> Check {
+fn running(broker: &Result<Snapshot, String>, config: Option<&Config>) -> Finding {
     const NAME: &str = "broker";
     let broker = match broker {
         Ok(broker) => broker,
         Err(error) if config.is_none_or(|config| config.admin_listen.is_none()) => {
-            return Check::skipped(NAME, error);
+            return Finding::skipped(NAME, error);
         }
         Err(error) => {
             let advice = "`systemctl start sluice`; `journalctl -u sluice` says why it stopped";
-            return Check::warning(NAME, error).advise(advice);
+            return Finding::warning(NAME, error).advise(advice);
         }
     };
-    let readiness = status::readiness(broker);
-    if readiness.verdict != Verdict::Ok {
+    let readiness = broker.readiness();
+    if readiness.status != Status::Ok {
         return readiness;
     }
-    if let Some(halted @ 1..) = broker.metric("sluice_partitions_stopped") {
-        return Check::failed(NAME, format!("{} halted", count(halted, "partition")))
-            .advise("the broker's log names the corrupt files");
+    if let Some(storage) = broker.failure("storage") {
+        let name = NAME.to_owned();
+        return Finding { name, ..storage };
     }
     if text(&broker.process, "version") != Some(env!("CARGO_PKG_VERSION")) {
-        return Check::warning(NAME, "it runs another version than this command")
+        return Finding::warning(NAME, "it runs another version than this command")
             .advise("restart it to complete the upgrade");
     }
     if !broker.is_local() {
-        return Check::warning(NAME, format!("{} is on another machine", broker.address))
+        return Finding::warning(NAME, format!("{} is on another machine", broker.address))
             .advise("run doctor there; the other checks are about this machine");
     }
     let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
@@ -255,14 +282,14 @@ fn running(broker: &Result<Snapshot, String>, config: Option<&Config>) -> Check 
     match (broker.setting("data.dir").map(PathBuf::from), checked) {
         (Some(used), Some(checked)) if resolve(&used) != checked => {
             let (used, checked) = (used.display(), checked.display());
-            Check::warning(NAME, format!("it uses {used}, but {checked} is checked"))
+            Finding::warning(NAME, format!("it uses {used}, but {checked} is checked"))
                 .advise("give doctor the broker's --config or --data-dir")
         }
         _ => readiness,
     }
 }
 
-fn permissions(config: &Config, is_default_configuration: bool) -> Check {
+fn permissions(config: &Config, is_default_configuration: bool) -> Finding {
     const NAME: &str = "permissions";
     let account = Account::of_broker(config, is_default_configuration);
     let denial = account.as_ref().and_then(|account| {
@@ -270,27 +297,28 @@ fn permissions(config: &Config, is_default_configuration: bool) -> Check {
         file.or_else(|| account.find_unwritable_data(&config.data_dir))
     });
     if let Some(denial) = denial {
-        return Check::failed(NAME, denial.problem).advise(denial.remedy);
+        return Finding::failed(NAME, denial.problem).advise(denial.remedy);
     }
     if let Some(file) = named_files(config).find(|file| is_denied(file))
         && account.as_ref().is_some_and(|one| !one.is_current())
     {
-        return Check::skipped(NAME, format!("cannot read {}", file.display())).advise(AS_ROOT);
+        return Finding::skipped(NAME, format!("cannot read {}", file.display())).advise(AS_ROOT);
     }
     if let Err(error) = read_named_files(config) {
-        return Check::failed(NAME, error).advise("correct the file; the broker cannot start");
+        return Finding::failed(NAME, error).advise("correct the file; the broker cannot start");
     }
     // The check `tier` reports the files of the bucket, and that of a mirror its token.
     let mut uplinks = Uplink::all(config);
     uplinks.retain(|one| !matches!(one, Uplink::Bucket(_) | Uplink::Token(_)));
     if let Err(error) = uplinks.iter().try_for_each(Uplink::check) {
-        return Check::failed(NAME, error).advise("correct the file; its uplink waits until then");
+        return Finding::failed(NAME, error)
+            .advise("correct the file; its uplink waits until then");
     }
     let user = account.map_or_else(
         || "this user".to_owned(),
         |one| format!("user {}", one.name),
     );
-    Check::ok(NAME, format!("{user} can use all files"))
+    Finding::ok(NAME, format!("{user} can use all files"))
 }
 
 fn is_denied(path: &Path) -> bool {

@@ -5,9 +5,9 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 
 use config::{Config, HostPort};
+use health::Finding;
 
 use super::super::broker::Snapshot;
-use super::super::check::Check;
 use super::listener_of;
 
 const MQTT_PORT: u16 = 1883;
@@ -15,42 +15,24 @@ const MQTT_PORT: u16 = 1883;
 /// The state of a listening socket in /proc/net/tcp.
 const LISTEN_STATE: &str = "0A";
 
-pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Check> {
-    let listeners = [
-        ("kafka.listen", Some(&config.kafka_listen)),
-        ("mqtt.listen", config.mqtt_listen.as_ref()),
-        (
-            "mqtt.websocket.listen",
-            config.mqtt_websocket_listen.as_ref(),
-        ),
-        ("admin.listen", config.admin_listen.as_ref()),
-        ("http.listen", config.http_listen.as_ref()),
-        ("schemas.listen", config.schemas_listen.as_ref()),
-        ("rpc.listen", config.cluster.as_ref().map(|one| &one.listen)),
-    ];
-    let check = |(key, address): (&str, Option<&HostPort>)| {
-        let address = address?;
+pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding> {
+    let check = |(key, address): (String, &HostPort)| {
+        let key = key.as_str();
         let serving = broker.filter(|broker| key == "admin.listen" || !broker.is_read_only());
         let served = serving.and_then(|broker| listener_of(broker, key));
-        Some(match served {
+        match served {
             Some(served) if served.port == address.port => {
-                Check::ok(key, format!("the broker listens on {served}"))
+                Finding::ok(key, format!("the broker listens on {served}"))
             }
             _ => probe(key, address),
-        })
+        }
     };
-    let tables = config.listeners.iter();
-    let tables = tables.filter_map(|one| check((&one.listen_key(), Some(&one.listen))));
-    listeners
-        .into_iter()
-        .filter_map(check)
-        .chain(tables)
-        .collect()
+    config.listen_addresses().map(check).collect()
 }
 
-fn probe(key: &str, address: &HostPort) -> Check {
+fn probe(key: &str, address: &HostPort) -> Finding {
     let Err(error) = TcpListener::bind((address.host.as_str(), address.port)) else {
-        return Check::ok(key, format!("{address} is free"));
+        return Finding::ok(key, format!("{address} is free"));
     };
     if error.kind() == ErrorKind::AddrInUse {
         return in_use(key, address, owner_of(address.port).as_deref());
@@ -59,14 +41,14 @@ fn probe(key: &str, address: &HostPort) -> Check {
         true => "choose a port above 1023",
         false => "use an address of this machine, or 0.0.0.0",
     };
-    Check::failed(key, format!("{address}: {error}")).advise(advice)
+    Finding::failed(key, format!("{address}: {error}")).advise(advice)
 }
 
-fn in_use(key: &str, address: &HostPort, owner: Option<&str>) -> Check {
+fn in_use(key: &str, address: &HostPort, owner: Option<&str>) -> Finding {
     const MOSQUITTO: &str = "`systemctl disable --now mosquitto`, or change";
-    let taken = |by: &str| Check::failed(key, format!("{address} is in use by {by}"));
+    let taken = |by: &str| Finding::failed(key, format!("{address} is in use by {by}"));
     match owner {
-        Some("sluice") => Check::warning(key, format!("{address} is in use by a Sluice broker"))
+        Some("sluice") => Finding::warning(key, format!("{address} is in use by a Sluice broker"))
             .advise("fine if it is this broker; otherwise change the port"),
         Some("mosquitto") => taken("Mosquitto").advise(format!("{MOSQUITTO} {key}")),
         None if address.port == MQTT_PORT => {

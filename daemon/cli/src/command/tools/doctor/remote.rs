@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use config::{Config, HostPort};
+use health::Finding;
+use health::text::count;
 use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use kafka_lite::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
@@ -18,7 +20,6 @@ use kafka_lite::error_code::ErrorCode;
 use runtime::data_directory::stored_topics;
 
 use super::super::broker::{Snapshot, items, text};
-use super::super::check::{Check, count};
 use super::remote_connection::{Connection, Problem};
 use super::{AS_ROOT, is_denied};
 
@@ -38,11 +39,12 @@ struct Targets {
     leaders: BTreeSet<i32>,
 }
 
-pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Check> {
+pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding> {
     let mut stored: BTreeSet<String> = stored_topics(&config.data_dir).collect();
     stored.remove(METADATA_TOPIC);
     // A new topic has its records in the journal for a while before it gets a directory.
-    if let Some(status) = broker.and_then(|broker| broker.get_json("/mirrors").ok()) {
+    let ask = |one: &Snapshot| (one.mirrors.clone()).or_else(|| one.get_json("/mirrors").ok());
+    if let Some(status) = broker.and_then(ask) {
         let lanes = items(&status, "mirrors")
             .iter()
             .flat_map(|mirror| items(mirror, "lanes"));
@@ -69,13 +71,13 @@ fn target_topics(mirror: &MirrorConfig, stored: &BTreeSet<String>) -> Vec<String
     targets.into_iter().take(TOPICS_MAX).collect()
 }
 
-fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Check {
+fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Finding {
     let name = format!("mirror {}", mirror.name);
     let security = match Security::load(mirror) {
         Ok(security) => security,
         Err(error) => {
             let secrets = [&mirror.sasl_password_file, &mirror.tls_files.key];
-            let skipped = Check::skipped(&name, error);
+            let skipped = Finding::skipped(&name, error);
             return match secrets.into_iter().flatten().any(|file| is_denied(file)) {
                 true => skipped.advise(AS_ROOT),
                 false => skipped,
@@ -84,22 +86,22 @@ fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Check {
     };
     match probe(mirror, &security, topics) {
         Ok((address, targets)) => judge(&name, &address, &targets),
-        Err(problem) => Check::failed(&name, problem.detail).advise(problem.advice),
+        Err(problem) => Finding::failed(&name, problem.detail).advise(problem.advice),
     }
 }
 
-fn judge(name: &str, address: &HostPort, targets: &Targets) -> Check {
+fn judge(name: &str, address: &HostPort, targets: &Targets) -> Finding {
     let creatable = u64::try_from(targets.missing.len()).unwrap_or(u64::MAX);
     if targets.unverified > 0 {
         let detail = format!("{address} is reachable, but does not report permissions");
-        return Check::warning(name, detail).advise("watch `sluice mirror status` for errors");
+        return Finding::warning(name, detail).advise("watch `sluice mirror status` for errors");
     }
     if targets.writable + creatable == 0 {
         let detail = format!("{address} is reachable; no local topic to check write access for");
-        return Check::skipped(name, detail).advise("run doctor as root after the first record");
+        return Finding::skipped(name, detail).advise("run doctor as root after the first record");
     }
     let writable = count(targets.writable, "topic");
-    Check::ok(
+    Finding::ok(
         name,
         format!("{address}: may write to {writable} and create {creatable}"),
     )

@@ -1,0 +1,292 @@
+//! The order of a verification: the cursors, the target's bounds, the target, then the source.
+//!
+//! Invariants        1. a cursor is taken before the target's end, so every record below it has had
+//!                      its chance to be seen. 2. sources that share a target share its download.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use mirror::DEAD_LETTER_SUFFIX;
+use mirror::limits::{TAIL_FETCH_BYTES, VERIFY_FETCH_BYTES};
+use mirror::verify::{
+    Comparison, Findings, Plan, Request, Response, SourceId, Subject, Verdict, passes,
+};
+
+use super::session::{Session, Source, failure, unexpected};
+use crate::command::client::CommandError;
+use crate::command::progress::{size, write_to_terminal};
+
+/// Time between two lines of progress, and for which a fetch should delay the mirror at most.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// A part of a target partition that is downloaded.
+struct Download {
+    partition: i32,
+    log_start_offset: i64,
+    offsets: Range<i64>,
+}
+
+struct Pass {
+    plans: Vec<Plan>,
+    /// The partition whose leader reads the centre.
+    reader: Source,
+    centre: String,
+    downloads: Vec<Download>,
+}
+
+pub(super) struct Run<'a> {
+    session: &'a Session<'a>,
+    sources: BTreeMap<SourceId, (Source, Findings)>,
+    passes: Vec<Pass>,
+    pub(super) estimated_bytes: u64,
+    pub(super) downloaded_bytes: u64,
+    /// Offsets of both sides: those that were read, and all.
+    progress: (u64, u64),
+    shown_at: Instant,
+    fetch_bytes: i32,
+}
+
+fn length(offsets: &Range<i64>) -> u64 {
+    u64::try_from(offsets.end.saturating_sub(offsets.start)).unwrap_or(0)
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn plan(
+        session: &'a Session<'a>,
+        topic: Option<&str>,
+        from: &Request,
+    ) -> Result<Self, CommandError> {
+        let mut run = Self {
+            session,
+            sources: BTreeMap::new(),
+            passes: Vec::new(),
+            estimated_bytes: 0,
+            downloaded_bytes: 0,
+            progress: (0, 0),
+            shown_at: Instant::now(),
+            fetch_bytes: VERIFY_FETCH_BYTES,
+        };
+        let mut by_target: BTreeMap<String, (Source, Vec<Plan>)> = BTreeMap::new();
+        for source in session.sources(topic)? {
+            // This makes its leader connect and check the receipts.
+            session.query(&source, 0, Subject::Topic)?;
+            let (plan, mut found) = (session.plan(&source, from)?, Findings::default());
+            found
+                .counts
+                .insert(Verdict::Waiting, plan.unstable_count.unsigned_abs());
+            run.sources.insert(plan.source, (source.clone(), found));
+            run.progress.1 += length(&plan.offsets);
+            let target = by_target.entry(plan.target_topic.clone());
+            target.or_insert_with(|| (source, Vec::new())).1.push(plan);
+        }
+        for (reader, plans) in by_target.into_values() {
+            for plans in passes(plans) {
+                run.plan_pass(reader.clone(), plans)?;
+            }
+        }
+        Ok(run)
+    }
+
+    fn plan_pass(&mut self, reader: Source, plans: Vec<Plan>) -> Result<(), CommandError> {
+        let Response::Topic(centre, count) = self.session.query(&reader, 0, Subject::Topic)? else {
+            return Err(unexpected());
+        };
+        let mut downloads = Vec::new();
+        for partition in 0..count {
+            let firsts = plans
+                .iter()
+                .filter_map(|plan| plan.first_target_offset(partition));
+            let Some(first) = firsts.min() else { continue };
+            let log_start_offset = self.session.offset(&reader, partition, Subject::Start)?;
+            let end = self.session.offset(&reader, partition, Subject::End)?;
+            downloads.push(Download {
+                partition,
+                log_start_offset,
+                offsets: first.max(log_start_offset)..end,
+            });
+        }
+        let total: u64 = downloads.iter().map(|one| length(&one.offsets)).sum();
+        self.progress.1 += total;
+        let largest = downloads.iter().max_by_key(|one| length(&one.offsets));
+        if let Some(Download {
+            partition, offsets, ..
+        }) = largest.filter(|_| total > 0)
+        {
+            // Other sites and compression decide the size, so only a sample can tell.
+            let middle = Subject::Records(offsets.start.midpoint(offsets.end), VERIFY_FETCH_BYTES);
+            if let Response::Origins(sample) = self.session.query(&reader, *partition, middle)? {
+                let sampled = length(&(sample.first_offset..sample.next_offset)).max(1);
+                self.estimated_bytes += total.saturating_mul(sample.bytes).div_euclid(sampled);
+                self.downloaded_bytes += sample.bytes;
+            }
+        }
+        self.passes.push(Pass {
+            plans,
+            reader,
+            centre,
+            downloads,
+        });
+        Ok(())
+    }
+
+    pub(super) fn announcement(&self) -> String {
+        let plans = || self.passes.iter().flat_map(|pass| &pass.plans);
+        let records: u64 = plans().map(|plan| length(&plan.offsets)).sum();
+        let bucket = match plans().any(|plan| plan.is_tiered) {
+            true => ", and the evicted records from the bucket",
+            false => "",
+        };
+        format!(
+            "comparing {records} offsets of {} partitions will download about {} from the \
+             centre{bucket}\n",
+            self.sources.len(),
+            size(self.estimated_bytes)
+        )
+    }
+
+    pub(super) fn compare(&mut self) -> Result<Vec<(Source, Findings)>, CommandError> {
+        for pass in std::mem::take(&mut self.passes) {
+            let mut comparison = Comparison::new(&pass.plans);
+            for download in &pass.downloads {
+                self.read_centre(&pass.reader, download, &mut comparison)?;
+            }
+            let sources = pass
+                .plans
+                .iter()
+                .filter_map(|plan| self.sources.get(&plan.source));
+            let rejected = sources
+                .filter(|one| one.0.has_dead_letters)
+                .map(|one| &one.0.topic);
+            for topic in BTreeSet::from_iter(rejected) {
+                self.read_dead_letters(topic, &mut comparison)?;
+            }
+            for plan in &pass.plans {
+                self.read_source(plan, &pass.centre, &mut comparison)?;
+            }
+        }
+        self.show_progress();
+        let mut results = Vec::from_iter(std::mem::take(&mut self.sources).into_values());
+        results.sort_by(|one, other| one.0.cmp(&other.0));
+        Ok(results)
+    }
+
+    fn read_centre(
+        &mut self,
+        reader: &Source,
+        download: &Download,
+        comparison: &mut Comparison,
+    ) -> Result<(), CommandError> {
+        let (partition, mut left, mut has_holes) =
+            (download.partition, download.offsets.clone(), false);
+        comparison.handle_target_start(partition, download.log_start_offset);
+        while !left.is_empty() {
+            let (began, subject) = (
+                Instant::now(),
+                Subject::Records(left.start, self.fetch_bytes),
+            );
+            let next = if let Response::Origins(origins) =
+                self.session.query(reader, partition, subject)?
+            {
+                comparison.handle_centre(partition, &origins);
+                has_holes |= origins.record_count < origins.next_offset - left.start;
+                self.downloaded_bytes += origins.bytes;
+                origins.next_offset
+            } else {
+                let start = self.session.offset(reader, partition, Subject::Start)?;
+                comparison.handle_target_start(partition, start);
+                start
+            };
+            self.fetch_bytes = match began.elapsed() < INTERVAL {
+                true => (self.fetch_bytes * 2).min(TAIL_FETCH_BYTES),
+                false => (self.fetch_bytes >> 1).max(VERIFY_FETCH_BYTES),
+            };
+            self.advance(&mut left, next)?;
+        }
+        if has_holes
+            && self.session.query(reader, partition, Subject::Policy)? == Response::MayCompact(true)
+        {
+            comparison.handle_compacted(partition);
+        }
+        Ok(())
+    }
+
+    fn read_dead_letters(
+        &self,
+        topic: &str,
+        comparison: &mut Comparison,
+    ) -> Result<(), CommandError> {
+        let topic = format!("{topic}{DEAD_LETTER_SUFFIX}");
+        let letters = Source {
+            topic,
+            partition: 0,
+            has_dead_letters: false,
+        };
+        let mut offset = 0;
+        loop {
+            let Response::Origins(origins) =
+                self.session.step(&letters, &Request::DeadLetters(offset))?
+            else {
+                return Err(unexpected());
+            };
+            if origins.next_offset <= offset {
+                return Ok(());
+            }
+            comparison.handle_dead_letters(&origins);
+            offset = origins.next_offset;
+        }
+    }
+
+    fn read_source(
+        &mut self,
+        plan: &Plan,
+        centre: &str,
+        comparison: &mut Comparison,
+    ) -> Result<(), CommandError> {
+        let (source, mut found) = self.sources.remove(&plan.source).ok_or_else(unexpected)?;
+        let mut left = plan.offsets.clone();
+        while !left.is_empty() {
+            let request = Request::Source(left.clone(), centre.to_owned());
+            let Response::Source(runs, next) = self.session.step(&source, &request)? else {
+                return Err(unexpected());
+            };
+            for run in runs {
+                comparison.handle_source(plan.source, run, &mut found);
+            }
+            self.advance(&mut left, next)?;
+        }
+        if let Some(conclusion) = comparison.conclusion(plan.source) {
+            self.session.step(&source, &Request::Conclude(conclusion))?;
+        }
+        self.sources.insert(plan.source, (source, found));
+        Ok(())
+    }
+
+    fn advance(&mut self, left: &mut Range<i64>, next: i64) -> Result<(), CommandError> {
+        if next <= left.start {
+            return Err(failure(
+                "a log was truncated during the verification; repeat it".to_owned(),
+            ));
+        }
+        self.progress.0 += length(&(left.start..next.min(left.end)));
+        left.start = next;
+        if self.shown_at.elapsed() >= INTERVAL {
+            self.show_progress();
+        }
+        Ok(())
+    }
+
+    fn show_progress(&mut self) {
+        self.shown_at = Instant::now();
+        let percent = self
+            .progress
+            .0
+            .saturating_mul(100)
+            .checked_div(self.progress.1)
+            .unwrap_or(100);
+        write_to_terminal(&format!(
+            "{percent}% compared, {} downloaded\n",
+            size(self.downloaded_bytes)
+        ));
+    }
+}

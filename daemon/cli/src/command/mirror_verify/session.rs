@@ -1,0 +1,159 @@
+//! The steps of a verification as requests to the admin listener, repeated across failovers.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use mirror::verify::{Plan, Query, Request, Response, Subject};
+
+use crate::client::ClientError;
+use crate::command::admin_client::AdminOptions;
+use crate::command::client::CommandError;
+use crate::command::progress::write_to_terminal;
+
+/// Time for which a step may be unavailable: an election, or a handover to the node with the link.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time for a step that is in progress: a batch of 1 MB on the slowest link.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(1200);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A local partition.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    pub(super) topic: String,
+    pub(super) partition: i32,
+    pub(super) has_dead_letters: bool,
+}
+
+pub(super) struct Session<'a> {
+    admin: &'a AdminOptions,
+    mirror: &'a str,
+    run: u64,
+}
+
+pub(super) fn failure(line: String) -> CommandError {
+    ClientError::Other(line).into()
+}
+
+pub(super) fn unexpected() -> CommandError {
+    failure("unexpected response; does the broker run this release?".to_owned())
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(admin: &'a AdminOptions, mirror: &'a str) -> Self {
+        Self {
+            admin,
+            mirror,
+            run: RandomState::new().hash_one(mirror),
+        }
+    }
+
+    /// The partitions that the mirror forwards, of one topic or all.
+    pub(super) fn sources(&self, only: Option<&str>) -> Result<Vec<Source>, CommandError> {
+        let mirror = self.mirror;
+        let topics = self.admin.ask_json(&format!("/mirrors/{mirror}/verify"))?;
+        let mut topics: Vec<(String, i32, bool)> =
+            serde_json::from_value(topics).map_err(|_| unexpected())?;
+        topics.retain(|(topic, ..)| only.is_none_or(|only| only == topic));
+        if let Some(topic) = only.filter(|_| topics.is_empty()) {
+            return Err(failure(format!(
+                "mirror {mirror} forwards no topic {topic}"
+            )));
+        }
+        let sources = topics
+            .into_iter()
+            .flat_map(|(topic, count, has_dead_letters)| {
+                (0..count).map(move |partition| Source {
+                    topic: topic.clone(),
+                    partition,
+                    has_dead_letters,
+                })
+            });
+        Ok(sources.collect())
+    }
+
+    /// The plan of a source, once its receipts are checked or that has taken too long.
+    pub(super) fn plan(&self, source: &Source, request: &Request) -> Result<Plan, CommandError> {
+        let began = Instant::now();
+        loop {
+            let Response::Plan(plan) = self.step(source, request)? else {
+                return Err(unexpected());
+            };
+            if !plan.is_checking || began.elapsed() > UNAVAILABLE_TIMEOUT {
+                return Ok(plan);
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Asks the centre about the target of `source`.
+    pub(super) fn query(
+        &self,
+        source: &Source,
+        partition: i32,
+        subject: Subject,
+    ) -> Result<Response, CommandError> {
+        self.step(
+            source,
+            &Request::Centre(Query {
+                run: self.run,
+                partition,
+                subject,
+            }),
+        )
+    }
+
+    pub(super) fn offset(
+        &self,
+        source: &Source,
+        partition: i32,
+        subject: Subject,
+    ) -> Result<i64, CommandError> {
+        let Response::Offset(offset) = self.query(source, partition, subject)? else {
+            return Err(unexpected());
+        };
+        Ok(offset)
+    }
+
+    pub(super) fn step(
+        &self,
+        source: &Source,
+        request: &Request,
+    ) -> Result<Response, CommandError> {
+        let Source {
+            topic, partition, ..
+        } = source;
+        let path = format!("/mirrors/{}/verify/{topic}/{partition}", self.mirror);
+        let method = if request.is_change() { "POST" } else { "GET" };
+        let body = serde_json::to_vec(request).unwrap_or_default();
+        let (began, mut unavailable_since) = (Instant::now(), None);
+        let reason = loop {
+            let response = self.admin.ask_with(method, &path, &body)?;
+            let response = serde_json::from_str(&response).map_err(|_| unexpected())?;
+            if let Response::Refused(reason) = response {
+                break reason;
+            } else if let Response::Unavailable(reason) = response {
+                let since = unavailable_since.get_or_insert_with(|| {
+                    let reason = config::value::printable(&reason);
+                    write_to_terminal(&format!("waiting for {topic}/{partition}: {reason}\n"));
+                    Instant::now()
+                });
+                if since.elapsed() > UNAVAILABLE_TIMEOUT {
+                    break reason;
+                }
+                std::thread::sleep(RETRY_PAUSE);
+            } else if response == Response::NotBegun {
+                self.step(source, &Request::Begin(self.run))?;
+            } else if response != Response::Pending {
+                return Ok(response);
+            }
+            if began.elapsed() > PENDING_TIMEOUT {
+                break "timed out".to_owned();
+            }
+        };
+        Err(failure(format!(
+            "cannot verify partition {partition} of topic {topic}: {reason}"
+        )))
+    }
+}

@@ -1,0 +1,172 @@
+//! The checks of the cluster and of its other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::text::count;
+use crate::{Finding, SiteFacts, Status};
+
+/// Problems of `GET /cluster` that are a label and a value, and their sentences.
+const SENTENCES: [(&str, &str); 5] = [
+    ("down: ", "the cluster is missing {}"),
+    (
+        "partitions without a leader: ",
+        "there is no leader for {} of the partitions",
+    ),
+    (
+        "under-replicated partitions: ",
+        "a replica is out of sync in {} of the partitions",
+    ),
+    (
+        "partitions that are moving: ",
+        "the cluster is moving {} of the partitions",
+    ),
+    ("being removed: ", "the cluster is removing {}"),
+];
+
+/// The cluster as one node sees it.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    /// That node.
+    pub node_id: i32,
+    /// It is a standby.
+    pub is_standby: bool,
+    /// Each member, with the name of its machine if that is known.
+    pub hosts: BTreeMap<i32, Option<String>>,
+    /// The node reaches a majority of the controller's voters.
+    pub has_quorum: bool,
+    /// All partitions.
+    pub partitions: u64,
+    /// Those without a leader.
+    pub leaderless: u64,
+    /// The problems of `sluice cluster health`.
+    pub problems: Vec<String>,
+    /// Seeds that have never joined.
+    pub seeds_missing: Vec<String>,
+    /// A majority of the clocks agrees.
+    pub is_time_agreed: bool,
+    /// Members whose clocks differ from the cluster time.
+    pub clocks_skewed: Vec<i32>,
+    /// Members of an older release, which sends no clock.
+    pub clocks_unreported: Vec<i32>,
+}
+
+pub(crate) fn examine(cluster: &Cluster) -> Finding {
+    name_hosts(cluster, judge(cluster))
+}
+
+/// What needs attention on the other nodes. Here it is only a warning: this node works.
+///
+/// Their views of the cluster count only if this node's is well, as when the link between two
+/// others is down. Otherwise every node would repeat the same problem.
+pub(crate) fn other_nodes(cluster: &Cluster, site: &SiteFacts) -> Vec<Finding> {
+    let is_well = !judge(cluster).needs_attention();
+    let is_shown = |one: &&Finding| one.needs_attention() && (is_well || one.name != "cluster");
+    let mut findings = Vec::new();
+    for (node, report) in &site.nodes {
+        findings.extend(report.checks.iter().filter(is_shown).map(|one| Finding {
+            name: format!("node {node}"),
+            status: Status::Warning,
+            ..one.clone()
+        }));
+    }
+    let mut silent = BTreeSet::from_iter(&site.silent_nodes);
+    silent.extend(site.mqtt.iter().flat_map(|one| &one.silent_home_node));
+    silent.extend(site.transforms.iter().flat_map(|one| &one.silent_nodes));
+    for node in silent {
+        let name = format!("node {node}");
+        let detail = format!("{name} did not respond, so its state is unknown");
+        let finding = Finding::warning(&name, detail).advise("run `sluice status` there");
+        findings.push(name_hosts(cluster, finding));
+    }
+    findings
+}
+
+fn judge(cluster: &Cluster) -> Finding {
+    // Seeds and unreported clocks are not among the problems, on which a rolling upgrade waits.
+    let seeds = cluster.seeds_missing.iter();
+    let seeds = seeds.map(|seed| format!("the seed {seed} has not joined the cluster"));
+    let problems = cluster.problems.iter().map(|one| sentence(one));
+    let mut problems = Vec::from_iter(problems.chain(seeds)).join("; ");
+    if problems.is_empty() && !cluster.is_time_agreed && !cluster.clocks_unreported.is_empty() {
+        let detail = "nothing expires on this node: nodes of an older release send no clock";
+        return Finding::warning("cluster", detail).advise("upgrade the other nodes");
+    }
+    if problems.is_empty() {
+        let (node, nodes) = (cluster.node_id, count(cluster.hosts.len() as u64, "node"));
+        let partitions = count(cluster.partitions, "partition");
+        let detail = format!("node {node}; {nodes} up, {partitions} in sync");
+        return Finding::ok("cluster", detail);
+    }
+    if cluster.has_quorum && !cluster.is_time_agreed && cluster.clocks_skewed.is_empty() {
+        problems += "; nothing expires by time";
+    }
+    let finding = match cluster.has_quorum && cluster.leaderless == 0 {
+        true => Finding::warning("cluster", problems),
+        false => Finding::failed("cluster", problems),
+    };
+    finding.advise(if cluster.is_standby && !cluster.has_quorum {
+        "bring the first node back, or stop it and promote the standby: `sluice cluster promote`"
+    } else if cluster.problems.is_empty() {
+        "start that node, or correct cluster.seeds"
+    } else {
+        "sluice cluster health"
+    })
+}
+
+fn sentence(problem: &str) -> String {
+    let rewritten = SENTENCES
+        .iter()
+        .find_map(|(label, sentence)| Some(sentence.replace("{}", problem.strip_prefix(label)?)));
+    rewritten.unwrap_or_else(|| problem.to_owned())
+}
+
+/// Turns each "node 3" of a warning into "gw3 (node 3)".
+fn name_hosts(cluster: &Cluster, finding: Finding) -> Finding {
+    finding.reword_problem(|detail| {
+        let mut parts = detail.split("node ");
+        let first = parts.next().unwrap_or_default().to_owned();
+        parts.fold(first, |named, part| {
+            let digits = part.bytes().take_while(u8::is_ascii_digit).count();
+            let (id, rest) = part.split_at(digits);
+            let member = id.parse().ok().and_then(|id: i32| cluster.hosts.get(&id));
+            match member.and_then(Option::as_ref) {
+                Some(host) => format!("{named}{host} (node {id}){rest}"),
+                None => format!("{named}node {part}"),
+            }
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cluster, Status, examine};
+
+    #[test]
+    fn a_cluster_has_failed_only_when_it_cannot_take_records() {
+        let verdict = |problems: &[&str], has_quorum: bool, leaderless: u64| {
+            let problems = problems.iter().map(ToString::to_string).collect();
+            examine(&Cluster {
+                has_quorum,
+                leaderless,
+                problems,
+                ..Cluster::default()
+            })
+            .status
+        };
+        assert_eq!(verdict(&[], true, 0), Status::Ok);
+        assert_eq!(verdict(&["down: node 3"], true, 0), Status::Warning);
+        assert_eq!(verdict(&["down: node 3"], true, 1), Status::Failed);
+        assert_eq!(verdict(&["no quorum"], false, 0), Status::Failed);
+    }
+
+    #[test]
+    fn a_node_is_named_by_its_host_where_that_is_known() {
+        let cluster = Cluster {
+            hosts: [(3, Some("gw3".to_owned()))].into(),
+            problems: vec!["down: node 3, node 31".to_owned()],
+            ..Cluster::default()
+        };
+        let detail = examine(&cluster).detail;
+        assert_eq!(detail, "the cluster is missing gw3 (node 3), node 31");
+    }
+}

@@ -1,0 +1,125 @@
+//! What the checks are made from.
+
+use std::time::Duration;
+
+use crate::certificates::Files;
+use crate::cluster::Cluster;
+use crate::damage::Damage;
+use crate::disk::{Disk, Volume};
+use crate::finding::Report;
+use crate::forwarding::Forwarding;
+use crate::links::{Mirror, Mqtt, Transforms};
+use crate::node::{Repair, Storage};
+use crate::takeovers::Contest;
+use crate::watch::Watch;
+
+/// A fact, or why it could not be gathered.
+pub type Known<T> = Result<T, String>;
+
+/// Everything about one node at one time.
+#[derive(Debug)]
+pub struct Facts {
+    /// What the control thread knows.
+    pub process: Process,
+    /// The shards that responded.
+    pub shards: Vec<ShardFacts>,
+    /// Those that did not.
+    pub silent_shards: Vec<u16>,
+    /// Where the configuration has an error that the next start would refuse.
+    pub start_refusal: Known<Option<String>>,
+    /// The file system of the data directory.
+    pub volume: Known<Volume>,
+    /// The space for records.
+    pub disk: Option<Disk>,
+    /// The warnings of tiered storage, each with its advice.
+    pub tier: Known<Vec<(String, &'static str)>>,
+    /// The past of the node's counters.
+    pub watch: Watch,
+    /// `None` in a report for another node, which gathers these itself.
+    pub site: Option<SiteFacts>,
+}
+
+/// The process as a whole.
+#[derive(Debug, Default)]
+pub struct Process {
+    /// The name of the machine.
+    pub host: String,
+    /// The time since the start, on the clock of [`Watch`].
+    pub uptime: Duration,
+    /// The machine's clock, in milliseconds since 1970.
+    pub now_ms: i64,
+    /// That clock shows a time before this software was written.
+    pub is_clock_unset: bool,
+    /// Keys and their values in force, for display only. Empty for a user who may not see them.
+    pub settings: Vec<(String, String)>,
+    /// `storage.discard`
+    pub discards_records: bool,
+    /// `io_uring` or `epoll`.
+    pub driver: &'static str,
+    /// Resident memory.
+    pub resident_bytes: u64,
+    /// The password, key and certificate files of each listener and uplink.
+    pub files: Vec<Files>,
+}
+
+/// What one shard and its services know.
+#[derive(Debug, Default)]
+pub struct ShardFacts {
+    /// Why it takes no records now.
+    pub refusal: Option<String>,
+    /// Its logs.
+    pub storage: Storage,
+    /// What corrupt files have cost.
+    pub damage: Damage,
+    /// The list of losses; only on shard 0.
+    pub losses: Vec<storage::losses::Row>,
+    /// Requests are throttled for lack of memory.
+    pub is_memory_tight: bool,
+    /// Why it does not trust the clock.
+    pub clock_problem: Option<String>,
+    /// What keeps records from their destinations.
+    pub forwarding: Forwarding,
+    /// MQTT client ids that devices keep taking from each other.
+    pub contested_ids: Vec<(String, Contest)>,
+    /// The readers of the partitions that it leads.
+    pub readers: storage::readers::Report,
+    /// Open Kafka connections.
+    pub kafka_connections: u64,
+    /// Open HTTP connections, if there is such a listener.
+    pub http_connections: Option<u64>,
+    /// Only on shard 0 of a cluster's node.
+    pub cluster: Option<Cluster>,
+    /// Only on shard 0 of a cluster's node.
+    pub repair: Option<Repair>,
+}
+
+/// What needs all nodes.
+#[derive(Debug)]
+pub struct SiteFacts {
+    /// From the home node.
+    pub mqtt: Known<Mqtt>,
+    /// Each mirror, summed over the nodes.
+    pub mirrors: Known<Vec<Mirror>>,
+    /// Each transform, summed over the nodes.
+    pub transforms: Known<Transforms>,
+    /// What the other nodes say of themselves.
+    pub nodes: Vec<(i32, Report)>,
+    /// Nodes that are up and did not respond.
+    pub silent_nodes: Vec<i32>,
+}
+
+impl Facts {
+    /// The sum over the shards.
+    pub(crate) fn total(&self, of: fn(&ShardFacts) -> u64) -> u64 {
+        self.shards.iter().map(of).fold(0, u64::saturating_add)
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        self.shards.iter().find_map(|one| one.cluster.as_ref())
+    }
+
+    pub(crate) fn setting(&self, key: &str) -> Option<&str> {
+        let setting = self.process.settings.iter().find(|one| one.0 == key)?;
+        Some(&setting.1)
+    }
+}

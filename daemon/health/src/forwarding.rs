@@ -1,0 +1,187 @@
+//! Records that do not reach their destination, or not usably, although no link has a fault.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use storage::readers::{Reader, ReaderKind};
+
+use crate::limits::LAG_WARNING_SECONDS;
+use crate::text::count;
+use crate::{Facts, Finding};
+
+/// What one shard knows of this.
+#[derive(Debug, Default)]
+pub struct Forwarding {
+    /// Mirrors that are configured and have not loaded their state.
+    pub not_started: Vec<String>,
+    /// One for each mirror; only on shard 0.
+    pub selections: Vec<Selection>,
+    /// Of the partitions that the shard leads.
+    pub dead_letters: Vec<DeadLetters>,
+    /// Mirrors without `schemas.url`, each with a subject whose ids only the local registry knows.
+    pub untranslated: Vec<(String, String)>,
+    /// Seconds for which a record has waited for each reader.
+    pub waits: Vec<(Reader, u64)>,
+    /// How long the windows of each mirror may keep it from sending.
+    pub closed_seconds: BTreeMap<String, u64>,
+}
+
+/// How the `topics` of a mirror fit the topics that exist.
+#[derive(Debug)]
+pub struct Selection {
+    /// Its name.
+    pub mirror: String,
+    /// It forwards at least one topic.
+    pub has_match: bool,
+    /// The patterns that match no topic.
+    pub unmatched: Vec<String>,
+    /// The topics that it could forward and does not.
+    pub left_out: Vec<String>,
+}
+
+/// Dead letters that nobody has asked to send again.
+#[derive(Debug)]
+pub struct DeadLetters {
+    /// The mirrors that write to their topic.
+    pub mirrors: Vec<String>,
+    /// That topic.
+    pub topic: String,
+    /// Their number.
+    pub records: u64,
+}
+
+fn shards(facts: &Facts) -> impl Iterator<Item = &Forwarding> {
+    facts.shards.iter().map(|one| &one.forwarding)
+}
+
+/// The checks of this node's part.
+pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for mirror in BTreeSet::from_iter(shards(facts).flat_map(|one| &one.not_started)) {
+        let name = format!("mirror {mirror}");
+        findings.push(Finding::unknown(&name, "it has not started"));
+    }
+    for (mirror, subject) in shards(facts).flat_map(|one| &one.untranslated) {
+        let detail = format!(
+            "mirror {mirror} has no schemas.url, so the centre cannot decode records with the \
+             schema ids of subject {subject}"
+        );
+        let advice = "set schemas.url to the centre's registry and restart, or import its ids here";
+        findings.push(Finding::warning(&format!("schemas {mirror}"), detail).advise(advice));
+    }
+    findings.extend(dead_letters(facts));
+    findings.extend(late_readers(facts));
+    findings
+}
+
+fn dead_letters(facts: &Facts) -> Option<Finding> {
+    let all = || shards(facts).flat_map(|one| &one.dead_letters);
+    let most = all().max_by_key(|one| one.records)?;
+    let (mirrors, records) = (most.mirrors.join(" or "), count(most.records, "record"));
+    let topic = &most.topic;
+    let mut detail = format!(
+        "mirror {mirrors} could not deliver {records}, now in a dead-letter topic: {topic}"
+    );
+    if let others @ 1.. = all().count() - 1 {
+        detail = format!("{detail} (and {others} more topics)");
+    }
+    let advice = format!(
+        "fix the cause at the centre, then run `sluice mirror retry {}`; or trim {topic}",
+        most.mirrors.first()?
+    );
+    Some(Finding::warning("losses", detail).advise(advice))
+}
+
+fn late_readers(facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for shard in shards(facts) {
+        for (Reader { kind, name }, seconds) in &shard.waits {
+            let (closed_seconds, advice) = match kind {
+                ReaderKind::Mirror => (
+                    shard.closed_seconds.get(name).copied().unwrap_or(0),
+                    "check the uplink, rate.bytes.per.second and windows",
+                ),
+                ReaderKind::Bridge => (0, "check the link to that broker"),
+                ReaderKind::Transform => (0, "see `sluice transform list`"),
+                // Uploads have a schedule, by which the tier judges them.
+                ReaderKind::Upload => continue,
+            };
+            let detail = format!("{} {name} is more than an hour behind", kind.name());
+            let finding = Finding::warning(&format!("lag {name}"), detail).advise(advice);
+            if *seconds > LAG_WARNING_SECONDS + closed_seconds && !findings.contains(&finding) {
+                findings.push(finding);
+            }
+        }
+    }
+    findings
+}
+
+/// The same on every node.
+pub(crate) fn selections(facts: &Facts) -> impl Iterator<Item = Finding> {
+    shards(facts)
+        .flat_map(|one| &one.selections)
+        .filter_map(selection)
+}
+
+/// A pattern may be meant for a topic that comes later. So it is a warning only if the mirror
+/// forwards none of the topics, or leaves out one with almost that name.
+fn selection(selection: &Selection) -> Option<Finding> {
+    let Selection {
+        mirror,
+        unmatched,
+        left_out,
+        ..
+    } = selection;
+    unmatched.first()?;
+    let (name, patterns) = (format!("topics {mirror}"), unmatched.join(", "));
+    let is_meant = |topic: &&String| unmatched.iter().any(|one| is_mistyped(one, topic));
+    let any = left_out.first().filter(|_| !selection.has_match);
+    let Some(topic) = left_out.iter().find(is_meant).or(any) else {
+        let detail = format!("no topic matches {patterns} yet");
+        return (patterns != "*").then(|| Finding::ok(&name, detail));
+    };
+    let detail =
+        format!("no topic matches {patterns} of mirror {mirror}, and {topic} is not forwarded");
+    let advice = "correct `topics` and restart, or create the topic that is meant";
+    Some(Finding::warning(&name, detail).advise(advice))
+}
+
+/// Whether they differ only in case, punctuation and one letter. Numbers tell topics apart.
+fn is_mistyped(pattern: &str, topic: &str) -> bool {
+    let only = |text: &str, keep: fn(&char) -> bool| -> String {
+        text.to_lowercase().chars().filter(keep).collect()
+    };
+    let [wanted, found] = [pattern, topic].map(|one| only(one, char::is_ascii_alphanumeric));
+    let is_close = |found: &str| {
+        strsim::osa_distance(&wanted, found) <= usize::from(wanted.len() > 4)
+            && only(&wanted, char::is_ascii_digit) == only(found, char::is_ascii_digit)
+    };
+    let lengths = wanted.len().saturating_sub(1)..=wanted.len() + 1;
+    let mut prefixes = lengths.filter_map(|length| found.get(..length));
+    is_close(&found) || pattern.ends_with('*') && prefixes.any(is_close)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Selection, selection};
+
+    #[test]
+    fn a_pattern_without_a_topic_warns_if_it_looks_like_a_mistake() {
+        for (has_match, pattern, left_out, expected) in [
+            (false, "sensor-data", "readings", true),
+            (false, "sensor-data", "", false),
+            (true, "alarms", "debug", false),
+            (true, "alrams", "debug alarms", true),
+            (true, "Sensor-Data", "sensor_data", true),
+            (true, "sensr.*", "sensor.7", true),
+            (true, "line-2", "line-1", false),
+        ] {
+            let finding = selection(&Selection {
+                mirror: "hq".to_owned(),
+                has_match,
+                unmatched: vec![pattern.to_owned()],
+                left_out: left_out.split_whitespace().map(str::to_owned).collect(),
+            });
+            assert_eq!(finding.unwrap().needs_attention(), expected, "{pattern}");
+        }
+    }
+}

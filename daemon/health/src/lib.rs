@@ -1,0 +1,35 @@
+//! The health checks: [`examine`] turns [`Facts`] into [`Finding`]s. No I/O, no clock.
+//!
+//! `sluice status`, the page, the doctor and the fleet record all show these findings. Every check
+//! follows three rules:
+//!
+//! 1. A standing condition is judged from the present state, so it warns for as long as it stands.
+//!    Only events, such as a refused request, expire; see [`incidents`].
+//! 2. A fact that could not be gathered is an error in a [`Known`], which is never healthy.
+//! 3. What needs no action, such as a finished operation, is no warning.
+
+#![forbid(unsafe_code)]
+
+pub mod certificates;
+pub mod cluster;
+pub mod damage;
+pub mod disk;
+mod examine;
+mod facts;
+mod finding;
+pub mod forwarding;
+pub mod incidents;
+mod limits;
+pub mod links;
+mod listeners;
+mod losses;
+pub mod node;
+mod outlook;
+mod readers;
+pub mod takeovers;
+pub mod text;
+pub mod watch;
+
+pub use self::examine::examine;
+pub use self::facts::{Facts, Known, Process, ShardFacts, SiteFacts};
+pub use self::finding::{Finding, Report, Status};

@@ -1,0 +1,53 @@
+//! The thresholds of the checks.
+
+use std::time::Duration;
+
+/// Time without a further refusal after which its warning ends.
+pub(crate) const REFUSAL_WARNING_TIME: Duration = Duration::from_secs(300);
+
+/// Time without a further loss after which its warning ends.
+pub(crate) const LOSS_WARNING_TIME: Duration = Duration::from_secs(86_400);
+
+/// Refusals of a kind that any stranger can cause, from which on they are a warning.
+pub(crate) const REPEATED_REFUSALS_MIN: u64 = 3;
+
+/// Age of the oldest unmirrored record that is a warning, unless windows hold it back.
+pub(crate) const LAG_WARNING_SECONDS: u64 = 3600;
+
+/// Seconds for which a quantity must have grown before that is extrapolated.
+pub(crate) const TREND_SECONDS_MIN: f64 = 120.0;
+
+/// What runs out within this time at the rate of the last day is a warning.
+pub(crate) const OUTLOOK_SECONDS: f64 = 3.0 * 86_400.0;
+
+/// What runs out within this time at the rate of the last hour is a warning.
+pub(crate) const SURGE_OUTLOOK_SECONDS: f64 = 12.0 * 3600.0;
+
+/// Days before its expiry from which a certificate is a warning.
+pub(crate) const CERTIFICATE_WARNING_DAYS: u64 = 30;
+
+/// Failed logins that are a warning however quickly they came.
+pub(crate) const LOGIN_FLOOD_MIN: u64 = 20;
+
+/// Failed logins that are a warning once they have gone on for [`LASTING_TIME`].
+pub(crate) const LASTING_LOGINS_MIN: u64 = 8;
+
+/// Refusals that go on for this long are no side effect of an operation. Idle samples are a minute
+/// apart, so one burst can seem to last that long.
+pub(crate) const LASTING_TIME: Duration = Duration::from_secs(90);
+
+/// Longest period of a client whose refusals count as one standing condition.
+pub(crate) const REFUSAL_PERIOD_MAX: Duration = Duration::from_secs(2 * 3600);
+
+/// Takeovers of one MQTT client id in a row that are a warning.
+pub(crate) const TAKEOVERS_MIN: u64 = 10;
+
+/// Longest pause within such a row if the address stays the same. A sensor that sleeps without a
+/// DISCONNECT takes its own connection over, but less often.
+pub(crate) const TAKEOVER_PAUSE_MAX: Duration = Duration::from_secs(20);
+
+/// Client ids whose takeovers one shard follows; further ones wait for a place.
+pub(crate) const TAKEOVER_IDS_MAX: usize = 64;
+
+/// Characters of a client id that are kept.
+pub(crate) const CLIENT_ID_CHARS_MAX: usize = 128;

@@ -1,0 +1,77 @@
+//! The checks that name the listeners and count their clients.
+
+use crate::links::Mqtt;
+use crate::text::count;
+use crate::{Facts, Finding};
+
+/// The addresses of these keys, and of the `[[listener]]` tables with one of these protocols.
+fn addresses(facts: &Facts, keys: &[&str], protocols: &[&str]) -> Vec<String> {
+    let keyed = keys.iter().filter_map(|key| facts.setting(key));
+    let keyed = keyed.filter(|address| *address != "off").map(str::to_owned);
+    let tables = facts.process.settings.iter().filter_map(|(key, address)| {
+        let name = key.strip_prefix("listener[")?.strip_suffix("].listen")?;
+        let protocol = facts.setting(&format!("listener[{name}].protocol"));
+        let is_wanted = protocols.contains(&protocol.unwrap_or("kafka"));
+        is_wanted.then(|| format!("{address} ({name})"))
+    });
+    keyed.chain(tables).collect()
+}
+
+/// " on a and b", or nothing for a user who may not see the settings.
+fn on(addresses: &[String]) -> String {
+    match addresses {
+        [] => String::new(),
+        _ => format!(" on {}", addresses.join(" and ")),
+    }
+}
+
+pub(crate) fn kafka(facts: &Facts) -> Finding {
+    let connections = count(facts.total(|one| one.kafka_connections), "connection");
+    let mut addresses = addresses(facts, &["kafka.listen"], &["kafka"]);
+    let advertised = facts.setting("kafka.advertise");
+    if let Some((listen, advertised)) = addresses.first_mut().zip(advertised)
+        && listen != advertised
+    {
+        *listen = format!("{listen} (advertised as {advertised})");
+    }
+    Finding::ok("kafka", format!("{connections}{}", on(&addresses)))
+}
+
+pub(crate) fn mqtt(facts: &Facts, status: &Mqtt) -> Finding {
+    let keys = ["mqtt.listen", "mqtt.websocket.listen"];
+    let addresses = addresses(facts, &keys, &["mqtt", "mqtt-websocket"]);
+    let clients = count(status.connections, "client");
+    let (sessions, on) = (count(status.sessions, "session"), on(&addresses));
+    let detail = match status.home_node {
+        Some(home) if on.is_empty() => {
+            format!("{clients} on all nodes, {sessions}; the home is node {home}")
+        }
+        Some(home) => {
+            format!("{clients} on all nodes, {sessions}; the home is node {home}; here{on}")
+        }
+        None if on.is_empty() && facts.setting("mqtt.listen").is_some() => "off".to_owned(),
+        None => format!("{clients}{on}, {sessions}"),
+    };
+    Finding::ok("mqtt", detail)
+}
+
+/// The listeners for HTTP ingest and the schema registry, if there are any.
+pub(crate) fn http(facts: &Facts) -> Option<Finding> {
+    let counts = facts.shards.iter().filter_map(|one| one.http_connections);
+    let connections = count(counts.reduce(u64::saturating_add)?, "connection");
+    let keys = ["http.listen", "schemas.listen"];
+    let on = on(&addresses(facts, &keys, &["http", "schemas"]));
+    Some(Finding::ok("http", format!("{connections}{on}")))
+}
+
+/// The listeners for operators and for other nodes.
+pub(crate) fn others(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let is_clustered = facts.cluster().is_some();
+    let rpc = is_clustered.then(|| ("rpc", addresses(facts, &["rpc.listen"], &[])));
+    let all = [("admin", addresses(facts, &["admin.listen"], &["admin"]))];
+    let open = all
+        .into_iter()
+        .chain(rpc)
+        .filter(|(_, addresses)| !addresses.is_empty());
+    open.map(|(name, addresses)| Finding::ok(name, format!("listening{}", on(&addresses))))
+}

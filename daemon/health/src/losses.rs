@@ -1,0 +1,55 @@
+//! The check of the stored list of losses, which every node has for the whole site.
+
+use std::collections::BTreeMap;
+
+use storage::losses::{Cause, Certainty, RecipientKind, Row};
+
+use crate::text::count;
+use crate::{Facts, Finding};
+
+/// Readers that get a warning each; `sluice losses` lists all.
+const READERS_MAX: usize = 8;
+
+/// One warning for each reader with a recent loss.
+pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
+    let shows_damage = facts.shards.iter().any(|one| !one.damage.recent.is_empty());
+    let mut by_reader: BTreeMap<_, Vec<&Row>> = BTreeMap::new();
+    for row in facts.shards.iter().flat_map(|one| &one.losses) {
+        let is_damage = row.cause == Cause::Damage && row.reader_kind == RecipientKind::All;
+        if row.warning && !(is_damage && shows_damage) {
+            by_reader.entry(row.recipient()).or_default().push(row);
+        }
+    }
+    let readers = by_reader.values().take(READERS_MAX);
+    readers.filter_map(|rows| of_reader(rows)).collect()
+}
+
+fn of_reader(rows: &[&Row]) -> Option<Finding> {
+    let last = rows.last()?;
+    let records = rows
+        .iter()
+        .map(|one| one.records)
+        .fold(0, u64::saturating_add);
+    let amount = match rows.iter().all(|one| one.certainty == Certainty::Lost) {
+        true => format!("lost {}", count(records, "record")),
+        false if rows.iter().any(|one| one.records == 0) => "may have lost records".to_owned(),
+        false => format!("lost up to {}", count(records, "record")),
+    };
+    let (reader, partition, cause) = (last.recipient(), last.partition_text(), last.cause.name());
+    let loss = match last.reader_kind {
+        RecipientKind::All => format!("the broker {amount}"),
+        RecipientKind::Mirror => format!("{reader} {amount} that the centre does not have"),
+        RecipientKind::Bridge => format!("{reader} {amount} that it had not forwarded"),
+        RecipientKind::Upload => format!("tiered topics {amount}, now in neither tier"),
+        RecipientKind::Transform
+        | RecipientKind::Downlink
+        | RecipientKind::MqttSession
+        | RecipientKind::DeadLetters => format!("{reader} {amount}"),
+    };
+    let detail = format!("{loss}; last in {partition} ({cause})");
+    let advice = match matches!(last.cause, Cause::DiskFull | Cause::Retention) {
+        true => "see `sluice losses`; raise storage.bytes.max or the retention",
+        false => "see `sluice losses`",
+    };
+    Some(Finding::warning("losses", detail).advise(advice))
+}

@@ -1,0 +1,145 @@
+//! The checks of one machine: its readiness, storage, memory and clock.
+
+use crate::text::{count, size};
+use crate::{Facts, Finding};
+
+/// The logs of one shard.
+#[derive(Debug, Default)]
+pub struct Storage {
+    /// Their number.
+    pub logs: u64,
+    /// The size of their segments.
+    pub segment_bytes: u64,
+    /// Bytes that packing has saved.
+    pub saved_bytes: u64,
+    /// Partitions that take no records because of corruption or a disk failure.
+    pub halted_partitions: u64,
+    /// Partitions of internal topics that failed to load.
+    pub unavailable_partitions: u64,
+    /// Corrupt batches of internal topics that were skipped when they were loaded.
+    pub skipped_batches: u64,
+    /// This start found that the journal had lost commits.
+    pub is_journal_incomplete: bool,
+}
+
+/// Corruption on a node of a cluster.
+#[derive(Debug, Default)]
+pub struct Repair {
+    /// Corruption is frequent.
+    pub is_disk_failing: bool,
+    /// Replicas that wait for a copy.
+    pub corrupt: u64,
+    /// Replicas that may have lost something they had acknowledged.
+    pub suspect: u64,
+    /// What ends their wait.
+    pub suspect_advice: Option<String>,
+    /// The remains of rebuilds that hold records, relative to the data directory.
+    pub kept_directories: Vec<String>,
+    /// How many of each thing were repaired.
+    pub repaired: Vec<(u64, &'static str)>,
+}
+
+/// The check `broker`, given why it takes no records.
+pub fn accepting(refusal: Option<&str>) -> Finding {
+    match refusal {
+        Some(reason) => Finding::failed("broker", reason),
+        None => Finding::ok("broker", "ready and accepting records"),
+    }
+}
+
+pub(crate) fn readiness(facts: &Facts) -> Finding {
+    let refusal = facts.shards.iter().find_map(|one| one.refusal.as_deref());
+    let silent = facts.silent_shards.first();
+    let silent = silent.map(|id| format!("timeout waiting for shard {id}"));
+    let discards = facts.process.discards_records;
+    let discards = discards.then_some("storage.discard is on: records are not stored");
+    accepting(refusal.or(silent.as_deref()).or(discards))
+}
+
+/// Only a node of a cluster that has met corruption has this check.
+pub(crate) fn repair(facts: &Facts) -> Option<Finding> {
+    let repair = facts.shards.iter().find_map(|one| one.repair.as_ref())?;
+    if repair.is_disk_failing {
+        let detail = "the disk keeps corrupting data; this node gives up its leaderships";
+        Some(Finding::warning("repair", detail).advise("replace the disk"))
+    } else if repair.corrupt > 0 {
+        let replicas = count(repair.corrupt, "corrupt replica");
+        let detail = format!("the node is waiting for a copy of {replicas}");
+        Some(Finding::warning("repair", detail))
+    } else if repair.suspect > 0 {
+        let replicas = count(repair.suspect, "replica");
+        let detail = format!("{replicas} may have lost records, and cannot vote freely");
+        let advice = repair.suspect_advice.as_deref();
+        Some(Finding::warning("repair", detail).advise(advice.unwrap_or("start all other nodes")))
+    } else if let Some(directory) = repair.kept_directories.first() {
+        let detail = format!("{directory} holds records that other nodes may not have");
+        Some(Finding::warning("repair", detail).advise("save what you need, then delete it"))
+    } else {
+        let counts = repair.repaired.iter().filter(|(amount, _)| *amount > 0);
+        let counts = Vec::from_iter(counts.map(|(amount, noun)| count(*amount, noun)));
+        let detail = format!("repaired: {}", counts.join(", "));
+        (!counts.is_empty()).then(|| Finding::ok("repair", detail))
+    }
+}
+
+pub(crate) fn storage(facts: &Facts) -> Finding {
+    let shards = || facts.shards.iter();
+    // Lost offsets stay in the log, and are skipped again at every start.
+    let is_damage_old = facts.total(|one| one.damage.lost_offsets) > 0
+        && shards().all(|one| one.damage.recent.is_empty());
+    if let unavailable @ 1.. = facts.total(|one| one.storage.unavailable_partitions) {
+        let partitions = count(unavailable, "partition");
+        let detail = format!("{partitions} of internal topics failed to load");
+        Finding::failed("storage", detail)
+            .advise("groups, mirrors, transforms or MQTT are unavailable; see the broker's log")
+    } else if let halted @ 1.. = facts.total(|one| one.storage.halted_partitions) {
+        let detail = count(halted, "partition") + " halted and cannot take records";
+        Finding::failed("storage", detail).advise("the broker's log names the corrupt files")
+    } else if shards().any(|one| one.storage.is_journal_incomplete) {
+        let detail = "this start found the journal damaged; some of the newest records are gone";
+        Finding::warning("storage", detail).advise("the broker's log names the file")
+    } else if facts.total(|one| one.storage.skipped_batches) > 0 && !is_damage_old {
+        let detail = "corrupt MQTT sessions or retained messages were skipped at this start";
+        Finding::warning("storage", detail).advise("older versions may have taken their place")
+    } else if !facts.silent_shards.is_empty() {
+        Finding::unknown("storage", "a shard does not respond")
+    } else {
+        let detail = format!(
+            "{} of segments in {} at {}",
+            size(facts.total(|one| one.storage.segment_bytes)),
+            count(facts.total(|one| one.storage.logs), "log"),
+            facts.setting("data.dir").unwrap_or("data.dir"),
+        );
+        Finding::ok("storage", detail)
+    }
+}
+
+pub(crate) fn memory(facts: &Facts) -> Finding {
+    let mut detail = format!("{} resident", size(facts.process.resident_bytes));
+    if let Some(limit) = facts.setting("memory") {
+        let shards = facts.shards.len() + facts.silent_shards.len();
+        let (shards, driver) = (count(shards as u64, "shard"), facts.process.driver);
+        detail = format!("{detail} of {limit}; {shards} on {driver}");
+    }
+    if facts.shards.iter().any(|one| one.is_memory_tight) {
+        let detail = format!("memory is short, so requests are throttled: {detail}");
+        return Finding::warning("memory", detail).advise("raise `memory`");
+    }
+    Finding::ok("memory", detail)
+}
+
+pub(crate) fn next_start(place: &str) -> Finding {
+    let detail = format!("the next start would refuse the configuration: {place}");
+    Finding::warning("configuration", detail)
+        .advise("correct it before a restart or a power cut; `sluice doctor` names the cause")
+}
+
+pub(crate) fn clock(facts: &Facts) -> Option<Finding> {
+    if facts.process.is_clock_unset {
+        let advice = "enable NTP (`timedatectl set-ntp true`) or fit a real-time clock";
+        return Some(Finding::warning("clock", "the clock is not set").advise(advice));
+    }
+    let problem = facts.shards.first()?.clock_problem.as_ref()?;
+    let advice = "check `timedatectl`; if the time is right, this warning ends within an hour";
+    Some(Finding::warning("clock", problem).advise(advice))
+}

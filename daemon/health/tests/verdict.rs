@@ -1,0 +1,98 @@
+//! Each fault and each missing fact changes the verdict of an otherwise healthy node.
+
+use health::certificates::Files;
+use health::disk::Volume;
+use health::links::{Mqtt, Transforms};
+use health::watch::Watch;
+use health::{Facts, Finding, Process, ShardFacts, SiteFacts, Status, examine};
+use serde_json::{from_value, json};
+use storage::readers::{Reader, ReaderKind};
+
+type Change = fn(&mut Facts, &mut ShardFacts, &mut SiteFacts);
+
+fn verdict(change: Change) -> Status {
+    let mut facts = Facts {
+        process: Process::default(),
+        shards: vec![ShardFacts::default()],
+        silent_shards: Vec::new(),
+        start_refusal: Ok(None),
+        volume: Ok(Volume {
+            total_bytes: 100,
+            free_bytes: 50,
+            reserve_bytes: 1,
+            volatile: None,
+        }),
+        disk: None,
+        tier: Ok(Vec::new()),
+        watch: Watch::new(|_| None),
+        site: None,
+    };
+    let mut site = SiteFacts {
+        mqtt: Ok(Mqtt::default()),
+        mirrors: Ok(Vec::new()),
+        transforms: Ok(Transforms::default()),
+        nodes: Vec::new(),
+        silent_nodes: Vec::new(),
+    };
+    let mut shard = ShardFacts::default();
+    shard.cluster.get_or_insert_default().has_quorum = true;
+    change(&mut facts, &mut shard, &mut site);
+    facts.shards.push(shard);
+    facts.site = Some(site);
+    Status::of_all(&examine(&facts))
+}
+
+fn assert_none_is_well(changes: &[Change]) {
+    assert_eq!(verdict(|_, _, _| {}), Status::Ok);
+    for (index, change) in changes.iter().enumerate() {
+        assert_ne!(verdict(*change), Status::Ok, "change {index}");
+    }
+}
+
+#[test]
+fn unknown_is_never_healthy() {
+    assert_none_is_well(&[
+        |facts, _, _| facts.silent_shards.push(2),
+        |facts, _, _| facts.start_refusal = Err(String::new()),
+        |facts, _, _| facts.volume = Err(String::new()),
+        |facts, _, _| facts.tier = Err(String::new()),
+        |_, shard, _| shard.forwarding.not_started.push("hq".to_owned()),
+        |_, shard, _| shard.readers.unloaded.extend([ReaderKind::Mirror]),
+        |_, _, site| site.mqtt = Err(String::new()),
+        |_, _, site| site.mirrors = Err(String::new()),
+        |_, _, site| site.transforms = Err(String::new()),
+        |_, _, site| site.silent_nodes.push(3),
+    ]);
+    assert!(from_value::<Mqtt>(json!({"connections": 0, "sessions": 0})).is_err());
+    let later = json!({"name": "x", "status": "new", "detail": ""});
+    assert!(from_value::<Finding>(later).unwrap().needs_attention());
+}
+
+#[test]
+fn every_fault_is_reported() {
+    assert_none_is_well(&[
+        |facts, _, _| facts.process.discards_records = true,
+        |facts, _, _| facts.process.is_clock_unset = true,
+        |facts, _, _| {
+            facts.process.files.push(Files {
+                has_failed: true,
+                has_contents: true,
+                ..Files::default()
+            })
+        },
+        |_, shard, _| shard.refusal = Some(String::new()),
+        |_, shard, _| shard.is_memory_tight = true,
+        |_, shard, _| shard.storage.halted_partitions = 1,
+        |_, shard, _| shard.storage.unavailable_partitions = 1,
+        |_, shard, _| shard.storage.skipped_batches = 1,
+        |_, shard, _| shard.storage.is_journal_incomplete = true,
+        |_, shard, _| shard.repair.get_or_insert_default().corrupt = 1,
+        |_, shard, _| shard.repair.get_or_insert_default().suspect = 1,
+        |_, shard, _| shard.repair.get_or_insert_default().is_disk_failing = true,
+        |_, shard, _| shard.forwarding.untranslated.push(Default::default()),
+        |_, shard, _| {
+            let (kind, name) = (ReaderKind::Bridge, "cloud".to_owned());
+            shard.forwarding.waits.push((Reader { kind, name }, 3601));
+        },
+    ]);
+}

@@ -1,0 +1,45 @@
+//! Moves what the centre has lost to the list of losses, once the gateway no longer has it either.
+
+use std::rc::Rc;
+
+use node::losses::{self, Cause, Recipient, RecipientKind};
+
+use super::connection::Host;
+use super::runner::Runner;
+use super::sources::Source;
+
+impl Runner {
+    /// The mirror forgets a range only when the list has it durably.
+    pub(super) fn list_unrecoverable(self: &Rc<Self>) {
+        let next = |runner: &Self| {
+            let (key, offsets) = runner.inspect(|mirror, _| mirror.unrecoverable())?;
+            Some((runner.sources.active(key)?, offsets))
+        };
+        if next(self).is_none() || self.is_listing_losses.replace(true) {
+            return;
+        }
+        let runner = Rc::clone(self);
+        drop(monoio::spawn(async move {
+            while let Some((source, offsets)) = next(&runner) {
+                runner.list_centre_loss(&source, offsets.clone());
+                losses::flush(runner.shard()).await;
+                runner.input(|mirror, now| mirror.handle_loss_listed(now, source.key, &offsets));
+            }
+            runner.is_listing_losses.set(false);
+        }));
+    }
+
+    /// The topic of a source was deleted, so nothing of it can be replayed.
+    pub(super) fn list_unreplayed(&self, source: &Source) {
+        for offsets in self.inspect(|mirror, _| mirror.lost_ranges(source.key)) {
+            self.list_centre_loss(source, offsets);
+        }
+    }
+
+    fn list_centre_loss(&self, source: &Source, offsets: std::ops::Range<i64>) {
+        let mirror = Recipient::new(RecipientKind::Mirror, &self.config().name);
+        source
+            .partition
+            .record_loss(mirror, offsets, Cause::CentreLost);
+    }
+}

@@ -1,0 +1,79 @@
+//! What the mirrors of a shard contribute to the health checks.
+
+use config::mirror::MirrorConfig;
+use health::forwarding::{DeadLetters, Forwarding, Selection};
+use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
+use mirror::DEAD_LETTER_SUFFIX;
+use mirror::downlink::matches;
+use node::partition::Partition;
+use node::shard::Shard;
+
+use super::MirrorService;
+use super::fleet::closed_seconds;
+use super::retry::source_of;
+
+pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forwarding) {
+    for config in &shard.config().mirrors {
+        (facts.closed_seconds).insert(config.name.clone(), closed_seconds(config));
+        if service.runner(&config.name).is_none() {
+            facts.not_started.push(config.name.clone());
+        }
+        if shard.id() == 0 {
+            facts.selections.push(selection(shard, config));
+        }
+    }
+    for partition in shard.state().partitions().all() {
+        // The dead letters of transforms and bridges are not named after a topic.
+        let source = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX);
+        if partition.is_ready() && source.is_some_and(|one| shard.catalog().topic(one).is_some()) {
+            add_dead_letters(service, &partition, facts);
+        }
+    }
+}
+
+fn selection(shard: &Shard, config: &MirrorConfig) -> Selection {
+    let catalog = shard.catalog();
+    let names = catalog.topics_by_name().into_iter().map(|one| &*one.name);
+    let (selected, mut left_out): (Vec<&str>, Vec<&str>) =
+        names.partition(|name| config.priority_of(name).is_some());
+    let is_unmatched = |pattern: &&String| !selected.iter().any(|name| matches(pattern, name));
+    let unmatched = Vec::from_iter(config.topics.iter().filter(is_unmatched).cloned());
+    left_out.retain(|name| {
+        let is_own =
+            is_internal(name) || *name == SCHEMAS_TOPIC || name.ends_with(DEAD_LETTER_SUFFIX);
+        let is_of_centre = config
+            .brought
+            .iter()
+            .any(|one| one.centre_of(name).is_some());
+        !unmatched.is_empty() && !is_own && !is_of_centre
+    });
+    Selection {
+        mirror: config.name.clone(),
+        has_match: selected.iter().any(|name| *name != AUDIT_TOPIC),
+        unmatched,
+        left_out: left_out.into_iter().map(str::to_owned).collect(),
+    }
+}
+
+fn add_dead_letters(service: &MirrorService, partition: &Partition, facts: &mut Forwarding) {
+    let (mut mirrors, mut first) = (Vec::new(), partition.first_offset());
+    let runners = service.runners.borrow();
+    for runner in runners
+        .iter()
+        .filter(|one| source_of(one.config(), partition).is_some())
+    {
+        let name = runner.config().name.clone();
+        let Some(retries) = runner.retries.borrow().get(&partition.topic_id()).cloned() else {
+            return facts.not_started.push(name);
+        };
+        first = first.max(retries.end.get().unwrap_or(0));
+        mirrors.push(name);
+    }
+    if !mirrors.is_empty() && first < partition.high_watermark() {
+        facts.dead_letters.push(DeadLetters {
+            mirrors,
+            topic: partition.topic().to_string(),
+            records: partition.high_watermark().abs_diff(first),
+        });
+    }
+}

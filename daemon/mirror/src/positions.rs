@@ -1,0 +1,133 @@
+//! The mirrors as readers of partitions.
+
+use std::rc::Rc;
+
+use config::mirror::MirrorConfig;
+use kafka_lite::catalog::{MIRROR_TOPIC, is_internal};
+use kafka_lite::primitive::Uuid;
+use mirror::{SourceKey, StateKeeper};
+use node::partition::Partition;
+use node::readers::{
+    LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
+};
+use node::shard::Shard;
+use storage::LogKey;
+use storage::room::Unmirrored;
+
+use super::connection::Host;
+use super::limits::MIRROR_STATE_RETRY;
+use super::runner::Runner;
+use super::{MirrorService, source_key, state};
+
+fn when_full(config: &MirrorConfig, priority: u8) -> Unmirrored {
+    match config.drops_oldest {
+        true => Unmirrored::Goes { priority },
+        false => Unmirrored::Stays,
+    }
+}
+
+impl PositionStore for MirrorService {
+    fn kind(&self) -> ReaderKind {
+        ReaderKind::Mirror
+    }
+
+    fn state_topic(&self) -> &'static str {
+        MIRROR_TOPIC
+    }
+
+    fn selected(&self, shard: &Shard, topic: &str) -> Vec<Selection> {
+        let select = |config: &MirrorConfig| {
+            let when_full = Some(when_full(config, config.priority_of(topic)?));
+            let reader = Reader::new(ReaderKind::Mirror, &config.name);
+            Some(Selection { reader, when_full })
+        };
+        shard.config().mirrors.iter().filter_map(select).collect()
+    }
+
+    fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>> {
+        Box::pin(state::with_keeper(shard, move |keeper| {
+            let of_key = |key: LogKey| {
+                let (topic_id, partition) = (Uuid(key.topic_id), key.partition);
+                let cursors = keeper
+                    .positions(SourceKey {
+                        topic_id,
+                        partition,
+                    })
+                    .into_iter();
+                cursors.map(move |(name, cursor)| (key, name, Position::keeping_all(cursor)))
+            };
+            keys.into_iter().flat_map(of_key).collect()
+        }))
+    }
+
+    fn forget(&self, shard: Rc<Shard>, name: String, topic_id: [u8; 16]) -> StoreTask<()> {
+        Box::pin(async move {
+            let (key, value) = StateKeeper::registration(&name, Uuid(topic_id), false);
+            let is_stored = state::write_state(&shard, key, value).await;
+            is_stored
+                .then_some(())
+                .ok_or_else(|| "failed to store the change".to_owned())
+        })
+    }
+
+    fn running(&self, name: &str, partition: &Partition) -> Option<Position> {
+        self.runner(name)?.position(source_key(partition))
+    }
+
+    /// The dead letters that are being retried, and the records that are a downlink's cursor.
+    fn local_holds(&self, shard: &Shard, partition: &Partition) -> Vec<LocalHold> {
+        let retried = shard.config().mirrors.iter().filter_map(|config| {
+            let (offset, priority) = self.pending_retry(config, partition)?;
+            Some((offset, when_full(config, priority)))
+        });
+        let cursor = self.downlink_cursor(shard, partition);
+        let all = retried.chain(cursor.map(|offset| (offset, Unmirrored::Stays)));
+        all.map(|(first_offset, when_full)| LocalHold {
+            first_offset,
+            when_full,
+        })
+        .collect()
+    }
+}
+
+impl MirrorService {
+    /// First offset that a downlink may have to read after a crash.
+    fn downlink_cursor(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
+        let topic = Some(partition.topic()).filter(|topic| !is_internal(topic))?;
+        let mut brought = shard.config().mirrors.iter().flat_map(|one| &one.brought);
+        brought.find(|topics| topics.centre_of(topic).is_some())?;
+        let (key, downlinks) = (source_key(partition), self.downlinks.borrow());
+        let held = downlinks.iter().filter_map(|one| one.hold_from(key)).min();
+        let is_follower = partition.replica().has_peers() && !partition.is_ready();
+        let floor = is_follower.then(|| partition.replica().floor_offset());
+        Some(held.or(floor).unwrap_or(0).max(partition.first_offset()))
+    }
+}
+
+impl Runner {
+    pub(super) fn position(&self, key: SourceKey) -> Option<Position> {
+        self.inspect(|mirror, now| {
+            Some(Position {
+                next_offset: mirror.next_offset(key)?,
+                hold_from: mirror.hold_from(key)?,
+                keep_from: mirror.keep_from(now, key)?,
+            })
+        })
+    }
+
+    /// Stores that this mirror reads a topic, for the partitions that have no cursor yet.
+    pub(super) fn register_topic(&self, topic_id: Uuid) {
+        if !self.registered.borrow_mut().insert(topic_id) {
+            return;
+        }
+        let (key, value) = StateKeeper::registration(&self.config().name, topic_id, true);
+        let shard = Rc::clone(self.shard());
+        drop(monoio::spawn(async move {
+            while shard.catalog().topic_by_id(&topic_id.0).is_some()
+                && !state::write_state(&shard, key.clone(), value.clone()).await
+            {
+                monoio::time::sleep(MIRROR_STATE_RETRY).await;
+            }
+        }));
+    }
+}

@@ -1,0 +1,199 @@
+//! The steps of `sluice mirror verify`, on the leader of a partition. See [`mirror::verify`].
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::catalog::{CatalogSnapshot, TopicId};
+use kafka_lite::record_batch::BatchReadError;
+use mirror::Mirror;
+use mirror::verify::{Class, Plan, Query, Request, Response};
+use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::partition::Partition;
+use node::peers::Call;
+use node::shard::Shard;
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+
+use super::connection::Host;
+use super::limits::{
+    MIRROR_CALL_TIMEOUT, MIRROR_CONTROL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT,
+    MIRROR_STATE_READ_BYTES, MIRROR_WATCH_PAUSE,
+};
+use super::replay::ReplayStart;
+use super::runner::Runner;
+use super::{MirrorService, source_key};
+
+/// Addresses a step. The payloads are a [`Request`] and a [`Response`] as JSON.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Verify {
+    /// The name of the mirror.
+    pub mirror: String,
+    /// The source topic, or its dead-letter topic.
+    pub topic_id: TopicId,
+    /// Its partition.
+    pub partition: i32,
+}
+
+impl Call for Verify {
+    const ID: u16 = 200;
+    type Response = ();
+}
+
+impl LeaderCall for Verify {
+    const LEADER_TIMEOUT: Duration = MIRROR_LEADER_TIMEOUT;
+    const RESPONSE_TIMEOUT: Duration = MIRROR_CALL_TIMEOUT;
+    const IS_IDEMPOTENT: bool = true;
+
+    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
+        Some(LogKey {
+            topic_id: self.topic_id,
+            partition: self.partition,
+        })
+    }
+
+    async fn handle(
+        self,
+        shard: &Rc<Shard>,
+        led: &Rc<Partition>,
+        payload: Bytes,
+    ) -> Answered<Self> {
+        let runner = shard.service::<MirrorService>().runner(&self.mirror);
+        let response = match (runner, serde_json::from_slice(&payload)) {
+            (Some(runner), Ok(request)) => {
+                let step = Box::pin(runner.verify(led, request));
+                let done = monoio::time::timeout(MIRROR_CONTROL_TIMEOUT, step).await;
+                done.unwrap_or(Ok(Response::Pending))
+                    .unwrap_or_else(Response::Unavailable)
+            }
+            (None, _) => Response::Unavailable("its leader does not run the mirror".to_owned()),
+            (_, Err(error)) => Response::Refused(format!("invalid request: {error}")),
+        };
+        ((), vec![encode(&response).into()])
+    }
+}
+
+impl Runner {
+    async fn verify(
+        self: &Rc<Self>,
+        partition: &Rc<Partition>,
+        request: Request,
+    ) -> Result<Response, String> {
+        let (key, first) = (source_key(partition), partition.first_offset());
+        let is_loading =
+            self.sources.active(key).is_none() && self.inspect(|mirror, _| mirror.has_room());
+        match request {
+            Request::DeadLetters(offset) => {
+                let offsets = offset.max(first)..partition.last_stable_offset();
+                self.examine(partition, &offsets, |mirror, pieces| {
+                    mirror.dead_letter_origins(&offsets, pieces)
+                })
+                .await
+            }
+            _ if is_loading => Err("its leader does not forward it yet".to_owned()),
+            Request::Begin(run) => {
+                self.input(|mirror, now| mirror.begin_verification(now, run));
+                Ok(Response::Done)
+            }
+            Request::Plan(offset, time) => {
+                let from = time.map_or(ReplayStart::Offset(offset), ReplayStart::Timestamp);
+                Ok(Response::Plan(
+                    self.plan(partition, from.find(partition).await?),
+                ))
+            }
+            Request::Centre(query) => Ok(self.query(partition.topic(), &query).await),
+            Request::Source(offsets, _) if offsets.start < first => Ok(Response::Source(
+                vec![(offsets.start..first, Class::Unreadable)],
+                first,
+            )),
+            Request::Source(offsets, _) if offsets.end > partition.last_stable_offset() => {
+                Err("its leader does not have these offsets".to_owned())
+            }
+            Request::Source(offsets, centre) => {
+                self.examine(partition, &offsets, |mirror, pieces| {
+                    mirror.classify(key, &centre, &offsets, pieces)
+                })
+                .await
+            }
+            Request::Conclude(conclusion) => {
+                self.input(|mirror, now| mirror.handle_conclusion(now, key, &conclusion));
+                Ok(Response::Done)
+            }
+        }
+    }
+
+    fn plan(&self, partition: &Partition, from: i64) -> Plan {
+        let (shard, topic, end) = (
+            self.shard(),
+            partition.topic(),
+            partition.last_stable_offset(),
+        );
+        let first = from.max(partition.first_offset()).min(end);
+        let name = &self.config().name;
+        Plan {
+            offsets: first..end,
+            is_tiered: partition.is_remote(first),
+            unstable_count: (partition.high_watermark() - end.max(from)).max(0),
+            is_transformed: shard
+                .services()
+                .any(|one| one.transforms_for_mirror(shard, name, topic)),
+            ..self.inspect(|mirror, _| mirror.verification_plan(source_key(partition), topic))
+        }
+    }
+
+    async fn query(self: &Rc<Self>, topic: &str, query: &Query) -> Response {
+        loop {
+            let mut response = Response::Pending;
+            self.input(|mirror, now| response = mirror.poll_query(now, topic, query));
+            if response != Response::Pending {
+                return response;
+            }
+            monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
+        }
+    }
+
+    /// Reads the first batches of `offsets`, and passes them to `summarise`.
+    async fn examine(
+        &self,
+        partition: &Partition,
+        offsets: &Range<i64>,
+        summarise: impl FnOnce(&Mirror, &[Bytes]) -> Result<Response, BatchReadError>,
+    ) -> Result<Response, String> {
+        let budget = &self.shard().budgets().mirror_reads;
+        let _reserved = budget.reserve(MIRROR_STATE_READ_BYTES as u64).await;
+        let pieces = match offsets.is_empty() {
+            true => Ok(Vec::new()),
+            false => {
+                partition
+                    .read_stable(offsets.clone(), MIRROR_STATE_READ_BYTES)
+                    .await
+            }
+        };
+        let pieces = pieces.map_err(|error| error.to_string())?;
+        self.inspect(|mirror, _| summarise(mirror, &pieces))
+            .map_err(|error| error.to_string())
+    }
+}
+
+fn encode(response: &Response) -> Vec<u8> {
+    serde_json::to_vec(response).unwrap_or_default()
+}
+
+/// Serves the steps that other nodes forward.
+pub(super) fn serve(shard: &Shard) {
+    serve_leader::<Verify>(shard);
+}
+
+/// Takes a [`Request`] to the leader; returns its [`Response`]. Both are JSON.
+pub async fn step(shard: &Rc<Shard>, call: Verify, request: Bytes) -> Vec<u8> {
+    let called = node::call_leader(shard, call, request);
+    let reason = match monoio::time::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
+        Ok(Ok(((), response))) => return response.concat(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_elapsed) => "its leader did not respond".to_owned(),
+    };
+    encode(&Response::Unavailable(format!(
+        "{reason}; all nodes must run this release"
+    )))
+}

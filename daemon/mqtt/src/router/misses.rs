@@ -1,0 +1,153 @@
+//! Records in the loss list what persistent sessions miss.
+//!
+//! Sessions hold no records from deletion, and only the router knows which records were theirs. So
+//! a miss is recorded when a read shows that offsets are gone, for offline sessions too.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+
+use kafka_lite::producer::batch_headers;
+use kafka_lite::record_batch::BatchHeader;
+use mqtt::message::Qos;
+use mqtt::routing::SubscriberId;
+use mqtt::session::PartitionName;
+use node::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
+use node::shard::Shard;
+use storage::LogKey;
+
+use super::router;
+use crate::fetch::{Fetched, fetch};
+
+/// What the reads of one partition have shown.
+pub(super) struct Observed {
+    name: PartitionName,
+    topic: String,
+    log_start_offset: Cell<i64>,
+    /// The lowest offset that was routed.
+    routed_from: Cell<i64>,
+    has_qos_0: Cell<bool>,
+    has_higher_qos: Cell<bool>,
+}
+
+impl Observed {
+    pub(super) fn new(shard: &Shard, name: PartitionName) -> Self {
+        let catalog = shard.catalog();
+        let topic = catalog.topic_by_id(&name.topic_id);
+        Self {
+            name,
+            topic: topic.map(|one| one.name.to_string()).unwrap_or_default(),
+            log_start_offset: Cell::new(0),
+            routed_from: Cell::new(i64::MAX),
+            has_qos_0: Cell::new(false),
+            has_higher_qos: Cell::new(false),
+        }
+    }
+
+    pub(super) fn handle_routed(&self, offset: i64, qos: Qos) {
+        self.routed_from.update(|lowest| lowest.min(offset));
+        match qos == Qos::AtMostOnce {
+            true => self.has_qos_0.set(true),
+            false => self.has_higher_qos.set(true),
+        }
+    }
+
+    /// A subscriber has begun to read the partition, perhaps below its start.
+    pub(super) fn handle_attached(&self, shard: &Rc<Shard>, id: SubscriberId) {
+        self.record(shard, id, &(0..self.log_start_offset.get()), Cause::Unknown);
+    }
+
+    pub(super) fn handle_gone(&self, shard: &Rc<Shard>, gone: &Range<i64>, cause: Cause) {
+        let ids = router(shard).core.borrow().subscribers_of(self.name);
+        for id in ids {
+            self.record(shard, id, gone, cause);
+        }
+    }
+
+    /// `None` if the matches were all of QoS 0, which no session is owed.
+    fn certainty_of(&self, matched: &Range<i64>) -> Option<Certainty> {
+        match (self.has_qos_0.get(), self.has_higher_qos.get()) {
+            _ if matched.start < self.routed_from.get() => Some(Certainty::Possible),
+            (_, false) => None,
+            (true, true) => Some(Certainty::Possible),
+            (false, true) => Some(Certainty::Lost),
+        }
+    }
+
+    fn record(&self, shard: &Rc<Shard>, id: SubscriberId, gone: &Range<i64>, cause: Cause) {
+        let (router, name) = (router(shard), self.name);
+        let missed = router.core.borrow().missed(id, name, gone);
+        let missed = missed.filter(|one| !one.matched.is_empty() || !one.unscanned.is_empty());
+        let Some(missed) = missed else { return };
+        let session = match router.subscriber(id) {
+            Some(online) => online.persistent_name(),
+            None => router.offline.client_id(id),
+        };
+        let Some(session) = session else { return };
+        let matched = missed.matched.into_iter();
+        let matched = matched.filter_map(|one| Some((self.certainty_of(&one)?, one)));
+        let key = LogKey {
+            topic_id: name.topic_id,
+            partition: name.partition,
+        };
+        for (certainty, offsets) in matched.chain([(Certainty::Possible, missed.unscanned)]) {
+            let source = LostFrom {
+                key,
+                topic: self.topic.clone(),
+            };
+            let recipient = Recipient::new(RecipientKind::MqttSession, &session);
+            let loss = Loss::new(source, recipient, offsets, cause);
+            losses::record_skip(shard, loss.with_certainty(certainty));
+        }
+    }
+}
+
+/// To be called with every read for subscribers, before it moves any of them.
+pub(crate) fn handle_fetched(shard: &Rc<Shard>, name: PartitionName, fetched: &Fetched) {
+    let router = router(shard);
+    let feed = router.feeds.borrow().get(&name).cloned();
+    let Some(feed) = feed else { return };
+    let observed = &feed.observed;
+    let deleted = observed.log_start_offset.get()..fetched.log_start_offset;
+    if !deleted.is_empty() {
+        observed.log_start_offset.set(deleted.end);
+        observed.handle_gone(shard, &deleted, Cause::Unknown);
+        // Otherwise an offline session would report these matches again when it resumes.
+        let ids = router.core.borrow().subscribers_of(name);
+        for id in ids
+            .into_iter()
+            .filter(|id| router.subscriber(*id).is_none())
+        {
+            if router.core.borrow_mut().consume(id, name, deleted.end) {
+                router.catch_up(shard, name);
+            }
+        }
+    }
+    for lost in batch_headers(&fetched.pieces).filter(BatchHeader::is_placeholder) {
+        observed.handle_gone(
+            shard,
+            &(lost.base_offset..lost.next_offset()),
+            Cause::Unknown,
+        );
+    }
+}
+
+/// Looks up the start of each partition in which an offline session has pending records, since a
+/// partition without new records is not read.
+pub(crate) async fn check_offline_sessions(shard: &Rc<Shard>) {
+    let router = router(shard);
+    let feeds: Vec<_> = router.feeds.borrow().values().cloned().collect();
+    for feed in feeds {
+        let name = feed.observed.name;
+        let is_waiting = |id| {
+            router.offline.client_id(id).is_some()
+                && router.core.borrow().pending(id, name).is_some()
+        };
+        let ids = router.core.borrow().subscribers_of(name);
+        if ids.into_iter().any(is_waiting)
+            && let Ok(fetched) = fetch(shard, feed.place, i64::MAX, 0).await
+        {
+            handle_fetched(shard, name, &fetched);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! How uploaded records leave the disk.
+//!
+//! Housekeeping only requests an eviction. The leader's uploader reads the records back from the
+//! bucket, and then moves the local start, which the followers adopt. The one exception is
+//! `storage.bytes.max` with `drop_oldest` while the bucket fails, when any record may be dropped.
+
+use storage::ChangeError;
+use storage::disk::Clock;
+use storage::room::Unmirrored;
+
+use super::log_start_requests::wait_for_start;
+use super::{holds, is_follower};
+use crate::limits::LOG_START_REQUEST_TIMEOUT;
+use crate::partition::{Partition, remote_log};
+use crate::shard::Shard;
+
+/// The offset below which nothing keeps the records of a tiered partition on the disk.
+pub fn evictable_end(shard: &Shard, partition: &Partition) -> i64 {
+    holds::local_hold_from(shard, partition).unwrap_or(0)
+}
+
+/// Moves the local start to `offset`. For records that a tiered log retains, that happens later.
+pub(crate) async fn request(
+    shard: &Shard,
+    partition: &Partition,
+    mut offset: i64,
+) -> Result<(), ChangeError> {
+    if let (Some(state), Some(remote)) = (partition.tier_state(), remote_log(shard)) {
+        remote.request_eviction(partition, offset);
+        offset = offset.min(state.log_start);
+    }
+    if offset > partition.log().log_start_offset() {
+        partition.set_log_start_offset(offset).await?;
+        shard.state().engine().handle_space_freed();
+    }
+    Ok(())
+}
+
+fn is_failing(shard: &Shard, partition: &Partition) -> bool {
+    partition.tier_state().is_some()
+        && remote_log(shard).is_none_or(|remote| !remote.can_evict(partition))
+}
+
+/// Whether a tiered partition can free no space for now: its records can neither be read back nor
+/// be dropped.
+pub(super) fn is_blocked(shard: &Shard, partition: &Partition) -> bool {
+    !is_follower(partition)
+        && is_failing(shard, partition)
+        && holds::when_full(shard, partition) == Unmirrored::Stays
+}
+
+/// Whether `storage.bytes.max` may take uploaded records that cannot be read back.
+pub(super) fn may_drop(shard: &Shard, partition: &Partition) -> bool {
+    is_failing(shard, partition) && !is_blocked(shard, partition)
+}
+
+/// Evicts what is uploaded below `start`, for `storage.bytes.max`, and waits a moment for that.
+/// Returns whether the local start may be moved to `start` now.
+pub(super) async fn prepare_removal(shard: &Shard, partition: &Partition, start: i64) -> bool {
+    let (Some(state), Some(remote)) = (partition.tier_state(), remote_log(shard)) else {
+        return true;
+    };
+    let end = start.min(evictable_end(shard, partition));
+    let is_evicted = || end <= partition.log().log_start_offset().max(state.log_start);
+    remote.request_eviction(partition, end);
+    if !is_evicted() && remote.can_evict(partition) {
+        let deadline = shard.clock().now() + LOG_START_REQUEST_TIMEOUT;
+        drop(wait_for_start(shard, partition, end, deadline).await);
+    }
+    is_evicted() || may_drop(shard, partition)
+}
+
+/// Whether a follower's leader may still be reading back the records below `start`. Other logs must
+/// not lose records meanwhile.
+pub(super) fn is_expected(partition: &Partition, start: i64) -> bool {
+    let is_uploaded = (partition.tier_state()).is_some_and(|state| start <= state.end_offset());
+    is_uploaded && partition.replica().leader().is_some()
+}

@@ -1,0 +1,243 @@
+//! A partition's side of the loss list: who loses what when records are deleted.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use kafka_lite::catalog::Applied;
+use kafka_lite::primitive::Uuid;
+use kafka_lite::producer::batch_headers;
+use kafka_lite::record_batch::BatchHeader;
+use storage::readers::ReaderKind;
+use storage::{OnCorruption, join_parts};
+
+use super::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind, flush, locked, record};
+use crate::dead_letter::TOPIC_SUFFIX;
+use crate::limits::{LOSS_POSITIONS_PAUSE, LOSS_POSITIONS_TIMEOUT};
+use crate::partition::Partition;
+use crate::shard::Shard;
+
+impl Partition {
+    /// The certain loss of offsets of this partition.
+    pub fn loss(&self, recipient: Recipient, offsets: Range<i64>, cause: Cause) -> Loss {
+        let (key, topic) = (self.log().key(), self.topic().to_string());
+        Loss::new(LostFrom { key, topic }, recipient, offsets, cause)
+    }
+
+    /// See [`record`], or [`super::record_skip`] for an unknown cause.
+    pub fn record_loss(&self, recipient: Recipient, offsets: Range<i64>, cause: Cause) {
+        let Some(shard) = self.shard().filter(|_| !offsets.is_empty()) else {
+            return;
+        };
+        let loss = self.loss(recipient, offsets, cause);
+        match cause == Cause::Unknown {
+            true => super::record_skip(&shard, loss),
+            false => record(&shard, loss),
+        }
+    }
+
+    /// See [`super::record_delivery`]. It takes no mutex for offsets above all losses.
+    pub fn record_delivery(&self, recipient: &Recipient, offsets: Range<i64>) {
+        let Some(shard) = self.shard() else { return };
+        let (losses, key) = (&shard.process().losses, self.log().key());
+        let generation = losses.generation();
+        if self.lost_end.get().0 != generation {
+            let listed = losses.select(|one| one.key() == Some(key));
+            let end = listed.iter().map(|one| one.offsets.end).max();
+            self.lost_end.set((generation, end.unwrap_or(0)));
+        }
+        if offsets.start < self.lost_end.get().1 {
+            super::record_delivery(&shard, key, recipient, &offsets);
+        }
+    }
+
+    /// Takes offsets off the list that the log had lost for `cause`, and has again.
+    pub fn revoke_loss(&self, offsets: Range<i64>, cause: Cause) {
+        let Some(shard) = self
+            .shard()
+            .filter(|one| one.process().losses.generation() > 0)
+        else {
+            return;
+        };
+        let was_listed = locked(&shard)
+            .0
+            .ledger
+            .revoke(self.log().key(), cause, &offsets);
+        if was_listed {
+            super::handle_changed(&shard);
+        }
+    }
+
+    /// To be called before `offsets` cease to be in either tier: durably records them for each
+    /// reader that has not had them. It does nothing on a follower.
+    pub async fn record_deletion(&self, offsets: Range<i64>, cause: Cause) {
+        let offsets = offsets.start..offsets.end.min(self.high_watermark());
+        let is_follower = self.replica().has_peers() && self.leadership().is_none();
+        let Some(shard) = self.shard().filter(|_| !offsets.is_empty() && !is_follower) else {
+            return;
+        };
+        self.remember_cause(&shard, &offsets, cause);
+        if self.awaits_positions() || !self.losses_by(&shard, &offsets, cause).is_empty() {
+            Box::pin(self.wait_for_positions()).await;
+            Box::pin(self.record_with_timestamps(&shard, &offsets, cause)).await;
+            Box::pin(flush(&shard)).await;
+        }
+    }
+
+    /// As [`Self::record_deletion`], before the local start moves up to `offset`.
+    pub(crate) async fn record_local_deletion(&self, offset: i64, cause: Cause) {
+        let uploaded_end = self.last_tiered_offset().map_or(0, |last| last + 1);
+        let start = self.log().log_start_offset().max(self.first_offset());
+        self.record_deletion(start.max(uploaded_end)..offset, cause)
+            .await;
+    }
+
+    fn remember_cause(&self, shard: &Shard, offsets: &Range<i64>, cause: Cause) {
+        let (mut state, _) = locked(shard);
+        let entry = state.deletions.entry(self.log().key());
+        let (known, known_cause) = entry.or_insert((offsets.clone(), cause));
+        if offsets.end > known.end {
+            let start = if *known_cause == cause {
+                known.start
+            } else {
+                offsets.start
+            };
+            (*known, *known_cause) = (start..offsets.end, cause);
+        }
+    }
+
+    /// A new leader takes a moment to load the positions of the readers. False after a timeout.
+    async fn wait_for_positions(&self) -> bool {
+        let loaded = async {
+            while self.awaits_positions() {
+                monoio::time::sleep(LOSS_POSITIONS_PAUSE).await;
+            }
+        };
+        monoio::time::timeout(LOSS_POSITIONS_TIMEOUT, loaded)
+            .await
+            .is_ok()
+    }
+
+    /// What the deletion of `offsets` would cost now.
+    fn losses_by(&self, shard: &Shard, offsets: &Range<i64>, cause: Cause) -> Vec<Loss> {
+        // These delete from the bucket too, so the upload has nothing to miss.
+        let is_of_both_tiers =
+            matches!(cause, Cause::Retention | Cause::Trim | Cause::TopicDeleted);
+        let readers = self.readers().into_iter();
+        let readers =
+            readers.filter(|one| one.reader.kind != ReaderKind::Upload || !is_of_both_tiers);
+        let positions =
+            readers.map(|one| (Recipient::from(&one.reader), one.position, one.is_known));
+        let letters = self.topic().ends_with(TOPIC_SUFFIX).then(|| {
+            let retried = shard
+                .services()
+                .filter_map(|one| one.retried_end(self))
+                .max();
+            (
+                Recipient::new(RecipientKind::DeadLetters, ""),
+                retried.unwrap_or(0),
+                true,
+            )
+        });
+        let losses = positions
+            .chain(letters)
+            .map(|(recipient, position, is_known)| {
+                let certainty = if is_known {
+                    Certainty::Lost
+                } else {
+                    Certainty::Possible
+                };
+                let missed = offsets.start.max(position)..offsets.end;
+                self.loss(recipient, missed, cause)
+                    .with_certainty(certainty)
+            });
+        losses.filter(|one| !one.offsets.is_empty()).collect()
+    }
+
+    async fn record_with_timestamps(&self, shard: &Rc<Shard>, offsets: &Range<i64>, cause: Cause) {
+        let mut timestamps = Vec::new();
+        for loss in self.losses_by(shard, offsets, cause) {
+            let first = self.header_at(shard, loss.offsets.start).await;
+            let both = first.zip(self.header_at(shard, loss.offsets.end - 1).await);
+            let both = both.map(|(first, last)| (first.base_timestamp, last.max_timestamp));
+            timestamps.push((
+                loss.recipient,
+                both.filter(|(first, last)| *first.min(last) >= 0),
+            ));
+        }
+        // Readers may have advanced during those reads.
+        for mut loss in self.losses_by(shard, offsets, cause) {
+            let read = timestamps
+                .iter()
+                .find(|(recipient, _)| *recipient == loss.recipient);
+            loss.timestamps_ms = read.and_then(|(_, both)| *both);
+            record(shard, loss);
+        }
+    }
+
+    async fn header_at(&self, shard: &Shard, offset: i64) -> Option<BatchHeader> {
+        // A trim past corruption must not halt the log by reading it.
+        if shard.config().storage_on_corruption != OnCorruption::Continue {
+            return None;
+        }
+        let pieces = join_parts(self.log().read(offset, offset + 1, 1, true).await.ok()?);
+        batch_headers(&pieces).next()
+    }
+
+    /// All its offsets, unless another node leads it and so knows the readers' positions.
+    fn offsets_to_account_for(&self, shard: &Shard) -> Range<i64> {
+        let is_other = |node: i32| node != shard.node_id() && crate::peers::is_up(shard, node);
+        let leader = self.replica().leader();
+        match leader.is_some_and(|node| is_other(node.0.cast_signed()))
+            || !self.has_led_or_followed()
+        {
+            true => 0..0,
+            false => self.first_offset()..self.high_watermark(),
+        }
+    }
+
+    /// False on a node that has just returned and catches up with the catalog.
+    fn has_led_or_followed(&self) -> bool {
+        !self.replica().has_peers() || self.had_leader.get()
+    }
+}
+
+/// Records the backlogs of the topics that a change deletes, before the readers hear of it.
+pub(crate) async fn record_deleted_topics(shard: &Rc<Shard>, applied: &[Applied]) {
+    let generation = shard.process().losses.generation();
+    // The catalog waits meanwhile, so one timeout is the most.
+    let mut may_wait = true;
+    for change in applied {
+        let Applied::TopicDeleted(topic) = change else {
+            continue;
+        };
+        let (partitions, indexes) = (
+            shard.state().partitions(),
+            (0..).take(topic.partitions.len()),
+        );
+        for partition in indexes.filter_map(|index| partitions.get(Uuid(topic.topic_id), index)) {
+            let offsets = partition.offsets_to_account_for(shard);
+            if may_wait && partition.is_ready() && !offsets.is_empty() {
+                may_wait = partition.wait_for_positions().await;
+            }
+            partition
+                .record_with_timestamps(shard, &offsets, Cause::TopicDeleted)
+                .await;
+        }
+    }
+    if shard.process().losses.generation() != generation {
+        flush(shard).await;
+    }
+}
+
+/// Records what was appended since [`record_deleted_topics`], as the partition closes.
+pub(crate) fn record_topic_deletion(shard: &Rc<Shard>, partition: &Partition) {
+    let offsets = partition.offsets_to_account_for(shard);
+    let losses = partition.losses_by(shard, &offsets, Cause::TopicDeleted);
+    for loss in losses
+        .into_iter()
+        .filter(|one| one.certainty == Certainty::Lost)
+    {
+        record(shard, loss);
+    }
+    locked(shard).0.deletions.remove(&partition.log().key());
+}

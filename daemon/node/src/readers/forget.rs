@@ -1,0 +1,234 @@
+//! Ends the holds of an orphaned reader, on all nodes. It can be repeated after any failure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tracing::info;
+
+use super::load::{StoreRequest, call_store, reload};
+use super::{Reader, ReaderKind, store_of};
+use crate::limits::POSITIONS_CALL_TIMEOUT;
+use crate::losses::{self, Cause};
+use crate::peers::{self, Call};
+use crate::route;
+use crate::shard::Shard;
+
+/// Why a reader was not forgotten.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ForgetError {
+    /// There is nothing to forget.
+    #[error("{0} has no stored position in {1}")]
+    NoPosition(Reader, String),
+    /// The reader is not orphaned everywhere.
+    #[error("{0} still reads topic {1} on node {2}; remove it from the settings and restart first")]
+    Selected(Reader, String, i32),
+    /// Some topics may be forgotten already.
+    #[error("{0}; try again")]
+    Unavailable(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Step {
+    Survey,
+    RecordLosses,
+    Release,
+}
+
+/// The payload of the response is a [`Survey`].
+#[derive(Clone, Serialize, Deserialize)]
+struct ForgetCall {
+    kind: ReaderKind,
+    stored_name: String,
+    topic: Option<String>,
+    step: Step,
+}
+
+impl Call for ForgetCall {
+    const ID: u16 = 192;
+    type Response = ();
+}
+
+/// A reader's topics.
+#[derive(Default, Serialize, Deserialize)]
+struct Survey {
+    /// With the records that wait.
+    orphaned: BTreeMap<String, u64>,
+    /// With a node whose settings select them.
+    selected: BTreeMap<String, i32>,
+    unloaded: BTreeSet<String>,
+}
+
+impl Survey {
+    fn merge(&mut self, other: Self) {
+        for (topic, records) in other.orphaned {
+            let sum = self.orphaned.entry(topic).or_default();
+            *sum = sum.saturating_add(records);
+        }
+        self.selected.extend(other.selected);
+        self.unloaded.extend(other.unloaded);
+    }
+}
+
+pub(super) fn serve(shard: &Shard) {
+    peers::serve(shard, |shard, _from, call: ForgetCall, _| async move {
+        let encoded = postcard::to_allocvec(&call.on_node(&shard).await);
+        ((), Bytes::from(encoded.unwrap_or_default()))
+    });
+}
+
+/// Forgets a reader in one topic, or wherever it is orphaned. Returns the records of each topic
+/// that it has not delivered, which are recorded as lost.
+///
+/// # Errors
+/// [`ForgetError`].
+pub async fn forget(
+    shard: &Rc<Shard>,
+    reader: &Reader,
+    topic: Option<String>,
+) -> Result<BTreeMap<String, u64>, ForgetError> {
+    let scope = topic
+        .as_ref()
+        .map_or("any topic".to_owned(), |one| format!("topic {one}"));
+    let no_position = || ForgetError::NoPosition(reader.clone(), scope.clone());
+    let store = store_of(shard, reader.kind).ok_or_else(no_position)?;
+    let stored_name = store.stored_name(&reader.name);
+    let call = |topic, step| ForgetCall {
+        kind: reader.kind,
+        stored_name: stored_name.clone(),
+        topic,
+        step,
+    };
+    let Survey {
+        orphaned,
+        selected,
+        unloaded,
+    } = call(topic, Step::Survey).on_cluster(shard).await?;
+    if let Some(topic) = unloaded.first() {
+        return Err(ForgetError::Unavailable(format!(
+            "the positions in topic {topic} are not loaded"
+        )));
+    }
+    let is_conflict =
+        |(topic, _): &(String, i32)| orphaned.is_empty() || orphaned.contains_key(topic);
+    if let Some((topic, node)) = selected.into_iter().find(is_conflict) {
+        return Err(ForgetError::Selected(reader.clone(), topic, node));
+    }
+    let catalog = shard.catalog();
+    for (name, records) in &orphaned {
+        let Some(topic) = catalog.topic(name) else {
+            continue;
+        };
+        let mut indexes = (0..).take(topic.partitions.len());
+        if let Some(index) =
+            indexes.find(|one| route::leader_and_epoch(shard, topic, *one).is_none())
+        {
+            return Err(ForgetError::Unavailable(format!(
+                "partition {name}-{index} has no leader"
+            )));
+        }
+        call(Some(name.clone()), Step::RecordLosses)
+            .on_cluster(shard)
+            .await?;
+        let request = StoreRequest::Forget(stored_name.clone(), topic.topic_id);
+        call_store(shard, store, request)
+            .await
+            .map_err(ForgetError::Unavailable)?;
+        info!(%reader, topic = name, records, "forgot the position of a reader");
+        // A node that misses this refreshes its orphans by itself.
+        drop(
+            call(Some(name.clone()), Step::Release)
+                .on_cluster(shard)
+                .await,
+        );
+    }
+    Some(orphaned)
+        .filter(|all| !all.is_empty())
+        .ok_or_else(no_position)
+}
+
+impl ForgetCall {
+    async fn on_cluster(self, shard: &Rc<Shard>) -> Result<Survey, ForgetError> {
+        let mut survey = self.on_node(shard).await;
+        for (node, response) in peers::call_others(shard, self, POSITIONS_CALL_TIMEOUT).await {
+            match response
+                .ok()
+                .and_then(|((), payload)| postcard::from_bytes(&payload).ok())
+            {
+                Some(part) => survey.merge(part),
+                None if !peers::is_up(shard, node) => {}
+                None => {
+                    let reason = format!("node {node} did not respond, or runs an older release");
+                    return Err(ForgetError::Unavailable(reason));
+                }
+            }
+        }
+        Ok(survey)
+    }
+
+    async fn on_node(&self, shard: &Rc<Shard>) -> Survey {
+        let mut survey = Survey::default();
+        for target in (0..shard.shard_count()).filter(|_| !shard.config().is_witness) {
+            let call = self.clone();
+            survey.merge(
+                shard
+                    .call(target, move |there| call.on_shard(there))
+                    .await
+                    .unwrap_or_default(),
+            );
+        }
+        if self.step == Step::RecordLosses {
+            losses::flush(shard).await;
+        }
+        survey
+    }
+
+    fn on_shard(&self, shard: &Shard) -> Option<Survey> {
+        let (store, mut survey) = (store_of(shard, self.kind)?, Survey::default());
+        let reader = store.reader(&self.stored_name)?;
+        let is_meant = |topic: &str| self.topic.as_ref().is_none_or(|only| only == topic);
+        for topic in shard.catalog().topics().filter(|one| is_meant(&one.name)) {
+            if store
+                .selected(shard, &topic.name)
+                .iter()
+                .any(|one| one.reader == reader)
+            {
+                survey
+                    .selected
+                    .insert(String::from(&*topic.name), shard.node_id());
+            }
+        }
+        for partition in shard
+            .state()
+            .partitions()
+            .all()
+            .iter()
+            .filter(|one| is_meant(one.topic()))
+        {
+            let topic = partition.topic().to_string();
+            let orphan = partition
+                .readers()
+                .into_iter()
+                .find(|one| one.reader == reader && one.is_orphaned && one.is_known);
+            match (self.step, orphan) {
+                (Step::Release, _) => partition.remove_position(&reader),
+                (Step::Survey, Some(state)) => {
+                    *survey.orphaned.entry(topic).or_default() += partition.lag_records(&state)
+                }
+                (Step::RecordLosses, Some(state)) => {
+                    let undelivered = state.position..partition.last_stable_offset();
+                    partition.record_loss((&reader).into(), undelivered, Cause::Forgotten);
+                }
+                (_, None) => survey
+                    .unloaded
+                    .extend(partition.awaits_load(shard, store).then_some(topic)),
+            }
+        }
+        if self.step == Step::Release {
+            // A load that is under way may still bring the position.
+            reload(shard);
+        }
+        Some(survey)
+    }
+}

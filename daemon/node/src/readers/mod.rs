@@ -1,0 +1,221 @@
+//! The readers of partitions: mirrors, forwarding bridges, uploads and transforms.
+//!
+//! Each service stores its positions in its own state topic, with what else it needs to continue.
+//! Every partition [loads](load) them, whether or not the settings name the service. Holds and
+//! [lag](report) follow from these positions and the log, by the rules of [`storage::readers`].
+
+mod forget;
+mod load;
+mod report;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kafka_lite::catalog::{AUDIT_TOPIC, METADATA_TOPIC, is_internal};
+use runtime::notify::Notify;
+use storage::LogKey;
+use storage::readers::{Backlog, Holds, Positions, Role};
+pub use storage::readers::{
+    Lag, LocalHold, Position, Reader, ReaderKind, ReaderState, Report, Selection, Summary,
+};
+use storage::room::Unmirrored;
+
+pub use self::forget::{ForgetError, forget};
+pub use self::load::reload;
+pub(crate) use self::report::sample;
+pub use self::report::{of_cluster, of_node, of_shard};
+use crate::partition::{Partition, remote_log};
+use crate::shard::Shard;
+use crate::shard::service::Service;
+
+/// A partition, the stored name of a reader, and its position there.
+pub type StoredPosition = (LogKey, String, Position);
+
+/// Work on a state topic; the error is a sentence for the operator.
+pub type StoreTask<T> = Pin<Box<dyn Future<Output = Result<T, String>>>>;
+
+/// The settings and the stored positions of one kind of reader.
+pub trait PositionStore {
+    /// The kind.
+    fn kind(&self) -> ReaderKind;
+
+    /// The topic whose partition 0 stores the positions.
+    fn state_topic(&self) -> &'static str;
+
+    /// The readers that this node's settings give a topic.
+    fn selected(&self, shard: &Shard, topic: &str) -> Vec<Selection>;
+
+    /// On the leader of the state topic: all positions in these partitions, which are sorted.
+    fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>>;
+
+    /// On the leader of the state topic: durably ends a reader's positions in a topic.
+    fn forget(&self, shard: Rc<Shard>, stored_name: String, topic_id: [u8; 16]) -> StoreTask<()>;
+
+    /// The position of a reader that runs on this shard, and moves too often to report each step
+    /// with [`Partition::set_position`].
+    fn running(&self, _name: &str, _partition: &Partition) -> Option<Position> {
+        None
+    }
+
+    /// What the service needs of a partition apart from its readers.
+    fn local_holds(&self, _shard: &Shard, _partition: &Partition) -> Vec<LocalHold> {
+        Vec::new()
+    }
+
+    /// The name under which a reader's positions are stored.
+    fn stored_name(&self, name: &str) -> String {
+        name.to_owned()
+    }
+
+    /// The inverse of [`Self::stored_name`]; `None` for a reader that was deleted by a command.
+    fn reader(&self, stored_name: &str) -> Option<Reader> {
+        Some(Reader::new(self.kind(), stored_name))
+    }
+}
+
+/// What a shard keeps for the readers of all its partitions.
+#[derive(Default)]
+pub(crate) struct ShardReaders {
+    /// Some partition may need a load.
+    pub(crate) changed: Notify,
+    /// All partitions do.
+    is_outdated: Cell<bool>,
+    /// Since when the loads of a kind have failed.
+    failing_since: RefCell<BTreeMap<ReaderKind, Duration>>,
+    /// A task reads the timestamps of backlogs.
+    is_reading: Cell<bool>,
+    /// It has to make another round.
+    is_read_due: Cell<bool>,
+}
+
+/// What a partition keeps for its readers.
+#[derive(Default)]
+pub(crate) struct PartitionReaders {
+    positions: RefCell<Positions>,
+    backlogs: RefCell<Vec<(Reader, Backlog)>>,
+}
+
+/// Serves other nodes. It precedes any leadership, so only an older release leaves calls unserved.
+pub(crate) fn serve(shard: &Shard) {
+    load::serve(shard);
+    report::serve(shard);
+    forget::serve(shard);
+}
+
+/// Starts to load positions, after the services have started.
+pub(crate) fn start(shard: &Rc<Shard>) {
+    report::register_metrics(shard);
+    drop(monoio::spawn(load::run(Rc::clone(shard))));
+}
+
+fn stores(shard: &Shard) -> impl Iterator<Item = &dyn PositionStore> {
+    shard.services().filter_map(Service::position_store)
+}
+
+fn store_of(shard: &Shard, kind: ReaderKind) -> Option<&dyn PositionStore> {
+    stores(shard).find(|store| store.kind() == kind)
+}
+
+impl Partition {
+    /// All readers, with their latest positions.
+    pub fn readers(&self) -> Vec<ReaderState> {
+        let Some(shard) = self.shard().filter(|shard| self.may_have_readers(shard)) else {
+            return Vec::new();
+        };
+        let selected = stores(&shard).flat_map(|store| store.selected(&shard, self.topic()));
+        let running = |one: &Reader| store_of(&shard, one.kind)?.running(&one.name, self);
+        let log = (self.role(), self.first_offset());
+        let positions = self.registered.positions.borrow();
+        let mut readers = positions.resolve(log, &Vec::from_iter(selected), running);
+        readers.extend(self.upload(&shard));
+        readers
+    }
+
+    /// Takes the position that a reader has reached.
+    pub fn set_position(&self, reader: &Reader, position: Position) {
+        self.registered.positions.borrow_mut().set(reader, position);
+    }
+
+    /// Drops a position that is no longer stored.
+    pub fn remove_position(&self, reader: &Reader) {
+        self.registered.positions.borrow_mut().remove(reader);
+    }
+
+    /// The records that wait for a reader.
+    pub fn lag_records(&self, state: &ReaderState) -> u64 {
+        u64::try_from(self.last_stable_offset().saturating_sub(state.position)).unwrap_or(0)
+    }
+
+    /// Whether a load is under way that may add to [`Self::readers`], or move them.
+    pub(crate) fn awaits_positions(&self) -> bool {
+        self.shard().is_some_and(|shard| {
+            stores(&shard).any(|store| {
+                self.awaits_load(&shard, store) && !load::is_overdue(&shard, store.kind())
+            })
+        })
+    }
+
+    /// What must not be deleted.
+    pub(crate) fn holds(&self, shard: &Shard) -> Holds {
+        let is_disk_full = shard.state().engine().full_since().is_some();
+        let mut holds = Holds::of(&self.readers(), is_disk_full);
+        for store in stores(shard) {
+            for hold in store.local_holds(shard, self) {
+                holds.add_local(hold);
+            }
+            if self.awaits_load(shard, store) {
+                holds.add_unloaded(self.first_offset(), load::is_overdue(shard, store.kind()));
+            }
+        }
+        holds
+    }
+
+    /// The upload's position is stored in the log itself.
+    fn upload(&self, shard: &Shard) -> Option<ReaderState> {
+        let (state, remote) = (self.tier_state()?, remote_log(shard));
+        let uploaded = remote.map_or(state.end_offset(), |one| one.uploaded_end(self, &state));
+        let stays = !shard.config().tier.drops_oldest;
+        Some(ReaderState {
+            reader: Reader::new(ReaderKind::Upload, ""),
+            position: uploaded.max(self.first_offset()),
+            is_known: self.decides_start(),
+            is_orphaned: shard.config().tier.bucket.is_none(),
+            hold_from: match remote.is_some_and(|remote| remote.is_fenced()) {
+                true => state.log_start,
+                false => state.end_offset(),
+            },
+            keep_from: i64::MAX,
+            when_full: stays.then_some(Unmirrored::Stays),
+        })
+    }
+
+    fn decides_start(&self) -> bool {
+        self.is_ready() || !self.replica().has_peers()
+    }
+
+    fn role(&self) -> Role {
+        match self.decides_start() {
+            true => Role::Leader {
+                term: self.replica().term(),
+            },
+            false => Role::Follower {
+                floor: self.replica().floor_offset(),
+            },
+        }
+    }
+
+    fn may_have_readers(&self, shard: &Shard) -> bool {
+        let topic: &str = self.topic();
+        let is_state = is_internal(topic) && topic != AUDIT_TOPIC || topic == METADATA_TOPIC;
+        !is_state && !shard.config().is_witness
+    }
+
+    fn awaits_load(&self, shard: &Shard, store: &dyn PositionStore) -> bool {
+        !(self.registered.positions.borrow()).is_loaded(store.kind(), self.role())
+            && self.may_have_readers(shard)
+            && shard.catalog().topic(store.state_topic()).is_some()
+    }
+}

@@ -1,0 +1,100 @@
+//! Whether the next start would accept the configuration as it is on the disk now.
+
+use std::net::{IpAddr, TcpListener};
+use std::sync::Mutex;
+
+use cli::command::tools::access::named_files;
+use config::check::check_memory;
+use config::load::{self, Flags};
+use config::passwords::{Stamp, stamp};
+use config::tls::file_set::FileSet;
+use config::{Config, environment};
+use runtime::data_directory::inspect;
+use runtime::lock::lock;
+
+use super::choose_memory_and_shards;
+use crate::config_check::check_named_files;
+
+/// A configuration, and the state of the files that it names.
+type Inputs = (Config, Vec<Option<Stamp>>);
+
+pub(super) struct NextStart {
+    flags: Flags,
+    running: Config,
+    /// The configuration came from a pipe, which cannot be read again.
+    is_piped: bool,
+    /// The last check of the named files. It compiles modules, so it runs only after a change.
+    checked: Mutex<(Inputs, Result<(), String>)>,
+}
+
+impl NextStart {
+    pub(super) fn new(flags: Flags, running: Config) -> Self {
+        let mut files = running.files.iter().filter_map(|file| file.metadata().ok());
+        Self {
+            flags,
+            is_piped: files.any(|file| !file.is_file()),
+            checked: Mutex::new((inputs(running.clone()), Ok(()))),
+            running,
+        }
+    }
+
+    /// The key or the line that would be refused. The cause is left out: it may quote a password,
+    /// and the verdict goes to other machines.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let error = (!self.is_piped).then(|| self.check())?.err()?;
+        error
+            .split(": ")
+            .next()?
+            .split("; ")
+            .next()
+            .map(str::to_owned)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let variables = environment::as_text(std::env::vars_os());
+        let loaded = variables.and_then(|all| load::load(&self.flags, all.into_iter()));
+        let config = loaded.map_err(|error| error.to_string())?;
+        if config != self.running {
+            let (memory_bytes, shards) = choose_memory_and_shards(&config);
+            check_memory(&config, memory_bytes, shards).map_err(|fault| fault.key)?;
+            self.check_addresses(&config)?;
+            self.check_directory(&config)?;
+        }
+        let (inputs, mut checked) = (inputs(config), lock(&self.checked));
+        if checked.0 != inputs {
+            let result = check_named_files(&inputs.0);
+            *checked = (inputs, result);
+        }
+        checked.1.clone()
+    }
+
+    /// Binds each new address for a moment. Names are left out, since a lookup may take minutes.
+    fn check_addresses(&self, config: &Config) -> Result<(), String> {
+        let held = || self.running.listen_addresses().map(|(_, address)| address);
+        for (key, address) in config.listen_addresses() {
+            if let Ok(host) = address.host.parse::<IpAddr>()
+                && held().all(|one| one != address)
+            {
+                let is_own_port = held().any(|one| one.port == address.port);
+                let port = if is_own_port { 0 } else { address.port };
+                drop(TcpListener::bind((host, port)).map_err(|_| key)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_directory(&self, config: &Config) -> Result<(), String> {
+        let owner = |one: &Config| (one.data_dir.clone(), one.node_id, one.cluster.is_some());
+        let is_changed = owner(config) != owner(&self.running);
+        match is_changed && inspect(&config.data_dir, config.directory_owner()).is_err() {
+            true => Err("data.dir does not fit node.id or cluster.seeds".to_owned()),
+            false => Ok(()),
+        }
+    }
+}
+
+fn inputs(config: Config) -> Inputs {
+    let of_sets = FileSet::all(&config).flat_map(|files| files.stamps());
+    let stamps = named_files(&config).map(stamp).chain(of_sets).collect();
+    (config, stamps)
+}

@@ -1,0 +1,95 @@
+//! The transforms between topics as readers of their inputs.
+//!
+//! Checkpoints are stored by id. A declared transform that has left the configuration has no known
+//! name, and goes by `id-` and that id.
+
+use std::rc::Rc;
+
+use kafka_lite::catalog::TRANSFORMS_TOPIC;
+use kafka_lite::primitive::Uuid;
+use node::readers::{
+    Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
+};
+use node::shard::Shard;
+use storage::LogKey;
+use transform::Place;
+
+use super::{DECLARED_BIT, TransformService, declared_id};
+
+const NOT_LOADED: &str = "it is not loaded";
+
+fn name_of(id: u64) -> String {
+    format!("id-{id:016x}")
+}
+
+fn id_of(name: &str) -> Option<u64> {
+    let id = u64::from_str_radix(name.strip_prefix("id-")?, 16).ok()?;
+    (name_of(id) == name).then_some(id)
+}
+
+impl PositionStore for TransformService {
+    fn kind(&self) -> ReaderKind {
+        ReaderKind::Transform
+    }
+
+    fn state_topic(&self) -> &'static str {
+        TRANSFORMS_TOPIC
+    }
+
+    fn selected(&self, _shard: &Shard, topic: &str) -> Vec<Selection> {
+        let transforms = self.transforms.borrow();
+        let definitions = transforms.values().map(|one| one.definition());
+        definitions
+            .filter(|one| one.on == Place::Topic && one.input_topic == topic)
+            .map(|one| Selection {
+                reader: Reader::new(ReaderKind::Transform, &one.name),
+                when_full: None,
+            })
+            .collect()
+    }
+
+    fn load(&self, _shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>> {
+        let store = self.store.borrow().clone();
+        Box::pin(async move {
+            let all = store.ok_or(NOT_LOADED)?.checkpoints().await?.into_iter();
+            let wanted = all.filter(|(key, ..)| keys.binary_search(key).is_ok());
+            Ok(wanted
+                .map(|(key, id, offset)| (key, name_of(id), Position::at(offset)))
+                .collect())
+        })
+    }
+
+    fn forget(&self, _shard: Rc<Shard>, name: String, topic_id: [u8; 16]) -> StoreTask<()> {
+        let store = self.store.borrow().clone();
+        Box::pin(async move {
+            let id = id_of(&name).ok_or("the transform's id has an unknown format")?;
+            store
+                .ok_or(NOT_LOADED)?
+                .delete_checkpoints(id, Uuid(topic_id))
+                .await
+        })
+    }
+
+    fn stored_name(&self, name: &str) -> String {
+        let present = self
+            .transforms
+            .borrow()
+            .get(name)
+            .map(|one| one.deployment.id);
+        name_of(
+            present
+                .or_else(|| id_of(name))
+                .unwrap_or_else(|| declared_id(name)),
+        )
+    }
+
+    fn reader(&self, stored_name: &str) -> Option<Reader> {
+        let (id, transforms) = (id_of(stored_name)?, self.transforms.borrow());
+        let present = transforms.values().find(|one| one.deployment.id == id);
+        let orphan = (id & DECLARED_BIT != 0).then_some(stored_name);
+        Some(Reader::new(
+            ReaderKind::Transform,
+            present.map(|one| one.name()).or(orphan)?,
+        ))
+    }
+}

@@ -1,0 +1,64 @@
+//! The records in the centre's response to a fetch of one partition.
+
+use kafka_lite::api::fetch::FetchResponse;
+use kafka_lite::api::list_offsets::ListOffsetsResponse;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+
+/// Calls `visit` with each record from `offset` on, markers included, until it returns false.
+/// Returns where the next fetch starts.
+///
+/// Errors: the centre's, or `CorruptMessage` for a batch that cannot be read.
+pub(crate) fn visit_records(
+    response: &FetchResponse<'_>,
+    offset: i64,
+    mut visit: impl FnMut(&Record<'_>) -> bool,
+) -> Result<i64, ErrorCode> {
+    succeeded(response.error_code)?;
+    let mut partitions = response.responses.iter().flat_map(|one| &one.partitions);
+    let partition = partitions.next().ok_or(ErrorCode::UnknownServerError)?;
+    succeeded(partition.error_code)?;
+    let bytes = partition.records.as_ref().map(|one| one.contiguous());
+    let mut rest: &[u8] = bytes.as_ref().map_or(&[], AsRef::as_ref);
+    if rest.is_empty() {
+        // A throttled fetch is empty too (KIP-219). Otherwise compaction has left nothing.
+        let is_compacted = partition.high_watermark > offset && response.throttle_time_ms <= 0;
+        let end = is_compacted.then_some(partition.high_watermark);
+        return end.ok_or(ErrorCode::OffsetNotAvailable);
+    }
+    let (mut next, mut scratch) = (offset, Vec::new());
+    // The last batch may be incomplete.
+    while let Ok(Some((view, after))) = BatchView::split_first(rest) {
+        let records = view.records(&DecompressLimits::default(), &mut scratch);
+        for record in records.map_err(|_| ErrorCode::CorruptMessage)? {
+            let record = record.map_err(|_| ErrorCode::CorruptMessage)?;
+            if record.offset >= offset && !visit(&record) {
+                return Ok(record.offset.saturating_add(1));
+            }
+        }
+        (next, rest) = (view.header().next_offset(), after);
+    }
+    (next > offset)
+        .then_some(next)
+        .ok_or(ErrorCode::CorruptMessage)
+}
+
+/// The base offset of the first batch.
+pub(crate) fn first_offset(response: &FetchResponse<'_>) -> Option<i64> {
+    let mut partitions = response.responses.iter().flat_map(|one| &one.partitions);
+    let bytes = partitions.next()?.records.as_ref()?.contiguous();
+    let (view, _) = BatchView::split_first(bytes.as_ref()).ok()??;
+    Some(view.header().base_offset)
+}
+
+/// The offset in a response about one partition.
+pub(crate) fn listed_offset(response: &ListOffsetsResponse<'_>) -> Result<i64, ErrorCode> {
+    let mut partitions = response.topics.iter().flat_map(|one| &one.partitions);
+    let partition = partitions.next().ok_or(ErrorCode::UnknownServerError)?;
+    succeeded(partition.error_code)?;
+    partition.offset.ok_or(ErrorCode::OffsetNotAvailable)
+}
+
+fn succeeded(code: ErrorCode) -> Result<(), ErrorCode> {
+    code.is_none().then_some(()).ok_or(code)
+}

@@ -1,0 +1,266 @@
+//! The queries of `sluice mirror verify` to the centre.
+//!
+//! Invariants        1. they obey the pause, the windows, the rate and the monthly cap.
+//!                   2. a query is sent once: the command decides what is repeated.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use kafka_lite::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+};
+use kafka_lite::error_code::ErrorCode;
+
+use super::Mirror;
+use super::place::{EARLIEST, LATEST};
+use crate::fetched::{first_offset, listed_offset, visit_records};
+use crate::limits::{TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT};
+use crate::link::{Answer, Purpose, SendFault};
+use crate::schedule::Gate;
+use crate::tail::is_elsewhere;
+use crate::time::Now;
+use crate::verify::{Origins, Query, Response, Subject};
+
+const TOPIC_RESOURCE: i8 = 2;
+const POLICY: &str = "cleanup.policy";
+
+#[derive(Debug)]
+struct Entry {
+    topic: String,
+    query: Query,
+    expires_at: Duration,
+    is_sent: bool,
+    response: Option<Response>,
+}
+
+/// The queries whose results have not been collected.
+#[derive(Debug, Default)]
+pub(super) struct Queries {
+    /// The latest runs that have begun.
+    runs: VecDeque<u64>,
+    entries: BTreeMap<u64, Entry>,
+    next_id: u64,
+}
+
+impl Queries {
+    pub(super) fn wants_link(&self) -> bool {
+        self.entries.values().any(|one| one.response.is_none())
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        self.entries.values().map(|one| one.expires_at).min()
+    }
+
+    pub(super) fn expire(&mut self, now: &Now) {
+        self.entries.retain(|_, one| one.expires_at > now.monotonic);
+    }
+
+    pub(super) fn handle_lost(&mut self, id: u64) {
+        self.complete(
+            id,
+            Response::Unavailable("the connection to the centre was lost".to_owned()),
+        );
+    }
+
+    fn complete(&mut self, id: u64, response: Response) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.response = Some(response);
+        }
+    }
+}
+
+impl Mirror {
+    /// Allows the queries of a run, and has every lane check its receipts.
+    pub fn begin_verification(&mut self, now: &Now, run: u64) {
+        if self.queries.runs.contains(&run) {
+            return;
+        }
+        self.queries.runs.push_front(run);
+        self.queries.runs.truncate(VERIFY_QUERIES_MAX);
+        for (key, lane) in &mut self.lanes {
+            lane.receipt_state.confirmed_on = None;
+            self.due.insert(*key);
+        }
+        self.link.end_backoff();
+        self.link.metadata.mark_stale();
+        self.idle_checks.open(now);
+        self.drive(now);
+    }
+
+    /// Starts a query about the target of a local topic, or collects its result.
+    pub fn poll_query(&mut self, now: &Now, topic: &str, query: &Query) -> Response {
+        if !self.queries.runs.contains(&query.run) {
+            return Response::NotBegun;
+        }
+        if !self.may_connect(now) {
+            let reason = match self.is_paused {
+                true => "the mirror is paused",
+                false => "mirror.windows or mirror.month.bytes.max forbids traffic now",
+            };
+            return Response::Refused(reason.to_owned());
+        }
+        let (topic, expires_at) = (self.target_of(topic), now.monotonic + VERIFY_QUERY_TIMEOUT);
+        let entries = &mut self.queries.entries;
+        let known = entries
+            .iter_mut()
+            .find(|(_, one)| one.topic == topic && one.query == *query);
+        if let Some((&id, entry)) = known {
+            entry.expires_at = expires_at;
+            if let Some(response) = entry.response.take() {
+                entries.remove(&id);
+                return response;
+            }
+            if !entry.is_sent && self.link.is_failing() {
+                let fault = self.link.last_fault.as_deref().unwrap_or("no connection");
+                return Response::Unavailable(format!("cannot reach the centre: {fault}"));
+            }
+        } else if entries.len() < VERIFY_QUERIES_MAX {
+            self.link.metadata.want(&topic, 1);
+            let entry = Entry {
+                topic,
+                query: query.clone(),
+                expires_at,
+                is_sent: false,
+                response: None,
+            };
+            entries.insert(self.queries.next_id, entry);
+            self.queries.next_id += 1;
+            self.drive(now);
+        }
+        Response::Pending
+    }
+
+    pub(super) fn pump_verification(&mut self, now: &Now) {
+        if !self.queries.wants_link()
+            || !self.link.metadata.is_current()
+            || self.gate(now) != Gate::Open
+        {
+            return;
+        }
+        let mut entries = std::mem::take(&mut self.queries.entries);
+        for (id, entry) in &mut entries {
+            if !entry.is_sent && entry.response.is_none() {
+                entry.response = self.send_query(now, *id, entry);
+            }
+        }
+        self.queries.entries = entries;
+    }
+
+    /// Returns the result if it needs no request.
+    fn send_query(&mut self, now: &Now, id: u64, entry: &mut Entry) -> Option<Response> {
+        let (metadata, topic, partition) =
+            (&self.link.metadata, &entry.topic, entry.query.partition);
+        let count = match metadata.fault(topic) {
+            _ if metadata.is_missing(topic) => 0,
+            Some(fault) => return Some(Response::Unavailable(fault.to_owned())),
+            None => i32::try_from(metadata.topic(topic)?.leaders.len()).unwrap_or(i32::MAX),
+        };
+        if entry.query.subject == Subject::Topic {
+            return Some(Response::Topic(metadata.cluster_id().to_owned(), count));
+        }
+        let Some((target, leader)) = metadata
+            .target(topic, partition)
+            .zip(metadata.leader(topic, partition))
+        else {
+            let reason = format!("partition {partition} of {topic} has no leader at the centre");
+            return Some(Response::Unavailable(reason));
+        };
+        let Some(connection) = self.link.connection_to(now, &leader) else {
+            return self
+                .link
+                .fault_of(&leader)
+                .map(|fault| Response::Unavailable(fault.to_owned()));
+        };
+        let (to, purpose) = ((connection, &target), Purpose::Verify(id));
+        let sent = match entry.query.subject {
+            Subject::Start => self.ask_offset(now, to, EARLIEST, purpose),
+            Subject::End => self.ask_offset(now, to, LATEST, purpose),
+            Subject::Records(offset, bytes) => {
+                self.ask_fetch(now, to, (offset, bytes.clamp(1, TAIL_FETCH_BYTES)), purpose)
+            }
+            Subject::Policy | Subject::Topic => {
+                self.link
+                    .send(now, connection, &policy_request(topic), purpose)
+            }
+        };
+        entry.is_sent = sent.is_ok();
+        (sent == Err(SendFault::Unsupported)).then(|| {
+            match entry.query.subject == Subject::Policy {
+                true => Response::MayCompact(true),
+                false => Response::Refused("the centre does not support reading".to_owned()),
+            }
+        })
+    }
+
+    /// Errors: the response is not Kafka's.
+    pub(super) fn handle_verify_response(
+        &mut self,
+        now: &Now,
+        id: u64,
+        answer: &Answer,
+    ) -> Result<(), String> {
+        let bytes = answer.frame.len() as u64;
+        self.schedule.spend(now, bytes);
+        // This stands if the response cannot be decoded.
+        self.queries.handle_lost(id);
+        let Some(entry) = self.queries.entries.get(&id) else {
+            return Ok(());
+        };
+        let result = match entry.query.subject {
+            Subject::Start | Subject::End => listed_offset(&answer.read()?).map(Response::Offset),
+            Subject::Policy | Subject::Topic => {
+                Ok(Response::MayCompact(may_compact(&answer.read()?)))
+            }
+            Subject::Records(offset, _) => {
+                let (fetched, mut origins) = (answer.read()?, Origins::default());
+                origins.first_offset = first_offset(&fetched).unwrap_or(offset);
+                let next = visit_records(&fetched, offset, |record| {
+                    origins.add(&self.options.site, record)
+                });
+                next.map(|next_offset| {
+                    Response::Origins(Origins {
+                        next_offset,
+                        bytes,
+                        ..origins
+                    })
+                })
+            }
+        };
+        let response = result.unwrap_or_else(|code| {
+            let reason = format!(
+                "failed to read topic {} at the centre: {}",
+                entry.topic,
+                code.name()
+            );
+            if code == ErrorCode::OffsetOutOfRange {
+                Response::OutOfRange
+            } else if is_elsewhere(code) {
+                self.link.metadata.mark_stale();
+                Response::Unavailable(reason)
+            } else {
+                Response::Refused(reason)
+            }
+        });
+        self.queries.complete(id, response);
+        Ok(())
+    }
+}
+
+fn policy_request(topic: &str) -> DescribeConfigsRequest<'_> {
+    DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: TOPIC_RESOURCE,
+            resource_name: topic.into(),
+            configuration_keys: Some(vec![POLICY.into()]),
+        }],
+        ..DescribeConfigsRequest::default()
+    }
+}
+
+fn may_compact(response: &DescribeConfigsResponse<'_>) -> bool {
+    let mut configs = response.results.iter().flat_map(|one| &one.configs);
+    let policy = configs
+        .find(|one| one.name == POLICY)
+        .and_then(|one| one.value.as_deref());
+    policy.is_none_or(|policy| policy.contains("compact"))
+}

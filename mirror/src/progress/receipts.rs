@@ -1,0 +1,236 @@
+//! Where the centre has stored a lane's records, and which of them it has lost since.
+//!
+//! Layout            kind 13 of `docs/formats/mirror-state.md`.
+//! Invariants        1. target offsets rise from receipt to receipt, and source offsets never fall.
+//!                   2. the lost ranges are sorted, apart and not empty.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ProgressError, Reader, Target, VERSION, Writer};
+use crate::limits::{CENTRE_LOST_RANGES_MAX, RECEIPTS_MAX};
+use crate::origin::stable_hash;
+
+/// While the target has the lane's record at `target_offset`, it has lost none below `end_offset`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// Exclusive end of the source offsets.
+    pub end_offset: i64,
+    /// Offset at the target.
+    pub target_offset: i64,
+    /// The cursor was set back to `end_offset`: later records may also precede `target_offset`.
+    pub is_rewound: bool,
+    /// An older release stored the target offset, and another writer's record may be there.
+    pub is_inferred: bool,
+}
+
+impl Receipt {
+    pub(crate) fn new(end_offset: i64, target_offset: i64) -> Self {
+        Self {
+            end_offset,
+            target_offset,
+            ..Self::default()
+        }
+    }
+}
+
+/// The receipts of one lane: dense for recent records, sparse for old ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Receipts {
+    /// Leader epoch of the source partition under which this was written.
+    pub leader_epoch: i32,
+    /// [`Target::fingerprint`] of the partition that the receipts are of.
+    pub(crate) target: u64,
+    /// The centre is not expected to have source offsets below this.
+    pub(crate) first_offset: i64,
+    /// An acknowledged offset in the progress is a further receipt only if it is above this.
+    pub(crate) covered_offset: i64,
+    pub(crate) list: Vec<Receipt>,
+    /// Source offsets that the centre has lost, and that are neither replayed nor in the loss list.
+    pub(crate) lost: Vec<Range<i64>>,
+}
+
+impl Target {
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let mut out = Writer(Vec::new());
+        out.text(&self.cluster_id);
+        out.text(&self.topic);
+        out.number(&self.topic_id.0);
+        out.number(&self.partition.to_be_bytes());
+        stable_hash(&out.0)
+    }
+}
+
+impl Receipts {
+    pub(crate) fn newest(&self) -> Option<Receipt> {
+        self.list.last().copied()
+    }
+
+    pub(crate) fn add(&mut self, mut receipt: Receipt) {
+        if let Some(last) = self.list.last_mut() {
+            receipt.end_offset = receipt.end_offset.max(last.end_offset);
+            if receipt.target_offset <= last.target_offset {
+                if !last.is_rewound {
+                    last.end_offset = receipt.end_offset;
+                }
+                return;
+            }
+        }
+        if self.list.len() >= RECEIPTS_MAX {
+            self.thin(receipt.end_offset);
+        }
+        self.list.push(receipt);
+    }
+
+    /// Removes the receipt that leaves the smallest gap for its distance from `end`.
+    fn thin(&mut self, end: i64) {
+        let rewind = self.list.iter().rposition(|one| one.is_rewound);
+        let neighbours = self.list.iter().zip(self.list.iter().skip(2));
+        let candidates = (1..).zip(neighbours).filter(|one| Some(one.0) != rewind);
+        let cheapest = candidates.min_by_key(|(_, (before, after))| {
+            let gap = after.end_offset.saturating_sub(before.end_offset);
+            let distance = end.saturating_sub(after.end_offset).max(1);
+            gap.saturating_mul(1024).div_euclid(distance)
+        });
+        if let Some((index, _)) = cheapest {
+            self.list.remove(index);
+        }
+    }
+
+    /// The offsets from `cursor` on are waiting to be sent, whatever became of earlier copies.
+    pub(crate) fn rewind(&mut self, cursor: i64) {
+        if let Some(newest) = self.newest().filter(|one| one.end_offset > cursor) {
+            self.list.retain(|one| one.end_offset <= cursor);
+            self.list.push(Receipt {
+                end_offset: cursor,
+                is_rewound: true,
+                ..newest
+            });
+        }
+        self.first_offset = self.first_offset.min(cursor);
+        self.remove_lost(&(cursor..i64::MAX));
+    }
+
+    pub(crate) fn add_lost(&mut self, offsets: Range<i64>) {
+        self.lost.push(offsets);
+        merge_ranges(&mut self.lost, CENTRE_LOST_RANGES_MAX);
+    }
+
+    pub(crate) fn remove_lost(&mut self, offsets: &Range<i64>) {
+        let outside = |one: &Range<i64>| {
+            let before = one.start..one.end.min(offsets.start);
+            [before, one.start.max(offsets.end)..one.end]
+        };
+        self.lost = self.lost.iter().flat_map(outside).collect();
+        merge_ranges(&mut self.lost, CENTRE_LOST_RANGES_MAX);
+    }
+
+    /// The bytes of the value.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer(vec![VERSION]);
+        out.number(&self.leader_epoch.to_be_bytes());
+        out.number(&self.target.to_be_bytes());
+        out.number(&self.first_offset.to_be_bytes());
+        out.number(&self.covered_offset.to_be_bytes());
+        out.number(&[u8::try_from(self.list.len()).unwrap_or(u8::MAX)]);
+        for receipt in &self.list {
+            out.number(&receipt.end_offset.to_be_bytes());
+            out.number(&receipt.target_offset.to_be_bytes());
+            out.number(&[u8::from(receipt.is_rewound) | (u8::from(receipt.is_inferred) << 1)]);
+        }
+        out.number(&[u8::try_from(self.lost.len()).unwrap_or(u8::MAX)]);
+        for offsets in &self.lost {
+            out.number(&offsets.start.to_be_bytes());
+            out.number(&offsets.end.to_be_bytes());
+        }
+        out.0
+    }
+
+    /// Reads a value.
+    ///
+    /// # Errors
+    /// [`ProgressError`].
+    pub fn decode(value: &[u8]) -> Result<Self, ProgressError> {
+        let mut reader = Reader(value);
+        reader.version()?;
+        let mut receipts = Self {
+            leader_epoch: i32::from_be_bytes(reader.take("leader epoch")?),
+            target: u64::from_be_bytes(reader.take("target")?),
+            first_offset: i64::from_be_bytes(reader.take("first offset")?),
+            covered_offset: i64::from_be_bytes(reader.take("covered offset")?),
+            ..Self::default()
+        };
+        for _ in 0..reader.byte("receipts")? {
+            let end_offset = i64::from_be_bytes(reader.take("end offset")?);
+            let target_offset = i64::from_be_bytes(reader.take("target offset")?);
+            let flags = reader.byte("flags")?;
+            receipts.add(Receipt {
+                end_offset,
+                target_offset,
+                is_rewound: flags & 1 != 0,
+                is_inferred: flags & 2 != 0,
+            });
+        }
+        for _ in 0..reader.byte("lost ranges")? {
+            let first = i64::from_be_bytes(reader.take("first lost offset")?);
+            receipts.add_lost(first..i64::from_be_bytes(reader.take("end of lost offsets")?));
+        }
+        reader.end()?;
+        Ok(receipts)
+    }
+}
+
+/// Sorts ranges and joins those that touch. Above `count_max`, the closest ones are joined too.
+pub(crate) fn merge_ranges(ranges: &mut Vec<Range<i64>>, count_max: usize) {
+    ranges.retain(|one| !one.is_empty());
+    ranges.sort_by_key(|one| one.start);
+    loop {
+        let pairs = ranges.iter().zip(ranges.iter().skip(1));
+        let gaps = pairs.map(|(one, next)| next.start.saturating_sub(one.end));
+        let closest = gaps.zip(0..).min();
+        let Some((_, index)) = closest.filter(|one| one.0 <= 0 || ranges.len() > count_max) else {
+            return;
+        };
+        let next = ranges.remove(index + 1);
+        if let Some(one) = ranges.get_mut(index) {
+            one.end = one.end.max(next.end);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RECEIPTS_MAX, Receipt, Receipts};
+
+    fn after(batches: i64) -> Receipts {
+        let mut receipts = Receipts::default();
+        (1..=batches).for_each(|end| receipts.add(Receipt::new(end, end - 1)));
+        receipts
+    }
+
+    #[test]
+    fn a_receipt_is_near_each_offset_in_proportion_to_its_age() {
+        let receipts = after(100_000);
+        assert_eq!(receipts.list.len(), RECEIPTS_MAX);
+        let ages = Vec::from_iter(receipts.list.iter().map(|one| 100_001 - one.end_offset));
+        assert!(ages.is_sorted_by(|old, new| *old <= 8 * new), "{ages:?}");
+    }
+
+    #[test]
+    fn the_value_is_decoded_and_every_prefix_is_refused() {
+        let mut receipts = after(50);
+        for offsets in [30..45, 0..10, 5..12] {
+            receipts.add_lost(offsets);
+        }
+        receipts.rewind(40);
+        receipts.remove_lost(&(2..4));
+        assert_eq!(receipts.lost, [0..2, 4..12, 30..40]);
+        let value = receipts.encode();
+        assert_eq!(Receipts::decode(&value), Ok(receipts));
+        for end in 0..value.len() {
+            assert!(Receipts::decode(&value[..end]).is_err(), "{end}");
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! A node's own list and its copies of the others: recording, combining, storing and exchanging.
+//!
+//! Invariants        1. only its author changes a list, so the higher version is the newer one.
+//!                   2. an offset that several nodes have recorded for a recipient counts once.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::entry::{Cause, Loss, Recipient, RecipientKind, intersection, length};
+use super::list::{List, sort};
+use crate::limits::{LOSS_LISTS_MAX, LOSS_NAME_BYTES_MAX};
+use crate::log_key::LogKey;
+
+/// The start of the names of the cursors that store a ledger.
+pub const CURSOR_PREFIX: &[u8] = b"losses/";
+
+/// The version of each author's list.
+pub type Versions = BTreeMap<u64, u64>;
+
+/// Author, version, and the entries with their ages in ms.
+type Transfer = (u64, u64, Vec<(Loss, i64)>);
+
+/// All losses that one node knows of. `uptime_ms` is always that node's total over all starts.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    author: u64,
+    lists: BTreeMap<u64, List>,
+}
+
+impl Ledger {
+    /// Reads what [`Self::to_cursors`] has returned. `new_author` is random, and names this node's
+    /// list if it has none yet.
+    pub fn from_cursors(cursors: &[(Vec<u8>, Vec<u8>)], new_author: u64) -> Self {
+        let mut ledger = Self {
+            author: new_author,
+            lists: BTreeMap::new(),
+        };
+        for (name, value) in cursors {
+            if let Some(name) = name.strip_prefix(CURSOR_PREFIX)
+                && ledger.load(name, value).is_none()
+            {
+                tracing::warn!("ignoring an unreadable entry of the loss list");
+            }
+        }
+        for list in ledger.lists.values_mut() {
+            sort(&mut list.entries);
+        }
+        if let Some(own) = ledger.lists.get_mut(&ledger.author) {
+            // A crash may have stored entries without their version.
+            own.extend([]);
+        }
+        ledger
+    }
+
+    /// A crash sets the total uptime back to the last checkpoint. That must not prolong warnings.
+    pub fn handle_started(&mut self, uptime_ms: i64) {
+        for entry in self.lists.values_mut().flat_map(|list| &mut list.entries) {
+            entry.uptime_ms = entry.uptime_ms.min(uptime_ms);
+        }
+    }
+
+    fn load(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        let (kind, rest) = name.split_first()?;
+        let (author, entry) = rest.split_first_chunk()?;
+        let (author, value) = (u64::from_be_bytes(*author), *value.first_chunk()?);
+        let list = self.lists.entry(author).or_default();
+        match kind {
+            b'e' => list.entries.push(Loss {
+                uptime_ms: i64::from_be_bytes(value),
+                ..postcard::from_bytes(entry).ok()?
+            }),
+            b'o' => (self.author, list.version) = (author, u64::from_be_bytes(value)),
+            b'v' => list.version = u64::from_be_bytes(value),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// One cursor for each entry, so that a change writes little. Versions sort after entries.
+    pub fn to_cursors(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        let mut cursors = BTreeMap::new();
+        for (author, list) in &self.lists {
+            let name = |kind: u8| [CURSOR_PREFIX, &[kind], &author.to_be_bytes()].concat();
+            cursors.extend(list.entries.iter().filter_map(|entry| {
+                let name = postcard::to_extend(entry, name(b'e')).ok()?;
+                Some((name, entry.uptime_ms.to_be_bytes().to_vec()))
+            }));
+            let kind = if *author == self.author { b'o' } else { b'v' };
+            cursors.insert(name(kind), list.version.to_be_bytes().to_vec());
+        }
+        cursors
+    }
+
+    /// Adds the offsets that are not listed for this recipient yet, and returns those parts.
+    pub fn record(&mut self, mut loss: Loss, wall_ms: i64, uptime_ms: i64) -> Vec<Loss> {
+        if loss.offsets.is_empty() && !loss.is_open_ended() {
+            return Vec::new();
+        }
+        (loss.recorded_ms, loss.uptime_ms) = ((wall_ms, wall_ms), uptime_ms);
+        let listed = self.select(|one| one.stream() == loss.stream() && one.touches(&loss));
+        let parts = loss.outside(&listed).into_iter();
+        parts.flat_map(|part| self.add(part)).collect()
+    }
+
+    /// As [`Self::record`], for offsets that a reader has found missing. Where the log or another
+    /// reader has lost them too, that entry supplies the cause.
+    pub fn record_skip(&mut self, loss: Loss, wall_ms: i64, uptime_ms: i64) -> Vec<Loss> {
+        let known = self.select(|one| {
+            one.key() == loss.key()
+                && !intersection(&one.offsets, &loss.offsets).is_empty()
+                && !matches!(
+                    one.recipient.kind,
+                    RecipientKind::Downlink | RecipientKind::MqttSession
+                )
+                && !matches!(
+                    one.cause,
+                    Cause::Forgotten | Cause::Refused | Cause::CentreLost
+                )
+        });
+        let mut added = Vec::new();
+        for other in known {
+            let offsets = intersection(&other.offsets, &loss.offsets);
+            // Only damage leaves a doubt whether the offsets had records.
+            let certainty = match other.cause == Cause::Damage {
+                true => other.certainty.max(loss.certainty),
+                false => loss.certainty,
+            };
+            let is_confirmed = other.recipient == loss.recipient && certainty < other.certainty;
+            if let Some(key) = loss.key().filter(|_| is_confirmed) {
+                self.withdraw(key, &loss.recipient, &offsets);
+            }
+            let part = Loss {
+                records: length(&offsets),
+                offsets,
+                recipient: loss.recipient.clone(),
+                certainty,
+                ..other
+            };
+            added.extend(self.record(part, wall_ms, uptime_ms));
+        }
+        // The deletion has been counted already if its entry has gone into a summary.
+        let summaries = self.select(|one| one.stream() == (None, &loss.recipient));
+        if !summaries.iter().any(|one| one.is_recent(uptime_ms)) {
+            added.extend(self.record(loss, wall_ms, uptime_ms));
+        }
+        added
+    }
+
+    fn add(&mut self, loss: Loss) -> Vec<Loss> {
+        let own = self.lists.entry(self.author).or_default();
+        let class = |one: &Loss| (one.cause, one.is_withdrawal);
+        let is_alike = |one: &&Loss| one.stream() == loss.stream() && class(one) == class(&loss);
+        let parts = loss.clone().outside(own.entries.iter().filter(is_alike));
+        if !parts.is_empty() {
+            own.extend(parts.iter().cloned());
+        }
+        parts
+    }
+
+    /// Removes offsets that the recipient has got after all; returns whether any were listed.
+    pub fn withdraw(&mut self, key: LogKey, recipient: &Recipient, offsets: &Range<i64>) -> bool {
+        // A reader passes a refused record along with those that it delivers.
+        self.withdraw_if(offsets, |one| {
+            one.stream() == (Some(key), recipient) && one.cause != Cause::Refused
+        })
+    }
+
+    /// Removes offsets that the log had lost for `cause`, and has again.
+    pub fn revoke(&mut self, key: LogKey, cause: Cause, offsets: &Range<i64>) -> bool {
+        let all = Recipient::all();
+        self.withdraw_if(offsets, |one| {
+            one.stream() == (Some(key), &all) && one.cause == cause
+        })
+    }
+
+    fn withdraw_if(&mut self, offsets: &Range<i64>, is_meant: impl Fn(&Loss) -> bool) -> bool {
+        let is_affected =
+            |one: &Loss| is_meant(one) && !intersection(&one.offsets, offsets).is_empty();
+        if !self.select(is_affected).iter().any(is_affected) {
+            return false;
+        }
+        let own = self.lists.entry(self.author).or_default();
+        let removed = own
+            .entries
+            .extract_if(.., |one| !one.is_withdrawal && is_affected(one));
+        let rest: Vec<Loss> = removed.flat_map(|one| one.without(offsets)).collect();
+        own.extend(rest);
+        for foreign in self.select(is_affected).into_iter().filter(is_affected) {
+            let offsets = intersection(&foreign.offsets, offsets);
+            self.add(Loss {
+                records: length(&offsets),
+                offsets,
+                is_withdrawal: true,
+                ..foreign
+            });
+        }
+        true
+    }
+
+    /// The site's losses among the entries that are wanted, by partition, recipient and offset.
+    pub fn select(&self, is_wanted: impl Fn(&Loss) -> bool) -> Vec<Loss> {
+        let mut streams: BTreeMap<_, Vec<(u64, &Loss)>> = BTreeMap::new();
+        for (author, list) in &self.lists {
+            for entry in list.entries.iter().filter(|one| is_wanted(one)) {
+                streams
+                    .entry(entry.stream())
+                    .or_default()
+                    .push((*author, entry));
+            }
+        }
+        streams.into_values().flat_map(combine).collect()
+    }
+
+    /// The lists that it has.
+    pub fn versions(&self) -> Versions {
+        let lists = self.lists.iter();
+        lists
+            .map(|(author, list)| (*author, list.version))
+            .collect()
+    }
+
+    /// One list, for another node's [`Self::import`].
+    pub fn export(&self, author: u64, uptime_ms: i64) -> Option<Vec<u8>> {
+        let list = self.lists.get(&author)?;
+        let aged = |one: &Loss| (one.clone(), uptime_ms.saturating_sub(one.uptime_ms));
+        let transfer: Transfer = (
+            author,
+            list.version,
+            list.entries.iter().map(aged).collect(),
+        );
+        postcard::to_extend(&transfer, Vec::new()).ok()
+    }
+
+    /// Takes a list from another node; returns whether it was valid and newer than the known one.
+    pub fn import(&mut self, bytes: &[u8], uptime_ms: i64) -> bool {
+        let Ok((author, version, aged)) = postcard::from_bytes::<Transfer>(bytes) else {
+            return false;
+        };
+        let known = self.lists.get(&author);
+        if known.is_some_and(|known| known.version >= version)
+            || !aged.iter().all(|(one, _)| fits_cursor(one))
+        {
+            return false;
+        }
+        let entries = aged.into_iter().map(|(mut one, age_ms)| {
+            one.uptime_ms = uptime_ms.saturating_sub(age_ms.max(0));
+            // An unchanged entry keeps its time, so that it is not written again.
+            let mut earlier = known.iter().flat_map(|known| &known.entries);
+            let same = earlier.find(|old| {
+                (old.recorded_ms, &old.offsets, old.records, old.stream())
+                    == (one.recorded_ms, &one.offsets, one.records, one.stream())
+            });
+            one.uptime_ms = same.map_or(one.uptime_ms, |old| old.uptime_ms);
+            one
+        });
+        let mut list = List::default();
+        list.extend(entries);
+        list.version = version;
+        let replaced = self.lists.insert(author, list);
+        if let Some(own) = replaced.filter(|_| author == self.author) {
+            // This node has lost its latest writes, and may have recorded more since.
+            for entry in own.entries.into_iter().filter(|one| one.source.is_some()) {
+                self.add(entry);
+            }
+        }
+        self.limit_lists();
+        self.lists.contains_key(&author)
+    }
+
+    fn limit_lists(&mut self) {
+        let latest = |list: &List| list.entries.iter().map(|one| one.uptime_ms).max();
+        let others = self
+            .lists
+            .iter()
+            .filter(|(author, _)| **author != self.author);
+        if self.lists.len() > LOSS_LISTS_MAX
+            && let Some((&oldest, _)) = others.min_by_key(|(_, list)| latest(list))
+        {
+            self.lists.remove(&oldest);
+        }
+    }
+}
+
+fn fits_cursor(loss: &Loss) -> bool {
+    let topic_bytes = loss.source.as_ref().map_or(0, |source| source.topic.len());
+    topic_bytes.max(loss.recipient.name.len()) <= LOSS_NAME_BYTES_MAX
+}
+
+/// Combines the entries of one stream, each with its author. The earliest entry of an offset wins.
+fn combine(entries: Vec<(u64, &Loss)>) -> Vec<Loss> {
+    let (withdrawals, mut entries): (Vec<_>, Vec<_>) =
+        entries.into_iter().partition(|(_, one)| one.is_withdrawal);
+    entries.sort_by_key(|(_, one)| (one.cause == Cause::Unknown, one.recorded_ms.0));
+    let mut combined: Vec<Loss> = Vec::new();
+    for (author, entry) in entries {
+        let withdrawn = withdrawals
+            .iter()
+            .filter(|(other, one)| *other != author && one.cause == entry.cause);
+        let covered = withdrawn.map(|(_, one)| *one).chain(&combined);
+        let parts = entry.clone().outside(covered);
+        combined.extend(parts);
+    }
+    sort(&mut combined);
+    combined
+}

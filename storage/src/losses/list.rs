@@ -1,0 +1,94 @@
+//! The losses that one node has recorded, and how their number is bounded.
+//!
+//! Invariant         merging and summarising keep the sum of the records.
+
+use super::entry::{Loss, RecipientKind};
+use crate::limits::{LOSS_ENTRIES_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_SUMMARIES_MAX};
+
+/// One node's list.
+#[derive(Debug, Default)]
+pub(super) struct List {
+    /// Rises with each change.
+    pub(super) version: u64,
+    /// In the order of [`sort`].
+    pub(super) entries: Vec<Loss>,
+}
+
+/// Sorts by stream and offset, and joins the entries that touch.
+pub(super) fn sort(entries: &mut Vec<Loss>) {
+    let rank = |one: &Loss| {
+        (
+            one.is_withdrawal,
+            one.offsets.start,
+            one.cause,
+            one.certainty,
+        )
+    };
+    entries.sort_by(|one, other| (one.stream(), rank(one)).cmp(&(other.stream(), rank(other))));
+    entries.dedup_by(|next, one| {
+        let touches = one.can_merge(next) && one.offsets.end == next.offsets.start;
+        if touches {
+            one.merge(next);
+        }
+        touches
+    });
+}
+
+fn is_of_session(loss: &Loss) -> bool {
+    loss.recipient.kind == RecipientKind::MqttSession
+}
+
+impl List {
+    /// Adds entries whose offsets it lacks.
+    pub(super) fn extend(&mut self, entries: impl IntoIterator<Item = Loss>) {
+        self.version = self.version.saturating_add(1);
+        self.entries.extend(entries);
+        sort(&mut self.entries);
+        self.limit(LOSS_SESSION_ENTRIES_MAX, is_of_session);
+        self.limit(LOSS_ENTRIES_MAX, |one| !is_of_session(one));
+    }
+
+    fn limit(&mut self, count_max: usize, is_counted: fn(&Loss) -> bool) {
+        let is_counted = |one: &Loss| one.source.is_some() && is_counted(one);
+        let count = self.entries.iter().filter(|one| is_counted(one)).count();
+        for _ in count_max..count {
+            if self.merge_nearest(is_counted).is_none() {
+                self.summarise_oldest(is_counted);
+            }
+        }
+    }
+
+    fn merge_nearest(&mut self, is_counted: impl Fn(&Loss) -> bool) -> Option<()> {
+        let pairs = self.entries.iter().zip(self.entries.iter().skip(1));
+        let (index, _) = pairs
+            .enumerate()
+            .filter(|(_, (one, next))| is_counted(one) && !one.is_withdrawal && one.can_merge(next))
+            .min_by_key(|(_, (one, next))| next.offsets.start.abs_diff(one.offsets.end))?;
+        let next = self.entries.remove(index + 1);
+        self.entries.get_mut(index).map(|one| one.merge(&next))
+    }
+
+    fn summarise_oldest(&mut self, is_counted: impl Fn(&Loss) -> bool) {
+        let counted = self
+            .entries
+            .iter()
+            .enumerate()
+            .filter(|(_, one)| is_counted(one));
+        let Some((index, _)) = counted.min_by_key(|(_, one)| one.uptime_ms) else {
+            return;
+        };
+        let mut oldest = self.entries.remove(index);
+        if oldest.is_withdrawal {
+            return;
+        }
+        (oldest.source, oldest.offsets) = (None, 0..0);
+        let summaries = || self.entries.iter().filter(|one| one.source.is_none());
+        let keeps_name = summaries().count() < LOSS_SUMMARIES_MAX
+            || summaries().any(|one| one.can_merge(&oldest));
+        if is_of_session(&oldest) || !keeps_name {
+            oldest.recipient.name.clear();
+        }
+        self.entries.push(oldest);
+        sort(&mut self.entries);
+    }
+}

@@ -1,0 +1,96 @@
+"""The positions of readers across rolling changes, failovers, new replicas and older releases."""
+
+from support import wait_until
+from support.forwarding import numbered, publish
+from support.old_releases import old_binary
+from support.readers import (
+    FAST_RETENTION,
+    FORGET,
+    TOPIC,
+    all_tables,
+    count,
+    mirror_table,
+    run_retention,
+    wait_for_readers,
+)
+
+
+def make_site(make_cluster, tables, program=None):
+    site = make_cluster(3, FAST_RETENTION, start=False)
+    for node in site.nodes:
+        node.tables, node.program = tables, program
+    return site
+
+
+def restart(site, node, tables):
+    node.stop()
+    node.tables, node.program = tables, None
+    site.start(node)
+    site.wait_until_in_sync(TOPIC)
+
+
+def test_readers_that_are_removed_node_by_node_hold_across_a_failover(make_cluster):
+    site = make_site(make_cluster, all_tables())
+    site.start()
+    first = site.nodes[0]
+    site.create_topic(TOPIC, 1)
+    wait_until(
+        lambda: (
+            first.cli(
+                "consume", "__sluice_transforms", "-n", 1, "--offset", "start", check=False
+            ).stdout
+        ),
+        "a checkpoint",
+    )
+    first.cli("transform", "pause", "copy")
+    publish(first.mqtt_port, numbered(0, 5))
+    wait_until(lambda: count(first, "__mqtt_sessions"), "the bridge's cursor")
+    for node in site.nodes:
+        wait_until(
+            lambda: "still reads" in first.cli(*FORGET["mirror"], check=False).stderr, "the refusal"
+        )
+        restart(site, node, "")
+        run_retention(node)
+        assert count(node) == 5
+    dead = site.leader(TOPIC)
+    dead.kill()
+    [other] = site.others(dead, site.leader(TOPIC))
+    wait_for_readers(other, "orphaned_records", mirror=5, bridge=5, transform=5)
+    wait_until(lambda: "sluice mqtt forget cloud" in other.status_text(), "the warning")
+    for command in FORGET.values():
+        assert count(other) == 5
+        other.cli(*command)
+    wait_until(lambda: count(other) == 0, "retention")
+    site.start(dead)
+    wait_for_readers(dead, "name")
+
+
+def test_replicas_that_never_had_the_mirror_hold_for_it(make_cluster):
+    site = make_site(make_cluster, "")
+    first = site.nodes[0]
+    seeds, first.seeds, first.tables = first.seeds, [], mirror_table()
+    first.start()
+    first.cli("topic", "create", TOPIC, "--partitions=1")
+    first.cli("produce", TOPIC, stdin="1\n")
+    wait_until(lambda: first.metrics().total("sluice_mirror_lag_records"), "the mirror")
+    first.stop()
+    first.seeds, first.tables = seeds, ""
+    site.start()
+    for topic in (TOPIC, "__sluice_mirror"):
+        site.wait_for_partitions(topic, lambda one: len(one.in_sync) == 3, "three replicas")
+    run_retention(first)
+    first.kill()
+    wait_for_readers(site.leader(TOPIC), "orphaned_records", mirror=1)
+    assert count(site.leader(TOPIC)) == 1
+
+
+def test_retention_continues_while_an_older_release_leads_the_state(make_cluster):
+    table = mirror_table()
+    site = make_site(make_cluster, table, old_binary("42fb9c4d"))
+    site.start()
+    site.create_topic(TOPIC, 1)
+    site.cli("produce", TOPIC, stdin="1\n")
+    for node in site.others(site.leader("__sluice_mirror")):
+        restart(site, node, table)
+        run_retention(node)
+        assert count(node) == 1

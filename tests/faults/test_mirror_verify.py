@@ -1,0 +1,177 @@
+"""A centre that has lost records, and `sluice mirror verify`."""
+
+import contextlib
+import json
+import random
+import shutil
+import time
+
+import pytest
+
+from support import Broker, wait_until
+from support.kafka import Connection, Record, batch
+from support.verification import advised_commands, follow_advice, verify
+
+
+@contextlib.contextmanager
+def site(directory, keys="", partitions=1, shards=1):
+    with Broker(directory / "centre") as centre:
+        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n{keys}'
+        with Broker(directory / "gateway", {"shards": shards}, table) as gateway:
+            gateway.cli("topic", "create", "events", "--partitions", partitions)
+            yield gateway, centre
+
+
+def produce(broker, count, partition=0, topic="events", size=20):
+    now = time.time_ns() // 10**6
+    records = [Record(b"%d" % key, random.randbytes(size), now) for key in range(count)]
+    with Connection(broker.bootstrap) as kafka:
+        return kafka.produce(topic, partition, batch(records)) + count
+
+
+def forward(gateway, count, partition=0, topic="events", size=20):
+    end = produce(gateway, count, partition, topic, size)
+
+    def cursors():
+        mirrors = gateway.admin_json("/mirrors")["mirrors"]
+        lanes = [lane for one in mirrors for lane in one["lanes"] if lane["topic"] == topic]
+        return {lane["cursor"] for lane in lanes if lane["partition"] == partition}
+
+    wait_until(lambda: cursors() == {end}, "the mirror")
+
+
+def copy(centre, source, target):
+    centre.stop()
+    shutil.rmtree(target, ignore_errors=True)
+    shutil.copytree(source, target)
+    centre.start()
+
+
+@pytest.mark.default
+def test_a_restored_and_refilled_centre_gets_exactly_what_it_has_lost(tmp_path):
+    with site(tmp_path) as (gateway, centre):
+        forward(gateway, 10)
+        copy(centre, centre.data_dir, tmp_path / "backup")
+        forward(gateway, 20)
+        gateway.cli("mirror", "pause", "hq")
+        copy(centre, tmp_path / "backup", centre.data_dir)
+        produce(centre, 100)
+        gateway.cli("mirror", "resume", "hq")
+        wait_until(lambda: advised_commands(gateway), "the warning")
+        assert verify(gateway) == {"present": 10, "missing": 20}
+        forward(gateway, 1)
+        gateway.kill()
+        gateway.start()
+        follow_advice(gateway)
+        assert verify(gateway) == {"present": 31, "duplicated": 1}
+
+
+def test_what_a_replaced_centre_cannot_get_again_is_listed(tmp_path):
+    with site(tmp_path) as (gateway, centre):
+        forward(gateway, 30)
+        gateway.cli("topic", "trim", "events", "--offset", 4)
+        centre.stop()
+        shutil.rmtree(centre.data_dir)
+        centre.start()
+
+        def listed():
+            rows = gateway.admin_json("/losses")["losses"]
+            return [(row["first_offset"], row["last_offset"], row["cause"]) for row in rows]
+
+        wait_until(lambda: listed() == [(0, 3, "centre_lost")], "the loss")
+        gateway.cli("topic", "trim", "events", "--offset", 9)
+        wait_until(lambda: listed() == [(0, 8, "centre_lost")], "the larger loss")
+        follow_advice(gateway)
+        assert verify(gateway) == {"present": 21}
+
+
+def test_topics_that_share_a_target_by_key_are_compared_in_one_download(tmp_path):
+    keys = 'partitions = "key"\ntarget = "all"\n'
+    with site(tmp_path, keys, partitions=3, shards=2) as (gateway, centre):
+        gateway.cli("topic", "create", "more", "--partitions=1")
+        for partition in range(3):
+            forward(gateway, 15_000, partition)
+        forward(gateway, 7, topic="more")
+        assert verify(gateway) == {"present": 45_007}
+        assert verify(gateway, "--topic=more") == {"present": 7}
+        done = gateway.cli("mirror", "verify", "hq", "--output=json")
+        assert "will download about" in done.stderr.splitlines()[0]
+        assert "100% compared" in done.stderr
+        report, [mirror] = json.loads(done.stdout), gateway.admin_json("/mirrors")["mirrors"]
+        for field in ("estimated_bytes", "downloaded_bytes"):
+            assert report[field] == pytest.approx(mirror["batch_bytes"], rel=0.4)
+        centre.cli("topic", "delete", "all")
+        assert verify(gateway) == {"missing": 45_007}
+        follow_advice(gateway)
+        assert verify(gateway) == {"present": 45_007}
+
+
+def test_a_start_time_shortens_the_download(tmp_path):
+    with site(tmp_path) as (gateway, _):
+        forward(gateway, 100, size=5000)
+        since = f"--from=@{time.time_ns() // 10**6 + 1}"
+        time.sleep(0.002)
+        forward(gateway, 5)
+        assert verify(gateway, since) == {"present": 5}
+        done = gateway.cli("mirror", "verify", "hq", since, "--output=json")
+        assert json.loads(done.stdout)["downloaded_bytes"] < 5000
+
+
+def test_the_centres_retention_is_named_and_is_no_alarm(tmp_path):
+    with site(tmp_path) as (gateway, centre):
+        forward(gateway, 30)
+        centre.cli("topic", "trim", "events", "--offset", 12)
+        assert verify(gateway) == {"present": 18, "expired": 12}
+        centre.cli("topic", "trim", "events", "--offset", 30)
+        assert verify(gateway) == {"expired": 30}
+        assert "All is well" in gateway.status_text()
+
+
+def test_the_centres_compaction_is_named_and_is_no_alarm(tmp_path):
+    with site(tmp_path) as (gateway, centre):
+        centre.cli("topic", "create", "events", "--partitions=1")
+        configs = ("cleanup.policy=compact", "segment.bytes=65536", "min.cleanable.dirty.ratio=0")
+        centre.cli("topic", "alter", "events", *(f"--set={one}" for one in configs))
+        forward(gateway, 30)
+        for _ in range(20):
+            produce(centre, 20, size=5000)
+        wait_until(lambda: verify(gateway) != {"present": 30}, "the compaction")
+        assert verify(gateway) == {"present": 10, "compacted": 20}
+        assert "All is well" in gateway.status_text()
+
+
+def test_a_dead_letter_is_named_until_it_is_retried_and_is_retried_again_if_lost(tmp_path):
+    with site(tmp_path, 'topics = ["events"]\n') as (gateway, centre):
+        centre.cli("topic", "create", "events", "--partitions=1")
+        centre.cli("topic", "alter", "events", "--set=max.message.bytes=1000")
+        forward(gateway, 1, size=5000)
+        forward(gateway, 3)
+        assert verify(gateway) == {"present": 3, "dead_letter": 1}
+        centre.cli("topic", "alter", "events", "--set=max.message.bytes=100000")
+        copy(centre, centre.data_dir, tmp_path / "backup")
+        gateway.cli("mirror", "retry", "hq")
+        wait_until(lambda: verify(gateway) == {"present": 4}, "the retry")
+        copy(centre, tmp_path / "backup", centre.data_dir)
+        follow_advice(gateway)
+        wait_until(lambda: verify(gateway) == {"present": 4}, "the second retry")
+
+
+def test_waiting_records_are_not_missing_and_refusals_name_their_cause(tmp_path):
+    with site(tmp_path, "create.topics = false\n") as (gateway, centre):
+        produce(gateway, 5)
+        assert verify(gateway) == {"waiting": 5}
+
+        def refusal(*arguments):
+            done = gateway.cli("mirror", "verify", *arguments, check=False)
+            assert done.returncode != 0
+            return done.stderr
+
+        assert "there is no mirror other" in refusal("other")
+        assert "forwards no topic other" in refusal("hq", "--topic=other")
+        assert "expected a time" in refusal("hq", "--from=lost")
+        assert gateway.admin("GET", "/mirrors/hq/verify/events/0", b'{"begin":1}')[0] == 405
+        assert gateway.admin("POST", "/mirrors/hq/verify/events/0", b"{")[0] == 400
+        centre.stop()
+        assert "cannot reach the centre" in refusal("hq")
+        gateway.cli("mirror", "pause", "hq")
+        assert "the mirror is paused" in refusal("hq")

@@ -1,0 +1,183 @@
+"""Holds and lag follow from stored positions, whatever the settings say and whichever tasks run."""
+
+import json
+import os
+import time
+
+import pytest
+
+from support import Broker, wait_until
+from support.forwarding import numbered, publish
+from support.kafka import Connection, Record, batch
+from support.old_releases import old_binary
+from support.readers import (
+    FAST_RETENTION,
+    FORGET,
+    TOPIC,
+    all_tables,
+    count,
+    mirror_table,
+    readers,
+    run_retention,
+    wait_for_readers,
+)
+from support.transforms import deploy_builtin, listed
+from test_full_disk import fill
+
+
+def restart(gateway, tables):
+    gateway.stop()
+    gateway.tables = tables
+    gateway.start()
+
+
+def wait_for_lane(gateway):
+    """Returns once the mirror's first writes are durable: a pause follows them in the same log."""
+    wait_until(
+        lambda: any(one["lanes"] for one in gateway.admin_json("/mirrors")["mirrors"]), "a lane"
+    )
+    gateway.cli("mirror", "resume", "hq")
+
+
+def produce_bulk(gateway, batches):
+    with Connection(gateway.bootstrap) as kafka:
+        for _ in range(batches):
+            kafka.produce(TOPIC, 0, batch([Record(None, os.urandom(1 << 18), -1)]))
+
+
+@pytest.mark.default
+def test_a_mistyped_topic_keeps_its_backlog_and_its_age(tmp_path):
+    centre = Broker(tmp_path / "centre")
+    table = mirror_table(centre.bootstrap)
+    with Broker(tmp_path, FAST_RETENTION, table) as gateway:
+        gateway.cli("topic", "create", TOPIC)
+        with Connection(gateway.bootstrap) as kafka:
+            kafka.produce(TOPIC, 0, batch([Record(None, b"1", int(time.time() - 900) * 1000)]))
+        wait_for_lane(gateway)
+        assert "still reads topic mqtt" in gateway.cli(*FORGET["mirror"], check=False).stderr
+        gateway.settings["shards"] = 2
+        restart(gateway, mirror_table(centre.bootstrap, topic="mqt"))
+        run_retention(gateway)
+        assert count(gateway) == 1
+        assert "sluice mirror forget hq" in gateway.status_text()
+        age = "sluice_mirror_oldest_unmirrored_age_seconds"
+        wait_until(lambda: gateway.metrics().total(age) >= 900, "the record's age")
+        with centre:
+            restart(gateway, table)
+            wait_until(lambda: count(gateway) == 0, "the end of the hold")
+            assert count(centre) == 1
+            assert readers(gateway, "orphaned_topics") == {"mirror": []}
+
+
+@pytest.mark.parametrize("last", FORGET)
+@pytest.mark.parametrize("is_upgrade", [False, True])
+def test_each_removed_reader_holds_until_it_is_forgotten(tmp_path, last, is_upgrade):
+    gateway = Broker(tmp_path, FAST_RETENTION, all_tables())
+    gateway.program = old_binary("42fb9c4d") if is_upgrade else None
+    with gateway:
+        gateway.cli("topic", "create", TOPIC, "out")
+        wait_until(
+            lambda: any(
+                one["offset"] == 0
+                for one in gateway.admin_json("/transforms")["transforms"][0]["partitions"]
+            ),
+            "a lane",
+        )
+        gateway.cli("transform", "pause", "copy")
+        publish(gateway.mqtt_port, numbered(0, 5))
+        wait_until(lambda: count(gateway, "__mqtt_sessions"), "the bridge's cursor")
+        wait_for_lane(gateway)
+        gateway.program = None
+        gateway.settings |= {"shards": 2, "mqtt.listen": "off"}
+        restart(gateway, "")
+        wait_for_readers(gateway, "orphaned_records", mirror=5, bridge=5, transform=5)
+        for kind in FORGET.keys() - {last}:
+            gateway.cli(*FORGET[kind])
+        gateway.kill()
+        gateway.start()
+        run_retention(gateway)
+        assert (count(gateway), readers(gateway, "orphaned_records")) == (5, {last: 5})
+        refused = gateway.cli(*FORGET[last], "--topic=out", check=False)
+        assert "no stored position in topic out" in refused.stderr
+        advice = gateway.status_text().split(f"`sluice {FORGET[last][0]} forget ")[1]
+        gateway.cli(*FORGET[last][:2], *advice.split("`")[0].split())
+        wait_until(lambda: count(gateway) == 0, "retention")
+        losses = json.loads(gateway.cli("losses", "--output=json").stdout)["losses"]
+        found = {(one["reader_kind"], one["cause"], one["records"]) for one in losses}
+        assert found == {(kind, "forgotten", 5) for kind in FORGET}
+
+
+def test_a_paused_transform_has_lag_and_holds_until_it_is_deleted(tmp_path):
+    with Broker(tmp_path, FAST_RETENTION) as gateway:
+        gateway.cli("topic", "create", TOPIC, "out")
+        gateway.cli("produce", TOPIC, stdin="{}\n")
+        deploy_builtin(
+            gateway, "copy", "redact", f"-i {TOPIC} -o out --var FIELDS=a --from-offset end"
+        )
+        gateway.cli("transform", "pause", "copy")
+        gateway.cli("produce", TOPIC, stdin="{}\n{}\n")
+        restart(gateway, "")
+        run_retention(gateway)
+        assert count(gateway) >= listed(gateway)["copy"]["lag_records"] == 2
+        gateway.cli("transform", "delete", "copy")
+        wait_until(lambda: count(gateway) == 0, "retention")
+        assert readers(gateway, "name") == {}
+
+
+def test_a_forgotten_mirror_that_returns_sends_nothing_twice(tmp_path):
+    with Broker(tmp_path / "centre") as centre, Broker(tmp_path) as gateway:
+        gateway.cli("topic", "create", TOPIC)
+        for sent in (1, 2):
+            gateway.cli("produce", TOPIC, stdin="1\n")
+            restart(gateway, mirror_table(centre.bootstrap))
+            wait_for_lane(gateway)
+            wait_for_readers(gateway, "lag_records", mirror=0)
+            assert count(centre) == sent
+            restart(gateway, "")
+            wait_for_readers(gateway, "orphaned_topics", mirror=[TOPIC])
+            gateway.cli(*FORGET["mirror"])
+
+
+def test_partitions_without_a_lane_have_lag_and_a_position(tmp_path):
+    with Broker(tmp_path, FAST_RETENTION, mirror_table(topic="*")) as gateway:
+        gateway.cli("topic", "create", "many", "--partitions=4000")
+        limit = "sluice_mirror_limit_reached_total"
+        wait_until(lambda: gateway.metrics().total(limit), "the limit of lanes")
+        gateway.cli("topic", "create", TOPIC)
+        gateway.cli("produce", TOPIC, stdin="1\n")
+        wait_until(lambda: gateway.metrics().total("sluice_mirror_lag_records") == 1, "the lag")
+        restart(gateway, "")
+        run_retention(gateway)
+        assert count(gateway) == 1
+
+
+def test_the_old_name_of_a_rejecting_mirror_does_not_fill_the_byte_budget(tmp_path):
+    settings = {"storage.bytes.max": "64M", "log.segment.bytes": 1 << 20}
+    with (
+        Broker(tmp_path / "centre") as centre,
+        Broker(tmp_path, settings, mirror_table()) as gateway,
+    ):
+        gateway.cli("topic", "create", TOPIC)
+        wait_for_lane(gateway)
+        restart(gateway, mirror_table(centre.bootstrap, "new") + 'when.full = "reject"\n')
+        for _ in range(10):
+            produce_bulk(gateway, 32)
+            wait_until(
+                lambda: gateway.metrics().total("sluice_mirror_lag_records") == 0, "the mirror"
+            )
+        losses = gateway.admin_json("/losses")["losses"]
+        assert {(one["reader"], one["cause"]) for one in losses} == {("hq", "disk_full")}
+
+
+def test_forgetting_frees_a_full_disk(loop_disk, tmp_path):
+    disk = loop_disk(megabytes=256)
+    settings = FAST_RETENTION | {"data.dir": str(disk.mount / "data"), "log.segment.bytes": 1 << 20}
+    with Broker(tmp_path / "gateway", settings, mirror_table()) as gateway:
+        gateway.cli("topic", "create", TOPIC, "-c", "retention.ms=1")
+        produce_bulk(gateway, 20)
+        wait_for_lane(gateway)
+        restart(gateway, "")
+        fill(disk.mount / "ballast", leave_bytes=0)
+        wait_for_readers(gateway, "orphaned_records", mirror=20)
+        gateway.cli(*FORGET["mirror"])
+        wait_until(lambda: len(list(disk.mount.glob(f"data/logs/{TOPIC}-0*/*.log"))) <= 1, "space")

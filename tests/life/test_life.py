@@ -1,0 +1,96 @@
+"""A site's life on the real binary (docs/testing.md#a-sites-life).
+
+TEST_SEED repeats the events. LIFE_SECONDS is how long they are drawn, LIFE_DAYS the least time that
+passes meanwhile on the brokers' clocks, and LIFE_EVENTS limits their kinds, as in `crash,visit`.
+"""
+
+import os
+import random
+import time
+
+import pytest
+
+from life import bucket_events, events  # noqa: F401 (they fill the deck)
+from life.books import Violation
+from life.deck import EVENTS, episodes
+from life.plant import LAYOUTS, ONE, Plant
+from life.story import Life
+from life.timeline import DAY, WEEK
+from support.old_releases import old_binary
+
+SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
+SECONDS = int(os.environ.get("LIFE_SECONDS", 600))
+DAYS = int(os.environ.get("LIFE_DAYS", 90))
+NAMES = [name for name in os.environ.get("LIFE_EVENTS", "").split(",") if name]
+
+
+def play(life, seed, *script):
+    """Each text names the events of one episode."""
+    chance = random.Random(seed)
+    for names in script:
+        life.run_episode([EVENTS[name] for name in names.split()], chance)
+        life.recover()
+
+
+@pytest.mark.default
+def test_a_short_life_accounts_for_every_record(tmp_path):
+    with Plant(tmp_path, ONE) as plant:
+        life = Life(plant)
+        play(life, 1, "mistyped-mirror weeks-pass crash trimmed-topic", "restored-centre")
+        assert life.counts["lost by trim"] > 0
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param("mistyped-transform weeks-pass", id="repeated outputs"),
+        pytest.param("trimmed-topic crash", id="delivered records listed as lost"),
+    ],
+)
+def test_an_episode_that_has_found_a_fault(tmp_path, names):
+    with Plant(tmp_path, ONE) as plant:
+        life = Life(plant)
+        # The transforms store their first checkpoints.
+        life.recover()
+        play(life, 1, names)
+        assert not [one for one in life.losses if one["reader_kind"] == "transform"]
+
+
+@pytest.mark.timeout(0)
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_a_long_life_accounts_for_every_record(tmp_path, layout):
+    print(f"TEST_SEED={SEED}")
+    chance, began = random.Random(f"{SEED} {layout}"), time.monotonic()
+    with Plant(tmp_path, layout) as plant:
+        life = Life(plant)
+        for episode in episodes(plant, chance, NAMES):
+            life.run_episode(episode, chance)
+            life.recover()
+            progress = min(1, (time.monotonic() - began) / SECONDS)
+            while plant.timeline.skipped_seconds < progress * DAYS * DAY:
+                life.pass_time(WEEK)
+                life.step()
+            if progress == 1:
+                break
+        assert life.counts, f"none of {NAMES} can happen to this site"
+        life.log(f"{len(life.books.readings)} readings, {dict(life.counts)}")
+
+
+@pytest.mark.parametrize(
+    ("names", "fault"),
+    [
+        ("mistyped-mirror weeks-pass", "(?s)records wait for mirror.*all is well"),
+        ("mistyped-bridge weeks-pass", "(?s)records wait for bridge.*all is well"),
+        ("subscriber-away", "mqtt_session panel lacks .*history"),
+        ("undeletable-object", "upload lacks history"),
+        ("renamed-clone", "upload lacks history"),
+    ],
+)
+def test_it_finds_the_faults_of_release_0_2_0(tmp_path, monkeypatch, names, fault):
+    """No event permits the loss of these records, so a list of losses would not have helped."""
+    monkeypatch.setenv("SLUICE", str(old_binary()))
+    with Plant(tmp_path, ONE) as plant:
+        life = Life(plant, patience_seconds=30)
+        play(life, 1, "centre-outage crash")
+        with pytest.raises(Violation, match=fault):
+            play(life, 1, names)

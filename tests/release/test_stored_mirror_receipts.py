@@ -1,0 +1,126 @@
+"""Format 1.19: receipts (mirror state kind 13), and intents with the newer rules for timestamps.
+
+`record` made the archive. It is not run again: the point is that the bytes are old.
+"""
+
+import contextlib
+import struct
+import tarfile
+from pathlib import Path
+
+import pytest
+import stored
+
+from faults.wall_clock import WallClock
+from relay import Relay
+from support import Broker, wait_until
+from support.kafka import Connection, Record, batch
+from support.old_releases import old_binary
+from support.verification import follow_advice, verify
+
+ARCHIVE = Path(__file__).parent / "mirror-receipts.tar.xz"
+MIRROR = '[[mirror]]\nname = "hq"\nbootstrap = "{}"\nsite = "plant"\nlinger.ms = 0\n'
+DAY_MS = 86_400_000
+TOPICS = ("lost", "ahead", "slow")
+
+
+def gateway_of(directory, link):
+    return Broker(directory / "gateway", stored.KEEP_FOREVER, MIRROR.format(link.bootstrap))
+
+
+def produce(gateway, topic, timestamp):
+    with Connection(gateway.bootstrap) as kafka:
+        kafka.produce(topic, 0, batch([Record(None, b"reading", timestamp)]))
+
+
+def read(broker, topic):
+    with Connection(broker.bootstrap) as kafka:
+        return kafka.read(topic)
+
+
+def lanes(gateway, field):
+    found = stored.mirror_status(gateway, "hq").get("lanes", [])
+    return {lane["topic"]: lane[field] for lane in found}
+
+
+def wait_for_cursors(gateway, *cursors):
+    expected = dict(zip(TOPICS, cursors, strict=True))
+    wait_until(lambda: lanes(gateway, "cursor") == expected, f"the cursors {expected}")
+
+
+def newer_intents(gateway):
+    """The values of `built at` below -2 in the last intents of all lanes."""
+    values = {one.key: one.value for one in read(gateway, "__sluice_mirror") if one.key[1] == 0}
+    times = [struct.unpack(">q", value[-33:-25])[0] for value in values.values()]
+    return [time for time in times if time < -2]
+
+
+def record(directory):
+    """The centre has lost the record of `lost`. Two batches are built and have not arrived: one of
+    `ahead` that is a day in the future, and one of `slow` from a clock that was 30 days behind."""
+    clock, central = WallClock(directory), stored.central_broker(directory)
+    with contextlib.closing(Relay(central.bootstrap)) as link:
+        central.settings["kafka.advertise"] = link.bootstrap
+        with central, gateway_of(directory, link) as gateway:
+            for topic in TOPICS:
+                gateway.cli("topic", "create", topic, "--partitions=1")
+            gateway.stop()
+            clock.set(-30 * DAY_MS / 1000)
+            gateway.start(variables=clock.environment)
+            slow = clock.now_ms()
+            for topic in TOPICS:
+                produce(gateway, topic, slow)
+            wait_for_cursors(gateway, 1, 1, 1)
+            central.cli("topic", "delete", "lost")
+            central.cli("topic", "create", "lost", "--partitions=1")
+            assert verify(gateway) == {"present": 2, "missing": 1}
+            clock.set(0)
+            link.stall(True)
+            produce(gateway, "ahead", clock.now_ms() + DAY_MS)
+            produce(gateway, "slow", slow)
+            wait_until(lambda: len(newer_intents(gateway)) == 2, "the intents")
+            gateway.stop()
+            central.stop()
+    with tarfile.open(ARCHIVE, "w:xz") as archive:
+        archive.add(gateway.data_dir, "gateway/data")
+        archive.add(central.data_dir, "central/data")
+
+
+@pytest.fixture
+def central(tmp_path):
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
+        archive.extractall(tmp_path)
+    with stored.central_broker(tmp_path) as broker:
+        yield broker
+
+
+def shifts_in_days(gateway, central):
+    pairs = [(read(central, topic)[1], read(gateway, topic)[1]) for topic in TOPICS[1:]]
+    return [round((sent.timestamp - own.timestamp) / DAY_MS) for sent, own in pairs]
+
+
+@pytest.mark.default
+def test_the_stored_loss_is_reported_and_the_intents_keep_their_rules(tmp_path, central):
+    with gateway_of(tmp_path, central) as gateway:
+        wait_for_cursors(gateway, 1, 2, 2)
+        assert shifts_in_days(gateway, central) == [0, 30]
+        follow_advice(gateway)
+        assert verify(gateway) == {"present": 5}
+
+
+def test_a_rollback_sends_the_intents_once_and_a_second_upgrade_knows_the_loss(tmp_path, central):
+    gateway = gateway_of(tmp_path, central)
+    gateway.program = old_binary()
+    with gateway:
+        wait_for_cursors(gateway, 1, 2, 2)
+        assert shifts_in_days(gateway, central) == [0, 0]
+        gateway.cli("produce", "slow", stdin="later\n")
+        wait_for_cursors(gateway, 1, 2, 3)
+        assert "failed to decode" not in gateway.log()
+        gateway.stop()
+        gateway.program = None
+        gateway.start()
+        follow_advice(gateway)
+        wait_for_cursors(gateway, 1, 2, 3)
+        assert verify(gateway) == {"present": 6}
