@@ -235,24 +235,29 @@ impl ShardPlan {
         usize::try_from(self.requests_bytes >> 1).unwrap_or(usize::MAX)
     }
 
+    /// What mirrors take while there are any. If the plan has no part for them, they borrow it.
+    pub fn mirrors_need_bytes(&self) -> u64 {
+        percent_of(self.shard_bytes, MIRROR_PERCENT)
+    }
+
     /// Bytes of batches that all mirrors of the shard keep until the centre acknowledges them.
     pub fn mirror_kept_bytes(&self) -> u64 {
-        percent_of(self.mirror_bytes, MIRROR_KEPT_PERCENT)
+        percent_of(self.mirrors_need_bytes(), MIRROR_KEPT_PERCENT)
     }
 
     /// Bytes of source batches that the mirrors of the shard may be reading at once.
     pub fn mirror_reads_bytes(&self) -> u64 {
-        percent_of(self.mirror_bytes, MIRROR_READS_PERCENT)
+        percent_of(self.mirrors_need_bytes(), MIRROR_READS_PERCENT)
     }
 
     /// Bytes of large responses from remote clusters that the shard may hold at once.
     pub fn mirror_responses_bytes(&self) -> u64 {
-        percent_of(self.mirror_bytes, MIRROR_RESPONSES_PERCENT)
+        percent_of(self.mirrors_need_bytes(), MIRROR_RESPONSES_PERCENT)
     }
 
     /// Lanes that fit the mirrors' part: [`LANE_BYTES`] each.
     pub fn mirror_lanes_max(&self) -> u64 {
-        percent_of(self.mirror_bytes, MIRROR_LANES_PERCENT).div_euclid(LANE_BYTES)
+        percent_of(self.mirrors_need_bytes(), MIRROR_LANES_PERCENT).div_euclid(LANE_BYTES)
     }
 
     /// Bytes of replicated batches that the shard has received and not yet stored.

@@ -280,6 +280,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         clock: node::clock::NodeClock::new(data.root()),
         losses: node::losses::Losses::default(),
         repairs: node::repair::Repairs::new(data.root()),
+        settings: Mutex::new(Arc::new(config.clone())),
         config,
     };
     Ok((Arc::new(process), ends))

@@ -86,8 +86,10 @@ type CollectorFunction = Box<dyn Fn(&mut Collector)>;
 /// What all shards and the control thread share.
 #[derive(Debug)]
 pub struct Process {
-    /// The configuration.
+    /// The configuration at the start. See [`Process::settings`] for what can change.
     pub config: Config,
+    /// The configuration with the site settings that are in force.
+    pub settings: Mutex<Arc<Config>>,
     /// Who this broker is.
     pub identity: Identity,
     /// Why a member's data directory may hold less than the node has acknowledged.
@@ -146,6 +148,7 @@ pub struct Process {
 pub struct Shard {
     id: ShardId,
     process: Arc<Process>,
+    pub(crate) settings: RefCell<Arc<Config>>,
     outgoing: RefCell<Vec<Outgoing>>,
     pressure: Pressure,
     congested: Cell<usize>,
@@ -212,6 +215,7 @@ impl Shard {
         let shards = parts.process.mailboxes.len();
         Rc::new(Self {
             id: parts.id,
+            settings: RefCell::new(parts.process.settings()),
             process: parts.process,
             outgoing: RefCell::new((0..shards).map(|_| Outgoing::default()).collect()),
             pressure: Pressure::default(),
@@ -323,9 +327,15 @@ impl Shard {
         u16::try_from(self.process.mailboxes.len()).unwrap_or(u16::MAX)
     }
 
-    /// The configuration of the process.
+    /// The configuration at the start, for the keys that cannot change.
     pub fn config(&self) -> &Config {
         &self.process.config
+    }
+
+    /// The configuration with the site settings that are in force on this shard: mirrors,
+    /// bridges, MQTT rules and declared transforms.
+    pub fn settings(&self) -> Arc<Config> {
+        Arc::clone(&self.settings.borrow())
     }
 
     /// What all shards share.
@@ -581,6 +591,11 @@ impl<T: Send + 'static> CallAnswer<T> {
 }
 
 impl Process {
+    /// As [`Shard::settings`], for other threads.
+    pub fn settings(&self) -> Arc<Config> {
+        Arc::clone(&runtime::lock::lock(&self.settings))
+    }
+
     /// Open connections of a protocol, per shard.
     pub fn connections_of(&self, protocol: Protocol) -> &[AtomicU32] {
         match protocol {

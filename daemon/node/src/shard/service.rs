@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::Config;
 use kafka_lite::catalog::Topic;
 use kafka_lite::record_batch::TimestampedOffset;
 use tier::extent::Batches;
@@ -77,6 +78,17 @@ pub trait Service: 'static {
 
     /// The shard has applied a change of the catalog.
     fn handle_catalog_changed(&self) {}
+
+    /// The site settings are about to become `next`: stop what changes, and store its progress.
+    /// The change follows once all shards have finished, so this must end within about a second,
+    /// also without a quorum or an uplink. Changes never overlap, and come only after `start`.
+    fn prepare_settings(&self, _shard: &Rc<Shard>, _next: &Arc<Config>) -> Option<Loading> {
+        None
+    }
+
+    /// [`Shard::settings`] has just changed. No task has run since. Before [`Self::start`], this
+    /// reports the settings of the catalog, without [`Self::prepare_settings`].
+    fn handle_settings_changed(&self, _shard: &Rc<Shard>, _previous: &Config) {}
 
     /// Adds what the service knows on this shard to the facts of the health checks.
     fn report_health(&self, _shard: &Rc<Shard>, _facts: &mut health::ShardFacts) {}
